@@ -1,6 +1,6 @@
 //! Adapts the simulated target and store to the workers' traits.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use model::resource::{
@@ -41,15 +41,6 @@ impl SimTools {
 
 #[async_trait]
 impl StepTools for SimTools {
-    async fn probe_briefly(
-        &self,
-        provider: &dyn Provider,
-        login: &Login,
-        within: Duration,
-    ) -> Vec<(String, Probe)> {
-        cluster::sim::time::with_timeout(within, provider.probe_everywhere(login)).await.unwrap_or_default()
-    }
-
     fn provider(&self, target: &Declared, _: Option<&Material>) -> Result<Box<dyn Provider>, Fault> {
         if target.profile().has_key_ring {
             return Ok(Box::new(KeyProvider(self.caller.node.local_state())));

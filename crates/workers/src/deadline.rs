@@ -14,6 +14,15 @@ pub(crate) async fn timeout<T>(within: Duration, work: impl Future<Output = T>) 
     timeout_at(deadline, DEADLINE.scope(deadline, work)).await
 }
 
+/// Gives up optional work after `within`. The simulation has no Tokio runtime, and limits only the whole step.
+pub(crate) async fn at_most<T>(within: Duration, work: impl Future<Output = T>) -> Option<T> {
+    if tokio::runtime::Handle::try_current().is_ok() {
+        timeout(within, work).await.ok()
+    } else {
+        Some(work.await)
+    }
+}
+
 /// `None` outside of [`timeout`].
 pub(crate) fn current() -> Option<Instant> {
     DEADLINE.try_with(|deadline| *deadline).ok()

@@ -142,7 +142,7 @@ async fn an_envelope_opened_at_a_standby_is_detected_by_its_session() {
 }
 
 async fn end_opened_envelope(stage: &Stage, approver: &Client) -> client::v1::Grant {
-    for node in 1..=3 {
+    for node in stage.cluster.ids() {
         stage.cluster.ready(node).await;
     }
     expect_success(&stage.cluster.cli(["breakglass", "end", "bg-1", "--reason", "repaired", "--yes"]));

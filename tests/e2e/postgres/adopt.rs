@@ -89,17 +89,21 @@ async fn nothing_changes_without_confirmation_or_after_a_mistake() {
 }
 
 #[tokio::test]
-async fn a_revoked_password_that_is_put_back_is_ended_again() {
+async fn an_old_password_that_is_put_back_is_ended_again() {
     let postgres = Postgres::start().await;
     let url = create_login(&postgres, "app", "shop").await;
     let adopter = Adopter::start(postgres.password()).await;
     let node = &adopter.node;
-    node.run(&Adopter::command(&url, "--yes"));
-    node.run("revolve revocation create credential shop --reason-code key-compromise --reason leaked --yes --wait=refused");
-    node.run_until_success("revolve secret get shop").await;
-    // The consumer has not acknowledged.
-    let evidence = node.try_run("revolve revocation status rev-1").unwrap_err();
-    assert!(evidence.contains("CONTROL") && evidence.contains("was accepted"), "{evidence}");
+    let exec = node.run(&Adopter::command(&url, "--yes"));
+    let exec = exec.lines().next().unwrap().replace("-- YOUR-APPLICATION", "--check true -- sleep 600");
+    let mut application = node.spawn("shop", &exec);
+    node.run("revolve rotate shop");
+    application.stop(WITHIN).await;
+    let evidence = node.run("revolve rotation get rot-1");
+    assert!(
+        evidence.contains("its check passed") && evidence.contains("the current value was accepted"),
+        "{evidence}"
+    );
 
     let restore = format!("ALTER ROLE app LOGIN PASSWORD '{OLD_PASSWORD}'");
     postgres.admin().await.batch_execute(&restore).await.unwrap();
@@ -109,7 +113,7 @@ async fn a_revoked_password_that_is_put_back_is_ended_again() {
     .await;
     let (Ok(findings) | Err(findings)) = node.try_run("revolve finding list");
     assert!(findings.contains("critical") && findings.contains("`app` was enabled again"), "{findings}");
-    node.run_until_success("revolve revocation status rev-1 | grep 'login refused'").await;
+    node.run_until_success("revolve rotation get rot-2 | grep 'whether it is enabled.*refused'").await;
 }
 
 mod suite_topologies {

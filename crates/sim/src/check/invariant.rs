@@ -59,7 +59,7 @@ invariants! {
     FencesGrow = "fences-grow";
     /// An outcome is accepted only with the fence of the attempt in flight, or of a cancelled one.
     StaleOutcomesRefused = "stale-outcomes-are-refused";
-    /// A credential has at most one rotation under way.
+    /// A credential has at most one rotation under way, besides the follow-up that completes its retirements.
     OneRotation = "one-rotation";
     /// A due instant starts at most one rotation.
     OneEffectPerInstant = "one-effect-per-instant";

@@ -143,14 +143,17 @@ fn check_rotations(history: &mut CheckerHistory, before: &State, after: &State) 
     }
     for (id, new) in after.rotations().iter() {
         let Some(old) = before.rotations().get(id) else {
+            let follow_up = after.credentials().get(&new.credential).and_then(|credential| credential.owed);
+            if follow_up == Some(*id) {
+                continue;
+            }
             if let RotationCause::Due { schedule, at } = &new.cause {
                 let is_first = history.fired_schedules.insert((schedule.clone(), *at));
                 ensure(is_first, Invariant::OneEffectPerInstant, || format!("`{schedule}` at {at} again"))?;
             }
-            let others = after
-                .rotations()
-                .values()
-                .filter(|row| row.credential == new.credential && !row.stage.is_terminal());
+            let others = after.rotations().values().filter(|row| {
+                row.credential == new.credential && !row.stage.is_terminal() && follow_up != Some(row.id)
+            });
             let count = others.count();
             ensure(count <= 1, Invariant::OneRotation, || format!("`{}` has {count}", new.credential))?;
             continue;

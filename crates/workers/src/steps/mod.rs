@@ -38,8 +38,8 @@ use model::{
 };
 pub use places::list_places;
 use provider_sdk::{
-    Capabilities, ClosedSessions, Effect, Fault, KeyRules, Login, Material, NodeSettings, Password, Probe,
-    Provider, store::Store, target,
+    Capabilities, ClosedSessions, Effect, Fault, KeyRules, Material, NodeSettings, Password, Provider,
+    store::Store, target,
 };
 use rand::{
     RngExt as _,
@@ -82,16 +82,6 @@ pub trait StepTools: Send + Sync {
     }
 
     async fn store(&self, placement: &StorePlacement) -> Result<Box<dyn Store>, Fault>;
-
-    /// Tests a login at every place. Returns no result if that takes longer than `within`.
-    async fn probe_briefly(
-        &self,
-        provider: &dyn Provider,
-        login: &Login,
-        within: Duration,
-    ) -> Vec<(String, Probe)> {
-        timeout(within, provider.probe_everywhere(login)).await.unwrap_or_default()
-    }
 
     /// Generates a value that is not a password, if the target's kind has such values.
     fn generate_value(&self, target: &Target) -> Result<Option<Material>, Fault> {

@@ -15,6 +15,7 @@ use model::{
 use provider_sdk::{Fault, KeyRules, Login, Probe, Provider};
 
 use super::{StepTools, done, join_notes, places::to_observation, retry_delay, revived, steady};
+use crate::deadline;
 use crate::task::{RotationContext, StepTask};
 
 /// How long the test of a revoked value may delay its retirement.
@@ -45,7 +46,9 @@ pub(super) async fn last_acceptances(
         if known.retired.is_some() || has_control && !is_unseen {
             continue;
         }
-        let probes = tools.probe_briefly(provider, &version.login, LAST_TEST_TIMEOUT).await;
+        let probes = deadline::at_most(LAST_TEST_TIMEOUT, provider.probe_everywhere(&version.login))
+            .await
+            .unwrap_or_default();
         let working = probes.into_iter().filter(|(_, probe)| probe.is_accepted());
         accepted.extend(working.map(|(place, probe)| to_observation(version.number, place, probe)));
     }
