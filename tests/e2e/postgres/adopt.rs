@@ -112,7 +112,7 @@ async fn an_old_password_that_is_put_back_is_ended_again() {
     })
     .await;
     let (Ok(findings) | Err(findings)) = node.try_run("revolve finding list");
-    assert!(findings.contains("critical") && findings.contains("`app` was enabled again"), "{findings}");
+    assert!(findings.contains("CRITICAL") && findings.contains("`app` was enabled again"), "{findings}");
     node.run_until_success("revolve rotation get rot-2 | grep 'whether it is enabled.*refused'").await;
 }
 

@@ -12,6 +12,7 @@ use provider_sdk::{Fault, Login, PlaceKind, Provider, RetireRequest, ValueOrigin
 use super::{
     StepTools, describe_closed_sessions, done,
     keys::{retire_by_id, retire_unrecorded_keys},
+    rotation::{admin_not_disabled, disables_admin},
 };
 use crate::task::{RotationContext, StepTask};
 
@@ -45,7 +46,10 @@ pub(super) async fn retire_users(
     for user in users {
         let is_key = !rotation.strategy.usernames().contains(&user.as_str());
         let placeholder = Login::new(user, tools.generate_password(&task.target.secrets));
+        let is_admin = disables_admin(task, &RetireRequest { login: &placeholder, survivor: None });
         let result = match (task.step == Step::Retire, is_issued) {
+            (true, _) if is_admin => Err(admin_not_disabled(user)),
+            (false, _) if is_admin => continue,
             (true, true) if rules.rotates_itself => Err(Fault::permanent("only the token itself can end it")),
             (true, true) if rules.replaces_in_place || is_key => {
                 retire_by_id(std::slice::from_ref(user), provider)
