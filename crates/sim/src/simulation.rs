@@ -225,10 +225,12 @@ fn operator_decisions(state: &State) -> Vec<Command> {
     commands
 }
 
-/// The open jobs, except a rotation of the administrative user, which the target always refuses.
+/// The open jobs, except a rotation of the administrative user, which the target always refuses, and its follow-up, which
+/// waits for that replacement as its control.
 fn feasible_jobs(state: &State) -> impl Iterator<Item = Job> {
-    let admin_rotation = state.credentials().get(&takeover::admin_credential()).and_then(|row| row.rotation);
-    state.open_jobs().filter(move |job| Some(*job) != admin_rotation.map(Job::Rotation))
+    let admin = state.credentials().get(&takeover::admin_credential()).filter(|row| row.rotation.is_some());
+    let blocked = admin.map_or([None; 2], |row| [row.rotation, row.owed].map(|id| id.map(Job::Rotation)));
+    state.open_jobs().filter(move |job| !blocked.contains(&Some(*job)))
 }
 
 fn has_no_pending_work(state: &State) -> bool {

@@ -25,6 +25,8 @@ const MEMBERSHIP_FAULTS: [&str; 6] = [
 ];
 /// The number of extended worlds in an ordinary run, and the situations that must occur in them.
 const EXTENDED_SEEDS: u32 = 3;
+/// A further world, with a revocation during a job and a refusal that waits for its control.
+const RARE_SITUATIONS_SEED: u64 = sim::EXTENDED_FROM + 7;
 const SITUATIONS: [&str; 12] = [
     "window-defers",
     "freeze-defers",
@@ -51,8 +53,9 @@ fn invariants_hold_for_the_first_seeds() {
 
 #[test]
 fn invariants_hold_with_windows_freezes_jobs_remote_workers_and_unadopted_logins() {
-    let reports =
+    let mut reports =
         assert_seeds_pass(sim::EXTENDED_FROM..sim::EXTENDED_FROM + u64::from(cases(EXTENDED_SEEDS)));
+    reports.extend(assert_seeds_pass(RARE_SITUATIONS_SEED..RARE_SITUATIONS_SEED + 1));
     assert_situations_occur(&reports, &SITUATIONS);
 }
 
