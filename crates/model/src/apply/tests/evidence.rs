@@ -89,9 +89,9 @@ fn a_version_keeps_its_proof_while_a_later_one_is_still_tested() {
         machine.perform(id, &RENEWAL);
     }
     let follow_up = machine.credential().owed.unwrap();
-    let places = |outcome| match outcome {
-        StepOutcome::Observed { places, .. } => places,
-        other => panic!("{other:?}"),
+    let places = |outcome| {
+        let StepOutcome::Observed { places, .. } = outcome else { panic!("{outcome:?}") };
+        places
     };
     let both = [observed(1, PlaceStatus::Refused, None), observed(2, PlaceStatus::RefusedSoFar, Some(PAUSE))];
     let both = StepOutcome::Observed { note: String::new(), places: both.map(places).concat() };
