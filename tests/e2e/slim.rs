@@ -42,7 +42,7 @@ async fn the_three_commands_of_the_readme_work_after_pasting_the_export_line() {
     run(&format!("revolve adopt postgres://app@{}/shop {answers}", postgres.address()));
     let exec =
         "exec revolve exec --token-file shop.token --credential shop --consumer shop --env DATABASE_URL=url";
-    let application = shell(&format!("{exec} --grace 1s -- sh -c 'echo $DATABASE_URL; exec sleep 600'"));
+    let application = shell(&format!("{exec} --check true -- sh -c 'echo $DATABASE_URL; exec sleep 600'"));
     let mut application = Child::spawn("application", directory.path(), application);
     eventually("the application to start", WITHIN, async || !application.stdout().is_empty()).await;
     let rotated = run("revolve rotate shop");
