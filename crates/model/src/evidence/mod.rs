@@ -55,7 +55,7 @@ pub enum RefusalControl {
 pub struct VersionEvidence {
     /// When each place last accepted the version. It is kept from the retirement until the proof.
     pub accepted: BTreeMap<String, Time>,
-    /// When the target was first told to end it, from which the target's delay counts.
+    /// When it was first retired at the target, from which the target's delay counts.
     pub retired: Option<Time>,
     /// When the target first showed an application using it.
     pub seen_in_use: Option<Time>,

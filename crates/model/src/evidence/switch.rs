@@ -88,7 +88,7 @@ pub enum UseCheckResult {
     /// Describes the clients.
     Seen(String),
     NotSeen,
-    /// The target cannot tell who uses the new version.
+    /// The target cannot report who uses the new version.
     Unsupported,
 }
 

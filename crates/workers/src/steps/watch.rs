@@ -41,7 +41,7 @@ fn await_reports(rotation: &RotationContext, rules: KeyRules) -> Option<StepOutc
     wait_for_delay(rotation, delay, "report use of the old value")
 }
 
-/// Looks for sessions of the new version. Returns `None` if the target cannot tell them from others.
+/// Looks for sessions of the new version. Returns `None` if the target cannot distinguish them from others.
 async fn find_new_use(
     rotation: &RotationContext,
     provider: &dyn Provider,
