@@ -198,7 +198,7 @@ fn render_details(request: &PageRequest, grant: &Grant) -> Markup {
             @if wire.expires_ms > 0 && wire.ended_ms == 0 { dt { "Expires" } dd { (render_time(wire.expires_ms, now)) } }
             @if wire.revealed_ms > 0 { dt { "Login shown" } dd { "to " (wire.requester) ", " (render_time(wire.revealed_ms, now)) } }
             @if wire.ended_ms > 0 { dt { "Ended" } dd { (wire.end_reason) ", " (render_time(wire.ended_ms, now)) } }
-            @if wire.refused_ms > 0 { dt { @if wire.notes.iter().any(|note| note.starts_with(Grant::UNTESTED_PREFIX)) { "Login ended" } @else { "Login refused" } } dd { (render_time(wire.refused_ms, now)) } }
+            @if wire.refused_ms > 0 { dt { "Login refused" } dd { (render_time(wire.refused_ms, now)) } }
             @if wire.reviewed_ms > 0 { dt { "Reviewed" } dd { (wire.reviewed_by) ": " (wire.review_note) } }
             @if !wire.failure.is_empty() { dt { "Failed" } dd { (render_message(&wire.failure)) } }
             @for note in &wire.notes { dt { "Note" } dd { (render_message(note)) } }

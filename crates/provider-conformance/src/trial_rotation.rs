@@ -267,6 +267,11 @@ impl<'a> TrialRotation<'a> {
     /// Rolls a candidate back, and checks that it is refused.
     pub(super) async fn roll_back(&mut self, candidate: OpenedVersion) -> Result<String, CheckError> {
         let note = self.run_to_completion(Step::Rollback, self.rotation(Some(&candidate), &[])).await?;
+        if self.rules().refused_after > Span(0) {
+            // The cluster leaves this to a follow-up rotation.
+            let follow_up = self.rotation(None, std::slice::from_ref(&candidate));
+            self.run_to_completion(Step::ProveRefused, follow_up).await?;
+        }
         match self.probe(&candidate.login).await {
             Probe::Refused(_) => Ok(note),
             probe => Err(CheckError::LoginNotRefused { login: "the candidate", place: String::new(), probe }),
@@ -304,6 +309,7 @@ impl<'a> TrialRotation<'a> {
             is_confined: false,
             login: None,
             valid_until,
+            accepted: Some(BTreeMap::new()),
         };
         let (principal, sealed) = match self.run_grant_step(Step::Prepare, &grant).await? {
             StepOutcome::Prepared { principal, sealed } => (principal, sealed),
@@ -314,7 +320,9 @@ impl<'a> TrialRotation<'a> {
         self.secrets.push(login.material.clone());
         grant.login = Some(login.clone());
         for _ in 0..2 {
-            self.run_grant_step(Step::Install, &grant).await?;
+            let installed = self.run_grant_step(Step::Install, &grant).await?;
+            grant.accepted =
+                Some(hostile::places_of(&installed).map(|place| (place.place.clone(), now())).collect());
         }
         let mut session = match application {
             Some(application) => Some(application.open(&login).await.map_err(CheckError::Setup)?),

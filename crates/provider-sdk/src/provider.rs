@@ -305,7 +305,8 @@ pub fn merge_server_lists<T>(
     }
 }
 
-pub(crate) fn unknown_password_fault() -> Fault {
+#[must_use]
+pub fn unknown_password_fault() -> Fault {
     Fault::permanent("this target can only revoke passwords that Revolve knows")
 }
 

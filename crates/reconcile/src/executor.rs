@@ -239,7 +239,15 @@ impl NodeExecutor {
         let former_logins = former_servers::logins_to_invalidate(state, &*self.keys, work, &task)?;
         let outcome = task::perform_with_valid_access(state, &*self.keys, task, &self.tools, timeout).await?;
         let remaining = timeout.saturating_sub(started.elapsed());
-        Ok(former_servers::invalidate_logins(former_logins, outcome, work.job, &self.tools, remaining).await)
+        Ok(former_servers::invalidate_logins(
+            former_logins,
+            outcome,
+            work.job,
+            state.keeps_evidence(),
+            &self.tools,
+            remaining,
+        )
+        .await)
     }
 }
 

@@ -93,7 +93,14 @@ pub(super) fn logins_to_invalidate(
         }
         (StepSubject::Grant(grant), Job::Grant(id), Step::ProveRefused) => {
             if let (Some(login), Some(stored_grant)) = (&grant.login, state.grants().get(&id)) {
-                add(0, stored_grant.requested, BTreeMap::new(), login, &[], Some(&grant.role));
+                add(
+                    0,
+                    stored_grant.requested,
+                    grant.accepted.clone().unwrap_or_default(),
+                    login,
+                    &[],
+                    Some(&grant.role),
+                );
             }
         }
         (StepSubject::Rotation(_) | StepSubject::Grant(_), _, _) => {}
@@ -145,6 +152,7 @@ pub(super) async fn invalidate_logins(
     logins: Vec<FormerServerLogin>,
     outcome: StepOutcome,
     job: Job,
+    keeps_evidence: bool,
     tools: &Arc<dyn StepTools>,
     timeout: Duration,
 ) -> StepOutcome {
@@ -190,7 +198,8 @@ pub(super) async fn invalidate_logins(
         observation.test.control = control;
         places.push(VersionObservation { version: former.version, observation });
     }
-    if let Job::Grant(_) = job {
+    // Below feature level 5, a grant records only the places of its present target.
+    if matches!(job, Job::Grant(_)) && !keeps_evidence {
         places.retain(|observation| !observation.observation.place.starts_with(PLACE_PREFIX));
     }
     if places.is_empty() { StepOutcome::Done { note } } else { StepOutcome::Observed { note, places } }

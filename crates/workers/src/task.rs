@@ -126,8 +126,13 @@ pub struct ProofContext {
 
 impl ProofContext {
     pub(crate) fn evidence_of(&self, version: u32) -> &VersionEvidence {
-        static NONE: VersionEvidence =
-            VersionEvidence { accepted: BTreeMap::new(), retired: None, seen_in_use: None, revived: None };
+        static NONE: VersionEvidence = VersionEvidence {
+            accepted: BTreeMap::new(),
+            retired: None,
+            seen_in_use: None,
+            revived: None,
+            listed_as: None,
+        };
         self.versions.get(&version).unwrap_or(&NONE)
     }
 }
@@ -238,6 +243,8 @@ pub struct GrantContext {
     pub login: Option<Login>,
     /// The hard expiry, which the target receives too.
     pub valid_until: Time,
+    /// When each place last accepted the login. `None` below feature level 5, where no control can be stored.
+    pub accepted: Option<BTreeMap<String, Time>>,
 }
 
 /// One attempt to log in, to see whether a version is accepted.

@@ -338,6 +338,7 @@ async fn short_lock_timeout_does_not_carry_over_to_the_next_step() {
         is_confined: false,
         login: Some(login),
         valid_until,
+        accepted: None,
     };
     expect_success(&stage.perform_grant_step(Step::Install, &grant).await);
     // This step waits at most half a second for a lock, and the next step reuses its session.
@@ -406,6 +407,7 @@ async fn break_glass_objects_pass_to_the_role_without_exposing_privileges() {
         is_confined: false,
         login: None,
         valid_until: Time(4_000_000_000_000),
+        accepted: None,
     };
     let StepOutcome::Prepared { principal, sealed } = stage.perform_grant_step(Step::Prepare, &grant).await
     else {
@@ -461,6 +463,7 @@ async fn overprivileged_roles_are_refused_for_break_glass() {
             is_confined: false,
             login: Some(login),
             valid_until: Time(4_000_000_000_000),
+            accepted: None,
         };
         let outcome = stage.perform_grant_step(Step::Install, &grant).await;
         assert!(format!("{outcome:?}").contains("is not allowed for break-glass"), "{outcome:?}");
@@ -506,6 +509,7 @@ async fn temporary_user_expires_on_the_server_and_its_objects_remain() {
         is_confined: false,
         login: None,
         valid_until: Time(4_000_000_000_000),
+        accepted: None,
     };
     let prepared = stage.perform_grant_step(Step::Prepare, &grant).await;
     let StepOutcome::Prepared { principal, sealed } = prepared else { panic!("{prepared:?}") };

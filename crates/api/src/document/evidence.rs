@@ -3,6 +3,7 @@
 use model::{
     State,
     evidence::{RefusalControl, UseCheckResult},
+    fingerprint::LeakSubject,
     process::{
         attempt::{PlaceObservation, PlaceStatus},
         gate_password::PasswordEvidence,
@@ -89,7 +90,7 @@ pub fn of_rotation(state: &State, rotation: &Rotation) -> Vec<v1::TestResult> {
             tests.extend(switch_tests(state, rotation, new));
         }
         if rotation.stage == RotationStage::Aborted
-            && new.verified.is_some()
+            && (new.verified.is_some() || !new.places.is_empty())
             && !rotation.retiring.contains(&new.number)
         {
             tests.extend(of_version(state, new));
@@ -98,7 +99,8 @@ pub fn of_rotation(state: &State, rotation: &Rotation) -> Vec<v1::TestResult> {
     let retired = rotation.retiring.iter().filter_map(version).filter(|old| !old.state.is_live());
     for old in retired {
         tests.extend(of_version(state, old));
-        tests.extend(state.listeners_accepting(&old.credential, old.number).iter().map(of_gate_password));
+        let subject = LeakSubject::Version(old.credential.clone(), old.number);
+        tests.extend(state.listeners_accepting(&subject).iter().map(of_gate_password));
     }
     tests
 }
@@ -125,25 +127,19 @@ pub fn of_version(state: &State, version: &Version) -> Vec<v1::TestResult> {
 pub fn at_place(state: &State, version: &Version, observation: &PlaceObservation) -> v1::TestResult {
     let PlaceObservation { place, found, note, test } = observation;
     let at = test.at.or(if *found == PlaceStatus::Works { version.verified } else { version.refused });
-    let control = match test.control {
-        Some(RefusalControl::AcceptsCurrent) => "the current value was accepted".to_owned(),
-        Some(RefusalControl::AcceptedBefore(at)) => format!("it was accepted at {at}"),
-        Some(RefusalControl::IssuerStatement) => "none needed".to_owned(),
-        None if *found == PlaceStatus::Refused => "not recorded".to_owned(),
-        None => String::new(),
-    };
     let was_revived = version.evidence.as_ref().is_some_and(|evidence| evidence.revived.is_some());
     let tried = match test.control {
         Some(RefusalControl::IssuerStatement) => "asking for its revocation",
         _ if was_revived => "asking whether it is enabled",
-        Some(RefusalControl::AcceptsCurrent | RefusalControl::AcceptedBefore(_)) | None => {
-            kind_of_test(state, version)
-        }
+        Some(
+            RefusalControl::AcceptsCurrent | RefusalControl::AcceptsAdmin | RefusalControl::AcceptedBefore(_),
+        )
+        | None => kind_of_test(state, version),
     };
     v1::TestResult {
         place: if place.is_empty() { target_name(state, version) } else { place.clone() },
         note: note.clone(),
-        control,
+        control: describe_control(observation),
         provisional: test.repeat_after.is_some(),
         ..new_test(version, tried, at, found.as_str())
     }
@@ -163,24 +159,41 @@ pub fn of_gate_password(evidence: &PasswordEvidence<'_>) -> v1::TestResult {
     }
 }
 
-/// A temporary login is tested when it is created, and again when it has ended.
+/// The tests of a temporary login after its end.
 #[must_use]
-pub fn of_grant(grant: &Grant) -> Option<v1::TestResult> {
-    let control = grant.revealed.map(|at| format!("it was accepted before it was handed out at {at}"));
-    let (status, note, control) = match grant.untested_reason() {
-        Some(reason) => (PlaceStatus::CannotBeAsked, reason, String::new()),
-        None => (PlaceStatus::Refused, "", control.unwrap_or_else(|| "not recorded".to_owned())),
-    };
-    Some(v1::TestResult {
+pub fn of_grant(grant: &Grant) -> Vec<v1::TestResult> {
+    // Earlier releases recorded only the time.
+    let single = [PlaceObservation::new("", PlaceStatus::Refused, "")];
+    let places = if grant.tested_places().is_empty() { &single } else { grant.tested_places() };
+    places.iter().filter(|_| grant.refused_at.is_some()).map(|place| of_grant_at(grant, place)).collect()
+}
+
+#[must_use]
+pub fn of_grant_at(grant: &Grant, observation: &PlaceObservation) -> v1::TestResult {
+    let PlaceObservation { place, found, note, .. } = observation;
+    v1::TestResult {
         subject: grant.id.to_string(),
-        place: grant.target.to_string(),
+        place: if place.is_empty() { grant.target.to_string() } else { place.clone() },
         tried: "a login".to_owned(),
-        at_ms: grant.refused_at?.0,
-        result: status.as_str().to_owned(),
-        note: note.to_owned(),
-        control,
+        at_ms: or_zero(grant.refused_at),
+        result: found.as_str().to_owned(),
+        note: note.clone(),
+        control: describe_control(observation),
         provisional: false,
-    })
+    }
+}
+
+fn describe_control(observation: &PlaceObservation) -> String {
+    match observation.test.control {
+        Some(RefusalControl::AcceptsCurrent) => "the current value was accepted".to_owned(),
+        Some(RefusalControl::AcceptsAdmin) => "the administrative login was accepted".to_owned(),
+        Some(RefusalControl::AcceptedBefore(at)) => {
+            format!("it was accepted at {}", Time(at.0 - at.0 % 1_000))
+        }
+        Some(RefusalControl::IssuerStatement) => "none needed".to_owned(),
+        None if observation.found == PlaceStatus::Refused => "not recorded".to_owned(),
+        None => String::new(),
+    }
 }
 
 /// Keys and certificates are verified even where no login can be tried, so only their places count as tests.

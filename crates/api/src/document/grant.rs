@@ -114,7 +114,7 @@ impl From<&grant::Grant> for v1::Grant {
             revealed_ms: or_zero(grant.revealed),
             end_reason: grant.ended.as_ref().map(|(end, _)| end_reason(end)).unwrap_or_default(),
             ended_ms: or_zero(grant.ended.as_ref().map(|(_, at)| *at)),
-            refused_ms: or_zero(grant.refused_at),
+            refused_ms: or_zero(grant.proven_refused_at()),
             reviewed_by: review.map(|review| review.by.clone()).unwrap_or_default(),
             reviewed_ms: review.map_or(0, |review| review.at.0),
             review_note: review.map(|review| review.note.clone()).unwrap_or_default(),

@@ -141,7 +141,7 @@ impl v1::Lease {
             issued_ms: grant.requested.0,
             expires_ms: or_zero(grant.expires),
             end_reason: grant.ended.as_ref().map(|(end, _)| end_reason(end)).unwrap_or_default(),
-            refused_ms: or_zero(grant.refused_at),
+            refused_ms: or_zero(grant.proven_refused_at()),
             failure: grant
                 .progress
                 .retry

@@ -359,10 +359,10 @@ impl From<&Grant> for v1::Evidence {
         Self {
             subject: row.id.to_string(),
             state: row.stage.as_str().to_owned(),
-            refused_ms: or_zero(row.refused_at),
+            refused_ms: or_zero(row.proven_refused_at()),
             places: Vec::new(),
             trusted_by: Vec::new(),
-            tests: Vec::from_iter(tests::of_grant(row)),
+            tests: tests::of_grant(row),
         }
     }
 }

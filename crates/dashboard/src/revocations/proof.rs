@@ -137,6 +137,22 @@ impl<'a> RefusalCheck<'a> {
         version.places.iter().map(at_place).collect()
     }
 
+    fn for_grant(grant: &'a Grant) -> Vec<Self> {
+        let target_check = || Self::at_target(grant.id.to_string(), grant.target.as_str(), grant.refused_at);
+        let at_place = |observation: &'a PlaceObservation| Self {
+            place: if observation.place.is_empty() { grant.target.as_str() } else { &observation.place },
+            test: evidence::of_grant_at(grant, observation),
+            place_status: Some(observation.found),
+            note: &observation.note,
+            refused_at: grant.refused_at.filter(|_| observation.found == PlaceStatus::Refused),
+            ..target_check()
+        };
+        match grant.tested_places() {
+            [] => vec![Self { test: evidence::of_grant(grant).pop().unwrap_or_default(), ..target_check() }],
+            places => places.iter().map(at_place).collect(),
+        }
+    }
+
     fn at_target(login: String, place: &'a str, refused_at: Option<Time>) -> Self {
         Self {
             login,
@@ -171,10 +187,7 @@ impl<'a> RevocationProof<'a> {
             versions.into_iter().flat_map(|version| RefusalCheck::for_version(state, version)).collect();
         // A request that ended before its user was created has no login.
         let grants = grants.into_iter().filter(|grant| grant.principal.is_some());
-        checks.extend(grants.map(|grant| RefusalCheck {
-            test: evidence::of_grant(grant).unwrap_or_default(),
-            ..RefusalCheck::at_target(grant.id.to_string(), grant.target.as_str(), grant.refused_at)
-        }));
+        checks.extend(grants.flat_map(RefusalCheck::for_grant));
         checks.extend(state.password_evidence(revocation).into_iter().map(|evidence| RefusalCheck {
             place_status: Some(evidence.status),
             note: evidence.note,

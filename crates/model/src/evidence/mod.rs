@@ -7,6 +7,7 @@
 //!
 //! Workers judge each test. This module stores their results, from feature level 5 on.
 
+mod grant;
 mod revival;
 mod switch;
 
@@ -15,6 +16,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    grant::GrantEvidence,
     revival::{EndedLogin, RecordRevivedLogins},
     switch::{AckBasis, SwitchEvidence, UseCheck, UseCheckResult},
 };
@@ -22,7 +24,6 @@ use crate::{
     State,
     level::Level,
     process::attempt::{Liveness, PlaceObservation, PlaceStatus},
-    process::grant::Grant,
     resource::credential::{Version, VersionState},
     time::{Span, Time},
 };
@@ -37,6 +38,8 @@ pub struct PlaceTest {
     pub control: Option<RefusalControl>,
     /// Set while the result is provisional: how long to wait before the next test.
     pub repeat_after: Option<Span>,
+    /// The value of [`VersionEvidence::listed_as`], on its way from the worker.
+    pub listed_as: Option<String>,
 }
 
 /// Why a refusal means something.
@@ -48,6 +51,8 @@ pub enum RefusalControl {
     AcceptedBefore(Time),
     /// The result is a statement of the issuer, which needs no control.
     IssuerStatement,
+    /// The same test accepted the administrative login.
+    AcceptsAdmin,
 }
 
 /// What is known about a version in addition to its latest tests.
@@ -61,6 +66,9 @@ pub struct VersionEvidence {
     pub seen_in_use: Option<Time>,
     /// When its user or key was last found enabled again after the proof.
     pub revived: Option<Time>,
+    /// The name under which the target showed it as disabled at its proof. It is only asked for at targets that cannot
+    /// always show that.
+    pub listed_as: Option<String>,
 }
 
 impl Version {
@@ -83,17 +91,6 @@ impl Version {
         let has = |status| self.places.iter().filter(|place| place.found == status).count();
         has(PlaceStatus::RefusedSoFar) > 0
             && has(PlaceStatus::RefusedSoFar) + has(PlaceStatus::Refused) == self.places.len()
-    }
-}
-
-impl Grant {
-    /// Starts the note of a proof that could not try the login at some place.
-    pub const UNTESTED_PREFIX: &str = "no login could be tried: ";
-
-    /// Why the end of the login was not tested everywhere.
-    #[must_use]
-    pub fn untested_reason(&self) -> Option<&str> {
-        self.notes.iter().find_map(|note| note.strip_prefix(Self::UNTESTED_PREFIX))
     }
 }
 

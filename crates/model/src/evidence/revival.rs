@@ -28,6 +28,7 @@ pub struct EndedLogin {
     pub credential: CredentialName,
     /// The last version that had this principal.
     pub version: u32,
+    /// The name under which the target lists it.
     pub principal: String,
 }
 
@@ -36,7 +37,7 @@ impl From<&Version> for EndedLogin {
         Self {
             credential: version.credential.clone(),
             version: version.number,
-            principal: version.principal.clone(),
+            principal: version.listed_name().to_owned(),
         }
     }
 }
@@ -75,6 +76,16 @@ impl Apply for RecordRevivedLogins {
 }
 
 impl Version {
+    /// The name under which the target showed the version as disabled, if it was asked.
+    #[must_use]
+    pub fn listed_as(&self) -> Option<&str> {
+        self.evidence.as_ref()?.listed_as.as_deref()
+    }
+
+    fn listed_name(&self) -> &str {
+        self.listed_as().unwrap_or(&self.principal)
+    }
+
     /// Whether the version was found enabled again, and has yet to be ended a second time.
     #[must_use]
     pub fn is_revived(&self) -> bool {
@@ -103,8 +114,8 @@ impl State {
         };
         let newest_first = || self.versions_of(&credential.name).rev().filter(|_| is_testable && !is_lost);
         let needed = newest_first().filter(|version| version.state != VersionState::Destroyed);
-        let mut seen: BTreeSet<_> = needed.map(|version| &version.principal).collect();
-        let ended = newest_first().filter(was_ended).filter(|version| seen.insert(&version.principal));
+        let mut seen: BTreeSet<_> = needed.map(Version::listed_name).collect();
+        let ended = newest_first().filter(was_ended).filter(|version| seen.insert(version.listed_name()));
         ended.map(EndedLogin::from).collect()
     }
 
@@ -147,7 +158,7 @@ impl State {
             text,
         );
         let versions = self.versions_of(name).filter(|version| {
-            version.principal == *principal
+            version.listed_name() == principal
                 && version.state == VersionState::Destroyed
                 && version.revoked_revision.is_some()
         });

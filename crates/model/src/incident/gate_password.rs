@@ -52,8 +52,10 @@ impl State {
         }
         let values = match subject {
             LeakSubject::GatePassword(_, lookup) => std::slice::from_ref(lookup),
-            LeakSubject::Version(..) => self.fingerprints.get(subject).map_or(&[][..], |row| &row.values),
-            LeakSubject::Grant(_) | LeakSubject::Token { .. } => &[],
+            LeakSubject::Version(..) | LeakSubject::Grant(_) => {
+                self.fingerprints.get(subject).map_or(&[][..], |row| &row.values)
+            }
+            LeakSubject::Token { .. } => &[],
         };
         let is_same =
             |password: &FixedPassword| password.lookup.is_some_and(|lookup| values.contains(&lookup));

@@ -10,6 +10,7 @@ use crate::{
     finding::sanitize_line,
     fingerprint::{FingerprintMatch, LeakSubject, ValueStatus},
     name::{ConsumerName, TargetName},
+    process::attempt::PlaceStatus,
     process::{
         attempt::{Job, Liveness},
         grant::Grant,
@@ -237,7 +238,8 @@ impl State {
                 Some(_) | None => (Unknown, None),
             },
             LeakSubject::Grant(_) => match self.leaked_grant(found) {
-                Some(grant) if grant.refused_at.is_some() => (Refused, grant.refused_at),
+                Some(grant) if grant.proven_refused_at().is_some() => (Refused, grant.refused_at),
+                Some(grant) if grant.refused_at.is_some() => (Unknown, None),
                 Some(grant) if grant.ended.is_none() => (Works, None),
                 Some(grant) if grant.stage.step().is_some() => (Ending, None),
                 Some(_) => (Unknown, None),
@@ -319,8 +321,12 @@ impl State {
         let grant = if let LeakSubject::Grant(id) = &found.subject { self.grants.get(id) } else { None };
         if evidence.is_some_and(|known| known.revived.is_some()) {
             "it had been enabled again, and the target listed it as disabled"
-        } else if grant.is_some_and(|grant| grant.untested_reason().is_some()) {
-            "no login could be tried, but the target disabled it"
+        } else if grant
+            .into_iter()
+            .flat_map(|grant| grant.tested_places())
+            .any(|place| place.found != PlaceStatus::Refused)
+        {
+            "a test login was refused wherever one could be tried"
         } else {
             "a test login was refused"
         }

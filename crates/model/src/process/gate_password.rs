@@ -275,15 +275,10 @@ impl State {
         entries
     }
 
-    /// The listeners that accept the value of a version as their fixed password.
+    /// The listeners that accept the value of a version or grant as their fixed password.
     #[must_use]
-    pub fn listeners_accepting(
-        &self,
-        credential: &CredentialName,
-        version: u32,
-    ) -> Vec<PasswordEvidence<'_>> {
-        let passwords =
-            self.gate_passwords_of(&LeakSubject::Version(credential.clone(), version)).into_iter();
+    pub fn listeners_accepting(&self, subject: &LeakSubject) -> Vec<PasswordEvidence<'_>> {
+        let passwords = self.gate_passwords_of(subject).into_iter();
         let accepted = passwords.filter(|(_, password)| password.status.ended_by().is_none());
         let to_evidence = accepted.map(|(gate, password)| PasswordEvidence {
             gate,
@@ -303,8 +298,10 @@ impl State {
             .filter(|_| has_effect)
             .filter_map(|revision| self.events.get(revision));
         let listeners = events.flat_map(|event| match &event.about {
-            EventSubject::Version { credential, version } => self.listeners_accepting(credential, *version),
-            EventSubject::Grant(_) => Vec::new(),
+            EventSubject::Version { credential, version } => {
+                self.listeners_accepting(&LeakSubject::Version(credential.clone(), *version))
+            }
+            EventSubject::Grant(id) => self.listeners_accepting(&LeakSubject::Grant(*id)),
         });
         listeners.collect()
     }

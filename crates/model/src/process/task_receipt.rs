@@ -11,10 +11,9 @@ use crate::{
     caps,
     level::Level,
     name::{GrantId, IdentityName, TargetName, TaskName},
-    outcome::CommandOutcome,
     process::{
-        attempt::{PlaceObservation, PlaceStatus, StepOutcome},
-        grant::{Grant, GrantEnd, GrantStage},
+        attempt::PlaceObservation,
+        grant::{Grant, GrantEnd},
         lease::Lease,
         task::Task,
     },
@@ -68,7 +67,7 @@ pub struct LoginRecord {
     pub unlisted_rights: u64,
 }
 
-/// The places where a lease's login was tested after it ended. The row is removed with the lease.
+/// The places where a lease's login was tested after it ended, below feature level 5. The row is removed with the lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TestedPlaces {
     pub places: Vec<PlaceObservation>,
@@ -154,25 +153,6 @@ impl State {
         (at.since(ends) <= caps::RUN_IDLE_TIMEOUT).then_some(started)
     }
 
-    /// Finishes a step of a grant, and records where a lease's login was tested.
-    pub(super) fn finish_grant_with_places(&mut self, id: GrantId, outcome: &StepOutcome) -> CommandOutcome {
-        let is_proof = id.is_lease() && self.known_grant(id)?.stage == GrantStage::ProveRefused;
-        let (true, StepOutcome::Observed { note, places }) = (is_proof, outcome) else {
-            return self.finish_grant_step(id, outcome);
-        };
-        let effect = self.finish_grant_step(id, &StepOutcome::Done { note: note.clone() })?;
-        let mut places: Vec<PlaceObservation> =
-            places.iter().map(|observation| observation.observation.truncated()).collect();
-        // If the list is truncated, keep the places that did not refuse the login.
-        places.sort_by_key(|place| place.found == PlaceStatus::Refused);
-        places.truncate(caps::MAX_PLACES);
-        for place in places.iter_mut().filter(|place| place.found == PlaceStatus::Refused) {
-            place.note = String::new();
-        }
-        self.tested_places.put(id, TestedPlaces { places });
-        Ok(effect)
-    }
-
     /// Archives a lease's login. Must be called before the grant or any of its related rows is removed.
     pub(crate) fn archive_login(&mut self, id: GrantId) {
         let Some(login) = self.grants.get(&id).and_then(|grant| self.login_record(grant)) else { return };
@@ -206,7 +186,11 @@ impl State {
             issued: grant.requested,
             ended: grant.ended.clone(),
             refused_at: grant.refused_at,
-            places: self.tested_places.get(&grant.id).map(|row| row.places.clone()).unwrap_or_default(),
+            places: self
+                .tested_places
+                .get(&grant.id)
+                .map_or(grant.tested_places(), |row| &row.places)
+                .to_vec(),
             is_over: grant.stage.is_terminal(),
             notes: notes.filter(|note| !note.is_empty()).cloned().collect(),
             granted: measured.map(|measured| measured.granted.clone()).unwrap_or_default(),

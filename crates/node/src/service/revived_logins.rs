@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use model::{
     State,
     command::RecordRevivedLogins,
+    evidence::EndedLogin,
     name::{CredentialName, TargetName},
 };
 use provider_sdk::ValueOrigin;
@@ -12,8 +13,8 @@ use provider_sdk::ValueOrigin;
 use super::{context::ServiceContext, target_survey::SurveyError};
 use crate::{cooperative::run_blocking, task};
 
-/// Keys are listed account by account, and services limit the rate of such requests. So the accounts take turns, and one
-/// survey in this many lists this many of them.
+/// A database lists all its users at once. Other targets are asked account by account, and may limit the rate of such
+/// requests. So the accounts take turns, and one survey in this many lists this many of them.
 const SURVEYS_PER_KEY_LISTING: u64 = 20;
 const ACCOUNTS_PER_KEY_LISTING: usize = 16;
 const MAX_LOGINS_PER_COMMAND: usize = 64;
@@ -40,23 +41,33 @@ pub(super) async fn check_ended_logins(
     };
     let has_keys = context.tools.capabilities(target)?.origin == ValueOrigin::Issued;
     let is_turn = !matches!(scope, RevivalScope::Survey(number) if number % SURVEYS_PER_KEY_LISTING != 0);
-    if !(context.tools.lists_sessions(target) || has_keys && is_turn) {
+    let is_database = context.tools.lists_sessions(target);
+    if !(is_database || is_turn) {
         return Ok(());
     }
+    let can_be_shown = |login: &EndedLogin| {
+        let version = state.versions().get(&(login.credential.clone(), login.version));
+        is_database || has_keys || version.is_some_and(|version| version.listed_as().is_some())
+    };
     let mut credentials: Vec<_> = run_blocking(|| {
         let selected =
             state.credentials_at(name).into_iter().filter_map(|name| state.credentials().get(name));
         let selected =
             selected.filter(|row| !matches!(scope, RevivalScope::Credential(only) if *only != row.name));
         selected
-            .map(|row| (row.strategy.clone(), state.ended_logins_of(row)))
+            .map(|row| {
+                (
+                    row.strategy.clone(),
+                    Vec::from_iter(state.ended_logins_of(row).into_iter().filter(can_be_shown)),
+                )
+            })
             .filter(|(_, ended)| !ended.is_empty())
             .collect()
     });
     if credentials.is_empty() {
         return Ok(());
     }
-    if has_keys {
+    if !is_database {
         let listing =
             if let RevivalScope::Survey(number) = scope { number / SURVEYS_PER_KEY_LISTING } else { 0 };
         let first = usize::try_from(listing).unwrap_or_default().wrapping_mul(ACCOUNTS_PER_KEY_LISTING)
@@ -73,7 +84,7 @@ pub(super) async fn check_ended_logins(
 async fn report(
     context: &ServiceContext,
     state: &State,
-    mut logins: Vec<model::evidence::EndedLogin>,
+    mut logins: Vec<EndedLogin>,
 ) -> Result<(), SurveyError> {
     logins.retain(|login| state.is_revival_news(login));
     for part in logins.chunks(MAX_LOGINS_PER_COMMAND) {

@@ -320,6 +320,7 @@ fn grant_subject(
         is_confined: state.lease_requires_narrow_role(grant),
         login,
         valid_until: grant.expires.unwrap_or(Time(0)),
+        accepted: state.keeps_evidence().then(|| grant.acceptances()),
     };
     Ok((StepSubject::Grant(subject), find_target(state, &grant.target)?))
 }

@@ -114,12 +114,11 @@ impl TrialRotation<'_> {
             }
         }
         self.run_to_completion(Step::Verify, self.rotation(Some(&old), &[])).await?;
-        let login = EndedLogin {
-            credential: self.name.clone(),
-            version: old.number,
-            principal: old.login.principal.clone(),
-        };
-        let Some(found) = self.find_revived(&login).await?.filter(|_| !is_same_user) else {
+        let key_name = self.suite.tools.key_name(&self.suite.target, &old.login);
+        let is_listed = key_name.is_some() || !is_same_user;
+        let principal = key_name.unwrap_or_else(|| old.login.principal.clone());
+        let login = EndedLogin { credential: self.name.clone(), version: old.number, principal };
+        let Some(found) = self.find_revived(&login).await?.filter(|_| is_listed) else {
             let outcome = self
                 .run_once(
                     &self

@@ -13,7 +13,7 @@ use model::{
 use secrecy::SecretString;
 
 use crate::{
-    Fault, KeyRules, KindDocs, KindSource, Material, NodeSettings, Provider, RetireRequest,
+    Fault, KeyRules, KindDocs, KindSource, Login, Material, NodeSettings, Provider, RetireRequest,
     adoption::Adoptable,
     key_ring::{InvalidValueError, KeyRing, RenderedRing},
     kinds::registry,
@@ -144,6 +144,12 @@ pub trait TargetKind: Send + Sync {
     fn weakness(&self, value: &Material) -> Option<String> {
         let is_short = (1..MIN_PASSWORD_CHARS).contains(&value.get(PASSWORD).chars().count());
         is_short.then(|| format!("it has fewer than {MIN_PASSWORD_CHARS} characters"))
+    }
+
+    /// The name, of the form `ACCOUNT/ID`, under which [`crate::Inspector::enabled_users`] knows one of the several keys
+    /// that Revolve generates for an account.
+    fn key_name(&self, _: &Login) -> Option<String> {
+        None
     }
 
     /// The fields of a value that are not secret, such as a certificate.

@@ -12,6 +12,9 @@ use crate::session::KafkaSession;
 const CONNECTIONS_STAY_OPEN: &str = "Kafka cannot close a user's connections, so they keep their access after a \
                                      password is retired: set `connections.max.reauth.ms` on every broker";
 
+/// The highest number of SCRAM iterations that Kafka accepts.
+const MAX_ITERATIONS: u32 = 16_384;
+
 pub struct KafkaCluster {
     pub connector: Connector,
     pub mechanism: ScramMechanism,
@@ -74,19 +77,18 @@ impl ScramCluster for KafkaCluster {
         Ok(issues)
     }
 
-    /// Replaces the credential of each mechanism, or the old password would still work with the other one. Kafka takes
-    /// one change per user and request. The probed mechanism comes last, so a probe succeeds only after all changes.
     async fn set_password(&self, login: &Login) -> Result<bool, Fault> {
-        let mut session = self.open_admin().await?;
-        let mut credentials = session.list_credentials(&login.principal).await?;
-        credentials.sort_by_key(|credential| credential.mechanism == self.mechanism);
-        for (index, credential) in credentials.iter().enumerate() {
-            let result = session.replace_credential(credential, login).await;
-            result.map_err(
-                |fault| if index == 0 { fault } else { Fault { effect: Effect::Unknown, ..fault } },
-            )?;
-        }
-        Ok(!credentials.is_empty())
+        self.replace_credentials(login, |iterations| iterations & !1).await
+    }
+
+    /// Kafka reveals nothing of a credential but its number of iterations, so an odd number is the mark.
+    async fn disable(&self, discarded: &Login) -> Result<bool, Fault> {
+        self.replace_credentials(discarded, |iterations| iterations.min(MAX_ITERATIONS - 1) | 1).await
+    }
+
+    async fn is_enabled(&self, user: &str) -> Result<bool, Fault> {
+        let credentials = self.open_admin().await?.list_credentials(user).await?;
+        Ok(credentials.iter().any(|credential| credential.iterations % 2 == 0))
     }
 
     /// Kafka has no request for this.
@@ -112,6 +114,22 @@ impl ScramCluster for KafkaCluster {
 }
 
 impl KafkaCluster {
+    /// Replaces the credential of each mechanism, or the old password would still work with the other one. Kafka takes
+    /// one change per user and request. The probed mechanism comes last, so a probe succeeds only after all changes.
+    async fn replace_credentials(&self, login: &Login, iterations: fn(u32) -> u32) -> Result<bool, Fault> {
+        let mut session = self.open_admin().await?;
+        let mut credentials = session.list_credentials(&login.principal).await?;
+        credentials.sort_by_key(|credential| credential.mechanism == self.mechanism);
+        for (index, credential) in credentials.iter_mut().enumerate() {
+            credential.iterations = iterations(credential.iterations);
+            let result = session.replace_credential(credential, login).await;
+            result.map_err(
+                |fault| if index == 0 { fault } else { Fault { effect: Effect::Unknown, ..fault } },
+            )?;
+        }
+        Ok(!credentials.is_empty())
+    }
+
     async fn open(&self, broker: &Endpoint, login: &Login) -> Result<KafkaSession, Fault> {
         self.connector
             .open(broker, |connection| KafkaSession::log_in(connection, self.mechanism, login))

@@ -48,7 +48,7 @@ pub struct ClusterDescription {
 pub struct ScramCredential {
     pub mechanism: ScramMechanism,
     mechanism_id: u8,
-    iterations: u32,
+    pub iterations: u32,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

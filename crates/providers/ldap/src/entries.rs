@@ -194,6 +194,20 @@ pub async fn retire(session: &mut LdapSession, directory: DirectoryKind, dn: &st
     }
 }
 
+/// Whether an entry differs from what [`retire`] leaves. `None` if its passwords cannot be read.
+pub async fn is_enabled(
+    session: &mut LdapSession,
+    directory: DirectoryKind,
+    dn: &str,
+) -> Result<Option<bool>, Fault> {
+    if directory == DirectoryKind::ActiveDirectory {
+        return Ok(Some(enable_change(session, dn, false).await?.is_some()));
+    }
+    let values = read_password_values(session, dn).await?;
+    Ok((!values.is_empty())
+        .then(|| values.iter().any(|value| *value.as_bytes() != password::unusable_hash())))
+}
+
 fn random_password() -> Password {
     Password::generate(&SecretPolicy::default())
 }

@@ -11,8 +11,11 @@ use provider_sdk::{
 use crate::{
     DEFAULT_PORT,
     preflight::{self, AdminPrivileges, CANNOT_LOG_OUT},
-    session::{ADMIN_DATABASE, MongoSession, is_set, malformed, read_documents, read_strings},
+    session::{ADMIN_DATABASE, MECHANISM, MongoSession, is_set, malformed, read_documents, read_strings},
 };
+
+/// The member of a user's `customData` that marks it as disabled.
+const DISABLED_SALT: &str = "revolveDisabledSalt";
 
 pub struct MongoCluster {
     pub connector: Connector,
@@ -57,6 +60,27 @@ impl ScramCluster for MongoCluster {
         Ok(true)
     }
 
+    /// Every new password has a new salt, so the mark is the salt of the discarded one.
+    async fn disable(&self, discarded: &Login) -> Result<bool, Fault> {
+        let (name, exists) = (&discarded.principal, self.set_password(discarded).await?);
+        let (mut session, database) = (self.open_admin().await?, self.database_of(name));
+        if AdminPrivileges::read(&mut session).await?.allows("changeCustomData", database, "")?
+            && let Some((Some(salt), mut data)) = self.read_salt_and_data(&mut session, name).await?
+        {
+            data.insert(DISABLED_SALT, salt);
+            let command = doc! { "updateUser": name, "customData": data, "writeConcern": self.majority_write_concern() };
+            session.run(database, command).await?;
+        }
+        Ok(exists)
+    }
+
+    async fn is_enabled(&self, user: &str) -> Result<bool, Fault> {
+        let found = self.read_salt_and_data(&mut self.open_admin().await?, user).await?;
+        Ok(found.is_some_and(|(salt, data)| {
+            salt.is_none() || salt.as_deref() != data.get_str(DISABLED_SALT).ok()
+        }))
+    }
+
     /// A connection is logged out once its user's `userId` has changed. Dropping and recreating the user has the same
     /// effect, but a crash between the two would lose its roles.
     async fn log_out(&self, user: &str) -> Result<(), Fault> {
@@ -96,6 +120,23 @@ impl MongoCluster {
         let command = doc! { "usersInfo": name, "showAuthenticationRestrictions": true };
         let response = session.run(self.database_of(name), command).await?;
         Ok(read_documents(&response, "users")?.pop().map(RawDocument::to_owned))
+    }
+
+    /// Returns the salt of the user's password and its `customData`, if the user exists.
+    async fn read_salt_and_data(
+        &self,
+        session: &mut MongoSession,
+        name: &str,
+    ) -> Result<Option<(Option<String>, Document)>, Fault> {
+        let response =
+            session.run(self.database_of(name), doc! { "usersInfo": name, "showCredentials": true }).await?;
+        let Some(user) = read_documents(&response, "users")?.pop() else { return Ok(None) };
+        let salt = user
+            .get_document("credentials")
+            .and_then(|all| all.get_document(MECHANISM.name())?.get_str("salt"));
+        let data =
+            user.get_document("customData").ok().map(Document::try_from).transpose().map_err(malformed)?;
+        Ok(Some((salt.ok().map(str::to_owned), data.unwrap_or_default())))
     }
 
     async fn open(&self, server: &Endpoint, login: &Login) -> Result<MongoSession, Fault> {

@@ -59,6 +59,7 @@ impl TargetKind for MongoDb {
                 "`viewUser` and `changePassword` on `database`, for a user that is defined in `admin`",
                 "`replSetGetConfig` on the cluster, for a replica set",
                 "`update` on `admin.system.users`, to log out open connections",
+                "`changeCustomData` on `database`, to notice when a retired user gets a password again",
             ],
             notes: &[
                 "A `single-user` rotation does not log out open connections.",

@@ -81,7 +81,7 @@ impl AdminPrivileges {
     }
 
     /// An empty `collection` means the database itself, which does not include its system collections.
-    fn allows(&self, action: &str, database: &str, collection: &str) -> Result<bool, Fault> {
+    pub fn allows(&self, action: &str, database: &str, collection: &str) -> Result<bool, Fault> {
         let info = self.0.get_document("authInfo").map_err(malformed)?;
         for privilege in read_documents(info, "authenticatedUserPrivileges")? {
             let resource = privilege.get_document("resource").map_err(malformed)?;

@@ -39,6 +39,12 @@ pub trait ScramCluster: Send + Sync {
     /// Returns `false` if the user does not exist.
     async fn set_password(&self, login: &Login) -> Result<bool, Fault>;
 
+    /// Like `set_password`, for a password that is not kept. Also marks the user for `is_enabled`.
+    async fn disable(&self, discarded: &Login) -> Result<bool, Fault>;
+
+    /// Whether the user has any password but the one from `disable`.
+    async fn is_enabled(&self, user: &str) -> Result<bool, Fault>;
+
     /// Logs out the user's connections at all members, if the cluster allows that.
     async fn log_out(&self, user: &str) -> Result<(), Fault>;
 

@@ -1,6 +1,6 @@
 //! The operations of a target, in terms of a [`ScramCluster`].
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -93,7 +93,7 @@ impl Provider for ScramProvider {
         }
         let name = &request.login.principal;
         let discarded = Login::new(name, Password::generate(&SecretPolicy::default()));
-        Ok(match self.0.set_password(&discarded).await? {
+        Ok(match self.0.disable(&discarded).await? {
             true => format!("replaced the password of `{name}` with a random one that is not kept"),
             false => format!("user `{name}` does not exist"),
         })
@@ -162,6 +162,14 @@ impl AccountControl for ScramProvider {
 
 #[async_trait]
 impl Inspector for ScramProvider {
+    async fn enabled_users(&self, users: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
+        let mut enabled = BTreeSet::new();
+        for user in users {
+            enabled.extend(self.0.is_enabled(user).await?.then(|| user.clone()));
+        }
+        Ok(Some(enabled))
+    }
+
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         self.0.describe_open_connections().await.map(Some)
     }

@@ -1,11 +1,14 @@
 //! The format of `authorized_keys`. The file is handled as bytes, so that other lines stay exactly as they are.
 
+use russh::keys::{HashAlg, parse_public_key_base64};
+
 /// The comment on the lines that Revolve writes.
 const COMMENT: &str = "managed-by-revolve";
 
 /// A line that authorizes a certain key.
 pub(crate) struct KeyEntry<'a> {
     pub(crate) options: &'a [u8],
+    data: &'a [u8],
     pub(crate) is_managed: bool,
 }
 
@@ -27,6 +30,13 @@ pub(crate) fn without_key(file: &[u8], public_key: &str) -> Vec<u8> {
     lines(file).filter(|line| match_line(line, public_key).is_none()).flatten().copied().collect()
 }
 
+/// Returns the public key that has this fingerprint, if the file has it.
+pub(crate) fn find_by_fingerprint(file: &[u8], fingerprint: &str) -> Option<String> {
+    let mut keys = lines(file)
+        .filter_map(|line| parse_public_key_base64(str::from_utf8(parse_line(line)?.data).ok()?).ok());
+    keys.find(|key| key.fingerprint(HashAlg::Sha256).to_string() == fingerprint)?.to_openssh().ok()
+}
+
 /// Whether sshd would read all of `text`, and nothing after it, as the options of a key.
 pub(crate) fn is_options_field(text: &str) -> bool {
     text.starts_with(|c: char| c.is_ascii_alphabetic())
@@ -38,16 +48,21 @@ fn lines(file: &[u8]) -> impl Iterator<Item = &[u8]> {
     file.split_inclusive(|byte| *byte == b'\n')
 }
 
-/// Parses `[OPTIONS] TYPE DATA [COMMENT]`. Only the data is compared, because the type of an RSA key has aliases.
+/// Only the data is compared, because the type of an RSA key has aliases.
 fn match_line<'a>(line: &'a [u8], public_key: &str) -> Option<KeyEntry<'a>> {
     let data = public_key.split_once(' ')?.1.as_bytes();
+    parse_line(line).filter(|entry| entry.data == data)
+}
+
+/// Parses `[OPTIONS] TYPE DATA [COMMENT]`.
+fn parse_line(line: &[u8]) -> Option<KeyEntry<'_>> {
     let line = Some(line.trim_ascii()).filter(|line| !line.starts_with(b"#"))?;
     let is_key_type = |field: &[u8]| {
         ["ssh-", "ecdsa-", "rsa-", "sk-"].iter().any(|prefix| field.starts_with(prefix.as_bytes()))
     };
     let (options, key) = if is_key_type(line) { (&[][..], line) } else { split_field(line) };
-    let (found, comment) = split_field(split_field(key).1);
-    (found == data).then_some(KeyEntry { options, is_managed: comment == COMMENT.as_bytes() })
+    let (data, comment) = split_field(split_field(key).1);
+    Some(KeyEntry { options, data, is_managed: comment == COMMENT.as_bytes() })
 }
 
 /// Splits at the first whitespace that is not in double quotes.

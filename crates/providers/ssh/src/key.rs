@@ -72,6 +72,11 @@ impl SshKey {
         self.private.fingerprint(HashAlg::Sha256).to_string()
     }
 
+    /// Names the key after its value is erased.
+    pub(crate) fn name_at(&self, account: &str) -> String {
+        format!("{account}/{}", self.fingerprint())
+    }
+
     fn new(private: PrivateKey) -> Result<Self, SshKeyError> {
         let algorithm = private.algorithm();
         if !matches!(algorithm, Algorithm::Ed25519 | Algorithm::Ecdsa { .. } | Algorithm::Rsa { .. }) {
@@ -82,4 +87,9 @@ impl SshKey {
         let private = PrivateKey::new(private.key_data().clone(), "")?;
         Ok(Self { public: private.public_key().to_openssh()?, private: Arc::new(private) })
     }
+}
+
+/// Returns the account and the fingerprint in a result of [`SshKey::name_at`].
+pub(crate) fn split_key_name(name: &str) -> Option<(&str, &str)> {
+    name.split_once('/')
 }

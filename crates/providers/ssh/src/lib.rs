@@ -18,7 +18,7 @@ use model::resource::{
 };
 use provider::SshProvider;
 use provider_sdk::{
-    Capabilities, Fault, KeyRules, KindDocs, Material, NodeSettings, Provider, TargetAddress, Tested,
+    Capabilities, Fault, KeyRules, KindDocs, Login, Material, NodeSettings, Provider, TargetAddress, Tested,
     ValueOrigin,
     key_ring::InvalidValueError,
     params::{KindDescription, ParamError},
@@ -95,6 +95,10 @@ impl TargetKind for Ssh {
         let key = russh::keys::PublicKey::from_openssh(value.get(PUBLIC_KEY)).ok()?;
         let bits = key.key_data().rsa()?.key_size();
         (bits < 2048).then(|| format!("it is an RSA key of only {bits} bits"))
+    }
+
+    fn key_name(&self, login: &Login) -> Option<String> {
+        Some(SshKey::of_login(login).ok()?.name_at(&login.principal))
     }
 
     fn public_fields(&self) -> &'static [&'static str] {

@@ -1,17 +1,20 @@
 //! The operations of an `ssh` target. Each one runs on all hosts concurrently.
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use futures::future::join_all;
 use model::process::attempt::FailureClass;
 use provider_sdk::{
-    ClosedSessions, Fault, Inspector, InstallRequest, Login, PlaceKind, PreflightIssue, Probe, Provider,
-    Requirements, RetireRequest, TargetPlace, Topology, Verification, preflight::fail_if_blocking,
+    AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, Login, PlaceKind, PreflightIssue,
+    Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology, Verification,
+    preflight::fail_if_blocking, provider::unknown_password_fault,
 };
 
 use crate::{
-    authorized_keys::{with_key, without_key},
+    authorized_keys::{find_by_fingerprint, with_key, without_key},
     connection::{HostError, SshConnection},
-    key::SshKey,
+    key::{SshKey, split_key_name},
     key_file::KeyFile,
     settings::{SshHost, SshSettings},
 };
@@ -83,9 +86,16 @@ impl Provider for SshProvider {
     /// that it is gone, because a `from` option may refuse only Revolve.
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
         let mut closed = ClosedSessions::default();
+        if split_key_name(&request.login.principal).is_some() {
+            return Ok(closed);
+        }
         let results = self.remove_key(request).await?.into_iter();
         closed.missed.extend(results.filter_map(|(host, result)| Some((host, result.err()?.to_string()))));
         Ok(closed)
+    }
+
+    fn accounts(&self) -> &dyn AccountControl {
+        self
     }
 
     fn inspector(&self) -> &dyn Inspector {
@@ -120,7 +130,44 @@ impl Topology for SshProvider {
 }
 
 #[async_trait]
+impl AccountControl for SshProvider {
+    /// Removes a key that is known only by its name.
+    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
+        let (account, fingerprint) =
+            split_key_name(&stand_in.principal).ok_or_else(unknown_password_fault)?;
+        let change = &|content: &[u8]| match find_by_fingerprint(content, fingerprint) {
+            Some(key) => without_key(content, &key),
+            None => content.to_vec(),
+        };
+        let results = self
+            .on_each_host(|host| async move { KeyFile::open(self, host, account).await?.edit(change).await });
+        Ok(format!("removed key {fingerprint} on {}", summarize(&results.await, true)?))
+    }
+}
+
+#[async_trait]
 impl Inspector for SshProvider {
+    async fn enabled_users(&self, names: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
+        let own_key = self.login_key.name_at(&self.settings.login_user);
+        let keys: Vec<_> = names
+            .iter()
+            .filter(|name| **name != own_key)
+            .filter_map(|name| Some((name, split_key_name(name)?)))
+            .collect();
+        let mut enabled = BTreeSet::new();
+        for account in BTreeSet::from_iter(keys.iter().map(|(_, (account, _))| *account)) {
+            let files = self.on_each_host(|host| KeyFile::open(self, host, account)).await;
+            summarize(&files, true)?;
+            for file in files.iter().filter_map(|(_, file)| file.as_ref().ok()) {
+                let listed = keys.iter().filter(|(_, key)| {
+                    key.0 == account && find_by_fingerprint(&file.content, key.1).is_some()
+                });
+                enabled.extend(listed.map(|(name, _)| (*name).clone()));
+            }
+        }
+        Ok(Some(enabled))
+    }
+
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         Ok(Some(
             "SSH connections that were opened with the key stay open: close them on the hosts".to_owned(),

@@ -2,12 +2,11 @@
 
 use model::{
     process::attempt::{FailureClass, Liveness, ProbeResult, Step, StepOutcome},
-    process::grant::Grant,
     sealed::associated,
 };
-use provider_sdk::{Effect, Fault, Login, Probe, Provider, RetireRequest, TEMPORARY_PREFIX, TemporaryUser};
+use provider_sdk::{Effect, Fault, Provider, RetireRequest, TEMPORARY_PREFIX, TemporaryUser};
 
-use super::{StepTools, describe_closed_sessions, done, join_notes, no_such_step, retry_delay};
+use super::{StepTools, describe_closed_sessions, done, grant_proof, no_such_step, retry_delay};
 use crate::{
     crash::crash_point,
     task::{GrantContext, StepTask},
@@ -53,18 +52,17 @@ pub(super) async fn step(
             };
             let note = provider.temporary_users().install_user(&temporary).await?;
             crash_point!("grant.install.done");
-            provider.verify(login).await.map_err(after_install)?;
-            Ok(done(note))
+            grant_proof::verify(grant, login, provider, Some(note)).await.map_err(after_install)
         }
         Step::Probe => Ok(StepOutcome::Probed(ProbeResult {
             candidate: provider.probe(login).await.liveness(),
             current: Liveness::Absent,
             retry_after: retry_delay(task, tools, FailureClass::Unreachable),
         })),
-        Step::Verify => provider.verify(login).await.map(|verified| done(verified.note)),
+        Step::Verify => grant_proof::verify(grant, login, provider, None).await,
         Step::Retire => provider.retire(&request).await.map(done),
         Step::Sever => sever(&request, provider).await,
-        Step::ProveRefused => prove_refused(task, grant, tools, login, provider).await,
+        Step::ProveRefused => grant_proof::prove_refused(task, grant, tools, login, provider).await,
         Step::Remove => provider.temporary_users().remove_user(&login.principal, &grant.role).await.map(done),
         Step::Prepare | Step::Publish | Step::Rollback | Step::Watch => Err(no_such_step(task.step, "grant")),
     }
@@ -78,41 +76,6 @@ async fn sever(request: &RetireRequest<'_>, provider: &dyn Provider) -> Result<S
     } else {
         Err(Fault::unreachable(describe_closed_sessions(&closed)))
     }
-}
-
-/// Requires a response from every place. Nothing else waits for a grant to end, so it can keep retrying.
-async fn prove_refused(
-    task: &StepTask,
-    grant: &GrantContext,
-    tools: &dyn StepTools,
-    login: &Login,
-    provider: &dyn Provider,
-) -> Result<StepOutcome, Fault> {
-    let name = &login.principal;
-    let mut notes = Vec::new();
-    let probes = provider.probe_everywhere(login).await;
-    for (place, probe) in probes.clone() {
-        let place_suffix = if place.is_empty() { place } else { format!(" at {place}") };
-        let message = match probe {
-            Probe::Refused(reason) | Probe::Untestable(reason) => {
-                notes.push(format!("`{name}`{place_suffix}: {reason}"));
-                continue;
-            }
-            Probe::Unknown(fault) => return Err(fault),
-            Probe::Live => format!("`{name}` still logs in{place_suffix}"),
-            Probe::Admitted(reason) => {
-                format!("the password of `{name}` is still accepted{place_suffix}: {reason}")
-            }
-        };
-        let retry_after = retry_delay(task, tools, FailureClass::Retryable);
-        return Ok(StepOutcome::StillLive { message, retry_after });
-    }
-    let is_tested = probes.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_)));
-    let note = format!("{}{}", if is_tested { "" } else { Grant::UNTESTED_PREFIX }, join_notes(notes));
-    if grant.id.is_lease() {
-        return Ok(super::ended_lease::refusal_outcome(note, probes, login, provider).await);
-    }
-    Ok(done(note))
 }
 
 fn prepare(task: &StepTask, grant: &GrantContext, tools: &dyn StepTools) -> Result<StepOutcome, Fault> {

@@ -5,9 +5,9 @@
 
 mod certificate;
 mod check;
-mod ended_lease;
 mod former_server;
 mod grant;
+mod grant_proof;
 mod inherited;
 mod key_lookup;
 pub(crate) mod key_ring;
@@ -38,7 +38,7 @@ use model::{
 };
 pub use places::list_places;
 use provider_sdk::{
-    Capabilities, ClosedSessions, Effect, Fault, KeyRules, Material, NodeSettings, Password, Provider,
+    Capabilities, ClosedSessions, Effect, Fault, KeyRules, Login, Material, NodeSettings, Password, Provider,
     store::Store, target,
 };
 use rand::{
@@ -79,6 +79,11 @@ pub trait StepTools: Send + Sync {
 
     fn lists_sessions(&self, target: &Target) -> bool {
         target::find_target_kind(&target.provider).is_ok_and(target::TargetKind::can_list_sessions)
+    }
+
+    /// See [`target::TargetKind::key_name`].
+    fn key_name(&self, target: &Target, login: &Login) -> Option<String> {
+        target::find_target_kind(&target.provider).ok()?.key_name(login)
     }
 
     async fn store(&self, placement: &StorePlacement) -> Result<Box<dyn Store>, Fault>;

@@ -4,13 +4,13 @@
 //!   value, or it gets no response, the refused value must have been accepted there before.
 //! - If the target declares a delay, a refusal is provisional until that has passed and the tests have agreed for a while.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::{OptionFuture, join};
 use model::{
     evidence::{PlaceTest, RefusalControl},
     process::attempt::{FailureClass, PlaceObservation, PlaceStatus, StepOutcome, VersionObservation},
-    time::Span,
+    time::{Span, Time},
 };
 use provider_sdk::{Fault, KeyRules, Login, Probe, Provider};
 
@@ -23,6 +23,8 @@ const LAST_TEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a value is kept while its refusal has no control, and the bounds of the pause between its tests.
 const CONTROL_PATIENCE: Span = Span::days(1);
 const CONTROL_PAUSES: (Span, Span) = (Span(500), Span::minutes(15));
+
+pub(super) const NO_CONTROL: &str = "this test has not accepted any value here";
 
 pub(super) type PlaceProbes = Vec<(String, Probe)>;
 
@@ -78,7 +80,16 @@ pub(super) async fn prove_refused(
     let (mut notes, mut places) = (Vec::new(), Vec::new());
     for (version, probes) in tested? {
         let name = &version.login.principal;
-        for observation in judge.judge(version.number, name, probes) {
+        let mut observations = judge.judge(version.number, name, probes);
+        if let [first, ..] = &mut observations[..]
+            && first.found == PlaceStatus::Refused
+        {
+            match revived::name_to_watch(task, rotation, tools, provider, &version.login).await {
+                Ok(listed_as) => first.test.listed_as = listed_as,
+                Err(fault) => notes.push(format!("a return of `{name}` will not be noticed: {fault}")),
+            }
+        }
+        for observation in observations {
             if observation.found == PlaceStatus::Works && observation.test.repeat_after.is_none() {
                 let message = describe_acceptance(task, version.number, name, &observation);
                 return Ok(StepOutcome::StillLive {
@@ -91,7 +102,7 @@ pub(super) async fn prove_refused(
         }
     }
     let without_values = RefusalJudge { current: None, ..judge };
-    for (login, probe) in revived::probe_all(rotation, rules, provider).await? {
+    for (login, probe) in revived::probe_all(task, rotation, tools, provider).await? {
         for observation in without_values.judge(login.version, &login.principal, vec![(String::new(), probe)])
         {
             notes.push(describe(&login.principal, &observation));
@@ -161,11 +172,8 @@ impl<'a> RefusalJudge<'a> {
             Some(Probe::Refused(_)) => return Err("the same test refuses the current value too"),
             Some(Probe::Unknown(_) | Probe::Untestable(_)) | None => {}
         }
-        let accepted = &self.rotation.proof.evidence_of(version).accepted;
-        let before = accepted.get(place).or_else(|| accepted.get("").filter(|_| is_only_place));
-        before
-            .map(|at| RefusalControl::AcceptedBefore(*at))
-            .ok_or("this test has not accepted any value here")
+        accepted_before(&self.rotation.proof.evidence_of(version).accepted, place, is_only_place)
+            .ok_or(NO_CONTROL)
     }
 
     fn controlled_refusal(
@@ -225,6 +233,15 @@ impl<'a> RefusalJudge<'a> {
     }
 }
 
+pub(super) fn accepted_before(
+    accepted: &BTreeMap<String, Time>,
+    place: &str,
+    is_only_place: bool,
+) -> Option<RefusalControl> {
+    let before = accepted.get(place).or_else(|| accepted.get("").filter(|_| is_only_place));
+    before.map(|at| RefusalControl::AcceptedBefore(*at))
+}
+
 /// Whether the version was retired before any test had accepted it, at a target where new values need time.
 fn may_come_to_life(rotation: &RotationContext, version: u32, rules: KeyRules) -> bool {
     rules.usable_after > Span(0)
@@ -238,12 +255,17 @@ fn refusal_delay(rotation: &RotationContext, version: u32, rules: KeyRules) -> S
     rules.refused_after.max(to_come_to_life)
 }
 
-fn describe(name: &str, PlaceObservation { place, found, note, .. }: &PlaceObservation) -> String {
+pub(super) fn describe(name: &str, PlaceObservation { place, found, note, .. }: &PlaceObservation) -> String {
     let status = if *found == PlaceStatus::Refused { String::new() } else { format!("{}, ", found.as_str()) };
     format!("`{name}`{}: {status}{note}", place_suffix(place))
 }
 
-fn describe_acceptance(task: &StepTask, version: u32, name: &str, observation: &PlaceObservation) -> String {
+pub(super) fn describe_acceptance(
+    task: &StepTask,
+    version: u32,
+    name: &str,
+    observation: &PlaceObservation,
+) -> String {
     let place = place_suffix(&observation.place);
     match observation.note.as_str() {
         "" if task.target.profile().has_key_ring => {

@@ -4,12 +4,12 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use model::{evidence::EndedLogin, resource::credential::Strategy};
-use provider_sdk::{Fault, KeyRules, Probe, Provider, ValueOrigin};
+use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, ValueOrigin};
 
 use super::{StepTools, keys::list_key_ids};
 use crate::{
     deadline::timeout,
-    task::{RotationContext, TargetCheck},
+    task::{RotationContext, StepTask, TargetCheck},
     thread_pool,
 };
 
@@ -31,7 +31,9 @@ pub async fn find_revived(
         let own_logins = credentials.iter().flat_map(|(strategy, logins)| {
             logins.iter().filter(move |login| {
                 let user = login.principal.as_str();
-                Some(user) != admin && (is_issued || strategy.usernames().contains(&user))
+                let account = user.split_once('/').map_or(user, |(account, _)| account);
+                let users = strategy.usernames();
+                Some(user) != admin && (is_issued || users.contains(&user) || users.contains(&account))
             })
         });
         let logins: Vec<_> = own_logins.cloned().collect();
@@ -44,15 +46,40 @@ pub async fn find_revived(
     thread_pool::run(secrets, async move { timeout(within, query).await.map_err(timed_out)? }).await?
 }
 
+/// Returns the name of a retired login if the target shows it as disabled. Some can show that only with certain rights or
+/// settings, and would otherwise be taken to have enabled it again. Databases and key services always can.
+pub(super) async fn name_to_watch(
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
+    provider: &dyn Provider,
+    login: &Login,
+) -> Result<Option<String>, Fault> {
+    let name = tools.key_name(&task.target, login).unwrap_or_else(|| login.principal.clone());
+    if !rotation.proof.keeps_evidence
+        || tools.lists_sessions(&task.target)
+        || tools.capabilities(&task.target)?.origin == ValueOrigin::Issued
+        || rotation.survivor.as_ref().is_some_and(|survivor| survivor.login.principal == name)
+    {
+        return Ok(None);
+    }
+    let enabled = provider.inspector().enabled_users(&[name.clone()].into()).await?;
+    Ok(enabled.is_some_and(|enabled| enabled.is_empty()).then_some(name))
+}
+
 /// Asks about the logins that the rotation ends a second time, and returns the answers in the form of a test.
 pub(super) async fn probe_all<'a>(
+    task: &StepTask,
     rotation: &'a RotationContext,
-    rules: KeyRules,
+    tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<Vec<(&'a EndedLogin, Probe)>, Fault> {
     let (logins, accounts) = (&rotation.proof.revived, rotation.strategy.usernames());
-    let Some(first) = logins.first() else { return Ok(Vec::new()) };
-    let are_keys = !accounts.contains(&first.principal.as_str());
+    if logins.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (rules, are_keys) =
+        (tools.key_rules(&task.target), tools.capabilities(&task.target)?.origin == ValueOrigin::Issued);
     let enabled = enabled_principals(logins, are_keys.then_some(accounts), rules, provider).await?;
     let to_probe =
         |login: &EndedLogin| match enabled.as_ref().map(|enabled| enabled.contains(&login.principal)) {

@@ -1,12 +1,15 @@
 //! Undoes what an aborted rotation has done, and nothing more.
 
-use model::process::attempt::{StepOutcome, UnfinishedStep};
+use model::{
+    process::attempt::{StepOutcome, UnfinishedStep},
+    time::Span,
+};
 use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, RetireRequest, ValueOrigin};
 
 use super::{
     StepTools, describe_closed_sessions, done, join_notes,
     keys::{describe_lost_token, list_key_ids, overwrites_current, retire_unrecorded_keys},
-    placeholder,
+    placeholder, proof,
     rotation::{
         admin_not_disabled, bundle, candidate, disables_admin, install_request, next_user, with_store_context,
     },
@@ -90,6 +93,14 @@ async fn retire_candidate(
     {
         return Ok(waiting);
     }
+    let restored = match current {
+        Some(version) => format!("version {} logs in", version.number),
+        None => "there was no version before".to_owned(),
+    };
+    if rotation.proof.keeps_evidence && !task.target.profile().is_certificate {
+        notes.push(restored);
+        return prove_candidate_refused(task, rotation, tools, provider, notes).await;
+    }
     for _ in 0..steady::tests_per_round(rules.refused_after) {
         match tools.provider(&task.target, task.access.as_ref())?.probe(&candidate.login).await {
             Probe::Refused(_) => {}
@@ -104,11 +115,31 @@ async fn retire_candidate(
             Probe::Untestable(reason) => return Err(Fault::permanent(reason)),
         }
     }
-    notes.push(match current {
-        Some(version) => format!("version {} logs in", version.number),
-        None => "there was no version before".to_owned(),
-    });
+    notes.push(restored);
     Ok(done(join_notes(notes)))
+}
+
+/// Tests the candidate like any retired version. If a result is provisional, a follow-up rotation repeats the test.
+async fn prove_candidate_refused(
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
+    provider: &dyn Provider,
+    mut notes: Vec<String>,
+) -> Result<StepOutcome, Fault> {
+    let retirement = RotationContext {
+        retiring: vec![candidate(rotation)?.clone()],
+        survivor: rotation.current.clone(),
+        waited: Span(0),
+        ..rotation.clone()
+    };
+    let outcome = proof::prove_refused(task, &retirement, tools, provider).await?;
+    if let StepOutcome::StillLive { message, .. } = outcome {
+        return Err(Fault::retryable(message));
+    }
+    let StepOutcome::Observed { note, places } = outcome else { return Ok(outcome) };
+    notes.push(note);
+    Ok(StepOutcome::Observed { note: join_notes(notes), places })
 }
 
 /// A target that needs time to know a new key responds to its deletion with "not found", and accepts it later.

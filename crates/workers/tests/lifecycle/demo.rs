@@ -157,6 +157,7 @@ async fn a_temporary_user_is_removed_and_expires_at_the_target() {
         is_confined: false,
         login: None,
         valid_until: Time::MAX,
+        accepted: None,
     };
     for step in [Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove] {
         expect_done(&fixture.grant(step, &grant).await);

@@ -24,6 +24,7 @@ fn lease() -> GrantContext {
         is_confined: false,
         login: Some(Login::new("revolve_bg_7_test", SecretString::from("of-the-temporary-user"))),
         valid_until: Time(4_000_000_000_000),
+        accepted: None,
     }
 }
 

@@ -40,6 +40,7 @@ async fn check_temporary_user(stage: &ProviderFixture, version: i32) {
         is_confined: false,
         login: None,
         valid_until: Time(4_000_000_000_000),
+        accepted: None,
     };
     let StepOutcome::Prepared { principal, sealed } = stage.perform_grant_step(Step::Prepare, &grant).await
     else {

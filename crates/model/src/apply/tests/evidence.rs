@@ -276,3 +276,39 @@ fn a_late_report_does_not_end_a_user_that_a_rotation_has_taken_up_again() {
     assert_eq!(machine.ok_by("system", report), CommandEffect::Unchanged);
     assert!(machine.version(1).refused.is_some());
 }
+
+#[test]
+fn an_aborted_value_is_tested_until_its_refusal_is_final() {
+    let mut machine = at_newest_level(Machine::with_credential(overlapping()));
+    let id = machine.trigger();
+    machine.perform(id, &RENEWAL[..3]);
+    machine.ok(AbortRotation { id, reason: "changed my mind".into() });
+    machine.attempt(Job::Rotation(id), Step::Rollback, observed(2, PlaceStatus::RefusedSoFar, Some(PAUSE)));
+    assert_eq!((machine.rotation(id).stage, machine.credential().current), (RotationStage::Aborted, Some(1)));
+    assert!(machine.version(2).is_refused_so_far() && machine.version(2).refused.is_none());
+
+    let follow_up = machine.credential().owed.unwrap();
+    machine.wait_for_retry(follow_up);
+    machine.attempt(Job::Rotation(follow_up), Step::ProveRefused, observed(2, PlaceStatus::Refused, None));
+    let version = machine.version(2);
+    assert_eq!((version.state, version.refused), (VersionState::Destroyed, Some(machine.now)));
+    assert_eq!(machine.version(1).state, VersionState::Active);
+}
+
+#[test]
+fn one_of_several_keys_of_an_account_is_watched_under_its_own_name() {
+    let mut machine = at_newest_level(Machine::with_credential(overlapping()));
+    let id = compromise(&mut machine);
+    let mut refused = observed(1, PlaceStatus::Refused, None);
+    if let StepOutcome::Observed { places, .. } = &mut refused {
+        places[0].observation.test.listed_as = Some("app/SHA256:x".to_owned());
+    }
+    machine.attempt(Job::Rotation(id), Step::ProveRefused, refused);
+    machine.perform(id, &RENEWAL);
+    let logins = machine.state.ended_logins_of(&machine.credential());
+    assert_eq!(Vec::from_iter(logins.iter().map(|login| &login.principal)), ["app/SHA256:x"]);
+
+    machine.ok(RecordRevivedLogins { logins });
+    assert!(machine.version(1).is_revived() && machine.version(1).refused.is_none());
+    assert_eq!(machine.version(2).state, VersionState::Active);
+}

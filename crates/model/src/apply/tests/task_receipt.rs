@@ -179,3 +179,16 @@ fn records_keep_their_numbers_and_fields() {
     let end = b"\x01\x02\x04\x01\x05\x01\x01p\x01\x00\x01\x01\x01n\x00\x00\x06".as_slice();
     assert_eq!(postcard::to_stdvec(&login).unwrap(), [lease, end].concat());
 }
+
+#[test]
+fn a_refusal_of_a_lease_without_a_control_is_no_proof() {
+    let mut machine = machine();
+    machine.ok(crate::command::RaiseLevel { to: crate::level::Level::NEWEST });
+    let refused = observation("db-1", PlaceStatus::Refused);
+    for (other, is_proven) in [(PlaceStatus::NotProven, false), (PlaceStatus::CannotBeAsked, true)] {
+        let places = vec![observation("db-2", other), refused.clone()];
+        let id = use_once(&mut machine, issue("nightly"), places.clone());
+        assert_eq!(lease(&machine, id).proven_refused_at().is_some(), is_proven);
+        assert_eq!(logins_of(&machine, "nightly").pop().unwrap().places, places);
+    }
+}

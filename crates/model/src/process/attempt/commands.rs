@@ -146,11 +146,12 @@ impl Apply for FinishAttempt {
             let message = format!("attempt {} is not the one in flight for {}", self.fence, self.job);
             return refuse(Code::StaleAttempt, message);
         };
-        // The search for the new version in use is reported from feature level 5 on.
-        let is_early = attempt.step == Step::Watch
-            && matches!(self.outcome, StepOutcome::Observed { .. })
-            && !state.keeps_evidence();
-        if is_early || !self.outcome.is_valid_for(attempt.step) {
+        // These steps report their tests from feature level 5 on. Only a grant tests its login when it installs it.
+        let is_unexpected = matches!(self.outcome, StepOutcome::Observed { .. })
+            && (matches!(attempt.step, Step::Install | Step::Watch | Step::Rollback)
+                && !state.keeps_evidence()
+                || matches!((attempt.step, self.job), (Step::Install, Job::Rotation(_))));
+        if is_unexpected || !self.outcome.is_valid_for(attempt.step) {
             let message = format!("that is not an outcome of `{}`", attempt.step.as_str());
             return refuse(Code::OutcomeMismatch, message);
         }

@@ -341,7 +341,7 @@ impl StepOutcome {
             Self::Probed(_) => matches!(step, Step::Probe),
             Self::StillLive { .. } => matches!(step, Step::ProveRefused),
             Self::Observed { .. } => {
-                matches!(step, Step::Verify | Step::Watch | Step::Retire | Step::Sever | Step::ProveRefused)
+                !matches!(step, Step::Prepare | Step::Probe | Step::Publish | Step::Remove)
             }
             Self::InUse { .. } => matches!(step, Step::Watch),
             Self::Unfinished(unfinished) => unfinished.is_valid_for(step),

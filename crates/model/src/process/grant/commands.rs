@@ -414,7 +414,7 @@ impl State {
         Ok(grant.clone())
     }
 
-    pub(in crate::process) fn known_grant(&self, id: GrantId) -> Result<&Grant, Refusal> {
+    pub(crate) fn known_grant(&self, id: GrantId) -> Result<&Grant, Refusal> {
         self.grants
             .get(&id)
             .ok_or_else(|| Refusal::new(Code::UnknownGrant, format!("there is no grant {id}")))

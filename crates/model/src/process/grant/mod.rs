@@ -55,7 +55,7 @@ pub struct Grant {
     pub progress: StepProgress,
     /// Why the grant ended, and when its teardown began.
     pub ended: Option<(GrantEnd, Time)>,
-    /// When a test login was refused.
+    /// When the tests of its end were completed. [`Self::proven_refused_at`] says whether they prove it.
     #[serde(rename = "refused")]
     pub refused_at: Option<Time>,
     /// The revision of the event that announced the grant's end.
@@ -83,6 +83,8 @@ pub struct Grant {
     /// Whether the requester took the grant without an approver. `decided` is then `None`.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub without_approver: bool,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub evidence: Option<Box<crate::evidence::GrantEvidence>>,
 }
 
 impl Row for Grant {
@@ -153,6 +155,7 @@ impl Grant {
             progress: StepProgress::default(),
             ended: None,
             refused_at: None,
+            evidence: None,
             ended_revision: None,
             revocation: None,
             review: None,

@@ -76,10 +76,7 @@ impl State {
         if let (GrantStage::Remove, StepOutcome::Done { note }) = (stage, outcome) {
             self.add_grant_note(&mut grant, note);
         }
-        if let (GrantStage::ProveRefused, StepOutcome::Done { note }) = (stage, outcome) {
-            if self.keeps_evidence() && note.starts_with(Grant::UNTESTED_PREFIX) {
-                self.add_grant_note(&mut grant, note);
-            }
+        if let (GrantStage::ProveRefused, StepOutcome::Done { .. }) = (stage, outcome) {
             self.mark_grant_refused(&mut grant);
         }
         self.write_grant(grant);

@@ -121,15 +121,23 @@ impl State {
         let (now, keeps_evidence) = (self.now(), self.keeps_evidence());
         let was_published = rotation.published_revision.is_some();
         self.update_versions(rotation, rotation.to, |version| {
-            version.state = VersionState::Destroyed;
-            version.sealed = None;
+            let is_tested = keeps_evidence && !version.places.is_empty() && !version.is_destroyed();
+            version.state = VersionState::Revoked;
             version.revoked.get_or_insert(now);
-            if keeps_evidence {
-                version.places.retain(|place| place.found != PlaceStatus::Works);
-            }
-            if keeps_evidence && was_published {
+            let is_pending = is_tested && version.needs_cleanup();
+            if keeps_evidence && was_published || is_pending {
                 version.evidence_mut().retired = Some(now);
             }
+            if !is_pending {
+                (version.state, version.sealed) = (VersionState::Destroyed, None);
+                if is_tested && version.places.iter().all(|place| place.found == PlaceStatus::Refused) {
+                    version.refused = Some(now);
+                }
+            }
+        });
+        self.schedule_pending_retirements(&Rotation {
+            retiring: Vec::from_iter(rotation.to),
+            ..rotation.clone()
         });
         self.update_versions(rotation, rotation.from, |version| {
             if version.state == VersionState::Tainted {

@@ -221,7 +221,12 @@ impl State {
             StepOutcome::Observed { .. } if rotation.stage == RotationStage::ProveRefused => {
                 self.event_after_proof(rotation)
             }
-            StepOutcome::Observed { .. } if outcome.repeat_after().is_some() => RotationEvent::Unfinished,
+            // An abort leaves further tests to a follow-up rotation.
+            StepOutcome::Observed { .. }
+                if outcome.repeat_after().is_some() && rotation.stage != RotationStage::Rollback =>
+            {
+                RotationEvent::Unfinished
+            }
             StepOutcome::Observed { .. } => RotationEvent::Done,
             StepOutcome::InUse { .. } => RotationEvent::InUse,
             StepOutcome::Unfinished(UnfinishedStep::Irreversible) => RotationEvent::Irreversible,

@@ -18,7 +18,9 @@ impl State {
         } else if let StepOutcome::Observed { places, .. } = outcome {
             self.record_place_statuses(rotation, places);
         } else if matches!(outcome, StepOutcome::Done { .. })
-            && (stage == RotationStage::Sever || stage == RotationStage::Retire && rotation.ring.is_some())
+            && (stage == RotationStage::Sever
+                || stage == RotationStage::Retire && rotation.ring.is_some()
+                || stage == RotationStage::Rollback && rotation.reverting.is_none() && keeps_evidence)
         {
             self.record_place_statuses(rotation, &[]);
         } else if keeps_evidence
@@ -59,6 +61,10 @@ impl State {
             let observed =
                 places.iter().filter(|place| place.version == version.number).take(caps::MAX_PLACES);
             version.places = observed.map(|place| place.observation.truncated()).collect();
+            let names = version.places.iter_mut().filter_map(|place| place.test.listed_as.take());
+            if let Some(name) = Vec::from_iter(names).pop().filter(|name| name.len() <= caps::TEXT_BYTES) {
+                version.evidence_mut().listed_as = Some(name);
+            }
             for current in &mut version.places {
                 let earlier = previous.iter().find(|earlier| earlier.place == current.place);
                 let is_refusal = matches!(
@@ -85,8 +91,8 @@ impl State {
     }
 
     fn keep_acceptances(&mut self, rotation: &Rotation) {
-        for number in &rotation.retiring {
-            let key = (rotation.credential.clone(), *number);
+        for number in tested_versions(rotation) {
+            let key = (rotation.credential.clone(), number);
             let Some(version) = self.versions.get(&key).filter(|row| !row.is_destroyed()) else { continue };
             let mut accepted = self.acceptances_of(version);
             accepted.extend(version.places.iter().filter_map(|place| {
@@ -101,7 +107,7 @@ impl State {
 }
 
 fn tested_versions(rotation: &Rotation) -> Vec<u32> {
-    if rotation.stage == RotationStage::Verify {
+    if matches!(rotation.stage, RotationStage::Verify | RotationStage::Rollback) {
         Vec::from_iter(rotation.to)
     } else {
         rotation.retiring.clone()

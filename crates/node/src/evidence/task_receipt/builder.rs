@@ -7,6 +7,7 @@ use model::{
     State,
     access::origin::RequestOrigin,
     caps,
+    fingerprint::LeakSubject,
     process::{
         attempt::{PlaceObservation, PlaceStatus},
         task_receipt::LoginRecord,
@@ -75,6 +76,7 @@ fn result_without_subtasks(state: &State, run: &TaskRun<'_>, now: Time) -> (Rece
         gaps.push(format!("the task goes on, until {} at the latest", run.ends));
     }
     gaps.extend(run.logins.iter().take(MAX_LOGINS).flat_map(|login| login_gaps(login)));
+    gaps.extend(run.logins.iter().take(MAX_LOGINS).flat_map(|login| fixed_password_gaps(state, login)));
     gaps.extend(missing_record_gaps(state, run));
     let call_gaps = calls::find_gaps(state, run);
     let awaits_calls = call_gaps.iter().any(|gap| now < gap.pending_until);
@@ -115,6 +117,13 @@ fn login_gaps(login: &LoginRecord) -> Vec<String> {
         Some(format!("{id} {outcome} at {}{note_suffix}", place_name(login, observation)))
     };
     login.places.iter().filter_map(gap_at_place).collect()
+}
+
+fn fixed_password_gaps(state: &State, login: &LoginRecord) -> Vec<String> {
+    let listeners = state.listeners_accepting(&LeakSubject::Grant(login.id)).into_iter();
+    listeners
+        .map(|it| format!("{} still works as the {} of gate {}", login.id, it.subject(), it.gate))
+        .collect()
 }
 
 /// Returns the reasons why the run may have had logins that the receipt does not list.

@@ -177,7 +177,7 @@ pub struct ReceiptCount {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReceiptPlace {
     pub place: String,
-    /// `refused`, `works`, `not reached` or `cannot be asked`
+    /// `refused`, `not proven`, `works`, `not reached` or `cannot be asked`
     pub found: String,
     pub note: Option<String>,
 }

@@ -1,5 +1,7 @@
 //! The provider's optional traits: topology, temporary users, account control and inspection.
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use futures::future::join_all;
 use model::time::{Span, Time};
@@ -99,6 +101,19 @@ impl AccountControl for LdapProvider {
 
 #[async_trait]
 impl Inspector for LdapProvider {
+    async fn enabled_users(&self, users: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
+        let (mut session, mut enabled) = (self.failover().await.next_session().await?, None);
+        for user in users {
+            let dn = self.account_dn(user)?;
+            if let Some(is_enabled) =
+                entries::is_enabled(&mut session, self.settings().directory, &dn).await?
+            {
+                enabled.get_or_insert_with(BTreeSet::new).extend(is_enabled.then(|| user.clone()));
+            }
+        }
+        Ok(enabled)
+    }
+
     /// Uses the last login time, which each OpenLDAP server records separately if configured. Active Directory does not
     /// record every login.
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {

@@ -1,0 +1,137 @@
+//! Tests a temporary login at each place: when it is created, which is the control, and again when it has ended.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use model::{
+    evidence::RefusalControl,
+    process::attempt::{FailureClass, PlaceStatus, StepOutcome, VersionObservation},
+    time::Time,
+};
+use provider_sdk::{Fault, Login, Probe, Provider};
+
+use super::{
+    StepTools, done, join_notes,
+    places::to_observation,
+    proof::{NO_CONTROL, PlaceProbes, accepted_before, describe, describe_acceptance},
+    retry_delay,
+};
+use crate::{
+    deadline,
+    task::{GrantContext, StepTask},
+};
+
+/// Kept short: a lease does not depend on the consumers' address, which this node may be unable to reach.
+const CONSUMER_TIMEOUT_AT_START: Duration = Duration::from_secs(1);
+const CONSUMER_TIMEOUT_AT_END: Duration = Duration::from_secs(3);
+const CONSUMER_PLACE: &str = "the consumers' address";
+/// A temporary login has no version.
+const VERSION: u32 = 0;
+
+/// Verifies a new login, and reports the places that have accepted it. `note` replaces that of the verification.
+pub(super) async fn verify(
+    grant: &GrantContext,
+    login: &Login,
+    provider: &dyn Provider,
+    note: Option<String>,
+) -> Result<StepOutcome, Fault> {
+    let verified = provider.verify(login).await?;
+    let note = note.unwrap_or(verified.note);
+    if grant.accepted.is_none() {
+        return Ok(done(note));
+    }
+    let mut probes = verified.places;
+    probes.push((String::new(), Probe::Live));
+    probes.extend(probe_for_consumers(grant, login, provider, CONSUMER_TIMEOUT_AT_START).await);
+    let accepted = probes.into_iter().filter(|(_, probe)| probe.is_accepted());
+    let places = accepted.map(|(place, _)| to_observation(VERSION, place, Probe::Live)).collect();
+    Ok(StepOutcome::Observed { note, places })
+}
+
+/// Requires a response from every place of the target. Nothing else waits for a grant to end, so it can keep retrying.
+pub(super) async fn prove_refused(
+    task: &StepTask,
+    grant: &GrantContext,
+    tools: &dyn StepTools,
+    login: &Login,
+    provider: &dyn Provider,
+) -> Result<StepOutcome, Fault> {
+    let (name, mut places) = (&login.principal, Vec::new());
+    for (place, probe) in provider.probe_everywhere(login).await {
+        if let Probe::Unknown(fault) = probe {
+            return Err(fault);
+        }
+        let result = to_observation(VERSION, place, probe);
+        if result.observation.found == PlaceStatus::Works {
+            let message = describe_acceptance(task, VERSION, name, &result.observation);
+            let retry_after = retry_delay(task, tools, FailureClass::Retryable);
+            return Ok(StepOutcome::StillLive { message, retry_after });
+        }
+        places.push(result);
+    }
+    let own_count = places.len();
+    let at_consumers = probe_for_consumers(grant, login, provider, CONSUMER_TIMEOUT_AT_END).await;
+    places.extend(at_consumers.map(|(place, probe)| to_observation(VERSION, place, probe)));
+    if let Some(accepted) = &grant.accepted {
+        add_controls(task, provider, accepted, &mut places, own_count).await;
+    }
+    let note =
+        join_notes(places[..own_count].iter().map(|place| describe(name, &place.observation)).collect());
+    let has_places = grant.accepted.is_some() || grant.id.is_lease();
+    Ok(if has_places { StepOutcome::Observed { note, places } } else { done(note) })
+}
+
+/// The first `own_count` places are the target's own. If one of them has never accepted the login, as a replica that was
+/// behind, the administrative login is tried there.
+async fn add_controls(
+    task: &StepTask,
+    provider: &dyn Provider,
+    accepted: &BTreeMap<String, Time>,
+    places: &mut [VersionObservation],
+    own_count: usize,
+) {
+    let mut admin_probes = None;
+    for (index, VersionObservation { observation, .. }) in places.iter_mut().enumerate() {
+        if observation.found != PlaceStatus::Refused {
+            continue;
+        }
+        let is_own = index < own_count;
+        let mut control = accepted_before(accepted, &observation.place, is_own && own_count == 1);
+        if control.is_none() && is_own {
+            if admin_probes.is_none() {
+                admin_probes = Some(probe_as_admin(task, provider).await);
+            }
+            let mut probes = admin_probes.iter().flatten();
+            let is_accepted = probes.any(|(place, probe)| *place == observation.place && probe.is_accepted());
+            control = is_accepted.then_some(RefusalControl::AcceptsAdmin);
+        }
+        observation.test.control = control;
+        if control.is_none() {
+            observation.found = PlaceStatus::NotProven;
+            observation.note = format!("{NO_CONTROL}; {}", observation.note);
+        }
+    }
+}
+
+async fn probe_as_admin(task: &StepTask, provider: &dyn Provider) -> PlaceProbes {
+    match task.target.params.get("admin_user").zip(task.access.as_ref()) {
+        Some((admin, access)) => provider.probe_everywhere(&Login::new(admin.trim(), access.clone())).await,
+        None => Vec::new(),
+    }
+}
+
+/// Tries the address that a lease was given. A failure there does not leave the place pending.
+async fn probe_for_consumers(
+    grant: &GrantContext,
+    login: &Login,
+    provider: &dyn Provider,
+    within: Duration,
+) -> Option<(String, Probe)> {
+    if !grant.id.is_lease() {
+        return None;
+    }
+    let timed_out = || Some((String::new(), Probe::Untestable("it did not answer in time".to_owned())));
+    let (place, probe) =
+        deadline::at_most(within, provider.probe_for_consumers(login)).await.unwrap_or_else(timed_out)?;
+    let probe = if let Probe::Unknown(fault) = probe { Probe::Untestable(fault.message) } else { probe };
+    Some((if place.is_empty() { CONSUMER_PLACE.to_owned() } else { place }, probe))
+}
