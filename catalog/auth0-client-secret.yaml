@@ -17,7 +17,7 @@ params:
 access:
   client_secret: {help: The client secret of Revolve's own application.}
 hosts: ["{{ params.url }}"]
-keys: {replacesInPlace: true, username: account, usableAfter: 1m, refusedAfter: 1m}
+keys: {rights: account, replacesInPlace: true, username: account, usableAfter: 1m, refusedAfter: 1m}
 auth:
   oauth2:
     url: "{{ params.url }}/oauth/token"

@@ -9,14 +9,14 @@ rights:
   - With `kms_key_id`, also `kms:Decrypt`, `kms:Encrypt` and `kms:GenerateDataKey` on the key.
 notes:
   - This store needs an access key. It does not use the role of the host or pod.
-  - Every write uses `kms_key_id` and `tier`. Set them if an existing parameter has a key of its own, or is an advanced one.
+  - An existing parameter keeps its KMS key and its advanced tier. Without `ssm:DescribeParameters`, set `kms_key_id` and `tier` for that.
   - The check before a rotation sends a write that is meant to fail, which appears in CloudTrail. It does not prove access to the KMS key.
   - The service has no conditional write. A change that another client makes between Revolve's read and its write is lost.
 tested: {against: sdk, source: "botocore's signer and its model of the service, and the moto emulator"}
 
 params:
   region: {help: The AWS region., pattern: "[a-z0-9-]+"}
-  kms_key_id: {help: "The id, alias or ARN of the KMS key. The default is the account's `aws/ssm` key.", optional: true}
+  kms_key_id: {help: "The id, alias or ARN of the KMS key. The default is the parameter's present key, or the account's `aws/ssm` key.", optional: true}
   tier: {help: "The tier. `Standard` holds 4 KB, and the others 8 KB.", choices: [Standard, Advanced, Intelligent-Tiering], default: Standard}
   url: {help: The endpoint of Systems Manager., default: "https://ssm.{{ params.region }}.amazonaws.com"}
 access:
@@ -48,6 +48,17 @@ read:
 
 write:
   requests:
+    - &present
+      when: exists
+      url: "{{ params.url }}/"
+      headers: {X-Amz-Target: AmazonSSM.DescribeParameters}
+      json: {ParameterFilters: [{Key: Name, Option: Equals, Values: ["{{ path }}"]}]}
+      success: status == 200 or body.__type == 'AccessDeniedException'
+      set: {present: "body.Parameters | default([]) | first"}
+    - &settings
+      set:
+        key: params.kms_key_id or (present.KeyId if present and 'KeyId' in present else none)
+        tier: "'Advanced' if present and present.Tier == 'Advanced' else params.tier"
     - &put
       url: "{{ params.url }}/"
       headers: {X-Amz-Target: AmazonSSM.PutParameter}
@@ -56,8 +67,8 @@ write:
         Value: "{{ value }}"
         Type: SecureString
         Overwrite: "{{ exists }}"
-        KeyId: "{{ params.kms_key_id }}"
-        Tier: "{{ params.tier }}"
+        KeyId: "{{ key }}"
+        Tier: "{{ tier }}"
 
 delete:
   requests:
@@ -69,11 +80,13 @@ delete:
 
 check:
   requests:
-    - when: value | length > (4096 if params.tier == 'Standard' else 8192)
-      fail: the value is too large for the tier `{{ params.tier }}`; change `tier`, or use Secrets Manager
+    - *present
+    - *settings
+    - when: value | length > (4096 if tier == 'Standard' else 8192)
+      fail: the value is too large for the tier `{{ tier }}`; change `tier`, or use Secrets Manager
     # This write needs the permission, but cannot succeed: its value does not match its pattern.
     - <<: *put
-      json: {Name: "{{ path }}", Value: "{}", AllowedPattern: ^never$, Type: SecureString, Overwrite: false, KeyId: "{{ params.kms_key_id }}"}
+      json: {Name: "{{ path }}", Value: "{}", AllowedPattern: ^never$, Type: SecureString, Overwrite: false, KeyId: "{{ key }}"}
       success: status == 200 or body.__type in ['ParameterPatternMismatchException', 'ParameterAlreadyExists']
     # Emulators ignore the pattern, and create the parameter.
     - <<: *delete

@@ -25,7 +25,7 @@ params:
 access:
   client_secret: {help: A client secret of Revolve's own application.}
 hosts: ["{{ params.storage_url }}", "{{ params.url }}", "{{ params.login_url }}"]
-keys: {replacesInPlace: true, username: account, usableAfter: 2m, refusedAfter: 2m}
+keys: {rights: target, replacesInPlace: true, username: account, usableAfter: 2m, refusedAfter: 2m}
 auth:
   oauth2:
     url: "{{ params.login_url }}/{{ params.tenant_id }}/oauth2/v2.0/token"

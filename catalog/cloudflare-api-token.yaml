@@ -5,14 +5,18 @@ account: The token's name. Revolve manages every token that has exactly this nam
 rights:
   - The permission Account API Tokens Write or, for a user's tokens, API Tokens Write.
 notes:
-  - New tokens get `policies` and `condition`. Those of an adopted token are not copied.
   - With a schedule, new tokens expire. Revolve reads the expiry and the last use.
 tested: {against: sdk, source: "Cloudflare's SDK for Python, which does not list error codes"}
 
 params:
   account_id: {help: The id of the account that owns the tokens. Omit it for a user's tokens., optional: true, pattern: "[0-9a-f]{32}"}
-  policies: {help: "The policies of new tokens, as a JSON list of objects with `effect`, `permission_groups` and `resources`."}
-  condition: {help: "The address filter of new tokens, as a JSON object with `request_ip`.", optional: true}
+  policies:
+    help: The policies of new tokens, as a JSON list of objects with `effect`, `permission_groups` and `resources`. By default they are inherited.
+    right: params.policies | fromjson | without(['*.id', '*.permission_groups.*.name', '*.permission_groups.*.meta'])
+  condition:
+    help: The address filter of new tokens, as a JSON object with `request_ip`, or `{}` for none. By default it is inherited.
+    optional: true
+    right: params.condition | fromjson
   url: {help: The API's URL., default: "https://api.cloudflare.com/client/v4"}
 access:
   token: {help: Revolve's own API token.}
@@ -26,7 +30,6 @@ errors:
 
 check:
   requests:
-    - set: {policies: params.policies | fromjson, condition: params.condition and params.condition | fromjson}
     - &owner
       set: {owner: "'accounts/' ~ params.account_id if params.account_id else 'user'"}
     - url: "{{ params.url }}/{{ owner | path }}/tokens"
@@ -37,8 +40,8 @@ issue:
     - url: "{{ params.url }}/{{ owner | path }}/tokens"
       json:
         name: "{{ account }}"
-        policies: "{{ params.policies | fromjson }}"
-        condition: "{{ params.condition and params.condition | fromjson }}"
+        policies: "{{ rights.policies }}"
+        condition: "{{ rights.condition or none }}"
         expires_on: "{{ expires | rfc3339 }}"
   id: body.result.id
   secrets: {password: body.result.value}
@@ -49,20 +52,33 @@ list:
     - *owner
     - url: "{{ params.url }}/{{ owner | path }}/tokens"
       query: {per_page: 50, page: "{{ page }}"}
-      paging: {items: "body.result or []", more: body.result}
+      # Some lists repeat their last page for ever.
+      paging: {items: "body.result or []", more: "body.result and page < body.result_info.total_pages | default(page + 1)"}
   items: items
   where: item.name == account
   id: item.id
   expires: item.expires_on
   lastUsed: item.last_used_on
 
-ownKey:
+describe:
   requests:
+    - *owner
+    - url: "{{ params.url }}/{{ owner | path }}/tokens/{{ id }}"
+  rights:
+    policies: body.result.policies | without(['*.id', '*.permission_groups.*.name', '*.permission_groups.*.meta'])
+    condition: body.result.condition or {}
+
+ownKey:
+  requests: &own_token
     - *owner
     # A user's token can manage an account's tokens, but cannot be verified as one of them.
     - url: "{{ params.url }}/{{ owner | path }}/tokens/verify"
       success: status in [200, 401]
   id: body.result.id
+
+ownExpiry:
+  requests: *own_token
+  expires: body.result.expires_on
 
 identify:
   requests:

@@ -7,6 +7,7 @@ rights:
 notes:
   - Consumers receive the key as the username, and its secret as the password. Permissions belong to the owner, so they stay the same.
   - The probe uses the cluster's REST endpoint. For a private cluster, run a worker in its network.
+  - Keys for Schema Registry are not covered.
   - Revolve cannot close open Kafka connections. The keys do not expire, and the API does not report their last use.
 tested: {against: description, source: Confluent's OpenAPI documents; the meanings of a 403 follow its Terraform provider}
 
@@ -18,14 +19,30 @@ params:
   cluster_url: {help: The cluster's REST endpoint. Required with `cluster_id`., default: "{{ params.url }}"}
   api_key: {help: The id of Revolve's own Cloud API key.}
 access:
-  api_secret: {help: The secret of Revolve's own Cloud API key.}
+  api_secret: {help: The secret of Revolve's own Cloud API key., idParam: api_key}
 hosts: ["{{ params.cluster_url }}", "{{ params.url }}"]
-keys: {pattern: 'cflt[A-Za-z0-9+/]{60}', username: id, usableAfter: 10m, refusedAfter: 10m}
+keys: {rights: account, pattern: 'cflt[A-Za-z0-9+/]{60}', username: id, usableAfter: 20m, refusedAfter: 10m}
 auth: {basic: {username: "{{ params.api_key }}", password: "{{ access.api_secret }}"}}
 errors:
   - {when: status == 403 and 'invalid API key' in text, class: wrong-credential}
   - {when: status == 403, class: rejected, message: "check `owner_id` and `cluster_id`, and allow Revolve's key to manage their API keys"}
   - {when: status == 402, class: rejected, message: the quota of API keys is used up; delete one or raise the quota}
+
+check:
+  requests:
+    # The management API would refuse a working cluster key.
+    - &has_cluster_settings
+      when: params.cluster_id and (params.cluster_url == params.url or not params.environment_id)
+      fail: with `cluster_id`, also set `cluster_url` and `environment_id`
+    - &search
+      url: "{{ params.url }}/iam/v2/api-keys"
+      query: {spec.owner: "{{ params.owner_id }}", spec.resource: "{{ params.cluster_id }}", page_size: 100}
+      paging: {items: body.data, next: body.metadata.next}
+    # A new key can be tested only if the cluster responds.
+    - when: params.cluster_id
+      url: "{{ params.cluster_url }}/kafka/v3/clusters/{{ params.cluster_id }}/topics"
+      auth: {}
+      success: status in [200, 401]
 
 issue:
   requests:
@@ -41,13 +58,8 @@ issue:
 
 list:
   requests:
-    # The management API would refuse a working cluster key.
-    - &has_cluster_settings
-      when: params.cluster_id and (params.cluster_url == params.url or not params.environment_id)
-      fail: with `cluster_id`, also set `cluster_url` and `environment_id`
-    - url: "{{ params.url }}/iam/v2/api-keys"
-      query: {spec.owner: "{{ params.owner_id }}", spec.resource: "{{ params.cluster_id }}", page_size: 100}
-      paging: {items: body.data, next: body.metadata.next}
+    - *has_cluster_settings
+    - *search
   items: items
   where: item.spec.display_name == account and (item.spec.resource.id or 'cloud') | lower == (params.cluster_id or 'cloud')
   id: item.id

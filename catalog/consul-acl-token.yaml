@@ -6,8 +6,8 @@ rights:
   - A token whose policy has `acl = "write"`.
 notes:
   - Tokens with this role or policy and exactly this `description` count as the credential's, as does an adopted one. Others are left alone.
-  - New tokens get only this role or policy, whatever an adopted token had. Use a role to combine policies and service identities.
-  - The tokens are global and do not expire. Consul does not report when a token was last used.
+  - New tokens get this role or policy, and inherit the others, the identities and the locality. Namespaces and partitions are not covered.
+  - New tokens do not expire. Consul does not report when a token was last used.
   - >-
     A refusal is proven at `url`. Other agents can accept a deleted token until their cache expires (`acl.token_ttl`, by default 30 seconds),
     and for longer while they cannot reach the servers.
@@ -41,8 +41,12 @@ issue:
       url: "{{ params.url }}/v1/acl/token"
       json:
         Description: "{{ params.description }}"
-        Roles: "{{ [dict(Name=account)] if params.account_type == 'role' else none }}"
-        Policies: "{{ [dict(Name=account)] if params.account_type == 'policy' else none }}"
+        Roles: "{{ (rights.other_roles or []) + ([dict(Name=account)] if params.account_type == 'role' else []) }}"
+        Policies: "{{ (rights.other_policies or []) + ([dict(Name=account)] if params.account_type == 'policy' else []) }}"
+        ServiceIdentities: "{{ rights.service_identities or none }}"
+        NodeIdentities: "{{ rights.node_identities or none }}"
+        TemplatedPolicies: "{{ rights.templated_policies or none }}"
+        Local: "{{ rights.local }}"
   id: body.AccessorID
   secrets: {password: body.SecretID}
 
@@ -58,10 +62,28 @@ list:
   where: item.Description == params.description
   id: item.AccessorID
 
+describe:
+  requests:
+    - url: "{{ params.url }}/v1/acl/token/{{ id }}"
+      success: status in [200, 404] or (status == 403 and 'ACL not found' in text)
+  where: status == 200
+  rights:
+    other_roles: (body.Roles or []) | rejectattr('Name', 'eq', account if params.account_type == 'role' else '') | list
+    other_policies: (body.Policies or []) | rejectattr('Name', 'eq', account if params.account_type == 'policy' else '') | list
+    service_identities: body.ServiceIdentities or []
+    node_identities: body.NodeIdentities or []
+    templated_policies: body.TemplatedPolicies or []
+    local: body.Local == true
+
 ownKey:
   requests:
     - url: &self "{{ params.url }}/v1/acl/token/self"
   id: body.AccessorID
+
+ownExpiry:
+  requests:
+    - url: *self
+  expires: body.ExpirationTime
 
 identify:
   requests:

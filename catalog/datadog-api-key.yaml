@@ -11,7 +11,11 @@ tested: {against: description, source: Datadog's OpenAPI documents}
 
 params:
   url: {help: The API's URL at your Datadog site., default: "https://api.datadoghq.com"}
-  remote_config: {help: Whether new keys can read Remote Configuration. By default Datadog decides., choices: ["true", "false"], optional: true}
+  remote_config:
+    help: Whether new keys can read Remote Configuration. By default that is inherited, and for a first key Datadog decides.
+    choices: ["true", "false"]
+    optional: true
+    right: params.remote_config == 'true'
 access:
   api_key: {help: Revolve's own API key.}
   application_key: {help: Revolve's own application key.}
@@ -33,7 +37,7 @@ issue:
           attributes:
             # Names must be unique.
             name: "{{ account }} (revolve {{ uuid()[:8] }})"
-            remote_config_read_enabled: "{{ params.remote_config == 'true' if params.remote_config else none }}"
+            remote_config_read_enabled: "{{ rights.remote_config }}"
   id: body.data.id
   secrets: {password: body.data.attributes.key}
 
@@ -49,6 +53,14 @@ list:
   items: managed
   id: item.id
   lastUsed: item.attributes.date_last_used
+
+describe:
+  requests:
+    - *search
+    - set: {key: "managed | selectattr('id', 'eq', id) | first"}
+  where: key
+  rights:
+    remote_config: key.attributes.remote_config_read_enabled
 
 ownKey:
   requests: [*search]

@@ -5,13 +5,15 @@ account: The key's name. Revolve manages the service account's key with exactly 
 rights:
   - The permission `service_account_write`.
 notes:
-  - New keys get `scopes`. The scopes of an adopted key are not copied.
   - Revolve reads the last use. The keys do not expire.
 tested: {against: description, source: "Datadog's OpenAPI documents, and its SDK for Python for the probe"}
 
 params:
   service_account_id: {help: The id of the service account that owns the keys.}
-  scopes: {help: "The scopes of new keys, separated by commas, or `all` for all of the service account's permissions.", pattern: '\w+(, ?\w+)*'}
+  scopes:
+    help: The scopes of new keys, separated by commas, or `all` for all of the service account's permissions. By default they are inherited.
+    pattern: '\w+(, ?\w+)*'
+    right: params.scopes | split(',') | map('trim') | list
   url: {help: The API's URL at your Datadog site., default: "https://api.datadoghq.com"}
 access:
   api_key: {help: Revolve's own API key.}
@@ -33,7 +35,7 @@ issue:
           type: application_keys
           attributes:
             name: "{{ account }} (revolve {{ uuid()[:8] }})"
-            scopes: "{{ none if params.scopes == 'all' else params.scopes | split(',') | map('trim') | list }}"
+            scopes: "{{ none if rights.scopes == ['all'] else rights.scopes }}"
   id: body.data.id
   secrets: {password: body.data.attributes.key}
 
@@ -49,6 +51,14 @@ list:
   items: managed
   id: item.id
   lastUsed: item.attributes.last_used_at
+
+describe:
+  requests:
+    - *search
+    - set: {key: "managed | selectattr('id', 'eq', id) | first"}
+  where: key
+  rights:
+    scopes: key.attributes.scopes or ['all']
 
 ownKey:
   requests: [*search]

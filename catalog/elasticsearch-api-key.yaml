@@ -5,18 +5,21 @@ account: The key's name. Revolve manages the keys of `admin_user` and `adopt_fro
 accountPattern: "[^_/*][^/*]*"
 rights:
   - The cluster privilege `manage_own_api_key`, or `manage_api_key` with `adopt_from`.
-  - Every privilege in `role_descriptors`, because a key cannot exceed the user who creates it.
+  - Every privilege that the keys have, because a key cannot exceed the user who creates it. The check tests this.
 notes:
   - "The password is the encoded key, for `Authorization: ApiKey`. For Beats and Logstash, join the username and the field `api_key` with `:`."
   - Revolve must sign in as a user, because a key that another API key creates has no privileges.
   - With a schedule, new keys expire. Revolve reads the expiry. The API does not report the last use.
+  - Limits that a key has from the roles of its owner, such as a document filter, are not compared.
   - OpenSearch and cross-cluster keys are not covered.
-tested: {against: description, source: "Elastic's OpenAPI document, which does not describe errors"}
+tested: {against: server, source: Elasticsearch 8.15}
 
 params:
   url: {help: The cluster's URL.}
   admin_user: {help: The user that Revolve signs in as. It owns the new keys.}
-  role_descriptors: {help: "The privileges of new keys, as a JSON object of roles by name."}
+  role_descriptors:
+    help: The privileges of new keys, as a JSON object of roles by name. By default they are inherited.
+    right: params.role_descriptors | fromjson
   adopt_from: {help: "The user that owns an adopted key, if that is not `admin_user`.", optional: true}
 access:
   password: {help: The password of `admin_user`.}
@@ -29,8 +32,21 @@ errors:
 check:
   requests:
     - &has_roles
-      when: not params.role_descriptors | fromjson
+      when: not rights.role_descriptors
       fail: name a role in `role_descriptors`; without one, a key gets all privileges of `admin_user`
+    - each: rights.role_descriptors | items | map('last') | list
+      url: "{{ params.url }}/_security/user/_has_privileges"
+      json:
+        cluster: "{{ item.cluster | default(none) }}"
+        index: "{{ item.indices | default(item.index) | default([]) | without(['*.field_security', '*.query']) }}"
+        application: "{{ item.applications | default(none) }}"
+      success: status == 200 or 'at least one privilege' in text
+      errors:
+        - when: status == 200 and not body.has_all_requested
+          class: rejected
+          message: >-
+            a key cannot exceed its creator, so grant `{{ params.admin_user }}` the privileges that are `false` here:
+            {{ dict(cluster=body.cluster, index=body.index, application=body.application) | tojson }}
     - &search
       url: "{{ params.url }}/_security/api_key"
       query: {name: "{{ account }}", owner: "{{ 'false' if params.adopt_from else 'true' }}"}
@@ -47,7 +63,7 @@ issue:
       query: {refresh: "true"}
       json:
         name: "{{ account }}"
-        role_descriptors: "{{ params.role_descriptors | fromjson }}"
+        role_descriptors: "{{ rights.role_descriptors }}"
         expiration: "{{ lifetime ~ 's' if lifetime else none }}"
   id: body.id
   secrets: {password: body.encoded, api_key: body.api_key}
@@ -56,6 +72,7 @@ issue:
 list:
   requests: [*search]
   items: managed
+  where: not item.expiration or item.expiration > now * 1000
   id: item.id
   expires: item.expiration
 
@@ -67,6 +84,14 @@ identify:
       fail: the value is not the key `{{ account }}`; put the key's name in `usernames`, and its owner in `adopt_from`
   id: matches[0].id
   expires: matches[0].expiration
+
+describe:
+  requests:
+    - url: "{{ params.url }}/_security/api_key"
+      query: {id: "{{ id }}", owner: "{{ 'false' if params.adopt_from else 'true' }}"}
+  where: body.api_keys
+  rights:
+    role_descriptors: body.api_keys[0].role_descriptors | default(none) | without(['*.transient_metadata'])
 
 probe:
   requests:

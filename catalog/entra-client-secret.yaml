@@ -8,6 +8,7 @@ rights:
   - With `last_use`, also `AuditLog.Read.All`.
 notes:
   - Revolve manages the secrets whose description is `secret_name`, and an adopted one. It leaves the application's other secrets alone.
+  - Certificates, and secrets that belong to the service principal, are not covered.
   - Consumers receive `CLIENT_ID/SECRET_ID` as the username. They must sign in with the client id alone.
   - Access tokens that were issued for a secret stay valid until they expire.
   - The probe requests a token in this tenant, so the application needs a service principal here. It needs no permissions.
@@ -26,7 +27,7 @@ params:
 access:
   client_secret: {help: A client secret of Revolve's own application.}
 hosts: ["{{ params.login_url }}", "{{ params.url }}"]
-keys: {pattern: '[A-Za-z0-9_.~-]{3}[78]Q~[A-Za-z0-9_.~-]{31,34}', usableAfter: 5m, refusedAfter: 10m, defaultLifetime: 180d}
+keys: {rights: account, pattern: '[A-Za-z0-9_.~-]{3}[78]Q~[A-Za-z0-9_.~-]{31,34}', usableAfter: 10m, refusedAfter: 10m, defaultLifetime: 180d}
 auth:
   oauth2:
     url: "{{ params.login_url }}/{{ params.tenant_id }}/oauth2/v2.0/token"
@@ -74,6 +75,14 @@ list:
   id: item.keyId
   expires: item.endDateTime
   lastUsed: ((usage or []) | selectattr('keyId', 'eq', item.keyId) | first).signInActivity.lastSignInDateTime
+
+ownExpiry:
+  requests:
+    # Revolve may lack the permission to read its own application.
+    - url: "{{ params.url }}/v1.0/applications(appId='{{ params.client_id }}')"
+      query: {$select: passwordCredentials}
+      success: status in [200, 403, 404]
+  expires: (body.passwordCredentials or []) | selectattr('hint', 'eq', access.client_secret[:3]) | map(attribute='endDateTime') | max
 
 identify:
   requests:

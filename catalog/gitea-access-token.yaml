@@ -7,14 +7,16 @@ rights:
 notes:
   - All tokens of the user count as the credential's. With `name_prefix`, only those whose names start with it do, and others are left alone.
   - A token with another name can still be adopted, but its last use does not hold the overlap.
-  - New tokens get `scopes`, whatever the scopes of an adopted token were.
   - Gitea's tokens do not expire. Older versions of Gitea do not report their last use.
 tested: {against: server, source: Gitea 1.25}
 
 params:
   url: {help: The URL of Gitea.}
   admin_user: {help: The user that Revolve signs in as.}
-  scopes: {help: "The scopes of new tokens, separated by commas, such as `read:repository,write:package`.", pattern: "[a-z:-]+(, ?[a-z:-]+)*"}
+  scopes:
+    help: The scopes of new tokens, separated by commas, such as `read:repository,write:package`. By default they are inherited.
+    pattern: "[a-z:-]+(, ?[a-z:-]+)*"
+    right: params.scopes | split(',') | map('trim') | list
   name_prefix: {help: "The start of the names of the credential's tokens, such as `revolve-`.", optional: true}
 access:
   password: {help: The password of `admin_user`.}
@@ -26,7 +28,7 @@ issue:
     - url: &tokens "{{ params.url }}/api/v1/users/{{ account }}/tokens"
       json:
         name: "{{ params.name_prefix or '' }}{{ idempotency_key }}"
-        scopes: "{{ params.scopes | split(',') | map('trim') | list }}"
+        scopes: "{{ rights.scopes }}"
       # An earlier attempt arrived late. The next one deletes its token first.
       errors: [{when: status == 400 and 'has been used' in text, class: retryable}]
   id: body.id
@@ -45,6 +47,13 @@ list:
   id: item.id
   # An unused token reports the time of its creation.
   lastUsed: item.last_used_at if item.last_used_at != item.created_at
+
+describe:
+  requests:
+    - *list
+    - set: {found: "items | selectattr('id', 'eq', id | int) | first"}
+  where: found
+  rights: {scopes: found.scopes}
 
 identify:
   requests:

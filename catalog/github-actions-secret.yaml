@@ -11,6 +11,7 @@ notes:
     GitHub never returns a secret's value. Revolve knows only that GitHub accepted the write. It cannot prove what workflows receive,
     detect a change by someone else, or restore the value that the secret had before the first rotation.
   - A workflow run keeps the value that it started with. Choose an overlap that is longer than your longest run.
+  - Dependabot and Codespaces have secrets of their own. Revolve does not write those, so a copy there keeps the old value.
   - An organization's secret must exist already. Revolve keeps its visibility and its list of repositories.
   - With the format `bundle`, GitHub does not mask the password in logs once a workflow has extracted it from the JSON.
 tested: {against: description, source: "GitHub's OpenAPI description, and libsodium for the encryption"}

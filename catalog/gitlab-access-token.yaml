@@ -3,20 +3,27 @@ kind: target
 about: Access tokens of a GitLab project or group
 account: The name of the tokens.
 rights:
-  - A personal access token with the scope `api`, of a Maintainer of the project or an Owner of the group. Its role must be at least `role`.
+  - A personal access token with the scope `api`, of a Maintainer of the project or an Owner of the group. Its role must be at least that of the tokens.
 notes:
   - Every active token with exactly this name counts as the credential's. Tokens with other names are left alone.
   - GitLab creates a bot user for each token, so permissions that were given to the previous bot user do not carry over.
   - GitLab updates the last use of a token at most every ten minutes.
-  - For a personal access token, use `gitlab-self-rotating-token`.
+  - For a personal access token, use `gitlab-self-rotating-token`. Deploy tokens and those of service accounts are not covered.
 tested: {against: sdk, source: "the community's `python-gitlab`, and the source of GitLab's API"}
 
 params:
   url: {help: The URL of GitLab., default: "https://gitlab.com"}
   owner: {help: "The id or full path of the project or group, such as `acme/shop`."}
   owner_type: {help: What `owner` names., choices: [project, group], default: project}
-  scopes: {help: "The scopes of new tokens, separated by commas, such as `read_repository,read_registry`.", pattern: "[a-z0-9_]+(, ?[a-z0-9_]+)*"}
-  role: {help: The role of new tokens., choices: [guest, planner, reporter, developer, maintainer, owner], default: reporter}
+  scopes:
+    help: The scopes of new tokens, separated by commas, such as `read_repository,read_registry`. By default they are inherited.
+    pattern: "[a-z0-9_]+(, ?[a-z0-9_]+)*"
+    right: params.scopes | split(',') | map('trim') | list
+  role:
+    help: The role of new tokens. By default it is inherited, and a first token is a reporter.
+    choices: [guest, planner, reporter, developer, maintainer, owner]
+    optional: true
+    right: params.role
   max_lifetime: {help: The longest lifetime that the instance allows for a token., default: 365d, pattern: "[1-9][0-9]*d"}
 access:
   token: {help: A personal access token.}
@@ -33,8 +40,8 @@ issue:
     - url: &tokens "{{ params.url }}/api/v4/{{ params.owner_type }}s/{{ params.owner }}/access_tokens"
       json:
         name: "{{ account }}"
-        scopes: "{{ params.scopes | split(',') | map('trim') | list }}"
-        access_level: "{{ dict(guest=10, planner=15, reporter=20, developer=30, maintainer=40, owner=50)[params.role] }}"
+        scopes: "{{ rights.scopes }}"
+        access_level: "{{ dict(guest=10, planner=15, reporter=20, developer=30, maintainer=40, owner=50)[rights.role or 'reporter'] or rights.role }}"
         # A token expires when this day begins, so the time is rounded up.
         expires_at: "{{ [expires + 86400, now + params.max_lifetime | seconds] | min | date }}"
   id: body.id
@@ -53,10 +60,23 @@ list:
   expires: item.expires_at
   lastUsed: item.last_used_at
 
+describe:
+  requests:
+    - url: &token "{{ params.url }}/api/v4/{{ params.owner_type }}s/{{ params.owner }}/access_tokens/{{ id }}"
+  rights:
+    scopes: body.scopes
+    role: >-
+      {10: 'guest', 15: 'planner', 20: 'reporter', 30: 'developer', 40: 'maintainer', 50: 'owner'}[body.access_level] or body.access_level
+
 ownKey:
   requests:
     - url: &self "{{ params.url }}/api/v4/personal_access_tokens/self"
   id: body.id
+
+ownExpiry:
+  requests:
+    - url: *self
+  expires: body.expires_at
 
 identify:
   requests:
@@ -77,5 +97,5 @@ probe:
 
 retire:
   requests:
-    - url: &token "{{ params.url }}/api/v4/{{ params.owner_type }}s/{{ params.owner }}/access_tokens/{{ id }}"
+    - url: *token
     - {when: not body.revoked, method: DELETE, url: *token}

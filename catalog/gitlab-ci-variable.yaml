@@ -35,17 +35,22 @@ read:
         - when: body.message in ['404 Project Not Found', '404 Group Not Found']
           class: rejected
           message: "{{ params.owner_type }} `{{ params.owner }}` was not found; check `owner`, and that the token's user is a member"
-    - {when: body.hidden, fail: "variable `{{ path }}` is hidden and cannot be read back; recreate it as masked"}
+    - {when: body.hidden, fail: "variable `{{ path }}` is hidden, so Revolve cannot confirm a write; name a variable that is only masked"}
   value: body.value or ''
 
 check:
   requests:
-    - url: "{{ params.url }}/api/v4/personal_access_tokens/self"
+    - url: &self "{{ params.url }}/api/v4/personal_access_tokens/self"
     - {when: "'api' not in body.scopes", fail: the token cannot write variables; use one with the scope `api`}
     - <<: *variable
       when: exists
     - when: value and (body.masked if exists else params.masked == 'true') and not value | capture('^\\S{8,}$')
       fail: GitLab cannot mask the value of `{{ path }}`; create that variable without masking, or turn `masked` off
+
+ownExpiry:
+  requests:
+    - url: *self
+  expires: body.expires_at
 
 write:
   requests:

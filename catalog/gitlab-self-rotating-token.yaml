@@ -6,6 +6,7 @@ rights:
   - Revolve needs no access of its own. The token needs the scope `self_rotate` or `api`.
 notes:
   - Adopt the first token with `adoptPassword`. Its successors keep its name and scopes.
+  - With `accessFor`, it can rotate the token that Revolve uses at a `gitlab-access-token` target.
   - GitLab revokes the previous token at once, so there is no overlap and no rollback.
   - >-
     If the response to a rotation is lost, the new token cannot be recovered. Create another token in GitLab and adopt it. The same applies
@@ -19,7 +20,7 @@ params:
   owner_type: {help: What `owner` names., choices: [project, group], default: project}
   max_lifetime: {help: The longest lifetime that the instance allows for a token., default: 365d, pattern: "[1-9][0-9]*d"}
 hosts: ["{{ params.url }}"]
-keys: {rotatesItself: true, replacesInPlace: true, defaultLifetime: 365d}
+keys: {rights: target, rotatesItself: true, replacesInPlace: true, defaultLifetime: 365d}
 
 issue:
   requests:

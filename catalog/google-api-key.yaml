@@ -8,7 +8,7 @@ rights:
 notes:
   - Revolve marks its keys with the annotation `revolve-account`, and leaves other keys alone, even if they have the same display name.
   - To adopt a key, use its display name as the username. No other key may have that name.
-  - New keys get `restrictions`, not the restrictions of the previous key.
+  - The Gemini API accepts only keys that are bound to a service account. Creating one needs the permission `iam.serviceAccountApiKeyBindings.create`.
   - >-
     The probe calls the Translation API, which need not be enabled. A key that Google recognizes but blocks there counts as working, so
     the probe does not show that `restrictions` suit your application.
@@ -19,15 +19,20 @@ tested: {against: description, source: "Google's Discovery documents for API Key
 params:
   project: {help: The id or number of the project.}
   restrictions:
-    help: 'The restrictions of new keys as JSON, such as `{"apiTargets": [{"service": "places.googleapis.com"}]}`. `{}` allows every API.'
+    help: 'The restrictions of new keys as JSON, such as `{"apiTargets": [{"service": "places.googleapis.com"}]}`. `{}` allows every API. By default they are inherited.'
     pattern: '(?s)\s*\{.*\}\s*'
+    right: params.restrictions | fromjson
+  service_account:
+    help: The email address of the service account that new keys are bound to. By default it is inherited.
+    optional: true
+    right: params.service_account
   url: {help: The endpoint of the API Keys API., default: "https://apikeys.googleapis.com"}
   probe_url: {help: The endpoint of the Translation API., default: "https://translation.googleapis.com"}
   token_url: {help: Google's token endpoint., default: "https://oauth2.googleapis.com/token"}
 access:
   key_file: {help: The contents of a JSON key file of Revolve's own service account.}
 hosts: ["{{ params.url }}", "{{ params.token_url }}", "{{ params.probe_url }}"]
-keys: {pattern: 'AIza[A-Za-z0-9_-]{35}', usableAfter: 5m, refusedAfter: 30m}
+keys: {pattern: 'AIza[A-Za-z0-9_-]{35}|AQ\.Ab8[A-Za-z0-9_-]{30,60}', usableAfter: 5m, refusedAfter: 30m}
 auth:
   oauth2:
     url: "{{ params.token_url }}"
@@ -40,28 +45,25 @@ auth:
 errors:
   - {when: body.done and body.error, class: rejected, message: "the operation failed: {{ body.error.message }}"}
 
-check:
-  requests:
-    - set: {restrictions: params.restrictions | fromjson}
-    - &list_keys
-      url: &keys "{{ params.url }}/v2/projects/{{ params.project }}/locations/global/keys"
-      query: {pageToken: "{{ cursor }}"}
-      paging: {items: "body['keys'] | default([])", cursor: body.nextPageToken}
-
 issue:
   requests:
     - name: operation
-      url: *keys
+      url: &keys "{{ params.url }}/v2/projects/{{ params.project }}/locations/global/keys"
       json:
         displayName: "{{ account }}"
         annotations: {revolve-account: "{{ account }}"}
-        restrictions: "{{ params.restrictions | fromjson }}"
+        restrictions: "{{ rights.restrictions }}"
+        serviceAccountEmail: "{{ rights.service_account or none }}"
     - &wait {when: not operation.body.done, url: "{{ params.url }}/v2/{{ operation.body.name | path }}", until: body.done}
   id: body.response.name | split('/') | last
   secrets: {password: body.response.keyString}
 
 list:
-  requests: [*list_keys]
+  requests:
+    - &list_keys
+      url: *keys
+      query: {pageToken: "{{ cursor }}"}
+      paging: {items: "body['keys'] | default([])", cursor: body.nextPageToken}
   items: items
   where: item.annotations['revolve-account'] == account
   id: item.name | split('/') | last
@@ -81,6 +83,13 @@ identify:
       fail: no key with the display name `{{ account }}` has this value; check the username and `project`
   id: matches[0].name | split('/') | last if matches else none
 
+describe:
+  requests:
+    - url: &key "{{ params.url }}/v2/projects/{{ params.project }}/locations/global/keys/{{ id }}"
+  rights:
+    restrictions: body.restrictions or {}
+    service_account: body.serviceAccountEmail or ''
+
 probe:
   requests:
     - url: "{{ params.probe_url }}/language/translate/v2/languages"
@@ -91,7 +100,7 @@ probe:
 
 retire:
   requests:
-    - url: &key "{{ params.url }}/v2/projects/{{ params.project }}/locations/global/keys/{{ id }}"
+    - url: *key
     - {when: not body.deleteTime, name: operation, method: DELETE, url: *key}
     - <<: *wait
       when: operation and not operation.body.done

@@ -41,7 +41,7 @@ check:
 
 read:
   requests:
-    - url: "{{ params.url }}/v1/projects/{{ params.project }}/secrets/{{ path }}/versions/latest:access"
+    - url: &latest "{{ params.url }}/v1/projects/{{ params.project }}/secrets/{{ path }}/versions/latest:access"
       errors:
         - when: body.error.status == 'FAILED_PRECONDITION'
           class: rejected
@@ -65,3 +65,8 @@ write:
     - <<: *add_version
       when: created
       success: status == 200
+    # `latest` can lag behind. Reading the previous version back would cause a second write.
+    - set: {added: body.name | split('/') | last | int}
+    - url: *latest
+      success: status in [200, 404]
+      until: status == 200 and body.name | split('/') | last | int >= added

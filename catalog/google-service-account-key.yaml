@@ -25,7 +25,7 @@ params:
 access:
   key_file: {help: The contents of a JSON key file of Revolve's own service account.}
 hosts: ["{{ params.token_url }}", "{{ params.url }}", "{{ params.analyzer_url }}"]
-keys: {max: 10, usableAfter: 5m, refusedAfter: 10m}
+keys: {rights: account, max: 10, usableAfter: 5m, refusedAfter: 10m}
 auth:
   oauth2:
     url: "{{ params.token_url }}"
@@ -70,6 +70,14 @@ ownKey:
   requests:
     - set: {key: access.key_file | fromjson}
   id: key.private_key_id
+
+ownExpiry:
+  requests:
+    - set: {key: access.key_file | fromjson}
+    # Revolve may lack the permission to read its own keys.
+    - url: "{{ params.url }}/v1/projects/{{ key.project_id or params.project }}/serviceAccounts/{{ key.client_email }}/keys/{{ key.private_key_id }}"
+      success: status in [200, 403, 404]
+  expires: body.validBeforeTime if status == 200 and body.validBeforeTime < '9999'
 
 identify:
   requests:

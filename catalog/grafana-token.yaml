@@ -17,7 +17,7 @@ params:
 access:
   token: {help: A token of Revolve's own service account.}
 hosts: ["{{ params.url }}"]
-keys: {pattern: 'glsa_[A-Za-z0-9]{32}_[0-9a-f]{8}'}
+keys: {rights: account, pattern: 'glsa_[A-Za-z0-9]{32}_[0-9a-f]{8}'}
 auth: {bearer: "{{ access.token }}"}
 errors:
   - {when: status == 403, class: rejected, message: grant Revolve's service account `serviceaccounts:read` and `serviceaccounts:write`}

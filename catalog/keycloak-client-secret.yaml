@@ -25,7 +25,7 @@ access:
   client_secret: {help: The secret of Revolve's client.}
 hosts: ["{{ params.url }}"]
 # Keycloak can generate secrets too, but repeating that request after a lost response would discard the secret in use.
-keys: {origin: generated, max: 2}
+keys: {rights: account, origin: generated, max: 2}
 auth:
   oauth2:
     url: "{{ params.url }}/realms/{{ params.login_realm }}/protocol/openid-connect/token"
@@ -96,7 +96,8 @@ probe:
       auth: {basic: {username: "{{ account | urlencode }}", password: "{{ password | urlencode }}"}}
       form: {grant_type: client_credentials}
       success: status == 200 or 'not enabled to retrieve service account' in text
-  refused: status in [400, 401] and 'Invalid client credentials' in text
+  # Keycloak 19 and older use the second text.
+  refused: status in [400, 401] and ('Invalid client credentials' in text or 'Invalid client secret' in text)
 
 retire:
   requests:

@@ -22,7 +22,7 @@ access:
   token: {help: A bearer token for the API server.}
 hosts: ["{{ params.url }}"]
 # The API server caches a successful authentication for ten seconds.
-keys: {refusedAfter: 20s, defaultLifetime: 365d, minLifetime: 10m}
+keys: {rights: account, refusedAfter: 20s, defaultLifetime: 365d, minLifetime: 10m}
 auth: {bearer: "{{ access.token }}"}
 errors:
   - {when: "status in [403, 404, 422] and body.message", class: rejected, message: "{{ body.message }}"}
@@ -69,6 +69,10 @@ list:
       query: {labelSelector: "revolve-token-of={{ (account | sha256)[:32] }}"}
   items: body['items']
   id: item.metadata.name
+
+ownExpiry:
+  requests: []
+  expires: (access.token | capture('^eyJ[^.]*\\.([^.]+)\\.') | default('e30', true) | b64decode | fromjson).exp
 
 identify:
   requests:

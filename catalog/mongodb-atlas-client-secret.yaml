@@ -23,7 +23,7 @@ access:
   client_secret: {help: "The secret of Revolve's own service account, or the private part of its API key."}
 hosts: ["{{ params.url }}"]
 headers: {Accept: application/vnd.atlas.2024-08-05+json}
-keys: {pattern: 'mdb_sa_sk_[A-Za-z0-9_-]{40}', max: 2, keepsLast: true, defaultLifetime: 365d, minLifetime: 8h, usableAfter: 1m, refusedAfter: 1m}
+keys: {rights: account, pattern: 'mdb_sa_sk_[A-Za-z0-9_-]{40}', max: 2, keepsLast: true, defaultLifetime: 365d, minLifetime: 8h, usableAfter: 1m, refusedAfter: 1m}
 auth:
   - when: params.client_id is startingwith('mdb_sa_id_')
     oauth2: &request_token

@@ -7,7 +7,7 @@ rights:
   - The role Application Administrator for the application.
   - A service application also needs the scope `okta.apps.manage`, and must not require DPoP.
 notes:
-  - An application has at most two secrets, and Revolve needs both. Adopt the one in use, and delete the other.
+  - An application has at most two secrets, and Revolve needs both. Adopt the one in use, and delete the other before the first rotation.
   - Okta does not deactivate the only secret, so a revocation first creates one that no consumer receives.
   - The application must authenticate with `client_secret_basic` or `client_secret_post`. It can have any grant types.
   - Consumers receive `APPLICATION/SECRET_ID` as the username, so configure their client id separately.
@@ -23,7 +23,7 @@ access:
   private_key: {help: "The RSA key of Revolve's service application, as PEM.", optional: true}
 hosts: ["{{ params.url }}"]
 headers: {Accept: application/json}
-keys: {max: 2, keepsLast: true}
+keys: {rights: account, max: 2, keepsLast: true}
 auth:
   - when: access.private_key
     oauth2:
@@ -62,6 +62,15 @@ list:
   # Inactive secrets count toward the limit too.
   items: body
   id: item.id
+
+identify:
+  requests:
+    - url: "{{ params.url }}/api/v1/apps/{{ account }}/credentials/secrets"
+      set:
+        matches: >-
+          body | selectattr('id', 'eq', id) | list if id
+          else body if body | length == 1 else body | selectattr('client_secret', 'defined') | selectattr('client_secret', 'eq', password) | list
+  id: matches[0].id if matches else none
 
 probe:
   requests:

@@ -6,13 +6,18 @@ rights:
   - An admin key that can read and write the project's service accounts, and read its API keys.
 notes:
   - The API cannot delete a service account's key on its own. Each version is therefore a new service account, and retiring deletes the account.
-  - New service accounts have the project role `member`. The role and the restrictions of an adopted key are not copied.
+  - The restrictions of a key are not compared, because the API does not show them. The successor of a restricted key has none.
   - A user's personal key cannot be adopted.
   - Revolve reads the last use. The API does not report an expiry.
 tested: {against: description, source: "OpenAI's OpenAPI document, which does not describe authentication errors"}
 
 params:
   project_id: {help: "The id of the project, such as `proj_abc`."}
+  role:
+    help: New service accounts always have the project role `member`. Set this to accept that for one that had another role.
+    choices: [member]
+    optional: true
+    right: params.role
   url: {help: The API's URL., default: "https://api.openai.com/v1"}
 access:
   token: {help: An admin key of the organization.}
@@ -23,6 +28,14 @@ errors:
   - when: status in [401, 403] and 'Missing scopes' in text
     class: rejected
     message: "`token` must be an admin key that can manage the project's service accounts and read its API keys"
+
+check:
+  requests:
+    - url: "{{ params.url }}/organization/projects/{{ params.project_id }}/api_keys"
+    - url: "{{ params.url }}/organization/projects/{{ params.project_id }}/service_accounts"
+    - notice: "rights not compared: OpenAI does not show whether a key is restricted, and new keys are not"
+    - when: rights.role and rights.role != 'member'
+      fail: the next service account would have the role `member` instead of `{{ rights.role }}`; to accept that, set `role`
 
 issue:
   requests:
@@ -46,6 +59,11 @@ list:
   where: item.name == account
   id: item.id
   lastUsed: api_keys | selectattr('owner.service_account.id', 'eq', item.id) | map(attribute='last_used_at') | select | max
+
+describe:
+  requests:
+    - url: "{{ params.url }}/organization/projects/{{ params.project_id }}/service_accounts/{{ id }}"
+  rights: {role: body.role}
 
 identify:
   requests:

@@ -5,13 +5,16 @@ account: The key's name. Revolve manages every key that has exactly this name.
 rights:
   - The scopes `api_keys.create`, `api_keys.read` and `api_keys.delete`, and every scope that new keys get.
 notes:
-  - New keys get `scopes`. The scopes of an adopted key are not copied.
   - For SMTP, applications must use the username `apikey`.
   - An account has at most 100 keys. They do not expire, and the API does not report their last use.
 tested: {against: description, source: SendGrid's OpenAPI documents}
 
 params:
-  scopes: {help: "The scopes of new keys, separated by commas.", default: mail.send, pattern: '[\w.]+(, ?[\w.]+)*'}
+  scopes:
+    help: The scopes of new keys, separated by commas. By default they are inherited, and a first key has `mail.send`.
+    pattern: '[\w.]+(, ?[\w.]+)*'
+    optional: true
+    right: params.scopes | split(',') | map('trim') | list
   url: {help: The API's URL., default: "https://api.sendgrid.com"}
 access:
   token: {help: Revolve's own API key.}
@@ -23,14 +26,14 @@ check:
   requests:
     - url: "{{ params.url }}/v3/scopes"
       set:
-        needed: params.scopes | split(',') | map('trim') | list + ['api_keys.create', 'api_keys.read', 'api_keys.delete']
+        needed: (rights.scopes or ['mail.send']) + ['api_keys.create', 'api_keys.read', 'api_keys.delete']
         missing: needed | reject('in', body.scopes) | join(', ')
     - {when: missing, fail: "add these scopes to Revolve's key: {{ missing }}"}
 
 issue:
   requests:
     - url: "{{ params.url }}/v3/api_keys"
-      json: {name: "{{ account }}", scopes: "{{ params.scopes | split(',') | map('trim') | list }}"}
+      json: {name: "{{ account }}", scopes: "{{ rights.scopes or ['mail.send'] }}"}
   id: body.api_key_id
   secrets: {password: body.api_key}
 
@@ -55,11 +58,21 @@ identify:
       fail: the value is not the key `{{ account }}`; put the key's name in `usernames`
   id: matches[0]
 
+describe:
+  requests:
+    - url: "{{ params.url }}/v3/api_keys/{{ id }}"
+  rights:
+    # SendGrid adds and removes these scopes by itself.
+    scopes: >-
+      (body.scopes or body.result[0].scopes or [])
+      | reject('startingwith', '2fa_') | reject('startingwith', 'sender_verification_') | list
+
 probe:
   requests:
-    # Every key may read its own scopes.
     - url: "{{ params.url }}/v3/scopes"
       auth: {bearer: "{{ password }}"}
+      # Only a key that SendGrid has recognized can be denied this request.
+      success: status in [200, 403]
 
 retire:
   requests:

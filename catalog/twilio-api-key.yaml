@@ -7,7 +7,7 @@ rights:
   - A Main API key, or the account's auth token.
 notes:
   - Consumers receive the key's SID as the username, and its secret as the password.
-  - New keys get `permissions`. Those of an adopted key are not copied, and the API cannot create Main keys.
+  - Do not adopt a Main key. The API shows it as a standard key, and cannot create another.
   - Deleting a key also ends the access tokens that it signed, so let the overlap outlast them.
   - The keys do not expire, and the API does not report their last use.
 tested: {against: description, source: "Twilio's OpenAPI documents, which do not describe errors"}
@@ -15,13 +15,14 @@ tested: {against: description, source: "Twilio's OpenAPI documents, which do not
 params:
   account_sid: {help: The SID of the account., pattern: "AC[0-9a-fA-F]{32}"}
   permissions:
-    help: "`standard`, or the permissions of a restricted key separated by commas, such as `/twilio/messaging/messages/create`."
+    help: "`standard`, or the permissions of a restricted key separated by commas, such as `/twilio/messaging/messages/create`. By default they are inherited."
     pattern: 'standard|/[^\s,]+(, ?/[^\s,]+)*'
+    right: params.permissions | split(',') | map('trim') | list
   key_sid: {help: The SID of Revolve's own key. Omit it to use the auth token., default: "{{ params.account_sid }}"}
   url: {help: The API's URL., default: "https://api.twilio.com"}
   iam_url: {help: The IAM API's URL., default: "https://iam.twilio.com"}
 access:
-  secret: {help: "The secret of Revolve's own key, or the auth token."}
+  secret: {help: "The secret of Revolve's own key, or the auth token.", idParam: key_sid}
 hosts: ["{{ params.url }}", "{{ params.iam_url }}"]
 keys: {username: id, usableAfter: 1m, refusedAfter: 5m}
 auth: {basic: {username: "{{ params.key_sid }}", password: "{{ access.secret }}"}}
@@ -30,8 +31,8 @@ errors:
 
 issue:
   requests:
-    - when: params.permissions != 'standard'
-      set: {policy: "dict(allow=params.permissions | split(',') | map('trim') | list) | tojson"}
+    - when: rights.permissions != ['standard']
+      set: {policy: "dict(allow=rights.permissions) | tojson"}
     - url: "{{ params.iam_url }}/v1/Keys"
       form:
         AccountSid: "{{ params.account_sid }}"
@@ -49,6 +50,12 @@ list:
   items: items
   where: item.friendly_name == account
   id: item.sid
+
+describe:
+  requests:
+    - url: "{{ params.iam_url }}/v1/Keys/{{ id }}"
+  rights:
+    permissions: (body.policy.allow or []) if body.policy else ['standard']
 
 ownKey:
   requests: []

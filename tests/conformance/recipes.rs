@@ -30,7 +30,6 @@ target_tests! {
     confluent_api_key,
     datadog_api_key,
     datadog_application_key,
-    elasticsearch_api_key,
     entra_client_secret,
     github_token,
     gitlab_access_token,

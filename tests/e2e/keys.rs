@@ -4,6 +4,8 @@ mod scenario;
 mod site;
 mod traffic;
 
+use harness::{stage::SingleNode, surroundings};
+
 use self::{
     site::{Program, Role, Site},
     traffic::{Traffic, Validity},
@@ -76,4 +78,36 @@ async fn stored_data_stays_readable_because_its_key_waits_for_reencryption() {
         assert!(refusal.contains("encryptsData"), "{refusal}");
     };
     traffic.run_during(rotations).await;
+}
+
+#[tokio::test]
+async fn pyjwt_reads_the_keys_of_every_asymmetric_algorithm() {
+    let node = SingleNode::init();
+    let _process = node.start("").await;
+    let identity = "owner: web, purpose: signs, workload: login, environment: test, reviewBy: 2099-12-31";
+    node.run(&SingleNode::apply("Identity", "login", identity));
+    let verify = "import jwt, sys; key = jwt.PyJWKSet.from_json(sys.stdin.read()).keys[0]; \
+        jwt.decode(jwt.encode({}, open(\"key\").read(), sys.argv[1]), key, [sys.argv[1]])";
+    for (algorithm, key) in [
+        ("RS384", "RSA"),
+        ("RS512", "RSA"),
+        ("PS256", "RSA"),
+        ("ES384", "EC -pkeyopt ec_paramgen_curve:P-384"),
+        ("ES512", "EC -pkeyopt ec_paramgen_curve:P-521"),
+        ("EdDSA", "ED25519"),
+    ] {
+        let name = algorithm.to_lowercase();
+        node.run(&format!("openssl genpkey -algorithm {key} | tee key | base64 >wrapped"));
+        let target = format!("provider: signing-key, params: {{algorithm: {algorithm}}}");
+        node.run(&SingleNode::apply("Target", &name, &target));
+        let credential = format!(
+            "identity: login, target: {name}, keyRing: {{tokenLifetime: 1h}}, adoptPassword: {{file: wrapped}}"
+        );
+        node.run(&SingleNode::apply("Credential", &name, &credential));
+        let python = surroundings::keys_python();
+        node.run(&format!(
+            "revolve secret get {name} --field jwks | {} -c '{verify}' {algorithm}",
+            python.display()
+        ));
+    }
 }

@@ -1,17 +1,17 @@
 //! `revolve adopt` at MariaDB and MySQL.
 
-use harness::MySql;
+use harness::{MySql, eventually, stage::WITHIN};
 
 use crate::adoption::{Adopter, OLD_PASSWORD};
 
 #[tokio::test]
-async fn an_adopted_login_rotates_with_the_same_grants() {
+async fn an_adopted_login_rotates_with_the_same_grants_and_its_events_keep_running() {
     adopt_and_rotate(&MySql::mariadb(&[]).await).await;
 }
 
 mod suite_mysql {
     #[tokio::test]
-    async fn an_adopted_login_rotates_with_the_same_grants() {
+    async fn an_adopted_login_rotates_with_the_same_grants_and_its_events_keep_running() {
         super::adopt_and_rotate(&harness::MySql::start_mysql(&[]).await).await;
     }
 }
@@ -24,6 +24,10 @@ async fn adopt_and_rotate(server: &MySql) {
          CREATE USER app_b@'%' IDENTIFIED BY 'another-team'"
     );
     server.run(&setup).await;
+    let work = "SET GLOBAL event_scheduler = ON; GRANT EVENT ON shop.* TO app@'127.0.0.1'; CREATE TABLE shop.ticks (id int); \
+        CREATE DEFINER = app@'127.0.0.1' VIEW shop.all_ticks AS SELECT id FROM shop.ticks; \
+        CREATE DEFINER = app@'127.0.0.1' EVENT shop.tick ON SCHEDULE EVERY 1 SECOND DO INSERT INTO shop.ticks VALUES (1)";
+    server.run(work).await;
     let adopter = Adopter::start("administrator").await;
     let url = format!("mysql://app@127.0.0.1:{}/shop", server.port());
     let logins = adopter.adopt_rotate_and_revoke(&url, "shop", "--superuser dba").await;
@@ -36,4 +40,11 @@ async fn adopt_and_rotate(server: &MySql) {
     client.query("INSERT INTO shop.orders VALUES (1)").await.unwrap();
     assert!(client.query("DELETE FROM shop.orders").await.is_err());
     assert!(server.open("app_b", "another-team").await.is_ok(), "another team's user was changed");
+
+    // The event and the view run as a user that has been retired.
+    server.run("DELETE FROM shop.ticks").await;
+    eventually("the event to run", WITHIN, async || {
+        client.query("SELECT count(*) > 0 FROM shop.all_ticks").await.unwrap().trim() == "1"
+    })
+    .await;
 }

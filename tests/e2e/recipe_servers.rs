@@ -1,6 +1,7 @@
 //! The recipes whose services can run locally, each against its real server.
 
 mod consul;
+mod elasticsearch;
 pub mod gitea;
 mod keycloak;
 pub mod kubernetes;

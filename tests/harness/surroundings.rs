@@ -217,6 +217,12 @@ pub fn gitea() -> PathBuf {
     required("REVOLVE_TEST_GITEA")
 }
 
+/// The directory that holds only the archive of Elasticsearch's test distribution.
+#[must_use]
+pub fn elasticsearch() -> PathBuf {
+    required("REVOLVE_TEST_ELASTICSEARCH")
+}
+
 /// The directory that holds only the archive of Keycloak's distribution.
 #[must_use]
 pub fn keycloak() -> PathBuf {

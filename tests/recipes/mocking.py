@@ -128,6 +128,8 @@ class Key:
     expires: float | None = None
     last_used: float | None = None
     is_active: bool = True
+    # What the key may do, in the form that its mock chooses.
+    rights: Json = None
 
     @property
     def is_valid(self) -> bool:
@@ -203,9 +205,13 @@ class TargetService(Service):
     first_value: str | None = None
     # Which of `expires` and `lastUsed` Revolve must learn about the key from `create_existing_key`.
     reports: tuple[str, ...] = ()
+    # The parameters that declare rights. They are left out when a key is adopted, so that its successors inherit.
+    rights_params: tuple[str, ...] = ()
+    # The expiry of Revolve's own access, if the recipe can learn it.
+    own_expiry: float | None = None
 
     def create_existing_key(self) -> Key | None:
-        """Add a key that an application already uses, so that adoption is tested too."""
+        """Add a key with unusual rights that an application already uses, so that adoption is tested too."""
         return None
 
     def verify(self) -> None:

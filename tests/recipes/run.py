@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from mocking import DAY, Json, NamedKeyService, SelfRevokingService, TargetService, format_time, parse_time
+from mocking import DAY, Json, Key, NamedKeyService, SelfRevokingService, TargetService, format_time, parse_time
 from serving import CATALOG, MockServer, load_mock
 
 TIMEOUT_SECONDS = 90
@@ -96,7 +96,7 @@ def check_conformance(trial: Trial) -> None:
 
 
 def check_adoption(trial: Trial, port: int) -> None:
-    """Adopt a key in a cluster, compare its expiry and last use with the service's, and revoke it."""
+    """Adopt a key in a cluster, compare its expiry and last use with the service's, and replace it."""
     service, name = trial.service, trial.recipe["name"]
     key = service.create_existing_key()
     if key is None:
@@ -105,6 +105,7 @@ def check_adoption(trial: Trial, port: int) -> None:
         key.expires = key.expires or (time.time() // DAY + 90) * DAY
     key.last_used = key.last_used or time.time() - DAY
     adopted = replace(key)
+    service.params = {name: value for name, value in service.params.items() if name not in service.rights_params}
     strategy = "single-user" if trial.recipe.get("keys", {}).get("replacesInPlace") else "overlapping"
     credential = {
         "identity": name,
@@ -127,22 +128,33 @@ def check_adoption(trial: Trial, port: int) -> None:
             print(refusal)
             assert "`adoptPassword`" in refusal
         trial.run_revolve("apply", "-f", trial.declare("Credential", credential))
-        trial.run_revolve("credential", "check", name)
+        checked = trial.run_revolve("credential", "check", name)
+        assert service.own_expiry is None or str(format_time(service.own_expiry))[:10] in checked, checked
         version = trial.read_version(1)
         for report in service.reports:
             actual = {"expires": key.expires, "lastUsed": adopted.last_used}[report]
             assert format_time(parse_time(version.get(report))) == format_time(actual), (
                 f"`{report}` is wrong in {version}"
             )
-        if service.first_value:
-            schedule = {"credential": name, "timing": {"every": "30d"}, "policy": {"overlapQuiet": "1s"}}
-            trial.run_revolve("apply", "-f", trial.declare("Schedule", schedule))
-        # After a revocation, a key that rotates itself has nothing to issue its replacement with.
-        print(trial.run_revolve(*(["rotate"] if service.first_value else ["revoke", "--yes"]), name, "--timeout=1m"))
+        check_replacement(trial, adopted)
+
+
+def check_replacement(trial: Trial, adopted: Key) -> None:
+    """Revoke an adopted key and rotate its replacement twice. The service must give each successor the same rights."""
+    service, name = trial.service, trial.recipe["name"]
+    policy = {"overlapQuiet": "1s", "overlapMax": "1s"}
+    trial.run_revolve("apply", "-f", trial.declare("Schedule", {"credential": name, "timing": {"every": "30d"}, "policy": policy}))
+    # After a revocation, a key that rotates itself has nothing to issue its replacement with.
+    first = ["rotate"] if service.first_value else ["revoke", "--yes"]
+    for number, command in enumerate([first] + [["rotate"]] * (2 if service.rights_params else 0), 2):
+        print(trial.run_revolve(*command, name, "--timeout=1m"))
+        assert trial.read_version(number), "the key was not replaced"
         assert not any(it.secret == adopted.secret and it.is_active for it in service.keys), "the adopted key works"
-        assert trial.read_version(2), "the key was not replaced"
-        wait_until("the refusal is final", lambda: "refused" in trial.read_version(1))
-        trial.run_revolve("credential", "check", name)
+        if service.rights_params:
+            assert adopted.rights is not None
+            assert [it.rights for it in service.keys_of(adopted.owner) if it.is_active] == [adopted.rights]
+    wait_until("the refusal is final", lambda: "refused" in trial.read_version(1))
+    trial.run_revolve("credential", "check", name)
 
 
 def check_self_revocation(trial: Trial, port: int) -> None:

@@ -67,6 +67,10 @@ pub const JWKS_MAX_AGE_MAX: Span = Span::days(7);
 pub const EARLY_RUN_GAP: Span = Span::seconds(10);
 /// How long before its expiry a key becomes a finding, if no rotation will replace it in time.
 pub const KEY_EXPIRY_WARNING: Span = Span::days(14);
+/// How long before its expiry Revolve's own access is reported. A person has to replace it.
+pub const ACCESS_EXPIRY_WARNING: Span = Span::days(30);
+/// The size of the recorded rights of a key.
+pub const RIGHTS_BYTES: usize = 32 << 10;
 /// A use that a target reports at most this long after a test login is taken to be that login.
 pub const TEST_LOGIN_SKEW: Span = Span::seconds(5);
 /// How long the login of an envelope keeps working after its opening was noticed.

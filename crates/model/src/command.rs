@@ -281,6 +281,7 @@ crate::resource::commands_with_resources! {
     720 "resource.update" IfUnchanged in resource::if_unchanged;
     721 "resource.provenance" RecordProvenance in resource::provenance;
     722 "login.revived" RecordRevivedLogins in evidence;
+    723 "access.expiry" RecordAccessExpiry in resource::access_expiry;
     540 "resource.source" RecordSources in resource::generation;
     182 "lease.issue" IssueLease in process::lease;
     183 "lease.renew" RenewLease in process::lease;

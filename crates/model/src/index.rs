@@ -161,6 +161,10 @@ impl SecondaryIndex {
         }
     }
 
+    pub(crate) fn systems_with_own_login(&self) -> impl Iterator<Item = &ManagedSystem> {
+        self.own_logins.keys()
+    }
+
     pub(crate) fn own_login(&self, system: &ManagedSystem) -> Option<&CredentialName> {
         self.own_logins.get(system)
     }

@@ -242,6 +242,7 @@ crate::resource::tables_with_resources! {
     /// By `kind/name`.
     generations: crate::resource::generation::Generation;
     former_servers: crate::resource::former_server::FormerServers;
+    access_expiries: crate::resource::access_expiry::AccessExpiry;
     fingerprint_keys: crate::fingerprint::FingerprintKey;
     fingerprints: crate::fingerprint::SubjectFingerprints;
     removed_subjects: crate::fingerprint::RemovedSubject;

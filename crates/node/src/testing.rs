@@ -322,6 +322,7 @@ pub fn adopt_credential(cluster: &FakeCluster, keys: &Keyring, username: &str, v
             username: username.to_owned(),
             version: 1,
             sealed,
+            rights: None,
             times: Default::default(),
         }),
         unrotated: None,

@@ -21,7 +21,7 @@ use model::{
 };
 use provider_sdk::{
     IssueSeverity, Login, Material, Password, PreflightIssue, Probe, Requirements, ValueOrigin,
-    preflight::fail_if_blocking,
+    preflight::fail_if_blocking, target::find_target_kind,
 };
 use tokio::net::TcpSocket;
 use trial_rotation::TrialRotation;
@@ -139,9 +139,10 @@ impl ConformanceSuite<'_> {
         trial: &mut TrialRotation<'_>,
     ) -> (&'static str, CheckResult) {
         match check {
-            ConformanceCheck::MissingAccount => {
-                ("a missing account is reported before anything changes", self.check_missing_account().await)
-            }
+            ConformanceCheck::MissingAccount => (
+                "a missing account is reported before anything changes",
+                self.check_missing_account(trial, first_value).await,
+            ),
             ConformanceCheck::FailureClasses => (
                 "wrong admin credentials are distinguished from an unreachable target",
                 self.check_failure_classes(trial).await,
@@ -164,6 +165,9 @@ impl ConformanceSuite<'_> {
             }
             ConformanceCheck::Revival => {
                 ("an old value that comes back is ended again", trial.check_revival().await)
+            }
+            ConformanceCheck::Rights => {
+                ("a value's rights survive two rotations", trial.check_rights().await)
             }
             ConformanceCheck::InterruptedInstall => (
                 "an install that is interrupted at any point can be completed",
@@ -192,7 +196,16 @@ impl ConformanceSuite<'_> {
         }
     }
 
-    async fn check_missing_account(&self) -> CheckResult {
+    async fn check_missing_account(
+        &self,
+        trial: &mut TrialRotation<'_>,
+        first_value: Option<&Material>,
+    ) -> CheckResult {
+        let is_described =
+            find_target_kind(&self.target.provider).is_ok_and(|kind| kind.rights_comparison().is_described());
+        if let Some(value) = first_value.filter(|_| is_described) {
+            trial.identify(value.clone()).await?;
+        }
         let provider = self.provider(self.access.as_ref())?;
         let unknown_account = match &self.strategy {
             Strategy::SingleUser { .. } => Strategy::SingleUser { username: UNKNOWN_ACCOUNT.into() },
@@ -203,6 +216,7 @@ impl ConformanceSuite<'_> {
         };
         let requirements = |strategy| Requirements {
             break_glass_roles: &self.target.break_glass_roles,
+            inherited: trial.rights.as_ref(),
             ..Requirements::rotation(strategy)
         };
         let issues = provider.check(requirements(&self.strategy)).await?;
@@ -378,6 +392,7 @@ enum ConformanceCheck {
     RefusesEverything,
     Disagreement,
     Revival,
+    Rights,
     InterruptedInstall,
     LostResponse,
     Rollback,
@@ -388,7 +403,7 @@ enum ConformanceCheck {
     NoLeakedSecrets,
 }
 
-const CHECKS: [ConformanceCheck; 16] = [
+const CHECKS: [ConformanceCheck; 17] = [
     ConformanceCheck::MissingAccount,
     ConformanceCheck::FailureClasses,
     ConformanceCheck::FirstLogin,
@@ -397,6 +412,7 @@ const CHECKS: [ConformanceCheck; 16] = [
     ConformanceCheck::RefusesEverything,
     ConformanceCheck::Disagreement,
     ConformanceCheck::Revival,
+    ConformanceCheck::Rights,
     ConformanceCheck::InterruptedInstall,
     ConformanceCheck::LostResponse,
     ConformanceCheck::Rollback,

@@ -15,7 +15,7 @@ use model::{
     sealed::{Ciphertext, associated},
     time::{Span, Time},
 };
-use provider_sdk::{Login, Material, Probe, ValueOrigin};
+use provider_sdk::{KeyRights, Login, Material, Probe, ValueOrigin};
 use secrecy::ExposeSecret as _;
 use tokio::time::{Instant, sleep, timeout};
 use workers::{
@@ -46,6 +46,8 @@ pub(super) struct TrialRotation<'a> {
     last_retired: Option<OpenedVersion>,
     /// What tests have shown about each version, as the cluster would store it.
     evidence: BTreeMap<u32, VersionEvidence>,
+    /// The rights of the adopted value, as the cluster would record them.
+    pub(super) rights: Option<KeyRights>,
     former_user: Option<String>,
     placeholder: Option<PlaceholderKey>,
     /// Whether steps wait for the delays that the target declares.
@@ -65,6 +67,7 @@ impl<'a> TrialRotation<'a> {
             versions: Vec::new(),
             last_retired: None,
             evidence: BTreeMap::new(),
+            rights: None,
             former_user: None,
             placeholder: None,
             awaits_delays: true,
@@ -411,6 +414,7 @@ impl<'a> TrialRotation<'a> {
                 keeps_evidence: true,
                 now: now(),
                 versions: self.evidence.clone(),
+                recorded_rights: self.rights.clone(),
                 ..ProofContext::default()
             },
         }

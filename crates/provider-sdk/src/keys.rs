@@ -7,7 +7,7 @@ use model::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::Login;
+use crate::{KeyRights, Login};
 
 /// A smaller Unix time is in seconds. This is the year 5138 in seconds, and 1973 in milliseconds.
 const FIRST_UNIX_MS: i64 = 100_000_000_000;
@@ -47,13 +47,22 @@ pub struct IssueRequest<'a> {
     pub lifetime: Option<Span>,
     /// An expiry that also allows for a long delay of the next rotation. Zero if it is unknown.
     pub needed_until: Time,
+    /// The rights of the previous value. The new one gets them, except where the target declares others.
+    pub inherited: Option<&'a KeyRights>,
 }
 
 impl<'a> IssueRequest<'a> {
     /// A request for an account without a current value or a schedule.
     #[must_use]
     pub const fn initial(account: &'a str, idempotency_key: &'a str) -> Self {
-        Self { account, idempotency_key, current: None, lifetime: None, needed_until: Time(0) }
+        Self {
+            account,
+            idempotency_key,
+            current: None,
+            lifetime: None,
+            needed_until: Time(0),
+            inherited: None,
+        }
     }
 }
 

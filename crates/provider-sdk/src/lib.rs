@@ -19,6 +19,7 @@ pub mod params;
 pub mod preflight;
 pub mod provider;
 pub mod rds_host;
+pub mod rights;
 pub mod secret;
 pub mod shell;
 mod transport;
@@ -45,5 +46,6 @@ pub use provider::{
     TEMPORARY_PREFIX, TargetPlace, TemporaryUser, Verification,
     optional::{AccountControl, Inspector, KeyIssuer, TemporaryUsers, Topology},
 };
+pub use rights::{KeyRights, RightsComparison};
 pub use secret::{Login, Material, Password};
 pub use transport::{http, network, outbound, tls};

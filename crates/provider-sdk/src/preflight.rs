@@ -5,7 +5,7 @@ use std::fmt::Display;
 use model::{resource::credential::Strategy, time::Span};
 use serde::{Deserialize, Serialize};
 
-use crate::{Fault, Login};
+use crate::{Fault, KeyRights, Login};
 
 /// The requirements that a preflight check tests a target against.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,6 +20,8 @@ pub struct Requirements<'a> {
     pub lifetime: Option<Span>,
     /// The credential is the administrative login itself.
     pub is_own_login: bool,
+    /// See [`crate::IssueRequest::inherited`].
+    pub inherited: Option<&'a KeyRights>,
 }
 
 impl<'a> Requirements<'a> {

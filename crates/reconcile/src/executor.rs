@@ -7,6 +7,7 @@ use model::{
     State, WorkItem,
     audit::AuditRecord,
     command::{AddDataKey, Command, IssueToken, RecordNotificationDelivery, SetZones},
+    evidence::KeyRights,
     fingerprint::FingerprintedValue,
     level::Level,
     name::CredentialName,
@@ -131,6 +132,20 @@ impl StepExecutor for NodeExecutor {
                 .map_err(|error| Fault::retryable(error.to_string_with_causes()))?;
             workers::steps::read_key_times(request, row.strategy.clone(), Arc::clone(&self.tools), timeout)
                 .await
+        })
+    }
+
+    fn read_rights<'a>(
+        &'a self,
+        state: &'a State,
+        credential: &'a CredentialName,
+        version: u32,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Option<KeyRights>, Fault>> {
+        Box::pin(async move {
+            let request = task::build_login_probe(state, &*self.keys, credential, version)
+                .map_err(|error| Fault::retryable(error.to_string_with_causes()))?;
+            workers::steps::read_rights(request, Arc::clone(&self.tools), timeout).await
         })
     }
 

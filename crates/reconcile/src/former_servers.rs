@@ -10,10 +10,10 @@ use model::{
     process::attempt::{
         FailureClass, Job, PlaceObservation, PlaceStatus, Step, StepFailure, StepOutcome, VersionObservation,
     },
-    resource::{former_server::FormerServer, target::Target},
+    resource::{credential::Credential, former_server::FormerServer, target::Target},
     time::{Span, Time},
 };
-use node::task::{SecretCipher, TaskError, open_version};
+use node::task::{SecretCipher, TaskError, admin_credential, open_version};
 use provider_sdk::{Fault, Login, Material};
 use secrecy::SecretString;
 use workers::{
@@ -44,6 +44,11 @@ pub(super) fn logins_to_invalidate(
     task: &StepTask,
 ) -> Result<Vec<FormerServerLogin>, TaskError> {
     let mut logins = Vec::new();
+    if work.step != Step::ProveRefused {
+        return Ok(logins);
+    }
+    let rotated =
+        state.credential_rotating_admin(&task.target).or(admin_credential(state, secrets, &task.target)?);
     let mut add = |version: u32,
                    created,
                    accepted: BTreeMap<String, Time>,
@@ -51,10 +56,8 @@ pub(super) fn logins_to_invalidate(
                    survivors: &[Login],
                    role: Option<&String>| {
         logins.extend(state.former_servers_of(&task.target.name, created).map(|server| {
-            let (place, has_access) = (
-                format!("{PLACE_PREFIX}{}", server.address),
-                may_receive_access(state, &task.target, server),
-            );
+            let (place, has_access) =
+                (format!("{PLACE_PREFIX}{}", server.address), may_receive_access(state, rotated, server));
             let accepted =
                 accepted.get(&place).or(accepted.get("").filter(|at| **at <= server.until)).copied();
             let login = FormerLogin {
@@ -109,9 +112,8 @@ pub(super) fn logins_to_invalidate(
 }
 
 /// A former server gets no administrative secret that is newer than the move, whether it was declared or rotated.
-fn may_receive_access(state: &State, target: &Target, server: &FormerServer) -> bool {
-    let rotated = state.credential_rotating_admin(target).into_iter();
-    let mut versions = rotated.flat_map(|credential| state.versions_of(&credential.name));
+fn may_receive_access(state: &State, rotated: Option<&Credential>, server: &FormerServer) -> bool {
+    let mut versions = rotated.into_iter().flat_map(|credential| state.versions_of(&credential.name));
     server.has_same_access && versions.all(|version| version.created <= server.until)
 }
 
@@ -158,6 +160,20 @@ pub(super) async fn invalidate_logins(
 ) -> StepOutcome {
     let (mut note, mut places) = match &outcome {
         StepOutcome::Done { note } if !logins.is_empty() => (note.clone(), Vec::new()),
+        // The same server may accept the login because of a former file. The next proof shows whether this has helped.
+        StepOutcome::StillLive { message, retry_after } if !logins.is_empty() => {
+            let endings = logins
+                .iter()
+                .map(|former| end_at_former_server(former.login.clone(), Arc::clone(tools), timeout));
+            let faults = logins
+                .iter()
+                .zip(join_all(endings).await)
+                .filter_map(|(former, result)| Some(format!("; at {}: {}", former.place, result.err()?)));
+            return StepOutcome::StillLive {
+                message: format!("{message}{}", String::from_iter(faults)),
+                retry_after: *retry_after,
+            };
+        }
         StepOutcome::Observed { note, places } if !logins.is_empty() => (note.clone(), places.clone()),
         StepOutcome::Done { .. }
         | StepOutcome::Observed { .. }

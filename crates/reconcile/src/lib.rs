@@ -28,6 +28,7 @@ use model::{
     State, WorkItem,
     audit::AuditRecord,
     command::{AddDataKey, Command, RecordNotificationDelivery, SetZones},
+    evidence::KeyRights,
     fingerprint::FingerprintedValue,
     name::{CredentialName, NodeId},
     process::{
@@ -108,6 +109,17 @@ pub trait StepExecutor: Send + Sync + 'static {
         _timeout: Duration,
     ) -> BoxFuture<'a, Result<KeyTimes, Fault>> {
         Box::pin(async { Ok(KeyTimes::default()) })
+    }
+
+    /// Reads the rights of a version at its target.
+    fn read_rights<'a>(
+        &'a self,
+        _state: &'a State,
+        _credential: &'a CredentialName,
+        _version: u32,
+        _timeout: Duration,
+    ) -> BoxFuture<'a, Result<Option<KeyRights>, Fault>> {
+        Box::pin(async { Ok(None) })
     }
 
     /// Checks a credential's stores and repairs them where that is safe.

@@ -8,6 +8,7 @@ use futures::{StreamExt as _, stream};
 use model::{
     State, caps,
     command::{LoginCheckResult, RecordLoginChecks, StoreCheckResult},
+    evidence::KeyRights,
     level::Level,
     name::CredentialName,
     resource::credential::{Credential, KeyTimes},
@@ -86,9 +87,10 @@ async fn check_next_batch(
     let checks = stream::iter(due).map(|(credential, version)| async move {
         // The test login comes second, because the target counts it as a use.
         let times = read_key_times(context, state, &credential, version).await;
+        let rights = read_rights(context, state, &credential, version).await;
         let (liveness, note) = context.executor.probe_login(state, &credential, version, LOGIN_TIMEOUT).await;
         let stores = check_stores(context, confirmed, &credential, version).await;
-        (LoginCheckResult { credential, version, found: liveness, note, times }, stores)
+        (LoginCheckResult { credential, version, found: liveness, note, times, rights }, stores)
     });
     let checks: Vec<_> = checks.buffer_unordered(concurrency).collect().await;
     let (login_checks, stores): (Vec<_>, Vec<_>) = checks.into_iter().unzip();
@@ -119,6 +121,22 @@ async fn read_key_times(
             |fault| tracing::warn!(%credential, %fault, "failed to read the key's expiry and last use"),
         )
         .unwrap_or_default()
+}
+
+async fn read_rights(
+    context: &ReconcileContext,
+    state: &State,
+    credential: &CredentialName,
+    version: u32,
+) -> Option<KeyRights> {
+    if !state.keeps_evidence() {
+        return None;
+    }
+    let rights = context.executor.read_rights(state, credential, version, LOGIN_TIMEOUT).await;
+    let rights =
+        rights.inspect_err(|fault| tracing::warn!(%credential, %fault, "failed to read the key's rights"));
+    // An unchanged record needs no room in the log.
+    rights.ok()?.filter(|rights| rights.is_storable() && state.recorded_rights(credential) != Some(rights))
 }
 
 /// A leader-confirmed state for store checks, so that repairs never write stale values. A restored cluster writes

@@ -181,6 +181,7 @@ fn adopted(number: u64) -> Option<AdoptedSecret> {
         username,
         version: 1,
         sealed,
+        rights: None,
         times: Default::default(),
     })
 }

@@ -10,7 +10,7 @@ use model::{
     sealed::Ciphertext,
     time::{Span, Time},
 };
-use provider_sdk::{Fault, Login, Material, bundle::Bundle, key_ring::KeyRing};
+use provider_sdk::{Fault, KeyRights, Login, Material, bundle::Bundle, key_ring::KeyRing};
 
 use crate::{placement::StorePlacement, seal::Seal, steps::key_ring::ring_bundle};
 
@@ -122,6 +122,8 @@ pub struct ProofContext {
     pub revived: Vec<EndedLogin>,
     /// Nothing shows yet that the application uses what Revolve delivers.
     pub is_switch_in_doubt: bool,
+    /// The rights that were last read from a value of the credential.
+    pub recorded_rights: Option<KeyRights>,
 }
 
 impl ProofContext {
@@ -132,6 +134,7 @@ impl ProofContext {
             seen_in_use: None,
             revived: None,
             listed_as: None,
+            rights: None,
         };
         self.versions.get(&version).unwrap_or(&NONE)
     }
@@ -277,6 +280,8 @@ pub struct TargetCheck {
     pub lifetime: Option<Span>,
     /// The ids of the credential's values, if the target issues them and may hold others.
     pub recorded: Option<Vec<String>>,
+    /// The rights that were last read from a value of the credential.
+    pub recorded_rights: Option<KeyRights>,
     /// If set, only the template is checked.
     pub template: Option<TemplateAccess>,
 }

@@ -15,7 +15,10 @@ use crate::stores::exam::{StoreFixture as _, bundle, open_placement, retry_until
 #[tokio::test]
 async fn azure_key_vault() {
     run_store_suite(&MockStore::start("azure-key-vault", "bundle").await).await;
-    run_value_suite(&MockStore::start("azure-key-vault", "value").await, Rollback::Conditional).await;
+    let mock = MockStore::start("azure-key-vault", "value").await;
+    run_value_suite(&mock, Rollback::Conditional).await;
+    mock.write_entry("read-only", "theirs").await;
+    assert_stage_fails(&mock, "read-only", &[], "may not set").await;
 }
 
 #[tokio::test]

@@ -94,6 +94,7 @@ async fn an_unusable_key_is_refused_with_its_cause_and_a_shared_secret_is_never_
         ("EdDSA", key.clone() + &certificate, "the certificate does not belong"),
         ("EdDSA", key[..80].to_owned(), "the PEM is malformed"),
         ("EdDSA", pair.public_key_pem(), "no private key"),
+        ("EdDSA", r#"{"kty": "OKP"}"#.to_owned(), "it is a JWK"),
         ("random", key.clone(), "the target has shared secrets"),
         ("random", "one,two".to_owned(), "without a comma"),
     ] {

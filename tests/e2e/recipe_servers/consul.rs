@@ -21,7 +21,9 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
     put("/v1/kv/orders", json!({}));
     let create_token =
         |link: &str, name: &str| text(&put("/v1/acl/token", json!({ link: [{ "Name": name }] }))["SecretID"]);
-    let (adopted, unrelated) = (create_token("Roles", "orders"), create_token("Roles", "orders"));
+    let unusual = json!({ "Roles": [{ "Name": "orders" }], "ServiceIdentities": [{ "ServiceName": "shop" }], "Local": true });
+    let (adopted, unrelated) =
+        (text(&put("/v1/acl/token", unusual)["SecretID"]), create_token("Roles", "orders"));
     let target = RecipeTarget {
         recipe: "consul-acl-token",
         params: [("url", consul.url.clone())].into(),
@@ -38,6 +40,11 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
     assert_rotates(&deployment, works).await;
     assert_revokes(&deployment, works).await;
     assert!(works(&unrelated));
+    let token = consul.with_token(&deployment.secret().await.password).call("GET", "/v1/acl/token/self");
+    assert_eq!(
+        (&token["ServiceIdentities"], &token["Local"]),
+        (&json!([{ "ServiceName": "shop" }]), &json!(true))
+    );
 }
 
 async fn start_consul(directory: &Path) -> (Child, Curl) {

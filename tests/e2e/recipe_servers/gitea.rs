@@ -4,10 +4,9 @@ use std::os::unix::{fs::chown, process::CommandExt as _};
 use std::{fs, path::Path, process::Command};
 
 use harness::{Child, eventually, port, stage::WITHIN, surroundings};
-use nix::unistd::{User, geteuid};
 use serde_json::json;
 
-use super::server::{Curl, run_checked, text};
+use super::server::{Curl, run_checked, text, unprivileged_user};
 use super::target::{RecipeTarget, assert_revokes, assert_rotates, start_single_node};
 
 pub const ADMIN_PASSWORD: &str = "admin-of-the-test";
@@ -37,17 +36,17 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
     let password = "user-of-the-test";
     let user = json!({ "username": "orders", "email": "orders@example.com", "password": password, "must_change_password": false });
     admin.send("POST", "/api/v1/admin/users", user);
-    let scopes = "read:notification, read:repository".into();
     let target = RecipeTarget {
         recipe: "gitea-access-token",
-        params: [("url", gitea.url.clone()), ("admin_user", "revolve".into()), ("scopes", scopes)].into(),
+        params: [("url", gitea.url.clone()), ("admin_user", "revolve".into())].into(),
         access: ("password", ADMIN_PASSWORD.into()),
     };
 
-    target.assert_conforms(&["orders"]);
+    target.with_param("scopes", "read:notification, read:repository").assert_conforms(&["orders"]);
 
+    let scopes = json!(["read:notification", "write:package"]);
     let [adopted, unrelated @ ..] = ["app-1", "laptop", "phone"]
-        .map(|name| text(&admin.send("POST", TOKENS, json!({ "name": name, "scopes": ["all"] }))["sha1"]));
+        .map(|name| text(&admin.send("POST", TOKENS, json!({ "name": name, "scopes": scopes }))["sha1"]));
     let works = |token: &str| gitea.with_token(token).is_accepted("GET", "/api/v1/notifications", 401);
     eventually("Gitea to record a use after the second of the token's creation", WITHIN, async || {
         let tokens = [1, 2].map(|page| admin.call("GET", &format!("{TOKENS}?page={page}")));
@@ -63,14 +62,15 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
     assert_rotates(&deployment, works).await;
     assert_revokes(&deployment, works).await;
     assert!(unrelated.iter().all(|token| works(token)));
+    let pages = [1, 2].map(|page| admin.call("GET", &format!("{TOKENS}?page={page}")));
+    let tokens = pages.iter().flat_map(|page| page.as_array().unwrap());
+    assert_eq!(Vec::from_iter(tokens.map(|token| &token["scopes"])), [&scopes; 3]);
 }
 
 pub async fn start_gitea(directory: &Path) -> (Child, Curl) {
     let (http, settings) = (port::free(), directory.join("app.ini"));
     fs::write(&settings, format!("[server]\nHTTP_PORT = {http}{SETTINGS}")).unwrap();
-    // Gitea refuses to run as root.
-    let user = if geteuid().is_root() { User::from_name("nobody") } else { User::from_uid(geteuid()) };
-    let user = user.unwrap().unwrap();
+    let user = unprivileged_user();
     for path in [directory, &settings] {
         chown(path, Some(user.uid.as_raw()), None).unwrap();
     }

@@ -4,6 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use harness::{Child, eventually, surroundings};
+use nix::unistd::{User, geteuid};
 use serde_json::Value;
 
 /// Keycloak rebuilds itself and creates its database when it first starts.
@@ -67,6 +68,12 @@ impl Curl {
         })
         .await;
     }
+}
+
+/// A user for servers that refuse to run as root.
+pub fn unprivileged_user() -> User {
+    let user = if geteuid().is_root() { User::from_name("nobody") } else { User::from_uid(geteuid()) };
+    user.unwrap().unwrap()
 }
 
 pub fn run_checked(command: &mut Command) {

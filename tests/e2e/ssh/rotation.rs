@@ -18,7 +18,7 @@ use harness::{
 };
 use secrecy::ExposeSecret as _;
 
-use super::fixture::{SshStage, credential, log_in};
+use super::fixture::{KEY_FILE, SshStage, credential, log_in};
 
 const LOGIN_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -112,6 +112,40 @@ async fn a_revocation_reaches_a_host_that_was_removed_from_the_target() {
     wait_until_proven(&stage, &revoke(&stage, "key-compromise", 3_600_000).await).await;
     assert_eq!(stage.accepted_by("leaked"), [false; 2]);
     assert_eq!(stage.servers[1].managed_key_count(), 0);
+}
+
+#[tokio::test]
+async fn a_revocation_reaches_the_former_key_file() {
+    let stage = SshStage::start(1).await;
+    stage.declare(stage.target(&[]), credential("")).await.unwrap();
+    stage.rotate().await;
+    stage.save_current_key("leaked").await;
+    let central = [("login_user", "root"), ("file_owner", "root"), ("authorized_keys_file", "/home/keys/%u")];
+    stage.apply(vec![stage.target(&central).into()]).await;
+
+    wait_until_proven(&stage, &revoke(&stage, "key-compromise", 3_600_000).await).await;
+    assert_eq!((stage.accepted_by("leaked"), stage.servers[0].managed_key_count()), (vec![false], 0));
+    eventually("the replacement", WITHIN, async || stage.versions().await.contains(&(2, "active".into())))
+        .await;
+    stage.save_current_key("new").await;
+    assert_eq!(stage.accepted_by("new"), [true]);
+}
+
+#[tokio::test]
+async fn a_retired_key_that_comes_back_is_removed_again() {
+    let stage = SshStage::start(1).await;
+    stage.declare(stage.target(&[]), credential("")).await.unwrap();
+    stage.rotate().await;
+    stage.save_current_key("old").await;
+    stage.servers[0].run(&format!("cp {KEY_FILE} backup"));
+    stage.rotate().await;
+    stage.servers[0].run(&format!("cat backup >>{KEY_FILE}"));
+    assert_eq!(stage.accepted_by("old"), [true]);
+
+    stage.cluster.cli(["credential", "check", CREDENTIAL]);
+    eventually("the key to be removed", WITHIN, async || stage.accepted_by("old") == [false]).await;
+    stage.save_current_key("new").await;
+    assert_eq!(stage.accepted_by("new"), [true]);
 }
 
 #[tokio::test]

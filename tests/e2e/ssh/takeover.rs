@@ -3,10 +3,10 @@
 use client::v1;
 use harness::{
     eventually,
-    stage::{TARGET, WITHIN, identity},
+    stage::{CREDENTIAL, TARGET, WITHIN, identity},
 };
 
-use super::fixture::{SshStage, credential, log_in};
+use super::fixture::{KEY_FILE, SshStage, credential, log_in};
 
 #[tokio::test]
 async fn an_existing_key_is_replaced_without_losing_its_restrictions() {
@@ -78,6 +78,41 @@ async fn the_key_that_revolve_logs_in_with_rotates_only_with_access_for() {
     stage.rotate().await;
     stage.rotate().await;
     assert_eq!((stage.accepted_by("revolve"), stage.servers[0].managed_key_count()), (vec![false], 1));
+}
+
+#[tokio::test]
+async fn a_second_target_follows_the_own_key_or_stops_its_rotation() {
+    let stage = SshStage::start(2).await;
+    stage.servers.iter().for_each(|server| server.authorize("cat ../revolve.pub"));
+    let [first, second] = [0, 1].map(|index| stage.servers[index].address());
+    let target = |hosts: &str| stage.target(&[("login_user", "deploy"), ("hosts", hosts)]);
+    let other = |hosts: &str| v1::Target { name: "other".into(), ..target(hosts) };
+    let access_for = format!("target/{TARGET}#private_key");
+    let own = v1::Credential { access_for, ..credential(&stage.run("cat revolve")) };
+    let check = |kind: &str, name: &str| stage.cluster.cli([kind, "check", name, "-o", "json"]);
+
+    let forced = stage.target(&[("login_user", "deploy"), ("key_options", r#"command="backup""#)]);
+    assert_refused(&stage, forced, own.clone(), "which needs a shell").await;
+
+    stage.declare(target(&first), own).await.unwrap();
+    stage.apply(vec![other(&format!("{first},{second}")).into()]).await;
+    let output = check("credential", CREDENTIAL);
+    assert!(format!("{output:?}").contains("would lock Revolve out there"), "{output:?}");
+
+    stage.apply(vec![other(&first).into()]).await;
+    stage.rotate().await;
+    assert_eq!(stage.accepted_by("revolve"), [false, true]);
+    let output = check("target", "other");
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[tokio::test]
+async fn options_that_were_added_by_hand_stop_a_rotation() {
+    let stage = SshStage::start(1).await;
+    stage.declare(stage.target(&[("key_options", "no-pty")]), credential("")).await.unwrap();
+    stage.rotate().await;
+    stage.servers[0].run(&format!(r#"sed -i 's/^no-pty/&,command="id"/' {KEY_FILE}"#));
+    stage.wait_for_failure(&stage.trigger().await, r#"`key_options` to `no-pty,command="id"`"#).await;
 }
 
 /// Repeats a dry run until it is refused, because `apply` only warns if a busy host responds too late.

@@ -11,6 +11,8 @@ class DatadogKeys(NamedKeyService):
     reports = ("lastUsed",)
     key_type: str
     last_use_field: str
+    rights_field: str
+    unusual_rights: Json
 
     def set_up(self) -> None:
         self.access = {name: Key("revolve").secret for name in ("api_key", "application_key")}
@@ -25,6 +27,7 @@ class DatadogKeys(NamedKeyService):
         key = super().create_existing_key()
         # Keys are recognised by their end, which must not match another by chance.
         key.secret += "Z"
+        key.rights = self.unusual_rights
         return key
 
     def create_key(self, name: str) -> Key:
@@ -41,6 +44,7 @@ class DatadogKeys(NamedKeyService):
             "name": stored.name,
             "last4": stored.secret[-4:],
             self.last_use_field: format_time(stored.last_used),
+            self.rights_field: stored.rights,
         }
         return {"type": self.key_type, "id": stored.id, "attributes": attributes | extra}
 
@@ -49,6 +53,7 @@ class DatadogKeys(NamedKeyService):
         if request.method == "POST":
             assert request.json["data"]["type"] == self.key_type
             key = self.create_key(request.json["data"]["attributes"]["name"])
+            key.rights = request.json["data"]["attributes"].get(self.rights_field)
             return Response(201, {"data": self.describe(key, key=key.secret)})
         query = request.query
         size, number = int(query["page[size]"]), int(query["page[number]"])

@@ -27,12 +27,15 @@ class Mock(StoreService):
             self.access["session_token"] = secrets.token_hex(40)
             self.params["kms_key_id"] = "alias/shop"
         self.versions: dict[str, list[str]] = {}
+        # The parameters that somebody else has written, with their own key and the advanced tier.
+        self.custom: set[str] = set()
 
     def read_entry(self, path: str) -> str | None:
         return self.versions[path][-1] if path in self.versions else None
 
     def write_entry(self, path: str, value: str) -> None:
         self.versions.setdefault(path, []).append(value)
+        self.custom.add(path)
 
     def authenticate(self, request: Request) -> dict[str, str]:
         fields = dict(part.strip().split("=") for part in request.authorization("AWS4-HMAC-SHA256").split(","))
@@ -57,11 +60,10 @@ class Mock(StoreService):
             raise _error(code="AccessDeniedException")
         operation = MODEL.operation_model(name)
         validate_parameters(request.json, operation.input_shape)
-        if name != "PutParameter" and request.json["Name"] not in self.versions:
+        if name in ("GetParameter", "DeleteParameter") and request.json["Name"] not in self.versions:
             raise _error(code="ParameterNotFound")
-        result = {"GetParameter": self.get, "PutParameter": self.put, "DeleteParameter": self.delete}[name](
-            request.json
-        )
+        handlers = {"GetParameter": self.get, "PutParameter": self.put, "DeleteParameter": self.delete}
+        result = (handlers | {"DescribeParameters": self.describe})[name](request.json)
         validate_parameters(result, operation.output_shape)
         return Response(200, result, AWS_JSON)
 
@@ -70,19 +72,28 @@ class Mock(StoreService):
         versions = self.versions[body["Name"]]
         return {"Parameter": {"Name": body["Name"], "Value": versions[-1], "Version": len(versions)}}
 
+    def describe(self, body: Json) -> Json:
+        [name] = body["ParameterFilters"][0]["Values"]
+        settings = {"KeyId": "alias/team", "Tier": "Advanced"} if name in self.custom else {"Tier": "Standard"}
+        return {"Parameters": [{"Name": name} | settings] if name in self.versions else []}
+
     def put(self, body: Json) -> Json:
-        assert (body["Type"], body.get("KeyId")) == ("SecureString", self.params.get("kms_key_id"))
+        is_custom = body["Name"] in self.custom
+        key = self.params.get("kms_key_id", "alias/team" if is_custom else None)
+        assert (body["Type"], body.get("KeyId")) == ("SecureString", key)
+        assert not (is_custom and body["Overwrite"]) or body["Tier"] == "Advanced"
         if not 0 < len(body["Value"]) <= 4096:
             raise _error(code="ValidationException")
         if body["Name"] in self.versions and not body["Overwrite"]:
             raise _error(code="ParameterAlreadyExists")
         if not re.search(body.get("AllowedPattern", ""), body["Value"]):
             raise _error(code="ParameterPatternMismatchException")
-        self.write_entry(body["Name"], body["Value"])
+        self.versions.setdefault(body["Name"], []).append(body["Value"])
         return {"Version": len(self.versions[body["Name"]])}
 
     def delete(self, body: Json) -> Json:
         del self.versions[body["Name"]]
+        self.custom.discard(body["Name"])
         return {}
 
 

@@ -1,9 +1,12 @@
-"""Secrets in Azure Key Vault. Tags and the content type belong to a version."""
+"""Secrets in Azure Key Vault. Tags, the content type and the expiry belong to a version, and a policy limits the last."""
 
 import secrets
+import time
 
-from mocking import Json, Key, Request, Response, StoreService, route
+from mocking import DAY, Json, Key, Request, Response, StoreService, route
 from services._azure import REVOLVE_CLIENT, AzureService, azure_error
+
+LIFETIME = 90 * DAY
 
 
 class Mock(AzureService, StoreService):
@@ -20,12 +23,12 @@ class Mock(AzureService, StoreService):
         return self.latest[path]["value"] if path in self.latest else None
 
     def write_entry(self, path: str, value: str) -> None:
-        self.add_version(path, {"value": value, "tags": {"team": "shop"}, "contentType": "text/plain"})
+        self.add_version(path, {"value": value, "tags": {"team": "shop"}, "contentType": "text/plain", "attributes": {"exp": int(time.time()) + LIFETIME}})
 
     def add_version(self, name: str, version: Json) -> None:
         self.latest[name] = version | {
             "id": f"{self.url}/secrets/{name}/{secrets.token_hex(16)}",
-            "attributes": {"enabled": True},
+            "attributes": version.get("attributes", {}) | {"enabled": True, "created": int(time.time())},
         }
 
     def handle(self, request: Request) -> Response:
@@ -45,5 +48,15 @@ class Mock(AzureService, StoreService):
         assert isinstance(request.json["value"], str)
         for setting in ("tags", "contentType"):
             assert request.json.get(setting) == self.latest.get(name, {}).get(setting), f"`{setting}` was not kept"
+        if "exp" in self.latest.get(name, {}).get("attributes", {}):
+            remaining = request.json["attributes"]["exp"] - time.time()
+            assert LIFETIME - 600 < remaining <= LIFETIME, "the lifetime was not kept"
         self.add_version(name, request.json)
         return Response(200, self.latest[name])
+
+    @route("PATCH", "/secrets/{name}/{version}")
+    def update_secret(self, request: Request, name: str, version: str) -> Response:
+        assert (request.json, self.latest[name]["id"].split("/")[-1]) == ({}, version)
+        if name == "read-only":
+            raise azure_error(403, "Forbidden", "the caller may not set this secret")
+        return Response(200, {"id": self.latest[name]["id"]})

@@ -7,6 +7,9 @@ from services._datadog import FORBIDDEN, DatadogKeys
 class Mock(DatadogKeys):
     key_type = "api_keys"
     last_use_field = "date_last_used"
+    rights_params = ("remote_config",)
+    rights_field = "remote_config_read_enabled"
+    unusual_rights = False
 
     @route("GET", "/api/v1/validate")
     def validate(self, request: Request) -> Response:

@@ -10,9 +10,12 @@ KEYS = f"/api/v2/service_accounts/{SERVICE_ACCOUNT}/application_keys"
 class Mock(DatadogKeys):
     key_type = "application_keys"
     last_use_field = "last_used_at"
+    rights_params = ("scopes",)
+    rights_field = "scopes"
 
     def set_up(self) -> None:
         super().set_up()
+        self.unusual_rights = ["dashboards_write", "slos_read"]
         self.params |= {"service_account_id": SERVICE_ACCOUNT, "scopes": "dashboards_read, monitors_read"}
 
     @route("GET", "/api/v2/validate_keys")
@@ -25,7 +28,8 @@ class Mock(DatadogKeys):
     @route("GET", KEYS)
     @route("POST", KEYS)
     def list_or_create(self, request: Request) -> Response:
-        assert not request.body or request.json["data"]["attributes"]["scopes"] == ["dashboards_read", "monitors_read"]
+        if request.body and "scopes" in self.params:
+            assert request.json["data"]["attributes"]["scopes"] == ["dashboards_read", "monitors_read"]
         return super().list_or_create(request)
 
     @route("DELETE", KEYS + "/{id}")

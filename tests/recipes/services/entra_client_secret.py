@@ -18,6 +18,7 @@ class Mock(AzureService, TargetService):
     def set_up(self) -> None:
         super().set_up()
         self.unmanaged = self.add_secret("", time.time() + DAY)
+        self.own_key.expires = self.own_expiry = time.time() + 20 * DAY
         self.reports = ("expires",)
         if self.variant == "last-use":
             self.params |= {"last_use": "true", "secret_name": "created in the portal"}
@@ -42,10 +43,10 @@ class Mock(AzureService, TargetService):
 
     @route("GET", "/v1.0/applications(appId='{id}')")
     def get_application(self, _: Request, client_id: str) -> Response:
-        if client_id != CLIENT_ID:
+        if not self.keys_of(client_id):
             raise azure_error(404, "Request_ResourceNotFound", "no such application")
         return Response(
-            200, {"id": OBJECT_ID, "passwordCredentials": [_describe(key) for key in self.keys_of(CLIENT_ID)]}
+            200, {"id": OBJECT_ID, "passwordCredentials": [_describe(key) for key in self.keys_of(client_id)]}
         )
 
     @route("POST", f"/v1.0/applications/{OBJECT_ID}/addPassword")

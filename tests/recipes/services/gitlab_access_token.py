@@ -2,28 +2,37 @@
 
 import time
 
-from mocking import Key, Request, Response, TargetService, route
+from mocking import DAY, Json, Key, Request, Response, TargetService, route
 from services._gitlab import OWNER, GitLabService, gitlab_error, parse_expiry
 
 PAGE_SIZE = 5
+MAINTAINER = 40
 
 
 class Mock(GitLabService, TargetService):
     accounts = ("deploy",)
     reports = ("expires", "lastUsed")
+    rights_params = ("scopes", "role")
 
     def set_up(self) -> None:
         super().set_up()
         self.params |= {"scopes": "read_repository, read_registry", "role": "developer"}
-        self.own_key = self.add_token("deploy", ["api"])
+        self.own_expiry = (time.time() // DAY + 20) * DAY
+        self.own_key = self.add_token("revolve", ["api"], self.own_expiry)
+        self.own_key.name = "deploy"
         self.access = {"token": self.own_key.secret}
         self.add_token("deploy-test", ["api"])
 
     def create_existing_key(self) -> Key:
-        key = self.add_token("deploy", ["read_registry"])
+        key = self.add_token("deploy", ["read_registry", "write_registry"])
+        key.rights = (self.scopes[key], MAINTAINER)
         # This is so recent that Revolve's own requests do not update it.
         key.last_used = time.time() - 60
         return key
+
+    def describe(self, key: Key) -> Json:
+        level = key.rights[1] if key.rights else MAINTAINER
+        return super().describe(key) | {"name": key.name or key.owner, "access_level": level}
 
     def verify(self) -> None:
         assert self.own_key.is_active
@@ -39,9 +48,11 @@ class Mock(GitLabService, TargetService):
     @route("POST", OWNER + "/access_tokens")
     def create_token(self, request: Request, owner_type: str) -> Response:
         self.authorize(request, owner_type)
-        assert request.json["scopes"] == ["read_repository", "read_registry"]
-        assert request.json["access_level"] == 30
+        if request.json["access_level"] > MAINTAINER:
+            raise gitlab_error(400, "Bad request - Access level of the token can't be greater than that of its creator")
         key = self.add_token(request.json["name"], request.json["scopes"], parse_expiry(request))
+        key.rights = (sorted(request.json["scopes"]), request.json["access_level"])
+        assert "role" not in self.params or key.rights == (["read_registry", "read_repository"], 30)
         return Response(201, self.describe(key) | {"token": key.secret})
 
     @route("GET", OWNER + "/access_tokens/{id}")

@@ -12,6 +12,7 @@ KEYS = "/v2/projects/shop/locations/global/keys"
 class Mock(GoogleService, TargetService):
     accounts = ("maps",)
     variants = ("restricted", "unrestricted")
+    rights_params = ("restrictions",)
 
     def set_up(self) -> None:
         super().set_up()
@@ -27,10 +28,12 @@ class Mock(GoogleService, TargetService):
 
     def create_existing_key(self) -> Key:
         self.resources[self.namesake]["displayName"] = "renamed"
-        return self.add_api_key("maps", {"displayName": "maps"})
+        restrictions = {"apiTargets": [{"service": "generativelanguage.googleapis.com"}]}
+        binding = {"serviceAccountEmail": "assistant@shop.iam.gserviceaccount.com", "restrictions": restrictions}
+        return self.add_api_key("maps", {"displayName": "maps"} | binding)
 
     def add_api_key(self, owner: str, resource: Json) -> Key:
-        key = self.add_key(Key(owner))
+        key = self.add_key(Key(owner, rights=[resource.get(name) for name in ("restrictions", "serviceAccountEmail")]))
         self.resources[key] = resource | {
             "name": f"projects/123/locations/global/keys/{key.id}",
             "createTime": format_time(key.created),
@@ -58,7 +61,7 @@ class Mock(GoogleService, TargetService):
 
     @route("POST", KEYS)
     def create_key(self, request: Request) -> Response:
-        assert request.json["restrictions"] == self.restrictions
+        assert "restrictions" not in self.params or request.json["restrictions"] == self.restrictions
         key = self.add_api_key(request.json["displayName"], request.json)
         return self.start_operation(self.resources[key] | {"keyString": key.secret})
 

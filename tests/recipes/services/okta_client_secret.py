@@ -21,7 +21,7 @@ def _invalid(cause: str) -> ServiceError:
 
 
 def _describe(key: Key) -> Json:
-    return {"id": key.id, "status": "ACTIVE" if key.is_active else "INACTIVE"}
+    return {"id": key.id, "status": "ACTIVE" if key.is_active else "INACTIVE", "client_secret": key.secret}
 
 
 class Mock(TargetService):
@@ -91,7 +91,7 @@ class Mock(TargetService):
         if len(self.keys_of(app)) == 2:
             raise _invalid("the client already has two secrets")
         key = self.add_key(Key(app))
-        return Response(201, _describe(key) | {"client_secret": key.secret})
+        return Response(201, _describe(key))
 
     @route("GET", SECRETS + "/{id}")
     def get_secret(self, request: Request, app: str, key_id: str) -> Response:

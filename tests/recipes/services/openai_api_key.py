@@ -76,6 +76,12 @@ class Mock(NamedKeyService):
         api_key |= {"object": f"{ACCOUNT}.api_key", "value": key.secret}
         return Response(200, _describe_owner(key) | {"object": ACCOUNT, "api_key": api_key})
 
+    @route("GET", PROJECT + "/service_accounts/{id}")
+    def get_account(self, request: Request, account: str) -> Response:
+        self.authorize(request)
+        key = self.find_key(account, ServiceError(404, {"error": {"message": "not found"}}))
+        return Response(200, _describe_owner(key) | {"object": ACCOUNT})
+
     @route("DELETE", PROJECT + "/service_accounts/{id}")
     def delete(self, request: Request, account: str) -> Response:
         self.authorize(request)

@@ -12,6 +12,7 @@ UNAUTHORIZED = ServiceError(401, {"code": 20003, "message": "Authenticate", "sta
 
 class Mock(NamedKeyService):
     variants = ("standard", "restricted")
+    rights_params = ("permissions",)
 
     def set_up(self) -> None:
         own_key = self.create_lookalikes()
@@ -24,15 +25,20 @@ class Mock(NamedKeyService):
         key.id = f"SK{key.id}"
         return key
 
-    def authenticate(self, request: Request, owner: str | None = None) -> None:
+    def create_existing_key(self) -> Key:
+        key = super().create_existing_key()
+        key.rights = {"allow": ["/twilio/verify/verification/create"]}
+        return key
+
+    def authenticate(self, request: Request, owner: str | None = None) -> Key:
         key = self.find_valid_key(request.basic[1], UNAUTHORIZED)
         if key.id != request.basic[0] or owner not in (None, key.owner):
             raise UNAUTHORIZED
+        return key
 
     @route("GET", f"/2010-04-01/Accounts/{ACCOUNT_SID}/Applications.json")
     def list_applications(self, request: Request) -> Response:
-        self.authenticate(request)
-        if self.variant == "restricted":
+        if self.authenticate(request).rights:
             raise ServiceError(401, {"code": 70051, "message": "Authorization Error", "status": 401})
         return Response(200, {"applications": []})
 
@@ -49,13 +55,19 @@ class Mock(NamedKeyService):
     def create(self, request: Request) -> Response:
         self.authenticate(request, "revolve")
         form = request.form
-        assert (form["AccountSid"], form.get("KeyType", "standard")) == (ACCOUNT_SID, self.variant)
-        assert json.loads(form.get("Policy", "null")) == ({"allow": PERMISSIONS} if "KeyType" in form else None)
+        assert (form["AccountSid"], form.get("KeyType")) == (ACCOUNT_SID, "restricted" if "Policy" in form else None)
         key = self.create_key(form["FriendlyName"])
+        key.rights = json.loads(form.get("Policy", "null"))
+        if "permissions" in self.params:
+            assert key.rights == ({"allow": PERMISSIONS} if self.variant == "restricted" else None)
         return Response(201, {"sid": key.id, "friendly_name": key.name, "secret": key.secret})
 
+    @route("GET", "/v1/Keys/{sid}")
     @route("DELETE", "/v1/Keys/{sid}")
-    def delete(self, request: Request, sid: str) -> Response:
+    def get_or_delete(self, request: Request, sid: str) -> Response:
         self.authenticate(request, "revolve")
-        self.keys.remove(self.find_key(sid, ServiceError(404, {"code": 20404, "status": 404})))
+        key = self.find_key(sid, ServiceError(404, {"code": 20404, "status": 404}))
+        if request.method == "GET":
+            return Response(200, {"sid": key.id, "friendly_name": key.name, "policy": key.rights})
+        self.keys.remove(key)
         return Response(204)

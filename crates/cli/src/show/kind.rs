@@ -21,23 +21,31 @@ pub struct KindDetails {
     pub kind: &'static KindDescription,
     #[serde(flatten)]
     docs: Option<KindDocs>,
+    /// How the rights of a new value are compared with those of the old one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    compared: Option<String>,
 }
 
 impl From<&dyn TargetKind> for KindDetails {
     fn from(kind: &dyn TargetKind) -> Self {
-        Self { of: Kind::Target, kind: kind.description(), docs: Some(kind.documentation()) }
+        Self {
+            of: Kind::Target,
+            kind: kind.description(),
+            docs: Some(kind.documentation()),
+            compared: Some(kind.rights_comparison().to_string()),
+        }
     }
 }
 
 impl From<&dyn StoreKind> for KindDetails {
     fn from(kind: &dyn StoreKind) -> Self {
-        Self { of: Kind::Store, kind: kind.description(), docs: Some(kind.documentation()) }
+        Self { of: Kind::Store, kind: kind.description(), docs: Some(kind.documentation()), compared: None }
     }
 }
 
 impl From<&dyn NotifierKind> for KindDetails {
     fn from(kind: &dyn NotifierKind) -> Self {
-        Self { of: Kind::Notification, kind: kind.description(), docs: None }
+        Self { of: Kind::Notification, kind: kind.description(), docs: None, compared: None }
     }
 }
 
@@ -53,6 +61,7 @@ impl KindDetails {
                 account.trim().trim_end_matches('.')
             ));
         }
+        text.extend(self.compared.iter().map(|compared| format!("\n{compared}\n")));
         for (title, items) in [("Revolve needs", rights), ("Notes", notes)] {
             if !items.is_empty() {
                 text.push_str(&format!("\n{title}:\n\n"));

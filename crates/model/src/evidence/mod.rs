@@ -9,6 +9,7 @@
 
 mod grant;
 mod revival;
+mod rights;
 mod switch;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     grant::GrantEvidence,
     revival::{EndedLogin, RecordRevivedLogins},
+    rights::KeyRights,
     switch::{AckBasis, SwitchEvidence, UseCheck, UseCheckResult},
 };
 use crate::{
@@ -69,6 +71,8 @@ pub struct VersionEvidence {
     /// The name under which the target showed it as disabled at its proof. It is only asked for at targets that cannot
     /// always show that.
     pub listed_as: Option<String>,
+    /// Only one version of a credential has this.
+    pub rights: Option<KeyRights>,
 }
 
 impl Version {

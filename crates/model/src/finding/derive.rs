@@ -50,7 +50,7 @@ impl<'a> FindingSearch<'a> {
             }
             Kind::LoginRefused => Box::new(self.logins_refused()),
             Kind::AccessEnding => Box::new(self.access_ending()),
-            Kind::KeyExpiring => Box::new(self.keys_expiring()),
+            Kind::KeyExpiring => Box::new(self.keys_expiring().chain(self.own_access_expiring())),
             Kind::KeyRotationWaiting => Box::new(
                 self.open_rotations().filter_map(move |rotation| self.key_rotation_waiting(rotation)),
             ),
@@ -231,9 +231,11 @@ impl<'a> FindingSearch<'a> {
                 format!("{note}{old}")
             }
         };
-        let has_login =
-            self.state.credentials.get(credential).is_some_and(|credential| credential.current.is_some());
-        let login = match has_login {
+        let current = self.state.credentials.get(credential).and_then(|credential| credential.current);
+        let expires =
+            current.and_then(|number| self.state.versions.get(&(credential.clone(), number))?.times.expires);
+        let login = match current.is_some() {
+            true if expires.is_some_and(|expires| expires <= self.now) => "its value has expired",
             true if self.may_have_lost_only_value(rotation) => "its login may no longer work",
             true => "its login still works",
             false => "it has no login",

@@ -8,6 +8,7 @@ use crate::{
     caps,
     process::rotation::RotationStage,
     resource::{
+        access_expiry::RecordAccessExpiry,
         credential::{Version, VersionState},
         schedule::ForecastHorizon,
     },
@@ -26,6 +27,26 @@ impl<'a> FindingSearch<'a> {
             let text = format!("`{name}@{number}` {verb} at {}, and {reason}", format_to_second(expires));
             let (object, since) = (format!("credential/{name}"), warn_from.max(version.created));
             Some(Finding::new(Kind::KeyExpiring, object, since, text, next_step).with_owners([owner]))
+        })
+    }
+
+    pub(super) fn own_access_expiring(self) -> impl Iterator<Item = Finding> + 'a {
+        let unrotated = self
+            .state
+            .access_expiries
+            .iter()
+            .filter(move |(system, _)| self.state.access_credential(system).is_none());
+        unrotated.filter_map(move |(system, row)| {
+            let text = RecordAccessExpiry { system: system.clone(), expires: Some(row.expires) }
+                .warning(self.now)?;
+            let since = Time(row.expires.0.saturating_sub(caps::ACCESS_EXPIRY_WARNING.0)).max(row.recorded);
+            Some(Finding::new(
+                Kind::KeyExpiring,
+                system.to_string(),
+                since,
+                text,
+                "revolve help own-logins".to_owned(),
+            ))
         })
     }
 

@@ -339,7 +339,9 @@ impl Apply for PutConsumer {
             state.revoke_exchanged_consumer_tokens(|token| token.consumer.as_ref() == Some(&self.name));
         }
         consumer.settings.clone_from(&self.settings);
+        let rings = state.rings_with_changed_role(&consumer);
         state.recount_instances(consumer);
+        state.announce_rings(rings);
         Ok(CommandEffect::Changed)
     }
 }

@@ -14,6 +14,7 @@ use crate::{
     access::scope::ChangeScope,
     apply::{Apply, check, put_if_changed, refuse},
     caps,
+    evidence::{KeyRights, VersionEvidence},
     incident::LeakAction,
     level::Level,
     name::{CredentialName, IdentityName, RotationId, StoreName, TargetName},
@@ -147,6 +148,8 @@ pub struct AdoptedSecret {
     pub sealed: Ciphertext,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub times: KeyTimes,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub rights: Option<KeyRights>,
 }
 
 impl Apply for PutCredential {
@@ -390,6 +393,7 @@ impl State {
 }
 
 fn adopted_version(command: &PutCredential, adopt: &AdoptedSecret, now: Time) -> Version {
+    let rights = adopt.rights.clone().filter(KeyRights::is_storable);
     Version {
         credential: command.name.clone(),
         number: adopt.version,
@@ -403,6 +407,7 @@ fn adopted_version(command: &PutCredential, adopt: &AdoptedSecret, now: Time) ->
         revoked_revision: None,
         places: Vec::new(),
         times: adopt.times,
-        evidence: None,
+        evidence: rights
+            .map(|rights| Box::new(VersionEvidence { rights: Some(rights), ..VersionEvidence::default() })),
     }
 }

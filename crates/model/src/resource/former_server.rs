@@ -21,6 +21,8 @@ use crate::{
 
 /// The parameter of a target that consists of independent hosts.
 const HOSTS_PARAM: &str = "hosts";
+/// The file in which those hosts keep the keys.
+const KEY_FILE_PARAM: &str = "authorized_keys_file";
 
 /// The former servers of one target, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,10 +90,15 @@ impl Target {
     }
 
     /// Returns the address and the parameters of what this target reaches and `new` does not.
-    fn server_left_by(&self, new: &Self) -> Option<(String, BTreeMap<String, String>)> {
+    fn server_left_by(&self, new: &Self, level: Level) -> Option<(String, BTreeMap<String, String>)> {
         let (address, mut params) = (self.server_address(), self.params.clone());
         if address != new.server_address() {
             return Some((address, params));
+        }
+        // The hosts may go on reading the former file.
+        if level >= Level::FIFTH && params.get(KEY_FILE_PARAM) != new.params.get(KEY_FILE_PARAM) {
+            let file = params.get(KEY_FILE_PARAM).map_or("the default file", String::as_str);
+            return Some((format!("{} ({file})", Vec::from_iter(self.listed_hosts()).join(",")), params));
         }
         let is_removed = |host: &&str| !new.listed_hosts().any(|kept| kept.eq_ignore_ascii_case(host));
         let removed = self.listed_hosts().filter(is_removed).collect::<Vec<_>>().join(",");
@@ -130,7 +137,7 @@ impl State {
     /// Records the server of `old` as a former server if `new` has a different address, or fewer hosts.
     pub(super) fn record_target_move(&mut self, old: &Target, new: &Target) -> Result<(), Refusal> {
         let to = new.server_address();
-        let left = old.server_left_by(new).filter(|_| !old.is_manual());
+        let left = old.server_left_by(new, self.level()).filter(|_| !old.is_manual());
         // Former servers are recorded from level 4 on.
         if self.level() < Level::FOURTH || left.is_none() && !self.former_servers.contains(&old.name) {
             return Ok(());

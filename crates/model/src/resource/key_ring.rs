@@ -9,6 +9,7 @@ use crate::{
     apply::{check, refuse},
     caps,
     command::{CreateRevocation, PutConsumer, PutCredential},
+    feed::event::{EventKind, EventSubject},
     feed::event::{ReasonCode, RevocationSubject},
     name::CredentialName,
     process::rotation::RotationStage,
@@ -107,6 +108,37 @@ impl Credential {
 }
 
 impl State {
+    /// The key rings in which `changed` has another role than the stored consumer, with their current versions. They are
+    /// announced from feature level 5 on.
+    pub(super) fn rings_with_changed_role(&self, changed: &Consumer) -> Vec<(CredentialName, u32)> {
+        let has_other_roles = |old: &&Consumer| {
+            (old.settings.key_role, &old.settings.keys) != (changed.settings.key_role, &changed.settings.keys)
+        };
+        let old = self.consumers.get(&changed.name).filter(has_other_roles);
+        let Some(old) = old.filter(|_| self.level() >= crate::level::Level::FIFTH) else { return Vec::new() };
+        let rings = self.credentials.values().filter(|ring| {
+            old.key_role(&ring.name) != changed.key_role(&ring.name)
+                && self.has_key_ring(ring)
+                && changed.subscription.covers_credential(&ring.name, &ring.target)
+        });
+        rings.filter_map(|ring| Some((ring.name.clone(), ring.current?))).collect()
+    }
+
+    /// Makes consumers read these rings again, so that a former signer drops the private key and a new one gets it.
+    pub(super) fn announce_rings(&mut self, rings: Vec<(CredentialName, u32)>) {
+        for (credential, version) in rings {
+            let ack_within = self.rotation_policy_of(&credential).ack_within;
+            let subject = EventSubject::Version { credential, version };
+            self.append_event(
+                EventKind::CredentialStaged,
+                subject,
+                ReasonCode::Unspecified,
+                None,
+                ack_within,
+            );
+        }
+    }
+
     #[must_use]
     pub fn has_key_ring(&self, credential: &Credential) -> bool {
         self.targets.get(&credential.target).is_some_and(|target| target.profile().has_key_ring)

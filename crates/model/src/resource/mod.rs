@@ -1,5 +1,6 @@
 //! Resource kinds. Each kind has a file with its row type, commands and validation, and a line in `kinds!` below.
 
+pub mod access_expiry;
 pub mod activity;
 pub mod consumer;
 pub mod credential;

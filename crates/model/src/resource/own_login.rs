@@ -48,12 +48,18 @@ impl FromStr for AccessFor {
     }
 }
 
+impl fmt::Display for ManagedSystem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Target(name) => write!(f, "target/{name}"),
+            Self::Store(name) => write!(f, "store/{name}"),
+        }
+    }
+}
+
 impl fmt::Display for AccessFor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.system {
-            ManagedSystem::Target(name) => write!(f, "target/{name}")?,
-            ManagedSystem::Store(name) => write!(f, "store/{name}")?,
-        }
+        self.system.fmt(f)?;
         if self.field == DEFAULT_FIELD { Ok(()) } else { write!(f, "#{}", self.field) }
     }
 }
@@ -77,6 +83,14 @@ impl State {
     #[must_use]
     pub fn access_credential(&self, system: &ManagedSystem) -> Option<&Credential> {
         self.credentials.get(self.index.own_login(system)?)
+    }
+
+    /// The targets that a credential names in `accessFor`.
+    pub fn targets_with_rotated_access(&self) -> impl Iterator<Item = &Target> {
+        self.index.systems_with_own_login().filter_map(|system| match system {
+            ManagedSystem::Target(name) => self.targets.get(name),
+            ManagedSystem::Store(_) => None,
+        })
     }
 
     /// The credential that rotates the target's administrative user, also if it is declared for another target.

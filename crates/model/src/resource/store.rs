@@ -73,6 +73,9 @@ impl Apply for PutStore {
             params: self.params.clone(),
             access: self.access.clone().or_else(|| old.and_then(|old| old.access.clone())),
         };
+        if old.is_some_and(|old| old.access != store.access) {
+            state.forget_access_expiry(&ManagedSystem::Store(self.name.clone()));
+        }
         Ok(put_if_changed(&mut state.stores, self.name.clone(), store))
     }
 }
@@ -100,6 +103,7 @@ impl Apply for RemoveStore {
             );
         }
         state.stores.remove(&self.name);
+        state.forget_access_expiry(&ManagedSystem::Store(self.name.clone()));
         Ok(CommandEffect::Changed)
     }
 }

@@ -254,6 +254,9 @@ impl Apply for PutTarget {
         if let Some(old) = old {
             state.record_target_move(old, &target)?;
             state.index.remove_target(old);
+            if old.admin != target.admin {
+                state.forget_access_expiry(&ManagedSystem::Target(self.name.clone()));
+            }
         }
         state.index.add_target(&target);
         if !added_roles.is_empty() {
@@ -345,6 +348,7 @@ impl Apply for RemoveTarget {
         }
         state.remove_accounts(&self.name);
         state.former_servers.remove(&self.name);
+        state.forget_access_expiry(&ManagedSystem::Target(self.name.clone()));
         state.sync_networks(None);
         Ok(CommandEffect::Changed)
     }

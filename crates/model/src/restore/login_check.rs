@@ -6,6 +6,7 @@ use crate::{
     State,
     apply::{Apply, check, refuse, truncate_str},
     caps,
+    evidence::KeyRights,
     ledger::{LastBackup, LoginCheck},
     level::Level,
     name::CredentialName,
@@ -53,6 +54,8 @@ pub struct LoginCheckResult {
     /// What the target reported about the version just before the test login.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub times: KeyTimes,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub rights: Option<KeyRights>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -147,6 +150,10 @@ impl Apply for RecordLoginChecks {
                 continue;
             }
             state.record_key_times(&key, result.times);
+            let is_current = state.credentials.get(&key.0).is_some_and(|row| row.current == Some(key.1));
+            if let Some(rights) = result.rights.as_ref().filter(|_| is_current) {
+                state.record_rights(&key.0, key.1, rights);
+            }
             let truncate = |text: &str| truncate_str(text, caps::LOGIN_CHECK_NOTE_BYTES).to_owned();
             let is_same_version =
                 |check: &&StoreCheckResult| (&check.credential, check.version) == (&key.0, key.1);

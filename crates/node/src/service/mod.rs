@@ -1,5 +1,6 @@
 //! API handlers for operators, consumers and new nodes. Each maps a request to a response.
 
+mod access_expiry;
 pub mod admin;
 pub mod approval;
 pub mod call;

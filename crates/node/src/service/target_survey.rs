@@ -8,6 +8,7 @@ use provider_sdk::Fault;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{
+    access_expiry::check_access_expiry,
     context::ServiceContext,
     revived_logins::{RevivalScope, check_ended_logins},
 };
@@ -18,6 +19,8 @@ use crate::task::TaskError;
 
 /// How often sessions are checked while a break-glass login waits for its first use.
 const TICK: Duration = Duration::from_secs(1);
+/// About once an hour.
+const SURVEYS_PER_EXPIRY_CHECK: u64 = 120;
 const MAX_CONCURRENT_SURVEYS: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// A slow target is surveyed less often: the next survey waits this many times as long as the last one took.
@@ -105,6 +108,15 @@ async fn run_scheduled_survey(
     let pause = context.limits.survey_interval.max(started.elapsed() * BACKOFF_FACTOR);
     if let Err(error) = check_ended_logins(context, &name, RevivalScope::Survey(number), TIMEOUT).await {
         tracing::warn!(target = %name, error = error.to_string(), "failed to check that ended logins stay disabled");
+    }
+    if number.is_multiple_of(SURVEYS_PER_EXPIRY_CHECK) {
+        let state = context.consensus.local();
+        let credentials =
+            state.credentials_at(&name).into_iter().filter_map(|name| state.credentials().get(name));
+        if let Err(error) = check_access_expiry(context, &state, &name, credentials.collect(), TIMEOUT).await
+        {
+            tracing::info!(target = %name, error = error.to_string(), "failed to read when Revolve's access expires");
+        }
     }
     (name, SurveySchedule { due: Instant::now() + pause, is_running: false, number: number + 1 })
 }

@@ -17,16 +17,17 @@ use model::{
     sealed::associated,
     time::Span,
 };
-use provider_sdk::{
-    IssueSeverity, Login, Material, PreflightIssue, preflight::fail_if_blocking, secret::PASSWORD,
-};
+use provider_sdk::{Fault, Login, Material, preflight::fail_if_blocking, secret::PASSWORD, target::kind_of};
 use secrecy::{ExposeSecret as _, SecretString};
 use workers::{
     StepTask, StepTools,
     task::{LoginProbeRequest, StepSubject},
 };
 
-use super::{SecretCipher, TaskError, open_secret, open_version};
+use super::{
+    SecretCipher, TaskError, next_access, open_secret, open_version,
+    shared_access::{admin_credential, shared_admin_issues},
+};
 
 /// How many times a refused step is retried, because Revolve's own password may have just changed.
 const MAX_REFUSAL_RETRIES: u32 = 2;
@@ -49,74 +50,7 @@ pub(crate) fn target_access(
     }
 }
 
-/// Finds the credential that rotates a target's administrative login. It may be declared for another target on the same
-/// server. In that case both targets must be declared with the same user and secret, which proves that this target is
-/// entitled to the login.
-fn admin_credential<'a>(
-    state: &'a State,
-    secrets: &dyn SecretCipher,
-    target: &'a Target,
-) -> Result<Option<&'a Credential>, TaskError> {
-    let credential_for =
-        |target: &Target| state.access_credential(&ManagedSystem::Target(target.name.clone()));
-    if let Some(admin_login) = credential_for(target) {
-        return Ok(Some(admin_login));
-    }
-    for other in state.targets_with_same_admin(target) {
-        if let Some(admin_login) = credential_for(other)
-            && has_same_declared_secret(state, secrets, target, other)?
-        {
-            return Ok(Some(admin_login));
-        }
-    }
-    Ok(None)
-}
-
-fn has_same_declared_secret(
-    state: &State,
-    secrets: &dyn SecretCipher,
-    one: &Target,
-    other: &Target,
-) -> Result<bool, TaskError> {
-    let (Some(one), Some(other)) =
-        (declared_access(state, secrets, one)?, declared_access(state, secrets, other)?)
-    else {
-        return Ok(false);
-    };
-    let (one, other) = (one.get(PASSWORD).as_bytes(), other.get(PASSWORD).as_bytes());
-    Ok(!one.is_empty() && aws_lc_rs::constant_time::verify_slices_are_equal(one, other).is_ok())
-}
-
-/// Reports, for each other target with the same administrative user, whether it follows the rotation of `credential`.
-pub(crate) fn shared_admin_issues(
-    state: &State,
-    secrets: &dyn SecretCipher,
-    credential: &Credential,
-) -> Vec<PreflightIssue> {
-    let Some(ManagedSystem::Target(name)) = credential.settings.access_for.as_ref().map(|link| &link.system)
-    else {
-        return Vec::new();
-    };
-    let Some(target) = state.targets().get(name) else { return Vec::new() };
-    let describe = |other: &Target| {
-        let shares = format!("target `{}` has the same administrative user", other.name);
-        match has_same_declared_secret(state, secrets, target, other) {
-            Ok(true) => PreflightIssue::notice(format!("{shares}, and follows this credential")),
-            Ok(false) => PreflightIssue {
-                severity: IssueSeverity::Missing,
-                message: format!(
-                    "{shares}, but was declared with another password, so a rotation would lock Revolve out there: declare \
-                     it with the `adminPassword` of `{name}`"
-                ),
-                fix: None,
-            },
-            Err(error) => PreflightIssue::notice(format!("{shares}, and was not checked: {error}")),
-        }
-    };
-    state.targets_with_same_admin(target).map(describe).collect()
-}
-
-fn declared_access(
+pub(super) fn declared_access(
     state: &State,
     secrets: &dyn SecretCipher,
     target: &Target,
@@ -134,36 +68,100 @@ pub(super) fn store_access(
     secrets: &dyn SecretCipher,
     store: &Store,
 ) -> Result<Option<SecretString>, TaskError> {
-    let declared = store
+    match state.access_credential(&ManagedSystem::Store(store.name.clone())) {
+        Some(admin_login) => store_access_with(
+            state,
+            secrets,
+            store,
+            admin_login,
+            candidate_versions(state, admin_login).first().copied(),
+        ),
+        None => declared_store_access(state, secrets, store),
+    }
+}
+
+pub(super) fn declared_store_access(
+    state: &State,
+    secrets: &dyn SecretCipher,
+    store: &Store,
+) -> Result<Option<SecretString>, TaskError> {
+    store
         .access
         .as_ref()
-        .map(|sealed| open_secret(state, secrets, sealed, &associated::store(&store.name)));
-    let declared = declared.transpose()?;
-    let Some(admin_login) = state.access_credential(&ManagedSystem::Store(store.name.clone())) else {
-        return Ok(declared);
-    };
+        .map(|sealed| open_secret(state, secrets, sealed, &associated::store(&store.name)))
+        .transpose()
+}
+
+pub(super) fn parse_store_access(
+    store: &Store,
+    json: Option<SecretString>,
+) -> Result<Option<Material>, TaskError> {
     let fields =
-        declared.map(|json| serde_json::from_str::<BTreeMap<String, SecretString>>(json.expose_secret()));
+        json.map(|json| serde_json::from_str::<BTreeMap<String, SecretString>>(json.expose_secret()));
     let fields = fields
         .transpose()
         .map_err(|_| TaskError::NotFound(format!("the access of store `{}`", store.name)))?;
-    let access = access_with_version(
-        state,
-        secrets,
-        fields.map(Material::new),
-        admin_login,
-        candidate_versions(state, admin_login).first().copied(),
-    )?;
-    Ok(access.map(|access| {
+    Ok(fields.map(Material::new))
+}
+
+pub(super) fn store_access_with(
+    state: &State,
+    secrets: &dyn SecretCipher,
+    store: &Store,
+    admin_login: &Credential,
+    number: Option<u32>,
+) -> Result<Option<SecretString>, TaskError> {
+    let declared = parse_store_access(store, declared_store_access(state, secrets, store)?)?;
+    Ok(access_with_version(state, secrets, declared, admin_login, number)?.map(|access| {
         let fields: BTreeMap<_, _> =
             access.iter().map(|(name, secret)| (name, secret.expose_secret())).collect();
         serde_json::to_string(&fields).expect("strings serialize to JSON").into()
     }))
 }
 
-/// Performs a step. While the target's administrative password is being rotated, test logins determine which version is
-/// valid.
+/// Performs a step. The next version of Revolve's own access must not lock it out anywhere, and must be able to do its job.
 pub async fn perform_with_valid_access(
+    state: &State,
+    secrets: &dyn SecretCipher,
+    task: StepTask,
+    tools: &Arc<dyn StepTools>,
+    timeout: Duration,
+) -> Result<StepOutcome, TaskError> {
+    let StepSubject::Rotation(rotation) = &task.subject else {
+        return perform_step(state, secrets, task, tools, timeout).await;
+    };
+    let own = state.credentials().get(&rotation.credential).filter(|row| row.settings.access_for.is_some());
+    // Without a value that still works, waiting would only prolong the lockout.
+    let Some(own) = own.filter(|_| rotation.current.is_some()) else {
+        return perform_step(state, secrets, task, tools, timeout).await;
+    };
+    let failed = |fault: Fault, retry_after| {
+        Ok(StepOutcome::Failed {
+            failure: StepFailure { class: fault.class, message: fault.message },
+            retry_after,
+        })
+    };
+    if task.step == Step::Install
+        && let Err(fault) = fail_if_blocking(&shared_admin_issues(state, secrets, own))
+    {
+        return failed(fault, Span::minutes(1));
+    }
+    let to_prove = rotation.candidate.as_ref().map(|version| version.number);
+    let to_prove = to_prove.filter(|_| task.step == Step::Verify && own.strategy.has_overlap());
+    let started = tokio::time::Instant::now();
+    let outcome = perform_step(state, secrets, task, tools, timeout).await?;
+    let is_verified = matches!(outcome, StepOutcome::Done { .. } | StepOutcome::Observed { .. })
+        && outcome.repeat_after().is_none();
+    let Some(number) = to_prove.filter(|_| is_verified) else { return Ok(outcome) };
+    let remaining = timeout.saturating_sub(started.elapsed());
+    match next_access::find_problem(state, secrets, own, number, tools, remaining).await? {
+        Some(fault) => failed(fault, Span::seconds(2)),
+        None => Ok(outcome),
+    }
+}
+
+/// While the target's administrative password is being rotated, test logins determine which version is valid.
+async fn perform_step(
     state: &State,
     secrets: &dyn SecretCipher,
     mut task: StepTask,
@@ -174,13 +172,6 @@ pub async fn perform_with_valid_access(
     let Some(admin_login) = admin_credential(state, secrets, &declared_target)? else {
         return Ok(workers::perform_step(task, Arc::clone(tools), timeout).await);
     };
-    if task.step == Step::Install
-        && matches!(&task.subject, StepSubject::Rotation(rotation) if rotation.credential == admin_login.name)
-        && let Err(fault) = fail_if_blocking(&shared_admin_issues(state, secrets, admin_login))
-    {
-        let failure = StepFailure { class: fault.class, message: fault.message };
-        return Ok(StepOutcome::Failed { failure, retry_after: Span::minutes(1) });
-    }
     let started = tokio::time::Instant::now();
     let mut numbers = candidate_versions(state, admin_login);
     let is_own_step = matches!(&task.subject, StepSubject::Rotation(rotation) if rotation.credential == admin_login.name)
@@ -230,7 +221,7 @@ fn candidate_versions(state: &State, admin_login: &Credential) -> Vec<u32> {
     order.into_iter().flatten().collect()
 }
 
-fn access_with_version(
+pub(super) fn access_with_version(
     state: &State,
     secrets: &dyn SecretCipher,
     declared: Option<Material>,
@@ -253,6 +244,18 @@ fn access_with_version(
             .find(|secret| !secret.is_empty())
             .map(|secret| (access.field.clone(), secret.into())),
     );
+    let target = match &access.system {
+        ManagedSystem::Target(name) => state.targets().get(name),
+        ManagedSystem::Store(_) => None,
+    };
+    let id_param = target.and_then(|target| kind_of(target).ok()?.access_id_param(&access.field));
+    // The principal of an issued key is its id, which may follow the name of its account.
+    let id = login
+        .principal
+        .rsplit('/')
+        .next()
+        .filter(|_| !admin_login.strategy.usernames().contains(&login.principal.as_str()));
+    fields.extend(id_param.zip(id).map(|(param, id)| (param.to_owned(), id.into())));
     // An AWS key changes its id with its secret.
     if access.field == "secret_access_key" {
         fields.insert("access_key_id".to_owned(), login.principal.into());

@@ -3,7 +3,9 @@
 pub(crate) mod access;
 pub(crate) mod consumer_address;
 pub(crate) mod key_ring;
+mod next_access;
 mod proof;
+pub(crate) mod shared_access;
 
 use std::{error::Error as _, sync::Arc};
 
@@ -25,6 +27,7 @@ use model::{
 };
 use provider_sdk::{Login, Material, store};
 use secrecy::SecretString;
+pub use shared_access::admin_credential;
 use workers::{
     Seal, StepTask,
     placement::{SecretOwnership, StorePlacement},
@@ -274,6 +277,7 @@ pub fn build_check(
             lifetime: None,
             is_own_login: false,
             recorded: None,
+            recorded_rights: None,
             template: None,
         });
     };
@@ -290,6 +294,7 @@ pub fn build_check(
         lifetime,
         is_own_login: credential.is_admin_of_own_target(),
         recorded: stored_principals_for_check(state, credential),
+        recorded_rights: state.recorded_rights(&credential.name).cloned(),
         template: None,
     })
 }

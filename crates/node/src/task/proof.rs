@@ -22,6 +22,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         versions: rotation.retiring.iter().chain(&rotation.to).filter_map(version).map(evidence).collect(),
         expects_replacement: open.is_some_and(|open| open.order == RotationOrder::RevokeFirst),
         revived: revived.map(EndedLogin::from).collect(),
+        recorded_rights: state.recorded_rights(&credential.name).cloned(),
         is_switch_in_doubt: state.is_switch_in_doubt(rotation),
     }
 }

@@ -159,6 +159,7 @@ impl TrialRotation<'_> {
             is_own_login: false,
             lifetime: None,
             recorded: None,
+            recorded_rights: None,
             template: None,
         };
         let credentials = vec![(suite.strategy.clone(), vec![login.clone()])];

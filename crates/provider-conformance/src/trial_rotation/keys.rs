@@ -3,14 +3,17 @@
 use std::sync::Arc;
 
 use model::process::attempt::{FailureClass, PlaceholderKey, Step, StepOutcome, UnfinishedStep};
-use provider_sdk::{IssueRequest, KeyRules, Login, Material, RetireRequest, ValueOrigin};
+use provider_sdk::{
+    IssueRequest, KeyRules, Login, Material, RetireRequest, ValueOrigin, rights::difference,
+    target::find_target_kind,
+};
 use workers::{
     steps::find_adopted_key,
     task::{LoginProbeRequest, OpenedVersion, RotationContext},
 };
 
 use super::TrialRotation;
-use crate::{ConformanceSuite, error::CheckError};
+use crate::{CheckVerdict, ConformanceSuite, error::CheckError};
 
 impl TrialRotation<'_> {
     pub(crate) fn rules(&self) -> KeyRules {
@@ -24,6 +27,13 @@ impl TrialRotation<'_> {
 
     /// Makes an existing value the first version.
     pub(crate) async fn adopt(&mut self, value: Material) -> Result<String, CheckError> {
+        let login = self.identify(value).await?;
+        self.placeholder = None;
+        self.verify(OpenedVersion { number: 0, login }).await
+    }
+
+    /// Finds an existing value at the target, and records its rights.
+    pub(crate) async fn identify(&mut self, value: Material) -> Result<Login, CheckError> {
         let ConformanceSuite { target, access, strategy, tools, step_timeout, .. } = self.suite;
         self.secrets.push(value.clone());
         let mut login = Login::new(strategy.next_username(None), value);
@@ -33,8 +43,41 @@ impl TrialRotation<'_> {
             let key = find_adopted_key(request, strategy.clone(), Arc::clone(tools), *step_timeout).await;
             login.principal = key.map_err(CheckError::setup)?.id;
         }
-        self.placeholder = None;
-        self.verify(OpenedVersion { number: 0, login }).await
+        self.rights = self.suite.provider(access.as_ref())?.inspector().describe_rights(&login).await?;
+        Ok(login)
+    }
+
+    /// Rotates twice, and compares what the target reports about the last value with the adopted one, or else the first.
+    pub(crate) async fn check_rights(&mut self) -> Result<CheckVerdict, CheckError> {
+        let provider = self.suite.provider(self.suite.access.as_ref())?;
+        let describe_newest = async |trial: &Self| {
+            let newest = trial.versions.last().ok_or(CheckError::NoVersion("current"))?;
+            Ok::<_, CheckError>(provider.inspector().describe_rights(&newest.login).await?)
+        };
+        let Some(first) = self.rights.clone().or(describe_newest(self).await?) else {
+            let kind = find_target_kind(&self.suite.target.provider);
+            return Ok(CheckVerdict::Skipped(
+                kind.map(|kind| kind.rights_comparison()).unwrap_or_default().to_string(),
+            ));
+        };
+        for _ in 0..2 {
+            self.add_version().await?;
+            self.retire_previous().await?;
+        }
+        let last = describe_newest(self).await?.unwrap_or_default();
+        let declared = find_target_kind(&self.suite.target.provider)
+            .map_err(CheckError::setup)?
+            .declared_rights(&self.suite.target)?;
+        let expected = |name: &str| if declared.0.contains_key(name) { &declared } else { &first };
+        let differences: Vec<_> =
+            first.0.keys().filter_map(|name| difference(name, expected(name), &last)).collect();
+        Ok(match differences.is_empty() {
+            true => CheckVerdict::Passed(format!(
+                "compared `{}`",
+                Vec::from_iter(first.0.into_keys()).join("`, `")
+            )),
+            false => CheckVerdict::Failed(differences.join("; ")),
+        })
     }
 
     /// A test account cannot be emptied if the service keeps its last key, so the first rotation replaces that key.
@@ -106,7 +149,14 @@ impl TrialRotation<'_> {
         let RotationContext { lifetime, needed_until, .. } = self.rotation(None, &[]);
         let account = self.suite.strategy.next_username(self.former_user.as_deref());
         let current = self.versions.last().map(|version| &version.login);
-        IssueRequest { account, idempotency_key: "exam", current, lifetime, needed_until }
+        IssueRequest {
+            account,
+            idempotency_key: "exam",
+            current,
+            lifetime,
+            needed_until,
+            inherited: self.rights.as_ref(),
+        }
     }
 
     /// Removes what the test created. `initial_values` may be in use and are kept. If they are unknown, only

@@ -43,6 +43,10 @@ pub trait StoreKind: Send + Sync {
         KindDocs::default()
     }
 
+    fn reports_access_expiry(&self) -> bool {
+        false
+    }
+
     fn check(&self, store: &DeclaredStore) -> Result<(), ParamError>;
 
     fn check_path(&self, path: &str) -> Result<(), SecretPathError>;
@@ -103,6 +107,11 @@ pub trait Store: Send + Sync {
 
     /// Renews the credentials if possible. Returns a warning if they still expire soon.
     async fn renew_access(&self) -> Result<Option<String>, Fault> {
+        Ok(None)
+    }
+
+    /// When the access expires, if [`StoreKind::reports_access_expiry`].
+    async fn access_expiry(&self) -> Result<Option<Time>, Fault> {
         Ok(None)
     }
 

@@ -1,7 +1,10 @@
 //! Targets: the systems whose logins Revolve rotates. A [`TargetKind`] describes one kind of system, validates its
 //! declarations, and builds the [`Provider`] that talks to it.
 
-use std::{collections::BTreeMap, fmt::Display};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+};
 
 use model::{
     process::attempt::FailureClass,
@@ -13,7 +16,8 @@ use model::{
 use secrecy::SecretString;
 
 use crate::{
-    Fault, KeyRules, KindDocs, KindSource, Login, Material, NodeSettings, Provider, RetireRequest,
+    Fault, KeyRights, KeyRules, KindDocs, KindSource, Login, Material, NodeSettings, Provider, RetireRequest,
+    RightsComparison,
     adoption::Adoptable,
     key_ring::{InvalidValueError, KeyRing, RenderedRing},
     kinds::registry,
@@ -128,6 +132,43 @@ pub trait TargetKind: Send + Sync {
 
     fn key_rules(&self, _: &Target) -> KeyRules {
         KeyRules::default()
+    }
+
+    fn rights_comparison(&self) -> RightsComparison {
+        RightsComparison::Unknown
+    }
+
+    /// The aspects of [`crate::Inspector::describe_rights`] that the target's parameters set for new values.
+    fn declared_rights(&self, _: &Target) -> Result<KeyRights, Fault> {
+        Ok(KeyRights::default())
+    }
+
+    /// Says which changed parameters do not take effect at once, apart from declared rights.
+    fn pending_change(&self, old: &Target, new: &Target) -> Option<String> {
+        let (old, new) = (self.connection_fields(old), self.connection_fields(new));
+        let changed: Vec<_> = new
+            .iter()
+            .filter(|(name, value)| old.get(*name) != Some(value))
+            .map(|(name, _)| name.as_str())
+            .collect();
+        (!changed.is_empty()).then(|| {
+            format!(
+                "running consumers get the new `{}` only with the next rotation: run `revolve rotate`",
+                changed.join("` and `")
+            )
+        })
+    }
+
+    /// Where the administrative secret is used, if several targets of this kind can share it although their other parameters
+    /// differ. A target follows the rotated secret of another only if it has no further destinations.
+    fn access_destinations(&self, _: &Target) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
+
+    /// The parameter that holds the id of this access secret. If Revolve rotates the secret, the access also has the
+    /// current id under that name.
+    fn access_id_param(&self, _field: &str) -> Option<&'static str> {
+        None
     }
 
     /// Generates a value that is not a password, such as a key pair. With `None`, Revolve generates a password.

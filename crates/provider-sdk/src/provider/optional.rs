@@ -15,7 +15,7 @@ use super::{
     ClosedSessions, LoginActivity, Probe, Provider, RetireRequest, RightsByName, TargetPlace, TemporaryUser,
     unknown_password_fault,
 };
-use crate::{Fault, IssueRequest, IssuedKey, KeyInfo, Login, PreflightIssue};
+use crate::{Fault, IssueRequest, IssuedKey, KeyInfo, KeyRights, Login, PreflightIssue};
 
 /// A target that creates the secrets itself, such as access keys.
 #[async_trait]
@@ -79,6 +79,16 @@ pub trait Inspector: Send + Sync {
     /// Returns the privileges of these users and roles. Names that do not exist are left out.
     async fn list_rights(&self, _names: &BTreeSet<String>) -> Result<RightsByName, Fault> {
         Ok(RightsByName::new())
+    }
+
+    /// Describes what a value may do, if that is a property of the value. Returns `None` if the target does not have it.
+    async fn describe_rights(&self, _login: &Login) -> Result<Option<KeyRights>, Fault> {
+        Ok(None)
+    }
+
+    /// When the administrative secret expires, if the target reports that.
+    async fn access_expiry(&self) -> Result<Option<Time>, Fault> {
+        Ok(None)
     }
 
     /// Returns the data that a user may read and write, including through its roles and default privileges.

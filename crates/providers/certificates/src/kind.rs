@@ -9,8 +9,8 @@ use model::{
     time::Time,
 };
 use provider_sdk::{
-    Capabilities, Fault, KindDocs, Material, NodeSettings, PreflightIssue, Provider, TargetAddress,
-    ValueOrigin,
+    Capabilities, Fault, KeyRights, KindDocs, Material, NodeSettings, PreflightIssue, Provider,
+    RightsComparison, TargetAddress, ValueOrigin,
     key_ring::{CURRENT_CA_PARAM, InvalidValueError},
     params::{KindDescription, ParamError, Params},
     target::{StrategyError, TargetKind, invalid_target_fault},
@@ -22,6 +22,7 @@ use crate::{
     authority::RootCa,
     chain::{CERTIFICATE_FIELD, CertificateChain, parse_private_key},
     provider::CertificateProvider,
+    rights,
     settings::CertificateSettings,
 };
 
@@ -72,6 +73,10 @@ impl TargetKind for CertificateKind {
         self.description
     }
 
+    fn rights_comparison(&self) -> RightsComparison {
+        RightsComparison::Described("`domains` (all alternative names) and `usages`")
+    }
+
     fn documentation(&self) -> KindDocs {
         self.docs
     }
@@ -104,6 +109,12 @@ impl TargetKind for CertificateKind {
 
     fn capabilities(&self, _: &Target) -> Capabilities {
         Capabilities { origin: ValueOrigin::Issued, distinguishes_sessions: true, expires_users: false }
+    }
+
+    fn declared_rights(&self, target: &Target) -> Result<KeyRights, Fault> {
+        let mut declared = target.clone();
+        declared.params.remove(CURRENT_CA_PARAM);
+        Ok(rights::declared(&self.read(&declared).map_err(|error| invalid_target_fault(target, &error))?.1))
     }
 
     fn import_value(&self, target: &Target, text: &SecretString) -> Result<Material, InvalidValueError> {

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use model::resource::credential::KeyTimes;
 use provider_sdk::{
-    ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey, KeyInfo, KeyIssuer, Login,
-    PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology,
+    ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey, KeyInfo, KeyIssuer, KeyRights,
+    Login, PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology,
     Verification,
     network::Endpoint,
     tls::{KeyFamily, inspection_config},
@@ -20,6 +20,7 @@ use crate::{
     authority::RootCa,
     chain::{CertificateChain, CertificateError},
     kind::CertificateIssuer,
+    path, rights,
     settings::CertificateSettings,
 };
 
@@ -107,6 +108,12 @@ impl Provider for CertificateProvider {
             ));
         }
         let Some(current) = requirements.current else { return Ok(issues) };
+        let chain = CertificateChain::from_login(current)?;
+        if let (Ok(()), Err(error)) = (chain.check_validity(), path::validate(&chain, None)) {
+            issues.push(PreflightIssue::notice(format!(
+                "clients refuse the current certificate, because {error}"
+            )));
+        }
         for (address, probe) in self.probe_everywhere(current).await {
             if let Probe::Refused(reason) | Probe::Unknown(Fault { message: reason, .. }) = probe {
                 issues.push(PreflightIssue::notice(format!(
@@ -169,6 +176,10 @@ impl Provider for CertificateProvider {
 
 #[async_trait]
 impl Inspector for CertificateProvider {
+    async fn describe_rights(&self, login: &Login) -> Result<Option<KeyRights>, Fault> {
+        Ok(Some(rights::describe(&CertificateChain::from_login(login)?)))
+    }
+
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         Ok(Some("established TLS connections stay open".to_owned()))
     }
@@ -190,13 +201,19 @@ impl KeyIssuer for CertificateProvider {
         let unusable = |error| Fault::permanent(format!("the issuer's response cannot be used: {error}"));
         let chain = CertificateChain::from_pem(&pem).map_err(unusable)?;
         let material = chain.to_material(&key, &self.settings.domains).map_err(unusable)?;
-        if let Some(root) = root.filter(|root| !root.has_signed(&chain)) {
+        if let Some(root) = root.as_ref().filter(|root| !root.has_signed(&chain)) {
             return Err(Fault::rejected(format!(
                 "the new certificate does not chain to `{}`, the current CA of `issuedBy`: point the target at an \
                  issuer under that CA",
                 root.subject()
             )));
         }
+        path::validate(&chain, root.as_ref()).map_err(|error| {
+            let names = self.settings.domains.join("`, `");
+            Fault::rejected(format!(
+                "clients would refuse the new certificate for `{names}`, because {error}"
+            ))
+        })?;
         Ok(IssuedKey { login: Login::new(chain.serial(), material), expires: Some(chain.expires()) })
     }
 

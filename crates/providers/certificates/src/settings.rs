@@ -17,6 +17,11 @@ pub const DOMAINS: Param = Param::required(
     ParamType::Text,
     "the certificate's DNS names and IP addresses, separated by commas",
 );
+pub const USAGES: Param = Param::optional(
+    "usages",
+    ParamType::OneOf(&["server", "client", "server,client"]),
+    "set this to accept a certificate whose extended key usages differ from those of the previous one",
+);
 pub const ADDRESSES: Param = Param::optional(
     "addresses",
     ParamType::Text,
@@ -47,6 +52,7 @@ pub const TIMEOUT: Param =
 pub struct CertificateSettings {
     /// Never empty.
     pub domains: Vec<String>,
+    pub usages: Option<Vec<String>>,
     pub addresses: Vec<Endpoint>,
     pub server_name: ServerName<'static>,
     pub handshake_timeout: Duration,
@@ -64,6 +70,7 @@ impl CertificateSettings {
         let server_name = params.text(SERVER_NAME.name)?.unwrap_or(&domains[0]).replace('*', "www");
         Ok(Self {
             domains,
+            usages: params.choice(USAGES.name)?.map(|usages| usages.split(',').map(str::to_owned).collect()),
             addresses,
             server_name: server_name
                 .try_into()

@@ -9,7 +9,8 @@ use model::resource::{
     target::{ProviderProfile, Target},
 };
 use provider_sdk::{
-    Capabilities, Fault, KindDocs, Material, NodeSettings, Provider, TargetAddress, Tested, ValueOrigin,
+    Capabilities, Fault, KindDocs, Material, NodeSettings, Provider, RightsComparison, TargetAddress, Tested,
+    ValueOrigin,
     key_ring::{CA_CERTIFICATE, CHECK_URL_PREFIX, InvalidValueError, KeyRing, RenderedRing, USED_KEYS_PARAM},
     params::{KindDescription, Param, ParamError, ParamType, Params},
     target::{StrategyError, TargetKind, invalid_target_fault},
@@ -87,6 +88,10 @@ impl TargetKind for TrustBundle {
     /// Its secrets are optional only because a bundle with `next_ca` contacts no server.
     fn uses_ambient_credentials(&self, _: &Target) -> bool {
         false
+    }
+
+    fn rights_comparison(&self) -> RightsComparison {
+        RightsComparison::Equal
     }
 
     fn documentation(&self) -> KindDocs {

@@ -21,7 +21,7 @@ use crate::{
     authority::RootCa,
     chain::{CertificateChain, encode_pem},
     kind::{ACCOUNT_DOCS, CertificateIssuer, CertificateKind},
-    settings::{ADDRESSES, DOMAINS, HANDSHAKE_TIMEOUT, KEY_TYPE, SERVER_NAME, TIMEOUT},
+    settings::{ADDRESSES, DOMAINS, HANDSHAKE_TIMEOUT, KEY_TYPE, SERVER_NAME, TIMEOUT, USAGES},
 };
 
 pub static VAULT_PKI: CertificateKind = CertificateKind {
@@ -47,6 +47,7 @@ pub static VAULT_PKI: CertificateKind = CertificateKind {
                 "lifetime of a certificate, such as `30d`; defaults to the role's",
             ),
             DOMAINS,
+            USAGES,
             ADDRESSES,
             SERVER_NAME,
             KEY_TYPE,
@@ -174,7 +175,8 @@ impl CertificateIssuer for PkiIssuer {
         self.client.renew_token().await?;
         let body = json!({
             "csr": request.pem().map_err(Fault::permanent)?,
-            "common_name": domains.first(),
+            // Vault checks a common name against the role's domains, also if it is an IP address.
+            "common_name": domains.iter().find(|name| name.parse::<std::net::IpAddr>().is_err()).or(domains.first()),
             "ttl": self.settings.ttl.as_secs(),
             "remove_roots_from_chain": true,
         });

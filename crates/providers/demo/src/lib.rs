@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use model::resource::{credential::Strategy, target::Target};
 use provider_sdk::{
     Capabilities, ClosedSessions, Fault, InstallRequest, KindDocs, Login, Material, NodeSettings,
-    PreflightIssue, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, TargetAddress,
-    TemporaryUser, TemporaryUsers, ValueOrigin,
+    PreflightIssue, Probe, Provider, Requirements, RetireRequest, RightsComparison, TEMPORARY_PREFIX,
+    TargetAddress, TemporaryUser, TemporaryUsers, ValueOrigin,
     params::{KindDescription, Param, ParamError, ParamType, Params},
     target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
 };
@@ -43,6 +43,10 @@ pub struct Demo;
 impl TargetKind for Demo {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn rights_comparison(&self) -> RightsComparison {
+        RightsComparison::Equal
     }
 
     fn documentation(&self) -> KindDocs {

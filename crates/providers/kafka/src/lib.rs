@@ -11,7 +11,8 @@ use model::resource::{
 };
 use provider_scram::{Connector, ScramMechanism, ScramProvider};
 use provider_sdk::{
-    Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, TargetAddress, Tested,
+    Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, RightsComparison, TargetAddress,
+    Tested,
     certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
     network::{ADMIN_USER, CONNECT_TIMEOUT, ENDPOINTS, HOST, NetworkSettings, PASSWORD, STATEMENT_TIMEOUT},
     params::{KindDescription, Param, ParamError, ParamType, Params},
@@ -50,6 +51,10 @@ pub struct Kafka;
 impl TargetKind for Kafka {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn rights_comparison(&self) -> RightsComparison {
+        RightsComparison::OfUsers("the ACLs")
     }
 
     fn documentation(&self) -> KindDocs {

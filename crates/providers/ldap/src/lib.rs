@@ -20,7 +20,8 @@ mod settings;
 
 use model::resource::{credential::Strategy, target::Target};
 use provider_sdk::{
-    Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, TargetAddress, ValueOrigin,
+    Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, RightsComparison, TargetAddress,
+    ValueOrigin,
     params::{KindDescription, ParamError},
     target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
 };
@@ -33,6 +34,10 @@ pub struct Ldap;
 impl TargetKind for Ldap {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn rights_comparison(&self) -> RightsComparison {
+        RightsComparison::OfUsers("the groups")
     }
 
     fn documentation(&self) -> KindDocs {

@@ -45,8 +45,8 @@ use preflight::ConnectionSecurity;
 use provider_sdk::{
     AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KindDocs, Login,
     LoginActivity, Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements,
-    RetireRequest, RightsByName, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers, Topology,
-    ValueOrigin, Verification,
+    RetireRequest, RightsByName, RightsComparison, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers,
+    Topology, ValueOrigin, Verification,
     adoption::Adoptable,
     clients::SamplingGoal,
     network::Endpoint,
@@ -69,6 +69,10 @@ pub struct MySql;
 impl TargetKind for MySql {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn rights_comparison(&self) -> RightsComparison {
+        RightsComparison::OfUsers("accounts, privileges and roles")
     }
 
     fn documentation(&self) -> KindDocs {

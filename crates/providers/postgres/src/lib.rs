@@ -52,8 +52,8 @@ use model::{
 use provider_sdk::{
     AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KindDocs, Login,
     LoginActivity, Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements,
-    RetireRequest, RightsByName, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers, ValueOrigin,
-    Verification,
+    RetireRequest, RightsByName, RightsComparison, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers,
+    ValueOrigin, Verification,
     adoption::Adoptable,
     certificate::{CLIENT_CERTIFICATE, ClientCertificate},
     clients::SamplingGoal,
@@ -74,6 +74,12 @@ pub struct Postgres;
 impl TargetKind for Postgres {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn rights_comparison(&self) -> RightsComparison {
+        RightsComparison::OfUsers(
+            "roles, settings, privileges on databases and objects, row policies, user mappings and `pg_hba.conf`",
+        )
     }
 
     fn documentation(&self) -> KindDocs {
@@ -427,8 +433,11 @@ impl Inspector for PostgresProvider {
     }
 
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
-        const QUERY: &str = "SELECT rolname::text FROM pg_roles \
-            WHERE rolcanlogin AND rolname <> current_user AND rolname !~ '^pg_' ORDER BY 1";
+        const QUERY: &str = concat!(
+            "SELECT rolname::text FROM pg_roles WHERE ",
+            roles::can_login!(),
+            " AND rolname <> current_user AND rolname !~ '^pg_' ORDER BY 1"
+        );
         let client = self.admin_session().await?;
         let rows = client.query(QUERY, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
@@ -440,6 +449,13 @@ impl Inspector for PostgresProvider {
 
     async fn find_first_use(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
         self.sample_activity(login, since, SamplingGoal::FirstUse).await
+    }
+
+    async fn access_expiry(&self) -> Result<Option<Time>, Fault> {
+        const QUERY: &str = "SELECT (extract(epoch FROM rolvaliduntil) * 1000)::bigint FROM pg_roles \
+            WHERE rolname = session_user AND isfinite(rolvaliduntil) AND rolvaliduntil > now()";
+        let rows = catalog::query(&*self.admin_session().await?, QUERY, &[]).await?;
+        Ok(rows.first().map(|row| Time(row.get::<_, i64>(0).unsigned_abs())))
     }
 
     async fn enabled_users(&self, users: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {

@@ -69,11 +69,15 @@ pub async fn read_admin_info(client: &AdminSession) -> Result<AdminInfo, Fault> 
 }
 
 pub async fn read_role_info(client: &AdminSession, name: &str) -> Result<Option<RoleInfo>, Fault> {
-    const QUERY: &str = "SELECT rolname::text, rolcanlogin, rolsuper, rolreplication, rolcreaterole, \
+    const QUERY: &str = concat!(
+        "SELECT rolname::text, ",
+        crate::roles::can_login!(),
+        ", rolsuper, rolreplication, rolcreaterole, \
         rolconnlimit, pg_has_role(current_user, oid, 'MEMBER WITH ADMIN OPTION'), \
         pg_has_role(current_user, oid, 'USAGE'), \
         ARRAY(SELECT datname::text FROM pg_database AS db WHERE has_database_privilege(pg_roles.oid, db.oid, 'CONNECT')) \
-        FROM pg_roles WHERE rolname = $1";
+        FROM pg_roles WHERE rolname = $1"
+    );
     let row = client.query_opt(QUERY, &[&name]).await.map_err(|error| errors::classify_read_error(&error))?;
     Ok(row.map(|row| RoleInfo {
         name: row.get(0),

@@ -16,6 +16,14 @@ use crate::errors;
 use crate::settings::PasswordForm;
 use crate::verifier;
 
+/// Whether the row of `pg_roles` is not disabled in one of the ways of [`retire`].
+macro_rules! can_login {
+    () => {
+        "(rolcanlogin AND coalesce(rolvaliduntil > '1970-01-03', true))"
+    };
+}
+pub(crate) use can_login;
+
 /// Polling interval while sessions terminate.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Consecutive polls that must find no session: a new one is listed slightly after it authenticates.
@@ -41,8 +49,13 @@ pub async fn set_password(
     let expiry =
         client.query_opt(EXPIRY, &[name]).await.map_err(|error| errors::classify_read_error(&error))?;
     let too_early = |expiry: i64| expiry < i64::try_from(needed_until.0).unwrap_or(i64::MAX);
-    let is_extended = expiry.is_some_and(|row| too_early(row.get(0)));
-    let valid_until_clause = if is_extended {
+    let expiry: Option<i64> = expiry.map(|row| row.get(0));
+    // See `disabling_clause`.
+    let never_expired = expiry == Some(0);
+    let is_extended = !never_expired && expiry.is_some_and(too_early);
+    let valid_until_clause = if never_expired {
+        " VALID UNTIL 'infinity'".to_owned()
+    } else if is_extended {
         format!(" VALID UNTIL {}", escape_literal(&needed_until.to_string()))
     } else {
         String::new()
@@ -72,10 +85,33 @@ pub fn classify_password_error(error: &tokio_postgres::Error, login: &Login, for
     fault
 }
 
+/// How to keep a role from logging in. The server starts subscriptions and scheduled jobs only for a role with `LOGIN`, so
+/// such a role gets an expiry in 1970 instead: the first day if its password did not expire, and otherwise the second.
+/// The jobs themselves are hidden from other roles, so a running scheduler is enough.
+async fn disabling_clause(client: &AdminSession, username: &str) -> Result<&'static str, Fault> {
+    const QUERY: &str = "SELECT coalesce(isfinite(rolvaliduntil) AND rolvaliduntil > 'epoch', false) FROM pg_roles WHERE rolname = $1 \
+        AND (EXISTS (SELECT subowner FROM pg_subscription WHERE subowner = pg_roles.oid) OR EXISTS (SELECT FROM pg_stat_activity \
+            WHERE application_name IN ('pg_cron scheduler', 'TimescaleDB Background Worker Launcher')))";
+    if username.starts_with(provider_sdk::TEMPORARY_PREFIX) {
+        return Ok("NOLOGIN");
+    }
+    let row =
+        client.query_opt(QUERY, &[&username]).await.map_err(|error| errors::classify_read_error(&error))?;
+    Ok(match row.map(|row| row.get(0)) {
+        None => "NOLOGIN",
+        Some(false) => "VALID UNTIL '1970-01-01 00:00+00'",
+        Some(true) => "VALID UNTIL '1970-01-02 00:00+00'",
+    })
+}
+
 /// Removes a role's password and its right to log in. Terminates any session whose open transaction blocks that, so no
 /// client can delay it.
 pub async fn retire(client: &AdminSession, username: &str) -> Result<String, Fault> {
-    let statement = format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", quote_role(username)?);
+    let statement = format!(
+        "ALTER ROLE {} {} PASSWORD NULL",
+        quote_role(username)?,
+        disabling_clause(client, username).await?
+    );
     let set_timeout = format!("SET lock_timeout = {}", LOCK_TIMEOUT.as_millis());
     client.batch_execute(&set_timeout).await.map_err(|error| errors::classify_read_error(&error))?;
     let mut terminated = 0;
@@ -136,9 +172,10 @@ async fn terminate_lock_holders(client: &AdminSession, username: &str) -> Result
 /// cutoff also spares clients that reconnect with a new password.
 pub async fn terminate_sessions(client: &AdminSession, username: &str) -> Result<u64, Fault> {
     const NOW: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint";
-    // A session whose start time is hidden from the admin user may be an old one.
+    // A session whose start time is hidden from the admin user may be an old one. A subscription's worker has used no password.
     const TERMINATE: &str = "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity \
-        WHERE usename = $1 AND pid <> pg_backend_pid() AND (backend_start IS NULL \
+        WHERE usename = $1 AND pid <> pg_backend_pid() \
+            AND pid NOT IN (SELECT pid FROM pg_stat_subscription WHERE pid IS NOT NULL) AND (backend_start IS NULL \
             OR backend_start < timestamptz 'epoch' + $2::bigint * interval '1 microsecond')";
 
     let now = client.query_one(NOW, &[]).await.map_err(|error| errors::classify_read_error(&error))?;

@@ -4,6 +4,7 @@
 //! later, at a migration or when rotating back, is only a notice.
 
 mod hba;
+mod names;
 mod objects;
 mod profile;
 mod repair;
@@ -120,6 +121,13 @@ impl UserPair<'_> {
         if let Some(role) = preflight::read_role_info(self.session(), name).await? {
             failures.extend(preflight::check_admin_privileges(self.admin, &role));
         }
+        // The repair makes both users act as one role.
+        let as_one_role = UserSwitch { from: first, to: first };
+        let by_name =
+            objects::check(self, as_one_role, &self.databases_used_by(first).0, &first.name).await?;
+        failures.extend(
+            by_name.into_iter().map(|issue| if self.current.is_some() { issue } else { as_notice(issue) }),
+        );
         let absent = RoleProfile::empty(name);
         let switch = UserSwitch { from: first, to: second.unwrap_or(&absent) };
         // A rule for `+group` will match only after the repair.
@@ -169,7 +177,9 @@ impl UserPair<'_> {
         let differences = roles::check(self.session(), reverse, &databases).await?;
         let is_strict = self.current.is_none() && !self.is_managed();
         issues.extend(differences.into_iter().map(|issue| if is_strict { issue } else { as_notice(issue) }));
-        issues.extend(objects::check(self, reverse, &databases, &shared).await?.into_iter().map(as_notice));
+        let mut on_return = objects::check(self, reverse, &databases, &shared).await?;
+        on_return.retain(|issue| issues.iter().all(|reported| reported.message != issue.message));
+        issues.extend(on_return.into_iter().map(as_notice));
         issues.extend([first, second].into_iter().flat_map(objects::check_directly_owned_objects));
         issues.extend(skipped);
         Ok(issues)

@@ -20,7 +20,8 @@ use api::ManagementApi;
 use model::resource::{credential::Strategy, target::Target};
 use provider::RabbitMqProvider;
 use provider_sdk::{
-    Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, TargetAddress, ValueOrigin,
+    Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, RightsComparison, TargetAddress,
+    ValueOrigin,
     certificate::ClientCertificate,
     params::{KindDescription, ParamError},
     target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
@@ -34,6 +35,10 @@ pub struct RabbitMq;
 impl TargetKind for RabbitMq {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn rights_comparison(&self) -> RightsComparison {
+        RightsComparison::OfUsers("tags, permissions, topic permissions and limits")
     }
 
     fn documentation(&self) -> KindDocs {

@@ -58,7 +58,13 @@ pub struct Request {
 }
 
 impl Connection {
-    pub fn new(kind: &RecipeKind, settings: Settings, access: Material) -> Result<Self, Fault> {
+    pub fn new(kind: &RecipeKind, mut settings: Settings, access: Material) -> Result<Self, Fault> {
+        // A rotated key brings its own id.
+        for name in kind.recipe.access.values().filter_map(|secret| secret.id_param.as_deref()) {
+            if !access.get(name).is_empty() {
+                settings.params.insert(name, Some(access.get(name).to_owned()));
+            }
+        }
         kind.require_access(&access)
             .map_err(|error| Fault::wrong_credential(format!("the secret {error}")))?;
         let http = OutboundHttpClient::with_tls(tls_config(&settings.ca)?, settings.request_timeout)?;

@@ -40,6 +40,11 @@ pub fn register(environment: &mut Environment<'_>) {
     });
     environment.add_filter("sealed_box", seal_box);
     environment.add_filter("capture", capture);
+    environment.add_filter("without", |value: &Value, paths: Vec<String>| {
+        let mut json = to_json(value)?;
+        paths.iter().for_each(|path| remove_members(&mut json, path));
+        Ok(Value::from(Serde(json)))
+    });
     for (name, format) in
         [("rfc3339", "%Y-%m-%dT%H:%M:%SZ"), ("date", "%Y-%m-%d"), ("http_date", "%a, %d %b %Y %H:%M:%S GMT")]
     {
@@ -108,6 +113,20 @@ fn decode_base64(text: &str) -> Result<Vec<u8>, Error> {
 fn capture(text: &str, pattern: &str) -> Result<Option<String>, Error> {
     let regex = regex::Regex::new(pattern).map_err(|_| invalid("the pattern is not a regular expression"))?;
     Ok(regex.captures(text).and_then(|groups| Some(groups.get(1).or(groups.get(0))?.as_str().to_owned())))
+}
+
+/// Removes the members at a path such as `*.groups.*.name`, where `*` stands for every item or member.
+fn remove_members(json: &mut serde_json::Value, path: &str) {
+    use serde_json::Value::{Array, Object};
+    match (json, path.split_once('.')) {
+        (Object(members), None) => drop(members.remove(path)),
+        (Object(members), Some((name, rest))) => {
+            let selected = members.iter_mut().filter(|(key, _)| name == "*" || *key == name);
+            selected.for_each(|(_, member)| remove_members(member, rest));
+        }
+        (Array(items), Some(("*", rest))) => items.iter_mut().for_each(|item| remove_members(item, rest)),
+        _ => {}
+    }
 }
 
 fn seal_box(data: &[u8], public_key: &str) -> Result<String, Error> {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use minijinja::Value;
 use provider_sdk::{
-    Fault, KindDocs, Material, Tested,
+    Fault, KindDocs, Material, RightsComparison, Tested,
     http::check_url,
     params::{AccessError, KindDescription, Param, ParamError, ParamType, Params, Requiredness},
     tls::{CA_CERT, CA_FILE, TrustedCa},
@@ -12,6 +12,7 @@ use provider_sdk::{
 use reqwest::Url;
 
 use crate::{
+    rights,
     schema::{Format, Recipe},
     scope::Scope,
     template::{PLAIN, Template},
@@ -28,6 +29,7 @@ pub struct RecipeKind {
     pub recipe: &'static Recipe,
     pub description: &'static KindDescription,
     pub docs: KindDocs,
+    pub rights: RightsComparison,
 }
 
 /// The validated parameters of a target or store.
@@ -54,7 +56,9 @@ impl RecipeKind {
             };
             match &spec.default {
                 Some(default) => Param::default(name, param_type, &default.source, &spec.help),
-                None if spec.optional => Param::optional(name, param_type, &spec.help),
+                None if spec.optional || spec.right.is_some() => {
+                    Param::optional(name, param_type, &spec.help)
+                }
                 None => Param::required(name, param_type, &spec.help),
             }
         });
@@ -83,7 +87,12 @@ impl RecipeKind {
                 .as_ref()
                 .map(|tested| Tested { against: tested.against, source: &tested.source }),
         };
-        Box::leak(Box::new(Self { recipe, description: Box::leak(Box::new(description)), docs }))
+        Box::leak(Box::new(Self {
+            recipe,
+            description: Box::leak(Box::new(description)),
+            docs,
+            rights: rights::comparison(recipe),
+        }))
     }
 
     pub fn settings(&self, values: &BTreeMap<String, String>) -> Result<Settings, ParamError> {

@@ -7,6 +7,7 @@ mod filters;
 mod key_format;
 mod kind;
 mod request;
+mod rights;
 mod run;
 mod schema;
 mod scope;

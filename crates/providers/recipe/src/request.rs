@@ -207,8 +207,16 @@ impl Run<'_> {
         if self.scope.test(step.success.as_ref(), false)? {
             return Ok(Verdict::Success);
         }
-        let may_be_missing =
-            matches!(self.verb, Verb::Retire | Verb::Sever | Verb::Identify | Verb::Read | Verb::Delete);
+        let may_be_missing = matches!(
+            self.verb,
+            Verb::Retire
+                | Verb::Sever
+                | Verb::Identify
+                | Verb::Describe
+                | Verb::OwnExpiry
+                | Verb::Read
+                | Verb::Delete
+        );
         if status == 404 && may_be_missing && step.success.is_none() && !purpose.is_sign_in {
             return Err(Stop::NotFound);
         }

@@ -3,12 +3,14 @@
 use std::time::{Duration, SystemTime};
 
 use minijinja::Value;
+use model::time::Time;
 use provider_sdk::{Effect, Fault};
 use reqwest::Url;
 use tokio::time::{Instant, sleep};
 
 use crate::{
     connection::{Connection, Request},
+    filters::parse_time,
     schema::{Operation, Paging, Step, Verb},
     scope::{RESPONSE_VARIABLES, Scope, Stop},
     template::LENIENT,
@@ -36,6 +38,14 @@ pub struct Run<'a> {
 
 pub fn unix_now() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+/// Runs `ownExpiry`, if the recipe has it.
+pub async fn read_access_expiry(connection: &Connection) -> Result<Option<Time>, Fault> {
+    let operation = connection.recipe.operation(Verb::OwnExpiry);
+    let Some(expires) = operation.and_then(|operation| operation.expires.as_ref()) else { return Ok(None) };
+    let mut run = Run::new(connection, Verb::OwnExpiry)?;
+    Ok(if run.execute().await? { parse_time(&run.scope.evaluate(&LENIENT, expires)?) } else { None })
 }
 
 impl<'a> Run<'a> {

@@ -49,7 +49,9 @@ pub struct Recipe {
     issue: Option<Located<Operation>>,
     list: Option<Located<Operation>>,
     identify: Option<Located<Operation>>,
+    describe: Option<Located<Operation>>,
     own_key: Option<Located<Operation>>,
+    own_expiry: Option<Located<Operation>>,
     install: Option<Located<Operation>>,
     probe: Option<Located<Operation>>,
     retire: Option<Located<Operation>>,
@@ -83,7 +85,8 @@ macro_rules! verbs {
 
 verbs!(
     Check check "check", Issue issue "issue", List list "list", Identify identify "identify",
-    OwnKey own_key "ownKey", Install install "install", Probe probe "probe", Retire retire "retire",
+    Describe describe "describe", OwnKey own_key "ownKey", OwnExpiry own_expiry "ownExpiry",
+    Install install "install", Probe probe "probe", Retire retire "retire",
     Sever sever "sever", Read read "read", Write write "write", Delete delete "delete"
 );
 
@@ -126,12 +129,16 @@ pub struct ParamSpec {
     #[serde(default)]
     pub choices: Vec<String>,
     pub pattern: Option<Pattern>,
+    /// Converts the parameter to the right of the same name. Without the parameter, that right is inherited.
+    pub right: Option<Expression>,
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct AccessSpec {
     pub help: String,
+    /// The parameter that holds the id of this secret.
+    pub id_param: Option<String>,
     #[serde(default)]
     pub optional: bool,
 }
@@ -151,6 +158,7 @@ pub struct Keys {
     pub default_lifetime: Option<Period>,
     pub min_lifetime: Period,
     pub max_lifetime: Option<Period>,
+    pub rights: RightsHolder,
     username: Username,
 }
 
@@ -158,6 +166,16 @@ impl Keys {
     pub fn username(&self) -> Username {
         if self.origin == Origin::Generated { Username::Account } else { self.username }
     }
+}
+
+/// What the rights of a value belong to.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RightsHolder {
+    #[default]
+    Key,
+    Account,
+    Target,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -185,6 +203,7 @@ pub struct Operation {
     pub requests: Vec<Located<Step>>,
     pub id: Option<Expression>,
     pub secrets: Pairs<Expression>,
+    pub rights: Pairs<Expression>,
     pub items: Option<Expression>,
     #[serde(rename = "where")]
     pub filter: Option<Expression>,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use model::resource::store::Store as DeclaredStore;
+use model::{resource::store::Store as DeclaredStore, time::Time};
 use provider_sdk::{
     Effect, Fault, KindDocs, NodeSettings,
     bundle::{Bundle, parse_json_object},
@@ -15,7 +15,7 @@ use secrecy::{ExposeSecret as _, SecretString};
 use crate::{
     connection::Connection,
     kind::RecipeKind,
-    run::Run,
+    run::{Run, read_access_expiry},
     schema::{Format, Verb},
 };
 
@@ -31,6 +31,10 @@ impl StoreKind for RecipeKind {
 
     fn can_read_back(&self) -> bool {
         self.recipe.has(Verb::Read) && self.recipe.formats != [Format::Value]
+    }
+
+    fn reports_access_expiry(&self) -> bool {
+        self.recipe.has(Verb::OwnExpiry)
     }
 
     fn check(&self, store: &DeclaredStore) -> Result<(), ParamError> {
@@ -219,6 +223,10 @@ impl Store for RecipeStore {
 
     async fn check(&self, path: &str, sample: &Bundle) -> Result<(), Fault> {
         self.stage(path, sample).await
+    }
+
+    async fn access_expiry(&self) -> Result<Option<Time>, Fault> {
+        read_access_expiry(&self.connection).await
     }
 
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {

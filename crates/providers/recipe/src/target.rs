@@ -1,5 +1,7 @@
 //! A recipe as a target.
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use minijinja::Value;
 use model::{
@@ -12,10 +14,12 @@ use model::{
 };
 use provider_sdk::{
     AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey,
-    KeyInfo, KeyIssuer, KeyRules, KindDocs, Login, Material, NodeSettings, Password, PreflightIssue, Probe,
-    Provider, Requirements, RetireRequest, TargetAddress, ValueOrigin,
+    KeyInfo, KeyIssuer, KeyRights, KeyRules, KindDocs, Login, Material, NodeSettings, Password,
+    PreflightIssue, Probe, Provider, Requirements, RetireRequest, RightsComparison, TargetAddress,
+    ValueOrigin,
     params::{KindDescription, ParamError},
     target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
+    tls::{CA_CERT, CA_FILE},
     values::{ValueSettings, explain_not_found, protect_access},
 };
 use secrecy::ExposeSecret as _;
@@ -24,7 +28,8 @@ use crate::{
     connection::Connection,
     filters::parse_time,
     kind::RecipeKind,
-    run::{Run, unix_now, with_unknown_effect},
+    rights,
+    run::{Run, read_access_expiry, unix_now, with_unknown_effect},
     schema::{Keys, Origin, Username, Verb},
     scope::Stop,
     template::{Expression, LENIENT},
@@ -46,7 +51,10 @@ impl TargetKind for RecipeKind {
                 "this provider cannot create temporary users",
             ));
         }
-        self.settings(&target.params).map(drop)
+        let settings = self.settings(&target.params)?;
+        rights::declared(self.recipe, &settings)
+            .map(drop)
+            .map_err(|stop| ParamError::invalid("params", Fault::from(stop)))
     }
 
     fn check_strategy(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
@@ -91,6 +99,26 @@ impl TargetKind for RecipeKind {
             rotates_itself: keys.rotates_itself,
             ..KeyRules::default()
         }
+    }
+
+    fn rights_comparison(&self) -> RightsComparison {
+        self.rights
+    }
+
+    fn declared_rights(&self, target: &Target) -> Result<KeyRights, Fault> {
+        let settings = self.settings(&target.params).map_err(|error| invalid_target_fault(target, &error))?;
+        Ok(rights::declared(self.recipe, &settings)?)
+    }
+
+    /// Another CA could let another server receive the secret.
+    fn access_destinations(&self, target: &Target) -> BTreeSet<String> {
+        let hosts = self.settings(&target.params).map(|settings| settings.hosts).unwrap_or_default();
+        let trust = [CA_FILE.name, CA_CERT.name].map(|name| target.params.get(name));
+        hosts.iter().map(|host| format!("{host} {trust:?}")).collect()
+    }
+
+    fn access_id_param(&self, field: &str) -> Option<&'static str> {
+        self.recipe.access.0.iter().find(|(name, _)| name == field)?.1.id_param.as_deref()
     }
 
     fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
@@ -239,12 +267,18 @@ impl RecipeProvider {
         Ok(run.execute().await?)
     }
 
-    async fn check_account(&self, account: &str, lifetime: Option<Span>) -> Result<Vec<String>, Fault> {
+    async fn check_account(
+        &self,
+        account: &str,
+        requirements: Requirements<'_>,
+    ) -> Result<Vec<String>, Fault> {
         if !self.has(Verb::Check) {
-            return self.list_keys(account).await.map(|_| Vec::new());
+            self.list_keys(account).await?;
+            return Ok(rights::next(&self.connection, requirements.inherited).map(|_| Vec::new())?);
         }
         let mut run = self.start(Verb::Check, Some(account))?;
-        self.set_lifetime(&mut run, lifetime);
+        self.set_lifetime(&mut run, requirements.lifetime);
+        run.scope.set("rights", rights::next(&self.connection, requirements.inherited)?);
         run.execute().await?;
         Ok(run.notices)
     }
@@ -255,7 +289,7 @@ impl Provider for RecipeProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let mut issues = Vec::new();
         for account in requirements.strategy.map(Strategy::usernames).unwrap_or_default() {
-            match self.check_account(account, requirements.lifetime).await {
+            match self.check_account(account, requirements).await {
                 Ok(notices) => issues.extend(notices.into_iter().map(PreflightIssue::notice)),
                 Err(fault) if fault.class == FailureClass::RejectedByTarget => {
                     issues.push(PreflightIssue::blocking(format!("`{account}`: {fault}")));
@@ -330,6 +364,7 @@ impl KeyIssuer for RecipeProvider {
         run.scope.set("idempotency_key", request.idempotency_key);
         self.set_login(&mut run, "current", request.current);
         self.set_lifetime(&mut run, request.lifetime);
+        run.scope.set("rights", rights::next(&self.connection, request.inherited)?);
         run.execute().await?;
         self.read_issued_key(&mut run, request.account).map_err(with_unknown_effect)
     }
@@ -387,6 +422,17 @@ impl AccountControl for RecipeProvider {
 
 #[async_trait]
 impl Inspector for RecipeProvider {
+    async fn describe_rights(&self, login: &Login) -> Result<Option<KeyRights>, Fault> {
+        if !self.has(Verb::Describe) {
+            return Ok(None);
+        }
+        Ok(rights::describe(self.start_for_login(Verb::Describe, login)?).await?)
+    }
+
+    async fn access_expiry(&self) -> Result<Option<Time>, Fault> {
+        read_access_expiry(&self.connection).await
+    }
+
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         let reason = if self.has(Verb::Sever) {
             "the service does not report how many sessions were closed"

@@ -46,17 +46,7 @@ pub fn check(recipe: &Recipe) -> Result<(), Mistake> {
     )?;
 
     let mut known = KnownNames { recipe, params: Vec::new(), variables: ["params"].into() };
-    for (name, param) in &recipe.params.0 {
-        let is_common = COMMON_PARAMS.iter().any(|common| common.name == name);
-        let is_reserved = is_common || (name == "format" && recipe.kind == Role::Store);
-        ensure(
-            !is_reserved,
-            param.line,
-            &format!("the parameter `{name}` is built in: remove or rename it"),
-        )?;
-        known.check_templates(&param.default)?;
-        known.params.push(name);
-    }
+    known.check_params()?;
     known.params.extend((recipe.formats.len() > 1).then_some("format"));
     known.check_templates(recipe.hosts.iter())?;
     known.check_headers(&recipe.headers)?;
@@ -105,10 +95,10 @@ fn is_required(recipe: &Recipe, verb: Verb) -> Option<bool> {
     let issues = is_target && recipe.keys.origin == Origin::Issued;
     match verb {
         _ if recipe.kind == Role::Key => matches!(verb, Verb::Probe | Verb::Retire).then_some(true),
-        Verb::Check => Some(false),
+        Verb::Check | Verb::OwnExpiry => Some(false),
         Verb::Issue => issues.then_some(true),
         Verb::List => issues.then_some(!recipe.keys.replaces_in_place),
-        Verb::Identify | Verb::OwnKey => issues.then_some(false),
+        Verb::Identify | Verb::Describe | Verb::OwnKey => issues.then_some(false),
         Verb::Install => (is_target && !issues).then_some(true),
         Verb::Probe | Verb::Retire => is_target.then_some(true),
         Verb::Sever => is_target.then_some(false),
@@ -123,16 +113,18 @@ fn signature(recipe: &Recipe, verb: Verb) -> [&'static [&'static str]; 3] {
     match verb {
         Verb::Probe if recipe.kind == Role::Key => [&["password"], &[], &["refused"]],
         Verb::Retire if recipe.kind == Role::Key => [&["password"], &[], &[]],
-        Verb::Check if recipe.kind == Role::Target => [&["lifetime", "expires"], &[], &[]],
+        Verb::Check if recipe.kind == Role::Target => [&["lifetime", "expires", "rights"], &[], &[]],
         Verb::Check | Verb::Write => [&["value", "exists", "revision"], &[], &[]],
         Verb::Issue => [
-            &["idempotency_key", "current", "lifetime", "expires", "random"],
+            &["idempotency_key", "current", "lifetime", "expires", "random", "rights"],
             &["id", "secrets"],
             &["expires"],
         ],
         Verb::List => [&[], &["items", "id"], &["where", "expires", "lastUsed"]],
         Verb::Identify => [&["id", "password", "secrets"], &["id"], &["expires", "lastUsed"]],
+        Verb::Describe => [&["id", "password", "secrets"], &["rights"], &["where"]],
         Verb::OwnKey => [&[], &["id"], &[]],
+        Verb::OwnExpiry => [&[], &["expires"], &[]],
         Verb::Install => [&["password", "secrets", "current", "lifetime", "expires"], &[], &[]],
         Verb::Probe => [&["id", "password", "secrets"], &[], &["refused"]],
         Verb::Retire | Verb::Sever => [&["id", "password", "secrets", "survivor", "random"], &[], &[]],
@@ -156,14 +148,62 @@ impl<'a> KnownNames<'a> {
         known
     }
 
+    /// Adds each parameter, so that a default can use the earlier ones.
+    fn check_params(&mut self) -> Result<(), Mistake> {
+        let recipe = self.recipe;
+        for (name, param) in &recipe.params.0 {
+            let is_common = COMMON_PARAMS.iter().any(|common| common.name == name);
+            let is_reserved = is_common || (name == "format" && recipe.kind == Role::Store);
+            ensure(
+                !is_reserved,
+                param.line,
+                &format!("the parameter `{name}` is built in: remove or rename it"),
+            )?;
+            self.check_templates(&param.default)?;
+            self.params.push(name);
+            if let Some(right) = &param.right {
+                let is_described = recipe
+                    .operation(Verb::Describe)
+                    .is_some_and(|describe| describe.rights.names().any(|it| it == name));
+                ensure(
+                    is_described,
+                    right.line,
+                    &format!("`describe` must return `{name}` among its `rights`"),
+                )?;
+                ensure(
+                    param.default.is_none(),
+                    right.line,
+                    "a `default` would override the inherited right: put it into `issue`",
+                )?;
+                self.check_expressions([right])?;
+            }
+        }
+        for id in recipe.access.values().filter_map(|secret| secret.id_param.as_deref()) {
+            ensure(
+                self.params.contains(&id),
+                recipe.name.line,
+                &format!("`idParam` names `{id}`, which is not a parameter"),
+            )?;
+        }
+        Ok(())
+    }
+
     fn check_operation(mut self, verb: Verb, operation: &'a Located<Operation>) -> Result<(), Mistake> {
         let ([inputs, required, optional], username) =
             (signature(self.recipe, verb), self.recipe.keys.username());
         self.variables.extend(inputs);
-        if username == Username::Id && matches!(verb, Verb::Probe | Verb::Retire | Verb::Sever) {
+        if username == Username::Id
+            && matches!(verb, Verb::Probe | Verb::Describe | Verb::Retire | Verb::Sever)
+        {
             self.variables.remove("account");
         }
-        let may_be_empty = matches!(verb, Verb::Check | Verb::List | Verb::Identify | Verb::OwnKey);
+        if verb == Verb::OwnExpiry {
+            self.variables.retain(|name| !["account", "path"].contains(name));
+        }
+        let may_be_empty = matches!(
+            verb,
+            Verb::Check | Verb::List | Verb::Identify | Verb::Describe | Verb::OwnKey | Verb::OwnExpiry
+        );
         ensure(may_be_empty || !operation.requests.is_empty(), operation.line, "`requests` is missing")?;
         for step in &operation.requests {
             let can_notify = verb == Verb::Check && self.recipe.kind == Role::Target;
@@ -178,6 +218,7 @@ impl<'a> KnownNames<'a> {
         for (name, result) in [
             ("id", operation.id.as_ref()),
             ("secrets", operation.secrets.values().next()),
+            ("rights", operation.rights.values().next()),
             ("items", operation.items.as_ref()),
             ("where", operation.filter.as_ref()),
             ("expires", operation.expires.as_ref()),
@@ -207,7 +248,16 @@ impl<'a> KnownNames<'a> {
             let has_password = operation.secrets.names().any(|name| name == "password");
             ensure(has_password, secret.line, "`secrets` must include `password`")?;
         }
-        self.check_expressions(operation.secrets.values())
+        for right in operation.rights.values() {
+            let reads_secret =
+                right.variables.iter().any(|(name, field)| secret_owner(name, field).is_some());
+            ensure(
+                !reads_secret,
+                right.line,
+                "rights are stored and shown, so they must not be computed from a secret",
+            )?;
+        }
+        self.check_expressions(operation.secrets.values().chain(operation.rights.values()))
     }
 
     fn check_step(&mut self, step: &'a Located<Step>) -> Result<(), Mistake> {

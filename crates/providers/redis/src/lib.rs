@@ -23,7 +23,8 @@ use model::resource::{
 };
 use provider::RedisProvider;
 use provider_sdk::{
-    Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, TargetAddress, ValueOrigin,
+    Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, RightsComparison, TargetAddress,
+    ValueOrigin,
     adoption::Adoptable,
     params::{KindDescription, ParamError},
     target::{AccountNameError, OwnLoginError, StrategyError, TargetKind, invalid_target_fault},
@@ -36,6 +37,10 @@ pub struct Redis;
 impl TargetKind for Redis {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn rights_comparison(&self) -> RightsComparison {
+        RightsComparison::OfUsers("the ACL rules")
     }
 
     fn documentation(&self) -> KindDocs {

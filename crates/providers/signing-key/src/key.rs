@@ -1,10 +1,14 @@
 //! The stored form of a key. Each key records its own algorithm, so a rotation can change the algorithm.
 
 use aws_lc_rs::{digest, error::Unspecified, hmac, signature};
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64_URL};
+use base64::{
+    Engine as _,
+    prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD as BASE64_URL},
+};
 use provider_sdk::{Fault, Material, key_ring::InvalidValueError, secret::PASSWORD};
 use secrecy::SecretString;
 use serde_json::json;
+use zeroize::Zeroizing;
 
 use crate::pair::{KeyPair, PairScheme};
 
@@ -28,8 +32,10 @@ pub(crate) enum Scheme {
 }
 
 impl Algorithm {
-    pub(crate) const NAMES: &[&str] =
-        &["random", "HS256", "HS384", "HS512", "RS256", "PS256", "ES256", "ES384", "EdDSA"];
+    pub(crate) const NAMES: &[&str] = &[
+        "random", "HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "PS256", "ES256", "ES384", "ES512",
+        "EdDSA",
+    ];
 
     pub(crate) fn find(name: &str) -> Option<Self> {
         let name = *Self::NAMES.iter().find(|known| **known == name)?;
@@ -39,9 +45,12 @@ impl Algorithm {
             "HS384" => Scheme::Shared(hmac::HMAC_SHA384),
             "HS512" => Scheme::Shared(hmac::HMAC_SHA512),
             "RS256" => Scheme::Pair(PairScheme::Rsa(&signature::RSA_PKCS1_SHA256)),
+            "RS384" => Scheme::Pair(PairScheme::Rsa(&signature::RSA_PKCS1_SHA384)),
+            "RS512" => Scheme::Pair(PairScheme::Rsa(&signature::RSA_PKCS1_SHA512)),
             "PS256" => Scheme::Pair(PairScheme::Rsa(&signature::RSA_PSS_SHA256)),
             "ES256" => Scheme::Pair(PairScheme::P256),
             "ES384" => Scheme::Pair(PairScheme::P384),
+            "ES512" => Scheme::Pair(PairScheme::P521),
             "EdDSA" => Scheme::Pair(PairScheme::Ed25519),
             _ => return None,
         };
@@ -86,6 +95,8 @@ pub(crate) fn import(
     kid: Option<String>,
 ) -> Result<Material, InvalidValueError> {
     if let Scheme::Pair(scheme) = algorithm.scheme {
+        let unwrapped = unwrap_base64(text);
+        let text = unwrapped.as_deref().map_or(text, String::as_str);
         let pair = KeyPair::from_pem(scheme, text)?;
         pair.check_public_half(text)?;
         return store_pair(algorithm, &pair, kid)
@@ -100,6 +111,12 @@ pub(crate) fn import(
         return Ok(store_secret(algorithm, secret.into(), kid));
     };
     Err(InvalidValueError::new(cause))
+}
+
+/// PEM is often encoded once more, so that it fits into an environment variable.
+fn unwrap_base64(text: &str) -> Option<Zeroizing<String>> {
+    let joined = Zeroizing::new(String::from_iter(text.split_whitespace()));
+    String::from_utf8(BASE64_STANDARD.decode(&*joined).ok()?).ok().map(Zeroizing::new)
 }
 
 /// Returns the signature of `message` as it appears in a JWT.

@@ -11,8 +11,8 @@ use model::resource::{
     target::{ProviderProfile, SecretPolicy, Target},
 };
 use provider_sdk::{
-    Capabilities, Fault, KindDocs, Material, NodeSettings, Password, Provider, TargetAddress, Tested,
-    ValueOrigin,
+    Capabilities, Fault, KindDocs, Material, NodeSettings, Password, Provider, RightsComparison,
+    TargetAddress, Tested, ValueOrigin,
     key_ring::{CHECK_URL_PREFIX, InvalidValueError, KeyRing, RenderedRing},
     params::{KindDescription, Param, ParamError, ParamType, Params},
     secret::PASSWORD,
@@ -64,6 +64,10 @@ impl TargetKind for SigningKey {
         &DESCRIPTION
     }
 
+    fn rights_comparison(&self) -> RightsComparison {
+        RightsComparison::Equal
+    }
+
     fn documentation(&self) -> KindDocs {
         KindDocs {
             account: "only a label; it defaults to the credential's name",
@@ -102,6 +106,22 @@ impl TargetKind for SigningKey {
 
     fn capabilities(&self, _: &Target) -> Capabilities {
         Capabilities { origin: ValueOrigin::Generated, distinguishes_sessions: true, expires_users: false }
+    }
+
+    fn pending_change(&self, old: &Target, new: &Target) -> Option<String> {
+        let is_changed = |name: &str| old.params.get(name) != new.params.get(name);
+        let notes = [
+            (
+                is_changed("algorithm") || is_changed("rsa_bits"),
+                "the keys in use keep their algorithm and size until the next rotation",
+            ),
+            (
+                is_changed("imported_kid") && new.params.contains_key("imported_kid"),
+                "`imported_kid` applies only to the next import, and keys that were imported before keep their ids",
+            ),
+        ];
+        let notes: Vec<_> = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect();
+        (!notes.is_empty()).then(|| notes.join("; "))
     }
 
     fn generate_value(&self, target: &Target) -> Result<Option<Material>, Fault> {

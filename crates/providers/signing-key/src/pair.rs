@@ -8,8 +8,9 @@ use aws_lc_rs::{
     rand::SystemRandom,
     rsa::KeySize,
     signature::{
-        ECDSA_P256_SHA256_FIXED_SIGNING as P256, ECDSA_P384_SHA384_FIXED_SIGNING as P384, EcdsaKeyPair,
-        Ed25519KeyPair, KeyPair as _, RSA_PKCS1_SHA256, RsaKeyPair, RsaSignatureEncoding,
+        ECDSA_P256_SHA256_FIXED_SIGNING as P256, ECDSA_P384_SHA384_FIXED_SIGNING as P384,
+        ECDSA_P521_SHA512_FIXED_SIGNING as P521, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _,
+        RSA_PKCS1_SHA256, RsaKeyPair, RsaSignatureEncoding,
     },
 };
 use base64::{
@@ -29,6 +30,7 @@ pub(crate) enum PairScheme {
     Rsa(&'static RsaSignatureEncoding),
     P256,
     P384,
+    P521,
     Ed25519,
 }
 
@@ -38,6 +40,7 @@ impl PairScheme {
             Self::Rsa(_) => "RSA",
             Self::P256 => "P-256",
             Self::P384 => "P-384",
+            Self::P521 => "P-521",
             Self::Ed25519 => "Ed25519",
         }
     }
@@ -55,6 +58,7 @@ impl KeyPair {
             PairScheme::Rsa(padding) => Self::Rsa(RsaKeyPair::generate(rsa_size)?, padding),
             PairScheme::P256 => Self::Ecdsa(EcdsaKeyPair::generate(&P256)?, scheme),
             PairScheme::P384 => Self::Ecdsa(EcdsaKeyPair::generate(&P384)?, scheme),
+            PairScheme::P521 => Self::Ecdsa(EcdsaKeyPair::generate(&P521)?, scheme),
             PairScheme::Ed25519 => Self::Ed25519(Ed25519KeyPair::generate()?),
         })
     }
@@ -69,6 +73,12 @@ impl KeyPair {
         let keys = Zeroizing::new(pem_sections::<PrivateKeyDer<'static>>(text)?);
         match keys.as_slice() {
             [der] => Self::from_der(scheme, der).map_err(|error| explain_rejection(scheme, der, error)),
+            [] if text.contains("OPENSSH PRIVATE KEY") => Err(InvalidValueError::new(
+                "it is in OpenSSH's format: convert a copy with `ssh-keygen -p -N '' -m PKCS8 -f COPY`",
+            )),
+            [] if text.contains("\"kty\"") => Err(InvalidValueError::new(
+                "it is a JWK: export it as PKCS#8 with your JOSE library, and put its `kid` into the target's `imported_kid`",
+            )),
             [] => Err(InvalidValueError::new(
                 "it has no private key: give one as PEM, in PKCS#8, PKCS#1 or SEC 1",
             )),
@@ -83,6 +93,7 @@ impl KeyPair {
             PairScheme::Rsa(padding) => Self::Rsa(RsaKeyPair::from_pkcs8(der)?, padding),
             PairScheme::P256 => Self::Ecdsa(read_ecdsa(&P256, der)?, scheme),
             PairScheme::P384 => Self::Ecdsa(read_ecdsa(&P384, der)?, scheme),
+            PairScheme::P521 => Self::Ecdsa(read_ecdsa(&P521, der)?, scheme),
             PairScheme::Ed25519 => Self::Ed25519(Ed25519KeyPair::from_pkcs8(der)?),
         })
     }
@@ -164,8 +175,13 @@ impl KeyPair {
 
 fn explain_rejection(scheme: PairScheme, der: &PrivateKeyDer<'_>, error: KeyRejected) -> InvalidValueError {
     let expected = scheme.key_type();
-    let schemes =
-        [PairScheme::Rsa(&RSA_PKCS1_SHA256), PairScheme::P256, PairScheme::P384, PairScheme::Ed25519];
+    let schemes = [
+        PairScheme::Rsa(&RSA_PKCS1_SHA256),
+        PairScheme::P256,
+        PairScheme::P384,
+        PairScheme::P521,
+        PairScheme::Ed25519,
+    ];
     let actual = schemes.into_iter().find(|other| KeyPair::from_der(*other, der).is_ok());
     InvalidValueError::new(match (actual.map(PairScheme::key_type), error.description_()) {
         (Some(actual), _) => format!("the key is {actual}, but the target's `algorithm` needs {expected}"),

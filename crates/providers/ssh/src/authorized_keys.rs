@@ -1,5 +1,6 @@
 //! The format of `authorized_keys`. The file is handled as bytes, so that other lines stay exactly as they are.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use russh::keys::{HashAlg, parse_public_key_base64};
 
 /// The comment on the lines that Revolve writes.
@@ -9,6 +10,7 @@ const COMMENT: &str = "managed-by-revolve";
 pub(crate) struct KeyEntry<'a> {
     pub(crate) options: &'a [u8],
     data: &'a [u8],
+    /// Whether Revolve wrote the line, and nobody is known to have changed its options since.
     pub(crate) is_managed: bool,
 }
 
@@ -22,7 +24,7 @@ pub(crate) fn with_key(file: &[u8], public_key: &str, options: &str) -> Vec<u8> 
         return file.to_vec();
     }
     let end = file.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
-    let line = format!("{options} {public_key} {COMMENT}\n");
+    let line = format!("{options} {public_key} {}\n", comment_for(options.as_bytes()));
     [&file[..end], line.trim_start().as_bytes(), &file[end..]].concat()
 }
 
@@ -44,6 +46,12 @@ pub(crate) fn is_options_field(text: &str) -> bool {
         && split_field(format!("{text} key").as_bytes()).0 == text.as_bytes()
 }
 
+/// A checksum of the options shows when they were edited by hand. Earlier releases wrote none.
+fn comment_for(options: &[u8]) -> String {
+    let checksum = u32::from_be_bytes(std::array::from_fn(|index| digest(&SHA256, options).as_ref()[index]));
+    if options.is_empty() { COMMENT.to_owned() } else { format!("{COMMENT} {checksum:08x}") }
+}
+
 fn lines(file: &[u8]) -> impl Iterator<Item = &[u8]> {
     file.split_inclusive(|byte| *byte == b'\n')
 }
@@ -62,7 +70,11 @@ fn parse_line(line: &[u8]) -> Option<KeyEntry<'_>> {
     };
     let (options, key) = if is_key_type(line) { (&[][..], line) } else { split_field(line) };
     let (data, comment) = split_field(split_field(key).1);
-    Some(KeyEntry { options, data, is_managed: comment == COMMENT.as_bytes() })
+    Some(KeyEntry {
+        options,
+        data,
+        is_managed: [COMMENT, &comment_for(options)].map(str::as_bytes).contains(&comment),
+    })
 }
 
 /// Splits at the first whitespace that is not in double quotes.

@@ -9,7 +9,7 @@ mod preflight;
 mod provider;
 mod settings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use key::{PRIVATE_KEY, PUBLIC_KEY, SshKey};
 use model::resource::{
@@ -18,8 +18,8 @@ use model::resource::{
 };
 use provider::SshProvider;
 use provider_sdk::{
-    Capabilities, Fault, KeyRules, KindDocs, Login, Material, NodeSettings, Provider, TargetAddress, Tested,
-    ValueOrigin,
+    Capabilities, Fault, KeyRights, KeyRules, KindDocs, Login, Material, NodeSettings, Provider,
+    RightsComparison, TargetAddress, Tested, ValueOrigin,
     key_ring::InvalidValueError,
     params::{KindDescription, ParamError},
     target::{StrategyError, TargetKind, invalid_target_fault},
@@ -32,6 +32,10 @@ pub struct Ssh;
 impl TargetKind for Ssh {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn rights_comparison(&self) -> RightsComparison {
+        RightsComparison::Described("`key_options`")
     }
 
     fn documentation(&self) -> KindDocs {
@@ -80,6 +84,17 @@ impl TargetKind for Ssh {
 
     fn key_rules(&self, _: &Target) -> KeyRules {
         KeyRules { has_independent_places: true, has_restrictions_per_key: true, ..KeyRules::default() }
+    }
+
+    fn declared_rights(&self, target: &Target) -> Result<KeyRights, Fault> {
+        Ok(provider::options_as_rights(&declared_settings(target)?.key_options))
+    }
+
+    fn access_destinations(&self, target: &Target) -> BTreeSet<String> {
+        let Ok(SshSettings { hosts, login_user, .. }) = declared_settings(target) else {
+            return BTreeSet::new();
+        };
+        hosts.iter().map(|host| format!("{login_user}@{}", host.endpoint).to_lowercase()).collect()
     }
 
     fn generate_value(&self, target: &Target) -> Result<Option<Material>, Fault> {

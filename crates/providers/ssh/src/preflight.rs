@@ -23,6 +23,11 @@ impl SshProvider {
                 "with `accessFor`, the user must be `{login_user}`, the target's `login_user`"
             )));
         }
+        if requirements.is_own_login && self.settings.key_options.to_lowercase().contains("command=") {
+            issues.push(PreflightIssue::refused(
+                "the `command` in `key_options` would be put on Revolve's own next key, which needs a shell: rotate that key at a target without it",
+            ));
+        }
         if !requirements.is_own_login
             && account.zip(current).is_some_and(|(account, key)| self.is_own_key(account, key))
         {

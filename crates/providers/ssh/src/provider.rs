@@ -6,13 +6,13 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use model::process::attempt::FailureClass;
 use provider_sdk::{
-    AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, Login, PlaceKind, PreflightIssue,
-    Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology, Verification,
+    AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, KeyRights, Login, PlaceKind,
+    PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology, Verification,
     preflight::fail_if_blocking, provider::unknown_password_fault,
 };
 
 use crate::{
-    authorized_keys::{find_by_fingerprint, with_key, without_key},
+    authorized_keys::{find_by_fingerprint, find_entries, with_key, without_key},
     connection::{HostError, SshConnection},
     key::{SshKey, split_key_name},
     key_file::KeyFile,
@@ -147,6 +147,18 @@ impl AccountControl for SshProvider {
 
 #[async_trait]
 impl Inspector for SshProvider {
+    async fn describe_rights(&self, login: &Login) -> Result<Option<KeyRights>, Fault> {
+        let key = SshKey::of_login(login)?;
+        // The steps that need a host report its failure.
+        let files = self.on_each_host(|host| KeyFile::open(self, host, &login.principal)).await;
+        let entries = files
+            .iter()
+            .filter_map(|(_, file)| file.as_ref().ok())
+            .flat_map(|file| find_entries(&file.content, &key.public));
+        let options: BTreeSet<_> = entries.map(|entry| String::from_utf8_lossy(entry.options)).collect();
+        Ok((!options.is_empty()).then(|| options_as_rights(&Vec::from_iter(options).join(" or "))))
+    }
+
     async fn enabled_users(&self, names: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
         let own_key = self.login_key.name_at(&self.settings.login_user);
         let keys: Vec<_> = names
@@ -278,4 +290,8 @@ fn to_probes(results: HostResults<Probe>) -> Vec<(String, Probe)> {
         (host, probe)
     });
     probes.collect()
+}
+
+pub(crate) fn options_as_rights(options: &str) -> KeyRights {
+    provider_sdk::rights::describe([("key_options", options.into())])
 }

@@ -7,6 +7,14 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{Payload, operations::Operation, wire::SentMaterial};
 use crate::StepTools;
 
+/// Released workers send exactly this text, and no code.
+const UNKNOWN_CALL: &str = "the worker does not understand the call: run the same version as the nodes";
+
+/// Treats a query that a worker is too old for as one that its target cannot answer.
+pub(crate) fn none_if_unknown<T>(result: Result<Option<T>, Fault>) -> Result<Option<T>, Fault> {
+    result.or_else(|fault| if fault.message.contains(UNKNOWN_CALL) { Ok(None) } else { Err(fault) })
+}
+
 #[derive(Serialize, Deserialize)]
 pub(super) struct ProviderCall {
     /// Without its sealed secret.
@@ -38,9 +46,7 @@ pub(super) fn decode_response<T: DeserializeOwned>(response: &Payload) -> Result
 
 impl ProviderCall {
     pub(super) fn read(call: &Payload) -> Result<Self, Fault> {
-        serde_json::from_slice(&call.0).map_err(|_| {
-            Fault::unreachable("the worker does not understand the call: run the same version as the nodes")
-        })
+        serde_json::from_slice(&call.0).map_err(|_| Fault::unreachable(UNKNOWN_CALL))
     }
 
     pub(super) async fn execute(self, tools: &dyn StepTools) -> Result<Payload, Fault> {

@@ -20,6 +20,7 @@ use std::{fmt, time::Duration};
 
 use async_trait::async_trait;
 pub use call::handle_call;
+pub(crate) use call::none_if_unknown;
 use model::name::NetworkName;
 pub use networks::WorkerRegistry;
 pub use provider::RemoteTools;

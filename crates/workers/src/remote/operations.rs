@@ -12,8 +12,8 @@ use model::{
 };
 use provider_sdk::{
     AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey, KeyInfo,
-    KeyIssuer, Login, LoginActivity, Material, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
-    RightsByName, TargetPlace, TemporaryUser, TemporaryUsers, Topology, Verification,
+    KeyIssuer, KeyRights, Login, LoginActivity, Material, PreflightIssue, Probe, Provider, Requirements,
+    RetireRequest, RightsByName, TargetPlace, TemporaryUser, TemporaryUsers, Topology, Verification,
 };
 use serde::{Deserialize, Serialize};
 
@@ -152,6 +152,8 @@ operations! {
         Reads list_sessions: Sessions -> Result<Option<Vec<TargetSession>>, Fault>;
         Reads hidden_sessions: Unseen -> Result<Option<String>, Fault>;
         Reads list_rights: Rights(names: &BTreeSet<String> as Plain<BTreeSet<String>>) -> Result<RightsByName, Fault>;
+        Reads describe_rights: DescribeRights(login: &Login as SentLogin) -> Result<Option<KeyRights>, Fault>;
+        Reads access_expiry: AccessExpiry -> Result<Option<Time>, Fault>;
         Reads granted_rights: Granted(principal: &str as String) -> Result<BTreeSet<AccessRight>, Fault>;
         Reads access_stats: Used(principal: &str as String) -> Result<ObservedUsage, Fault>;
         Reads access_stats_with_gate: UsedThroughGate(principal: &str as String, gate: &GateEvidence as Plain<GateEvidence>)

@@ -9,8 +9,8 @@ use model::{
     usage::ObservedUsage,
 };
 use provider_sdk::{
-    ClosedSessions, Fault, InstallRequest, IssueRequest, IssuedKey, Login, LoginActivity, Material, Probe,
-    Requirements, RetireRequest, RightsByName, TemporaryUser, Verification,
+    ClosedSessions, Fault, InstallRequest, IssueRequest, IssuedKey, KeyRights, Login, LoginActivity,
+    Material, Probe, Requirements, RetireRequest, RightsByName, TemporaryUser, Verification,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -82,6 +82,8 @@ pub(super) struct SentRequirements {
     current: Option<SentLogin>,
     lifetime: Option<Span>,
     is_own_login: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    inherited: Option<KeyRights>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -103,6 +105,8 @@ pub(super) struct SentIssue {
     lifetime: Option<Span>,
     #[serde(skip_serializing_if = "Option::is_none")]
     needed_until: Option<Time>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    inherited: Option<KeyRights>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -184,9 +188,17 @@ impl Argument for SentLogin {
 
 impl From<Requirements<'_>> for SentRequirements {
     fn from(requirements: Requirements<'_>) -> Self {
-        let Requirements { strategy, break_glass_roles, current, lifetime, is_own_login } = requirements;
+        let Requirements { strategy, break_glass_roles, current, lifetime, is_own_login, inherited } =
+            requirements;
         let (strategy, roles) = (strategy.cloned(), break_glass_roles.to_vec());
-        Self { strategy, roles, current: current.map(SentLogin::from), lifetime, is_own_login }
+        Self {
+            strategy,
+            roles,
+            current: current.map(SentLogin::from),
+            lifetime,
+            is_own_login,
+            inherited: inherited.cloned(),
+        }
     }
 }
 
@@ -200,6 +212,7 @@ impl Argument for SentRequirements {
             current: self.current.as_ref().map(SentLogin::view),
             lifetime: self.lifetime,
             is_own_login: self.is_own_login,
+            inherited: self.inherited.as_ref(),
         }
     }
 
@@ -231,7 +244,7 @@ impl Argument for SentInstall {
 
 impl From<&IssueRequest<'_>> for SentIssue {
     fn from(request: &IssueRequest<'_>) -> Self {
-        let IssueRequest { account, idempotency_key, current, lifetime, needed_until } = *request;
+        let IssueRequest { account, idempotency_key, current, lifetime, needed_until, inherited } = *request;
         let (account, key) = (account.to_owned(), idempotency_key.to_owned());
         Self {
             account,
@@ -239,6 +252,7 @@ impl From<&IssueRequest<'_>> for SentIssue {
             current: current.map(SentLogin::from),
             lifetime,
             needed_until: Some(needed_until),
+            inherited: inherited.cloned(),
         }
     }
 }
@@ -253,6 +267,7 @@ impl Argument for SentIssue {
             current: self.current.as_ref().map(SentLogin::view),
             lifetime: self.lifetime,
             needed_until: self.needed_until.unwrap_or_default(),
+            inherited: self.inherited.as_ref(),
         }
     }
 

@@ -4,13 +4,19 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use model::{
     process::attempt::Liveness,
+    time::Time,
     watch::{TargetAccounts, TargetSurvey},
 };
-use provider_sdk::{Fault, PreflightIssue, Probe, Provider, Requirements, TEMPORARY_PREFIX, ValueOrigin};
+use provider_sdk::{
+    Fault, Material, PreflightIssue, Probe, Provider, Requirements, TEMPORARY_PREFIX, ValueOrigin,
+    preflight::fail_if_blocking,
+};
 
-use super::{StepTools, keys};
+use super::{StepTools, keys, rights};
 use crate::{
     deadline::timeout,
+    placement::StorePlacement,
+    remote::none_if_unknown,
     task::{LoginProbeRequest, TargetCheck, TemplateAccess},
     thread_pool,
 };
@@ -27,6 +33,32 @@ pub async fn check(
         timeout(within, run_checks(&check, &*tools)).await.map_err(timed_out)?
     })
     .await?
+}
+
+/// Asks a target when the administrative secret expires.
+pub async fn read_access_expiry(
+    check: TargetCheck,
+    tools: Arc<dyn StepTools>,
+    within: Duration,
+) -> Result<Option<Time>, Fault> {
+    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
+    thread_pool::run(check.secrets(), async move {
+        let provider = tools.provider(&check.target, check.access.as_ref())?;
+        none_if_unknown(timeout(within, provider.inspector().access_expiry()).await.map_err(timed_out)?)
+    })
+    .await?
+}
+
+/// Asks a store when Revolve's access to it expires.
+pub async fn read_store_access_expiry(
+    placement: StorePlacement,
+    tools: Arc<dyn StepTools>,
+    within: Duration,
+) -> Result<Option<Time>, Fault> {
+    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
+    let secrets = Vec::from_iter(placement.access.clone().map(Material::from));
+    let read = async move { tools.store(&placement).await?.access_expiry().await };
+    thread_pool::run(secrets, async move { timeout(within, read).await.map_err(timed_out)? }).await?
 }
 
 /// Lists the users that may log in at a target, except temporary ones. Fails if the kind cannot list them.
@@ -85,7 +117,10 @@ async fn run_checks(check: &TargetCheck, tools: &dyn StepTools) -> Result<Vec<Pr
     if let Some(template) = &check.template {
         return check_template(&*provider, template).await;
     }
+    let recorded = check.recorded_rights.as_ref();
+    let inherited = rights::inherited(&check.target, check.login.as_ref(), recorded, &*provider).await;
     let requirements = Requirements {
+        inherited: inherited.as_ref().map_or(recorded, Option::as_ref),
         is_own_login: check.is_own_login,
         strategy: check.strategy.as_ref(),
         break_glass_roles: &check.target.break_glass_roles,
@@ -93,6 +128,16 @@ async fn run_checks(check: &TargetCheck, tools: &dyn StepTools) -> Result<Vec<Pr
         lifetime: check.lifetime,
     };
     let mut issues = provider.check(requirements).await?;
+    match (&inherited, &check.strategy) {
+        (Ok(inherited), Some(strategy)) => {
+            let origin = tools.capabilities(&check.target)?.origin;
+            issues.extend(rights::check(check, strategy, origin, inherited.as_ref())?);
+        }
+        // The provider's own message has the cause and the fix.
+        (Err(_), _) if fail_if_blocking(&issues).is_err() => {}
+        (Err(fault), _) => issues.push(PreflightIssue::blocking(fault.message.clone())),
+        (Ok(_), None) => {}
+    }
     if let (Some(recorded), Some(strategy)) = (&check.recorded, &check.strategy)
         && tools.capabilities(&check.target)?.origin == ValueOrigin::Issued
     {

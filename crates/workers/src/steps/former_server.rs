@@ -93,7 +93,8 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<For
             login.principal
         )));
     }
-    let working_survivor = match survivor {
+    // Independent hosts would be given the survivor, which must not spread to a former file.
+    let working_survivor = match survivor.filter(|_| !tools.key_rules(target).has_independent_places) {
         Some(survivor) if probe_refusal(provider, survivor).await?.is_none() => Some(survivor),
         Some(_) | None => None,
     };

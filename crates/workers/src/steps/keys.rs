@@ -7,11 +7,11 @@ use model::{
 };
 use provider_sdk::{
     Fault, IssueRequest, IssueSeverity, IssuedKey, KeyRules, Login, LoginActivity, Material, PreflightIssue,
-    Probe, Provider, RetireRequest, preflight::fail_if_blocking,
+    Probe, Provider, Requirements, RetireRequest, preflight::fail_if_blocking,
 };
 
 use super::{
-    StepTools,
+    StepTools, rights,
     rotation::{
         bundle, candidate, next_user, preflight_requirements, retire_request, with_store_context,
         without_effect,
@@ -116,7 +116,9 @@ pub(super) async fn issue(
     if rules.rotates_itself {
         check_current_can_issue(rotation, provider).await.map_err(without_effect)?;
     }
-    provider.preflight(preflight_requirements(rotation)).await.map_err(without_effect)?;
+    let inherited = rights::of_predecessor(task, rotation, provider).await.map_err(without_effect)?;
+    let requirements = Requirements { inherited: inherited.as_ref(), ..preflight_requirements(rotation) };
+    provider.preflight(requirements).await.map_err(without_effect)?;
     let last_key = make_room(rotation, account, rules, provider).await.map_err(without_effect)?;
     let sample = bundle(task, rotation, reserved)?;
     for placement in &rotation.placements {
@@ -126,8 +128,8 @@ pub(super) async fn issue(
         store.check(&placement.path, &sample).await.map_err(with_context)?;
     }
     let key = format!("{}-{}", rotation.credential, reserved.number);
-    let IssuedKey { login, expires } =
-        provider.issuer().issue_key(&issue_request(rotation, account, &key)).await?;
+    let request = IssueRequest { inherited: inherited.as_ref(), ..issue_request(rotation, account, &key) };
+    let IssuedKey { login, expires } = provider.issuer().issue_key(&request).await?;
     crash_point!("install.issued");
     // If this fails, the new key stays unrecorded, as after a lost response.
     retire_by_id(last_key.as_slice(), provider).await.map_err(Fault::response_lost)?;
@@ -147,6 +149,7 @@ pub(super) fn issue_request<'a>(
         // With no time to spare, every key would be rotated early.
         lifetime: rotation.lifetime.map(|lifetime| Span(lifetime.0 + lifetime.0 / 4)),
         needed_until: rotation.needed_until,
+        inherited: rotation.proof.recorded_rights.as_ref(),
     }
 }
 

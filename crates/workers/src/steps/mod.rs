@@ -18,6 +18,7 @@ mod proof;
 mod proxy;
 mod publish;
 mod revived;
+mod rights;
 mod rollback;
 mod rotation;
 mod steady;
@@ -28,7 +29,9 @@ mod watch;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-pub use check::{check, list_logins, probe_login, survey_target, try_login};
+pub use check::{
+    check, list_logins, probe_login, read_access_expiry, read_store_access_expiry, survey_target, try_login,
+};
 pub use former_server::{FormerLogin, FormerRefusal, end_at_former_server};
 pub use key_lookup::{KeyMatchError, find_adopted_key, read_key_times};
 use model::{
@@ -46,6 +49,7 @@ use rand::{
     distr::{Alphanumeric, SampleString},
 };
 pub use revived::find_revived;
+pub use rights::{declared_change, read_rights};
 pub use stores::{RepairMode, StoreCheckReport, check_stores};
 pub use usage::measure_usage;
 

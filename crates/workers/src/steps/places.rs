@@ -12,10 +12,10 @@ use provider_sdk::{
     ClosedSessions, Fault, KeyRules, Login, Probe, Provider, TargetPlace, fault::strip_place_prefix,
 };
 
-use super::{StepTools, describe_closed_sessions, done, join_notes, rotation::candidate};
+use super::{StepTools, describe_closed_sessions, done, join_notes, rights, rotation::candidate};
 use crate::{
     deadline::timeout,
-    task::{OpenedVersion, RotationContext, TargetCheck},
+    task::{OpenedVersion, RotationContext, StepTask, TargetCheck},
     thread_pool,
 };
 
@@ -40,14 +40,16 @@ pub async fn list_places(
     thread_pool::run(secrets, list).await?
 }
 
-/// Verifies that the target accepts the candidate, including at the consumers' address.
+/// Verifies that the target accepts the candidate, including at the consumers' address, and compares its rights.
 pub(super) async fn verify(
+    task: &StepTask,
     rotation: &RotationContext,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let version = candidate(rotation)?;
     let verified = provider.verify(&version.login).await?;
     let mut notes = vec![verified.note];
+    notes.extend(rights::compare(task, rotation, provider).await?);
     let mut places = verified.places;
     let lagging = places.iter().find(|(_, probe)| probe.is_lagging()).map(|(place, _)| place.clone());
     // Applications may read at any replica. Waiting for it costs nothing while the login in use still works.

@@ -9,6 +9,7 @@ use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, ValueOrigin};
 use super::{StepTools, keys::list_key_ids};
 use crate::{
     deadline::timeout,
+    remote::none_if_unknown,
     task::{RotationContext, StepTask, TargetCheck},
     thread_pool,
 };
@@ -63,7 +64,7 @@ pub(super) async fn name_to_watch(
     {
         return Ok(None);
     }
-    let enabled = provider.inspector().enabled_users(&[name.clone()].into()).await?;
+    let enabled = none_if_unknown(provider.inspector().enabled_users(&[name.clone()].into()).await)?;
     Ok(enabled.is_some_and(|enabled| enabled.is_empty()).then_some(name))
 }
 

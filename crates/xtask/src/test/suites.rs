@@ -107,7 +107,7 @@ pub const SUITES: &[Suite] = &[
     Suite::new("kubernetes", &["kubernetes"], &[tools::KUBERNETES, tools::POSTGRES],
         "The Helm chart and the operator in a Kubernetes cluster with running pods"),
     Suite::new("recipe-servers", BOTH, &[tools::RECIPE_SERVERS, tools::CURL],
-        "The recipes for Keycloak, Gitea, Consul, Kubernetes tokens and Vault KV version 1, against real servers"),
+        "The recipes for Keycloak, Gitea, Consul, Elasticsearch, Kubernetes tokens and Vault KV version 1, against real servers"),
     Suite::new("leaks", E2E, &[tools::SECRET_SCANNERS, tools::GITEA, tools::POSTGRES, tools::CURL],
         "The rules and reports of gitleaks, TruffleHog and Kingfisher; the response to a leak at Gitea and PostgreSQL"),
     Suite::new("keys", E2E, &[tools::SIGNING_LIBRARIES],

@@ -171,6 +171,10 @@ pub const RECIPE_SERVERS: Tools = &[
     GITEA[0],
     GITEA[1],
     Tool::Maven(
+        "REVOLVE_TEST_ELASTICSEARCH",
+        &MavenJars { name: "elasticsearch", artifacts: include_str!("../../pins/maven-elasticsearch.txt") },
+    ),
+    Tool::Maven(
         "REVOLVE_TEST_KEYCLOAK",
         &MavenJars { name: "keycloak", artifacts: include_str!("../../pins/maven-keycloak.txt") },
     ),

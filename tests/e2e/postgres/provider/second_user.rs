@@ -1,6 +1,6 @@
 //! The second of two alternating users must have the same privileges as the first, and the SQL in each message fixes the gap.
 
-use harness::{Postgres, surroundings::other_postgres};
+use harness::{Postgres, eventually, stage::WITHIN, surroundings::other_postgres};
 use model::{
     process::attempt::{FailureClass, Step},
     resource::credential::Strategy,
@@ -133,6 +133,73 @@ async fn each_missing_privilege_blocks_rotation_until_its_suggested_fix_runs() {
     let second = stage.publish_version(&run, Some(&first), 2).await;
     stage.run_as(&second, &format!("{MIGRATE}; SELECT id FROM rates; TABLE hidden")).await;
     stage.assert_blocked(&run, &second, "CREATEDB").await;
+}
+
+#[tokio::test]
+async fn policies_and_user_mappings_that_depend_on_the_name_block_a_rotation() {
+    let stage = ProviderFixture::new().await;
+    let run = stage.alternating_rotation();
+    stage.sql("postgres", "CREATE DATABASE shop").await;
+    let setup = "DROP ROLE app; CREATE TABLE notes (author name); GRANT SELECT ON notes TO orders; \
+        ALTER TABLE notes ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON notes USING (author = session_user); \
+        CREATE FOREIGN DATA WRAPPER files; CREATE SERVER archive FOREIGN DATA WRAPPER files";
+    stage.sql("shop", setup).await;
+    let first = stage.publish_version(&run, None, 1).await;
+    let _session = stage.postgres.client("app_a", first.login.password(), "shop").await.unwrap();
+    stage.assert_blocked(&run, &first, "policy own on notes. That reads `session_user`").await;
+
+    stage.sql("shop", "ALTER POLICY own ON notes USING (author = current_user)").await;
+    stage.assert_blocked(&run, &first, "policy own on notes. That reads `current_user`").await;
+    stage.sql("shop", "DROP POLICY own ON notes; CREATE USER MAPPING FOR app_a SERVER archive").await;
+    stage.assert_blocked(&run, &first, "`app_b` lacks the user mapping that `app_a` has").await;
+    stage.sql("shop", "CREATE USER MAPPING FOR app_b SERVER archive").await;
+    stage.publish_version(&run, Some(&first), 2).await;
+}
+
+#[tokio::test]
+async fn the_subscription_of_a_retired_user_keeps_running() {
+    let mut stage = ProviderFixture::new().await;
+    stage.sql("postgres", "ALTER SYSTEM SET wal_level = logical").await;
+    stage.postgres.stop().await;
+    stage.postgres.start_existing().await;
+    let run = stage.alternating_rotation();
+    let first = stage.publish_version(&run, None, 1).await;
+    let table = "CREATE TABLE prices (id int PRIMARY KEY); ALTER TABLE prices OWNER TO orders";
+    for database in ["source", "shop"] {
+        stage.sql("postgres", &format!("CREATE DATABASE {database}")).await;
+        stage.sql(database, table).await;
+    }
+    stage.sql("source", "CREATE PUBLICATION prices FOR TABLE prices").await;
+    stage.sql("source", "SELECT pg_create_logical_replication_slot('prices', 'pgoutput')").await;
+    let postgres = &stage.postgres;
+    // Before PostgreSQL 16, only a superuser can become the owner.
+    let subscribe = format!(
+        "CREATE SUBSCRIPTION prices CONNECTION 'host={} port={} dbname=source user={} password={}' PUBLICATION prices \
+            WITH (create_slot = false, copy_data = false, enabled = false); \
+        ALTER ROLE app_a SUPERUSER; ALTER SUBSCRIPTION prices OWNER TO app_a; ALTER ROLE app_a NOSUPERUSER",
+        postgres.host(),
+        postgres.port(),
+        postgres.superuser(),
+        postgres.password()
+    );
+    stage.sql("shop", &subscribe).await;
+
+    let second = stage.publish_version(&run, Some(&first), 2).await;
+    let retirement =
+        RotationContext { retiring: vec![first.clone()], survivor: Some(second.clone()), ..run.clone() };
+    for step in [Step::Retire, Step::Sever, Step::ProveRefused] {
+        expect_success(&stage.perform(step, &retirement).await);
+    }
+    assert!(postgres.try_login("app_a", first.login.password()).await.is_err());
+    stage.sql("shop", "ALTER SUBSCRIPTION prices ENABLE").await;
+    stage.sql("source", "INSERT INTO prices VALUES (1)").await;
+    let shop = postgres.client("app_b", second.login.password(), "shop").await.unwrap();
+    eventually("the row to arrive", WITHIN, async || {
+        shop.query("TABLE prices", &[]).await.unwrap().len() == 1
+    })
+    .await;
+    let third = stage.publish_version(&run, Some(&second), 3).await;
+    stage.run_as(&third, "TABLE prices").await;
 }
 
 #[tokio::test]

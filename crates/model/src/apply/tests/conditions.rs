@@ -208,6 +208,7 @@ fn quarantined_rotations_refused_logins_and_outdated_stores_are_findings() {
         version: 1,
         found,
         note: "no such user".into(),
+        rights: None,
         times: Default::default(),
     };
     machine.ok(RecordLoginChecks { login_checks: vec![login_check], stores: vec![] });
@@ -222,6 +223,7 @@ fn quarantined_rotations_refused_logins_and_outdated_stores_are_findings() {
         version: 1,
         found: Liveness::Live,
         note: String::new(),
+        rights: None,
         times: Default::default(),
     };
     machine.ok(RecordLoginChecks { login_checks: vec![login_check], stores });

@@ -216,6 +216,21 @@ fn a_report_of_revived_logins_keeps_its_form() {
     ]);
 }
 
+#[test]
+fn the_expiry_of_an_access_and_recorded_rights_keep_their_form() {
+    use crate::resource::{
+        access_expiry::{AccessExpiry, RecordAccessExpiry},
+        credential::ManagedSystem,
+    };
+    let record = RecordAccessExpiry { system: ManagedSystem::Store(name("s")), expires: Some(Time(5)) };
+    assert_eq!(postcard::to_stdvec(&record).unwrap(), b"\x01\x01s\x01\x05");
+    let command = Command::from(record);
+    assert_eq!((command.tag(), command.level()), (723, Level::FIFTH));
+    assert_eq!(postcard::to_stdvec(&AccessExpiry { expires: Time(5), recorded: Time(1) }).unwrap(), [5, 1]);
+    let rights = crate::evidence::KeyRights([("a".into(), "1".into())].into());
+    assert_eq!(postcard::to_stdvec(&rights).unwrap(), b"\x01\x01a\x011");
+}
+
 /// Asserts that postcard writes the values as 0, 1, 2 … in this order.
 fn assert_numbered<T: Serialize>(values: &[T]) {
     for (number, value) in values.iter().enumerate() {

@@ -6,14 +6,14 @@ use super::{machine::*, windows::freeze_between};
 use crate::{
     command::{
         AbortRotation, AdoptedSecret, LoginCheckResult, PauseSchedule, PutCredential, PutSchedule,
-        RaiseLevel, RecordLoginChecks, RemoveSchedule, ResumeSchedule,
+        RaiseLevel, RecordAccessExpiry, RecordLoginChecks, RemoveSchedule, ResumeSchedule,
     },
     finding::Kind,
     level::Level,
     name::RotationId,
     process::attempt::{Job, Liveness, Step, StepOutcome},
     resource::{
-        credential::KeyTimes,
+        credential::{KeyTimes, ManagedSystem},
         schedule::{MisfirePolicy, RotationPolicy},
     },
     time::{Span, Time},
@@ -66,6 +66,7 @@ fn report(machine: &mut Machine, times: KeyTimes) {
         version: 1,
         found: Liveness::Live,
         note: String::new(),
+        rights: None,
         times,
     };
     machine.ok(RecordLoginChecks { login_checks: vec![result], stores: vec![] });
@@ -184,4 +185,17 @@ fn a_certificate_is_renewed_after_two_thirds_of_its_lifetime_or_when_its_issuer_
         report(&mut machine, KeyTimes { renew_at, ..KeyTimes::default() });
         assert_eq!(next_run(&machine), hour(30));
     }
+}
+
+#[test]
+fn the_expiry_of_the_own_access_is_announced_30_days_ahead() {
+    let mut machine = Machine::with_target();
+    machine.ok(RaiseLevel { to: Level::FIFTH });
+    let record = |expires| RecordAccessExpiry { system: ManagedSystem::Target(name("db")), expires };
+    machine.ok(record(Some(hour(31 * 24))));
+    assert_eq!(warning(&machine), "");
+    machine.wait_until(hour(24));
+    assert!(warning(&machine).starts_with("Revolve's own access to `target/db` expires at"));
+    machine.ok(record(None));
+    assert_eq!(warning(&machine), "");
 }

@@ -374,3 +374,14 @@ fn a_restore_keeps_the_old_key_until_its_tokens_expire() {
     assert_eq!(ring(&machine), [2]);
     machine.state = original;
 }
+
+#[test]
+fn a_changed_role_makes_consumers_read_the_ring_again() {
+    let mut machine = without_consumers(TOKENS);
+    machine.ok(party("api", KeyRole::Signer));
+    let before = machine.state.revision();
+    machine.ok(party("api", KeyRole::Signer));
+    assert_eq!(machine.state.revision(), before);
+    machine.ok(party("api", KeyRole::Verifier));
+    assert_eq!(machine.state.revision(), before + 1);
+}

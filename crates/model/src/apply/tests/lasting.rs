@@ -306,8 +306,14 @@ fn a_failed_store_check_is_reported_and_repeated_soon() {
             problems: wrong.into(),
             repairs: mended.into(),
         };
-        let login =
-            LoginCheckResult { credential, version, found: Liveness::Live, note, times: Default::default() };
+        let login = LoginCheckResult {
+            credential,
+            version,
+            found: Liveness::Live,
+            note,
+            rights: None,
+            times: Default::default(),
+        };
         machine.ok_by("system", RecordLoginChecks { login_checks: vec![login], stores: vec![stores] });
     };
     let due = |machine: &Machine, span| {
@@ -336,6 +342,7 @@ fn logins_are_checked_daily_and_sooner_after_a_refusal() {
             version: 1,
             found,
             note: "why".into(),
+            rights: None,
             times: Default::default(),
         };
         machine.ok_by("system", RecordLoginChecks { login_checks: vec![result], stores: vec![] });

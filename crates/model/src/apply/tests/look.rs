@@ -21,6 +21,7 @@ fn login_checks(found: Liveness, note: &str) -> RecordLoginChecks {
         version,
         found,
         note: note.into(),
+        rights: None,
         times: Default::default(),
     };
     RecordLoginChecks { login_checks: vec![result(1), result(9)], stores: vec![] }

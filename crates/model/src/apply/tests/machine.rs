@@ -339,6 +339,7 @@ pub(super) fn adopt(strategy: &Strategy) -> AdoptedSecret {
         username: strategy.next_username(None).to_owned(),
         version: 1,
         sealed: sealed(1),
+        rights: None,
         times: Default::default(),
     }
 }

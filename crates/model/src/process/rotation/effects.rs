@@ -57,6 +57,10 @@ impl State {
         });
         self.credentials.update(&rotation.credential, |credential| credential.current = Some(to));
         self.lost.remove(&rotation.credential);
+        // The record moves on, because old versions are pruned.
+        if let Some(rights) = self.recorded_rights(&rotation.credential).cloned() {
+            self.record_rights(&rotation.credential, to, &rights);
+        }
         let subject = EventSubject::Version { credential: rotation.credential.clone(), version: to };
         let ack_within = rotation.policy.ack_within;
         rotation.published_revision = self.append_event(

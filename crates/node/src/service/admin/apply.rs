@@ -7,6 +7,7 @@
 mod adoption_checks;
 mod commit;
 mod findable;
+mod pending_changes;
 mod permissions;
 mod plan;
 mod route_check;

@@ -17,6 +17,7 @@ use model::{
     name::{CredentialName, TemplateName},
     process::attempt::Liveness,
     refusal::Code,
+    resource::credential::Credential,
 };
 use provider_sdk::{Fault, IssueSeverity, PlaceKind, PreflightIssue, TargetPlace};
 use tokio::time::Instant;
@@ -27,12 +28,13 @@ use workers::{
 
 use super::resource;
 use crate::error::CallError;
+use crate::service::access_expiry::check_access_expiry;
 use crate::service::call::ApiCall;
 use crate::service::revived_logins::{RevivalScope, check_ended_logins};
 use crate::service::target_survey;
-use crate::service::target_survey::{SurveyDepth, SurveyError};
+use crate::service::target_survey::SurveyDepth;
 use crate::task;
-use crate::task::access;
+use crate::task::shared_access::shared_admin_issues;
 
 /// Time limit for one target.
 const TIMEOUT: Duration = Duration::from_secs(9);
@@ -70,11 +72,11 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
         }
         workers::list_places(target_check.clone(), tools(), TIMEOUT).await.unwrap_or_default()
     };
-    let survey =
-        survey(call, &target_check.target.name, name.parse().ok().filter(|_| kind == Kind::Credential));
-    let (places, survey_result, template_issues, preflight_result, store_report) = tokio::join!(
+    let checked = name.parse().ok().filter(|_| kind == Kind::Credential);
+    let checked = checked.and_then(|name| state.credentials().get(&name));
+    let (places, notices, template_issues, preflight_result, store_report) = tokio::join!(
         places,
-        survey,
+        survey(call, &state, &target_check.target.name, checked),
         check_templates(call, &state, kind, &target_check),
         workers::check(target_check.clone(), tools(), TIMEOUT),
         inspect_stores(call, &state, kind, name)
@@ -83,33 +85,30 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
     let mut wire_issues: Vec<_> = match preflight_result {
         Ok(issues) => {
             record_login_check(call, &state, kind, name, &issues, store_report.summary()).await?;
-            let watch_notice = survey_result.err().map(|error| {
-                PreflightIssue::notice(format!("its sessions and rights are not watched: {error}"))
-            });
             let template_issues = template_issues.into_iter().filter(|(_, issue)| !issues.contains(issue));
             let template_issues = template_issues.map(|(name, issue)| v1::Obstacle {
                 what: format!("template `{name}`: {}", issue.message),
                 ..issue_to_wire(&issue)
             });
-            issues.iter().chain(&watch_notice).map(issue_to_wire).chain(template_issues).collect()
+            issues.iter().chain(&notices).map(issue_to_wire).chain(template_issues).collect()
         }
         Err(fault) => vec![fault_to_wire(&fault)],
     };
-    let credential = name.parse().ok().filter(|_| kind == Kind::Credential);
-    if let Some(stored) = credential.and_then(|name| state.credentials().get(&name)) {
-        wire_issues.extend(access::shared_admin_issues(&state, keys, stored).iter().map(issue_to_wire));
+    if let Some(stored) = checked {
+        wire_issues.extend(shared_admin_issues(&state, keys, stored).iter().map(issue_to_wire));
     }
     wire_issues.extend(store_report.issues.iter().map(issue_to_wire));
     Ok(v1::CheckResponse { obstacles: wire_issues, places: places.iter().map(place_to_wire).collect() })
 }
 
-/// Does now what the leader does periodically, for the whole target or for one credential.
+/// Does now what the leader does periodically, for the whole target or for one credential. Returns notices.
 async fn survey(
     call: &ApiCall,
+    state: &State,
     target: &TargetName,
-    credential: Option<CredentialName>,
-) -> Result<(), SurveyError> {
-    let scope = credential.as_ref().map_or(RevivalScope::All, RevivalScope::Credential);
+    credential: Option<&Credential>,
+) -> Vec<PreflightIssue> {
+    let scope = credential.map_or(RevivalScope::All, |credential| RevivalScope::Credential(&credential.name));
     let accounts = async {
         match credential {
             Some(_) => Ok(()),
@@ -118,8 +117,16 @@ async fn survey(
             }
         }
     };
-    let (accounts, ended) = tokio::join!(accounts, check_ended_logins(&call.context, target, scope, TIMEOUT));
-    accounts.and(ended)
+    let (accounts, ended, expiry) = tokio::join!(
+        accounts,
+        check_ended_logins(&call.context, target, scope, TIMEOUT),
+        check_access_expiry(&call.context, state, target, Vec::from_iter(credential), TIMEOUT)
+    );
+    let unwatched =
+        accounts.and(ended).err().map(|error| format!("its sessions and rights are not watched: {error}"));
+    let expiry = expiry
+        .unwrap_or_else(|error| vec![format!("the expiry of Revolve's own access is not known: {error}")]);
+    unwatched.into_iter().chain(expiry).map(PreflightIssue::notice).collect()
 }
 
 /// Finds issues that prevent a target from granting leases their permissions, and roles that are too broad for
@@ -240,8 +247,14 @@ async fn record_login_check(
             problems: store_problems,
             repairs: String::new(),
         });
-        let login_checks =
-            vec![LoginCheckResult { credential, version, found: liveness, note, times: Default::default() }];
+        let login_checks = vec![LoginCheckResult {
+            credential,
+            version,
+            found: liveness,
+            note,
+            times: Default::default(),
+            rights: None,
+        }];
         call.propose(RecordLoginChecks { login_checks, stores: stores.into_iter().collect() }).await?;
     }
     Ok(())

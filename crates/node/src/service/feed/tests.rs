@@ -81,6 +81,7 @@ fn node_with(limits: ServiceLimits) -> TestNode {
                 username: name.into(),
                 version: 1,
                 sealed,
+                rights: None,
                 times: Default::default(),
             }),
             unrotated: None,

@@ -21,7 +21,8 @@ use model::{
 use provider_sdk::{
     Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey, KeyInfo,
     KeyIssuer, KindDocs, Login, LoginActivity, Material, NodeSettings, PreflightIssue, Probe, Provider,
-    Requirements, RetireRequest, TargetAddress, TemporaryUser, TemporaryUsers, ValueOrigin, Verification,
+    Requirements, RetireRequest, RightsComparison, TargetAddress, TemporaryUser, TemporaryUsers, ValueOrigin,
+    Verification,
     params::{KindDescription, ParamError, Params},
     provider,
     target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
@@ -58,6 +59,10 @@ pub struct AwsIam;
 impl TargetKind for AwsIam {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
+    }
+
+    fn rights_comparison(&self) -> RightsComparison {
+        RightsComparison::OfAccount
     }
 
     fn documentation(&self) -> KindDocs {

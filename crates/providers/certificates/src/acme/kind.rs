@@ -16,7 +16,7 @@ use super::{AcmeIssuer, challenge::ChallengeSolver};
 use crate::{
     chain::parse_private_key,
     kind::{ACCOUNT_DOCS, CertificateIssuer, CertificateKind},
-    settings::{ADDRESSES, DOMAINS, HANDSHAKE_TIMEOUT, KEY_TYPE, SERVER_NAME, TIMEOUT},
+    settings::{ADDRESSES, DOMAINS, HANDSHAKE_TIMEOUT, KEY_TYPE, SERVER_NAME, TIMEOUT, USAGES},
 };
 
 pub static ACME: CertificateKind = CertificateKind {
@@ -31,6 +31,7 @@ pub static ACME: CertificateKind = CertificateKind {
                 "agrees to the CA's terms of service",
             ),
             DOMAINS,
+            USAGES,
             ADDRESSES,
             SERVER_NAME,
             KEY_TYPE,
@@ -70,7 +71,7 @@ pub static ACME: CertificateKind = CertificateKind {
         rights: &["none; the first order registers the account"],
         notes: &[
             "Only clients that check the CRL or OCSP refuse a revoked certificate.",
-            "If the CA requires an external account binding, register `account_key` with another ACME client first.",
+            "If the CA requires an external account binding, register `account_key` with a client that supports P-256 account keys, such as lego. Certbot's are RSA keys.",
         ],
         tested: Some(Tested::server("Pebble, with nginx and BIND")),
     },

@@ -5,6 +5,7 @@ use provider_sdk::{Fault, PreflightIssue};
 
 use super::{
     UserPair, UserSwitch,
+    names::NameCheck,
     profile::{RoleProfile, RoleSetting},
 };
 use crate::{admin_session::AdminSession, catalog::query};
@@ -124,16 +125,14 @@ pub async fn check(
     let connector = &pair.primary.connector;
     let mut issues = Vec::new();
     for database in databases {
-        if switch.from.acts_as(database) == switch.to.acts_as(database) {
-            continue;
-        }
-        let comparison = ObjectComparison { switch, database, shared_role };
+        let comparison = ObjectComparison { switch, database, shared_role, usernames: pair.usernames };
         issues.extend(if *database == connector.settings().database {
             comparison.inspect(pair.session()).await?
         } else {
             match connector.open_admin_session(&pair.server.admin, Some(database)).await {
                 Ok(session) => comparison.inspect(&session).await?,
                 Err(fault) if fault.class.is_transient() => return Err(fault),
+                Err(_) if comparison.is_one_role() => continue,
                 Err(fault) => comparison.estimate(pair, &fault).await?,
             }
         });
@@ -156,15 +155,31 @@ pub fn check_directly_owned_objects(user: &RoleProfile) -> Vec<PreflightIssue> {
     issues
 }
 
-/// Two users that act as different roles in one database.
+/// Two users in one database.
 struct ObjectComparison<'a> {
     switch: UserSwitch<'a>,
     database: &'a str,
     shared_role: &'a str,
+    usernames: &'a [String; 2],
 }
 
 impl ObjectComparison<'_> {
+    fn is_one_role(&self) -> bool {
+        self.switch.from.acts_as(self.database) == self.switch.to.acts_as(self.database)
+    }
+
     async fn inspect(&self, session: &AdminSession) -> Result<Vec<PreflightIssue>, Fault> {
+        let (UserSwitch { from, to }, database) = (self.switch, self.database);
+        let names = NameCheck { session, database, usernames: self.usernames, role: from.acts_as(database) };
+        let mut issues = names.check_login_name().await?;
+        if !self.is_one_role() {
+            issues.extend(self.compare_objects(session).await?);
+            issues.extend(names.check_role_name(to.acts_as(database), &self.shared_role_statements()).await?);
+        }
+        Ok(issues)
+    }
+
+    async fn compare_objects(&self, session: &AdminSession) -> Result<Vec<PreflightIssue>, Fault> {
         let (UserSwitch { from, to }, database) = (self.switch, self.database);
         let (from_role, to_role) = (from.acts_as(database), to.acts_as(database));
         let search_path = [Some(database.to_owned()), None].into_iter().find_map(|database| {
@@ -270,7 +285,7 @@ fn reassign_statement(user: &RoleProfile, new_owner: &str) -> String {
     format!("REASSIGN OWNED BY {} TO {}", user.quoted_name(), escape_identifier(new_owner))
 }
 
-fn summarize_objects(mut objects: Vec<String>) -> String {
+pub fn summarize_objects(mut objects: Vec<String>) -> String {
     objects.dedup();
     let unlisted_count = objects.len().saturating_sub(MAX_NAMED);
     objects.truncate(MAX_NAMED);

@@ -45,10 +45,14 @@ pub struct DatabaseAccess {
 impl RoleProfile {
     /// `None` if the role does not exist.
     pub async fn read(session: &AdminSession, name: &str) -> Result<Option<Self>, Fault> {
-        const ROLE: &str = "SELECT rolcanlogin, rolreplication, rolconnlimit, \
+        const ROLE: &str = concat!(
+            "SELECT ",
+            crate::roles::can_login!(),
+            ", rolreplication, rolconnlimit, \
                 ARRAY(SELECT granted.rolname::text FROM pg_roles AS granted \
                     WHERE granted.oid <> login.oid AND pg_has_role(login.oid, granted.oid, 'MEMBER')) \
-            FROM pg_roles AS login WHERE rolname = $1";
+            FROM pg_roles AS login WHERE rolname = $1"
+        );
         const SETTINGS: &str = "SELECT datname::text, split_part(entry, '=', 1), substr(entry, strpos(entry, '=') + 1) \
             FROM pg_db_role_setting JOIN pg_roles ON pg_roles.oid = setrole \
                 LEFT JOIN pg_database ON pg_database.oid = setdatabase, unnest(setconfig) AS entry \

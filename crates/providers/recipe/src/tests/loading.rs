@@ -79,6 +79,8 @@ fn mistakes_are_reported_with_file_and_line() {
         ("{{ account }}", "{{ account }", 21, "syntax error"),
         ("{{ account }}", "{{ access.token[:99] }}", 21, "servers log URLs"),
         ("{{ account }}", "{ random }", 21, "double braces: `{{ random }}`"),
+        ("of the API}", "of the API, right: params.url}", 8, "`describe` must return `url`"),
+        ("API token}", "API token, idParam: id}", 1, "`idParam` names `id`"),
         ("issue:", "install:", 20, "origin: generated"),
         ("rfc3339", "rfc3999", 22, "unknown filter `rfc3999`"),
         ("      json:", "      jsno:", 22, "unknown field `jsno`"),

@@ -59,6 +59,7 @@ fn text_needs_an_escaping_filter() {
 #[test]
 fn filters_give_known_results() {
     for (expression, expected) in [
+        ("{'a': [{'x': 1, 'y': 2}], 'b': 3} | without(['a.*.x', 'b']) | tojson", r#"{"a":[{"y":2}]}"#),
         ("'-_8' | b64decode | b64encode", "+/8="),
         ("('abc' | sha256)[:8]", "ba7816bf"),
         // RFC 4231, test case 2.

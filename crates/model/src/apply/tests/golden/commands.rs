@@ -432,6 +432,7 @@ fn login_check(found: Liveness) -> LoginCheckResult {
         version: 1,
         found,
         note: "connection refused".into(),
+        rights: None,
         times: Default::default(),
     }
 }

@@ -83,6 +83,17 @@ pub(super) fn check(
                 &format!("`{}@{}`, which was revoked", key.credential, key.number),
             ));
         }
+        let others = after
+            .credentials_at(&put.target)
+            .into_iter()
+            .filter(|other| is_named_by_key && **other != put.name);
+        let mut keys = others.flat_map(|other| after.versions_of(other)).filter(|key| key.state.is_live());
+        notes.extend(keys.find(|key| key.principal == adopt.username).map(|key| {
+            format!(
+                "`{}@{}` has the key id `{}` too: give each imported key a target of its own",
+                key.credential, key.number, key.principal
+            )
+        }));
         let value =
             call.context.keys.open(before, &adopt.sealed, &associated::version(&put.name, adopt.version))?;
         let kind = after.targets().get(&put.target).and_then(|target| target::kind_of(target).ok());

@@ -409,6 +409,7 @@ impl ResourceParser<'_> {
             username: put.strategy.next_username(None).to_owned(),
             version,
             sealed,
+            rights: None,
             times: Default::default(),
         }))
     }

@@ -8,7 +8,7 @@
 //!   never takes the name of something that an admin provided.
 //! - Every other route needs an admin.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use api::resource::Kind;
 use model::{
@@ -27,7 +27,7 @@ use super::{
     PlannedChange, SuppliedSecret,
     routes::{Address, Place, Privilege, Route, TokenHolders, derive_routes},
 };
-use crate::{error::CallError, service::call::ApiCall};
+use crate::{error::CallError, keys::Keyring, service::call::ApiCall, task::admin_credential};
 
 /// A caller who is not an admin, and what their request shows that they know.
 pub(crate) struct Operator<'a> {
@@ -40,6 +40,7 @@ pub(crate) struct Operator<'a> {
     holders: TokenHolders,
     /// The identity that a pipeline has proven.
     identity: Option<IdentityName>,
+    keys: Arc<Keyring>,
 }
 
 impl<'a> Operator<'a> {
@@ -56,6 +57,7 @@ impl<'a> Operator<'a> {
             planned_on,
             proofs: proven.map(|(change, _)| (change.kind, change.name.clone())).collect(),
             holders,
+            keys: Arc::clone(&call.context.keys),
             identity: planned_on.tokens().get(&call.caller.token).and_then(|token| token.identity.clone()),
         }
     }
@@ -105,7 +107,8 @@ impl<'a> Operator<'a> {
     fn controls_target(&self, state: &State, name: &TargetName) -> bool {
         let Some(target) = state.targets().get(name) else { return false };
         // Once Revolve rotates the administrative login, knowing the declared secret means nothing.
-        let is_rotated = state.credential_rotating_admin(target).is_some();
+        let is_rotated = state.credential_rotating_admin(target).is_some()
+            || !matches!(admin_credential(state, &*self.keys, target), Ok(None));
         let is_proven = self.has_proof(Kind::Target, name.as_str())
             && self.planned_on.targets().get(name).is_some_and(|compared| compared.admin == target.admin);
         (is_proven || state.target_operator(name) == Some(&self.principal))

@@ -24,16 +24,17 @@ use model::{
     timing::Timing,
 };
 use provider_sdk::{
-    Fault, IssueSeverity, Login, Material, PreflightIssue, ValueOrigin, store, target::find_target_kind,
+    Fault, IssueSeverity, KeyRights, Login, Material, PreflightIssue, ValueOrigin, store,
+    target::find_target_kind,
 };
 use tokio::time::{Instant, timeout_at};
 use workers::task::{LoginProbeRequest, TargetCheck};
 
-use super::{ApplySimulation, PlannedChange};
+use super::{ApplySimulation, PlannedChange, pending_changes};
 use crate::{
     error::CallError,
     service::{admin::status, call::ApiCall},
-    task::{self, access},
+    task::{self, access, shared_access::shared_admin_issues},
 };
 
 /// Time limit for all targets together, because the caller waits for it.
@@ -69,13 +70,13 @@ pub(super) async fn try_adopted_passwords(
     for ((change, command), login_result) in planned.iter_mut().zip(login_results) {
         notes.push(match login_result {
             None => Vec::new(),
-            Some(LoginResult::Accepted(username, times)) => {
+            Some(LoginResult::Accepted(username, times, rights)) => {
                 if let Command::PutCredential(PutCredential { adopt: Some(adopt), .. }) = command {
                     adopt.username.clone_from(&username);
-adopt.times = times;
+(adopt.times, adopt.rights) = (times, rights.clone().unwrap_or_default());
                 }
                 change.verified_username = Some(username);
-                Vec::new()
+                Vec::from_iter(rights.err().map(|fault| fault.message))
             }
             Some(LoginResult::Refused(reason)) => {
                 call.record_object(change.kind.as_str(), &change.name);
@@ -103,7 +104,7 @@ adopt.times = times;
 }
 
 enum LoginResult {
-    Accepted(String, KeyTimes),
+    Accepted(String, KeyTimes, Result<Option<KeyRights>, Fault>),
     /// The target refused the password for each of the credential's users.
     Refused(String),
     /// The target issues the values, and the id of this one was not found.
@@ -161,9 +162,16 @@ async fn try_password(
         let login = Login::new(username, password.clone());
         let probe_request = LoginProbeRequest { target: target.clone(), access: access.clone(), login };
         let tools = Arc::clone(&call.context.tools);
-        let probe = timeout_at(deadline, workers::try_login(probe_request, tools, TIMEOUT)).await;
+        let probe =
+            timeout_at(deadline, workers::try_login(probe_request.clone(), Arc::clone(&tools), TIMEOUT))
+                .await;
         match probe.unwrap_or_else(|_| (Liveness::Unknown, "the target did not respond in time".to_owned())) {
-            (Liveness::Live, _) => return LoginResult::Accepted(username.clone(), times),
+            (Liveness::Live, _) if is_issued && state.keeps_evidence() => {
+                let remaining = deadline.saturating_duration_since(Instant::now());
+                let rights = workers::steps::read_rights(probe_request, tools, remaining).await;
+                return LoginResult::Accepted(username.clone(), times, rights);
+            }
+            (Liveness::Live, _) => return LoginResult::Accepted(username.clone(), times, Ok(None)),
             (Liveness::Refused | Liveness::Absent, reason) => refusals.push(reason),
             (Liveness::Unknown, reason) if is_issued => return LoginResult::Unmatched(reason),
             (Liveness::Unknown, reason) => return LoginResult::Unknown(reason),
@@ -207,7 +215,15 @@ pub(super) async fn check_targets(
         is_new.then(|| preflight_check_for(call, before, after, command)).flatten()
     });
     let checks: Vec<_> = checks.map(|check| run_check(call, check, deadline)).collect();
-    let results: Vec<_> = stream::iter(checks).buffered(MAX_CONCURRENT_CHECKS).collect().await;
+    let pending = planned
+        .iter()
+        .map(|(_, command)| pending_changes::describe(call, [before, after], command, deadline));
+    let pending: Vec<_> = pending.collect();
+    let (results, pending) = tokio::join!(
+        stream::iter(checks).buffered(MAX_CONCURRENT_CHECKS).collect::<Vec<_>>(),
+        stream::iter(pending).buffered(MAX_CONCURRENT_CHECKS).collect::<Vec<_>>()
+    );
+    notes.iter_mut().zip(pending).for_each(|(notes, pending)| notes.extend(pending));
     for (((change, command), result), notes) in planned.iter().zip(results).zip(&mut notes) {
         match result {
             // The CLI matches the start of this note.
@@ -233,7 +249,7 @@ pub(super) async fn check_targets(
             let shared = after
                 .credentials()
                 .get(&put.name)
-                .map(|credential| access::shared_admin_issues(after, &*call.context.keys, credential));
+                .map(|credential| shared_admin_issues(after, &*call.context.keys, credential));
             notes.extend(shared.iter().flatten().map(describe_issue));
         }
         if let Command::PutConsumer(put) = command {
@@ -324,7 +340,18 @@ fn preflight_check_for(
     let lifetime = rotated.and_then(|credential| task::required_lifetime(after, credential));
     let recorded = credential.and_then(|credential| task::stored_principals_for_check(after, credential));
     let login = adopted_key(call, after, &target, command);
-    Some(TargetCheck { target, access, strategy, login, lifetime, is_own_login, recorded, template })
+    let recorded_rights = rotated.and_then(|name| after.recorded_rights(name)).cloned();
+    Some(TargetCheck {
+        target,
+        access,
+        strategy,
+        login,
+        lifetime,
+        is_own_login,
+        recorded,
+        recorded_rights,
+        template,
+    })
 }
 
 /// Returns the key that `command` adopts, if the target's preflight check needs it.

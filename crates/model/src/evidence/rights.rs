@@ -1,0 +1,46 @@
+//! What a target has reported about the rights of a value. A revocation deletes a key before its replacement is issued,
+//! so the replacement inherits them from this record.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{State, caps, name::CredentialName};
+
+/// What a value may do. Each aspect, such as `scopes`, is JSON text, and is named after the parameter that declares it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyRights(pub BTreeMap<String, String>);
+
+impl KeyRights {
+    #[must_use]
+    pub fn is_storable(&self) -> bool {
+        self.0.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= caps::RIGHTS_BYTES
+    }
+}
+
+impl State {
+    /// The rights that were last read from a value of this credential.
+    #[must_use]
+    pub fn recorded_rights(&self, name: &CredentialName) -> Option<&KeyRights> {
+        self.versions_of(name).rev().find_map(|version| version.evidence.as_ref()?.rights.as_ref())
+    }
+
+    /// Replaces the record of a credential.
+    pub(crate) fn record_rights(&mut self, name: &CredentialName, number: u32, rights: &KeyRights) {
+        let recorded = self
+            .versions_of(name)
+            .filter(|version| version.evidence.as_ref().is_some_and(|known| known.rights.is_some()));
+        let holders: Vec<u32> = recorded.map(|version| version.number).collect();
+        if holders == [number] && self.recorded_rights(name) == Some(rights) {
+            return;
+        }
+        for holder in holders {
+            self.versions.update(&(name.clone(), holder), |version| version.evidence_mut().rights = None);
+        }
+        if rights.is_storable() {
+            self.versions.update(&(name.clone(), number), |version| {
+                version.evidence_mut().rights = Some(rights.clone())
+            });
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Describes and compares what values may do.
+
+use std::fmt;
+
+pub use model::evidence::KeyRights;
+use serde_json::Value;
+
+/// The most items of a list that a message names, and the length of each.
+const MAX_ITEMS: usize = 8;
+const MAX_ITEM_CHARS: usize = 300;
+
+/// How a kind makes sure that a new value can do what its predecessor could.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RightsComparison {
+    /// Revolve cannot see the rights.
+    #[default]
+    Unknown,
+    /// A value has the rights of its account. Revolve cannot see those of two alternating accounts.
+    OfAccount,
+    /// All values of a target have the same rights.
+    Equal,
+    /// The preflight check compares these properties of two alternating users.
+    OfUsers(&'static str),
+    /// [`crate::Inspector::describe_rights`] returns these aspects.
+    Described(&'static str),
+}
+
+impl RightsComparison {
+    #[must_use]
+    pub const fn is_described(self) -> bool {
+        matches!(self, Self::Described(_))
+    }
+}
+
+impl fmt::Display for RightsComparison {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unknown => f.write_str("Rights are not compared, because Revolve cannot see them."),
+            Self::OfAccount => {
+                f.write_str("A value has the rights of its account. Those of two accounts are not compared.")
+            }
+            Self::Equal => f.write_str("All values of a target have the same rights."),
+            Self::OfUsers(what) => {
+                write!(f, "A password has the rights of its user. Compared between two users: {what}.")
+            }
+            Self::Described(aspects) => write!(f, "Compared with the previous value: {aspects}."),
+        }
+    }
+}
+
+/// Builds a description in which the order of lists does not matter. An aspect that is null is left out.
+pub fn describe(aspects: impl IntoIterator<Item = (impl Into<String>, Value)>) -> KeyRights {
+    let known = aspects.into_iter().filter(|(_, value)| !value.is_null());
+    KeyRights(known.map(|(name, value)| (name.into(), sorted(value).to_string())).collect())
+}
+
+/// Returns null for an aspect that is missing.
+#[must_use]
+pub fn aspect(rights: &KeyRights, name: &str) -> Value {
+    rights.0.get(name).and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
+}
+
+/// Describes how an aspect changes from `old` to `new`, if it does.
+#[must_use]
+pub fn difference(name: &str, old: &KeyRights, new: &KeyRights) -> Option<String> {
+    let [old, new] = [old, new].map(|rights| sorted(without_defaults(aspect(rights, name))));
+    if old == new {
+        return None;
+    }
+    let (Some(old_items), Some(new_items)) = (items(&old), items(&new)) else {
+        return Some(format!("`{name}` is {} instead of {}", show(&new), show(&old)));
+    };
+    let changes = [("loses", old_items, new_items), ("gains", new_items, old_items)].into_iter().filter_map(
+        |(verb, all, others)| {
+            let mut changed = all.iter().filter(|item| !others.contains(item));
+            let named: Vec<_> = changed.by_ref().take(MAX_ITEMS).map(show).collect();
+            let rest =
+                Some(changed.count()).filter(|count| *count > 0).map(|count| format!(" and {count} more"));
+            (!named.is_empty()).then(|| format!("{verb} {}{}", named.join(", "), rest.unwrap_or_default()))
+        },
+    );
+    Some(format!("`{name}` {}", Vec::from_iter(changes).join(", and ")))
+}
+
+fn items(value: &Value) -> Option<&[Value]> {
+    if value.is_null() { Some(&[]) } else { value.as_array().map(Vec::as_slice) }
+}
+
+fn show(value: &Value) -> String {
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned).replace(char::is_control, " ");
+    if value.is_null() { "empty".to_owned() } else { format!("`{text:.MAX_ITEM_CHARS$}`") }
+}
+
+fn sorted(value: Value) -> Value {
+    match value {
+        Value::Array(items) => {
+            let mut items: Vec<_> = items.into_iter().map(sorted).collect();
+            items.sort_by_cached_key(Value::to_string);
+            items.dedup();
+            items.into()
+        }
+        Value::Object(members) => {
+            let mut members: Vec<_> =
+                members.into_iter().map(|(name, member)| (name, sorted(member))).collect();
+            members.sort_by(|one, other| one.0.cmp(&other.0));
+            Value::from_iter(members)
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value,
+    }
+}
+
+/// Services return members that a request has omitted as empty or false.
+fn without_defaults(value: Value) -> Value {
+    match value {
+        Value::Array(items) if !items.is_empty() => items.into_iter().map(without_defaults).collect(),
+        Value::Object(members) => {
+            let members = members.into_iter().map(|(name, member)| (name, without_defaults(member)));
+            let members: serde_json::Map<_, _> = members.filter(|(_, member)| !member.is_null()).collect();
+            if members.is_empty() { Value::Null } else { members.into() }
+        }
+        Value::String(ref text) if !text.is_empty() => value,
+        Value::Bool(true) | Value::Number(_) => value,
+        Value::Null | Value::Bool(false) | Value::String(_) | Value::Array(_) => Value::Null,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn differences_name_what_is_lost_and_gained() {
+        for (old, new, expected) in [
+            (json!(["b", "a"]), json!(["a", "b", "a"]), None),
+            (json!({"r": {"x": ["1"], "y": [], "z": false}}), json!({"r": {"x": ["1"]}}), None),
+            (json!(""), json!(null), None),
+            (json!(["a", "b"]), json!(["b", "c"]), Some("`it` loses `a`, and gains `c`")),
+            (json!(["a"]), json!(null), Some("`it` loses `a`")),
+            (json!("maintainer"), json!("reporter"), Some("`it` is `reporter` instead of `maintainer`")),
+            (json!({"ip": ["a"]}), json!({}), Some(r#"`it` is empty instead of `{"ip":["a"]}`"#)),
+        ] {
+            let found = difference("it", &describe([("it", old)]), &describe([("it", new)]));
+            assert_eq!(found.as_deref(), expected);
+        }
+    }
+}

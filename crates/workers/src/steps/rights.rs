@@ -1,0 +1,186 @@
+//! Makes sure that a new value can do what its predecessor could, and no more. A value inherits each aspect of its
+//! predecessor's rights, unless the target declares another.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::join;
+use model::resource::{credential::Strategy, target::Target};
+use provider_sdk::{
+    Fault, KeyRights, Login, PreflightIssue, Provider, RightsComparison, ValueOrigin, rights::difference,
+    target::find_target_kind,
+};
+
+use super::{StepTools, rotation::candidate};
+use crate::{
+    deadline::timeout,
+    remote::none_if_unknown,
+    task::{LoginProbeRequest, RotationContext, StepTask, TargetCheck},
+    thread_pool,
+};
+
+/// Reads the rights of a value, if its kind describes them.
+pub async fn read_rights(
+    request: LoginProbeRequest,
+    tools: Arc<dyn StepTools>,
+    within: Duration,
+) -> Result<Option<KeyRights>, Fault> {
+    if !comparison_at(&request.target).is_described() {
+        return Ok(None);
+    }
+    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
+    thread_pool::run(request.secrets(), async move {
+        let provider = tools.provider(&request.target, request.access.as_ref())?;
+        timeout(within, describe(&request.login, &*provider)).await.map_err(timed_out)?
+    })
+    .await?
+}
+
+/// Reports how the next value is going to differ from one with `rights`, because the target declares that.
+pub fn declared_change(target: &Target, rights: &KeyRights) -> Result<Option<PreflightIssue>, Fault> {
+    let declared = declared_at(target)?;
+    let known = declared.0.keys().filter(|name| rights.0.contains_key(*name));
+    let changes: Vec<_> = known.filter_map(|name| difference(name, rights, &declared)).collect();
+    Ok((!changes.is_empty()).then(|| {
+        PreflightIssue::notice(format!(
+            "the value in use differs from the target's declaration, which takes effect with the next rotation: {}",
+            changes.join("; ")
+        ))
+    }))
+}
+
+/// The rights that the next value inherits: those that `current` has now, or else the recorded ones.
+pub(super) async fn inherited(
+    target: &Target,
+    current: Option<&Login>,
+    recorded: Option<&KeyRights>,
+    provider: &dyn Provider,
+) -> Result<Option<KeyRights>, Fault> {
+    let live = match current.filter(|_| comparison_at(target).is_described()) {
+        Some(login) => describe(login, provider).await?,
+        None => None,
+    };
+    Ok(live.or_else(|| recorded.cloned()))
+}
+
+pub(super) async fn of_predecessor(
+    task: &StepTask,
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+) -> Result<Option<KeyRights>, Fault> {
+    let current = rotation.current.as_ref().map(|version| &version.login);
+    inherited(&task.target, current, rotation.proof.recorded_rights.as_ref(), provider).await
+}
+
+/// Compares the candidate with its predecessor, and returns a note. A difference fails the step while the predecessor
+/// works. Once that has ended, a value that differs is better than none.
+pub(super) async fn compare(
+    task: &StepTask,
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+) -> Result<Option<String>, Fault> {
+    if !comparison_at(&task.target).is_described() {
+        return Ok(None);
+    }
+    let can_stop = rotation.current.is_some() && rotation.strategy.has_overlap();
+    match find_differences(task, rotation, provider).await {
+        Ok(None) => Ok(None),
+        Ok(Some((differences, _))) if differences.is_empty() => {
+            Ok(Some("its rights are as expected".to_owned()))
+        }
+        Ok(Some((differences, params))) if can_stop => {
+            let fault =
+                Fault::rejected(format!("the new value has other rights than the one in use: {differences}"));
+            let advice =
+                format!("if that is intended, declare it in the target's `{}`", params.join("` and `"));
+            Err(if params.is_empty() { fault } else { fault.with_advice(&advice) })
+        }
+        Ok(Some((differences, _))) => {
+            Ok(Some(format!("it has other rights than its predecessor: {differences}")))
+        }
+        Err(fault) if can_stop => Err(fault),
+        Err(fault) => Ok(Some(format!("rights not compared: {fault}"))),
+    }
+}
+
+/// Returns the differences that were not declared, and the parameters that could declare them.
+async fn find_differences(
+    task: &StepTask,
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+) -> Result<Option<(String, Vec<&'static str>)>, Fault> {
+    if rotation.current.is_none() && rotation.proof.recorded_rights.is_none() {
+        return Ok(None);
+    }
+    let (old, new) =
+        join(of_predecessor(task, rotation, provider), describe_new(&candidate(rotation)?.login, provider))
+            .await;
+    let Some(old) = old? else { return Ok(None) };
+    let Some(new) = new? else { return Ok(None) };
+    let declared = declared_at(&task.target)?;
+    let is_asked_for =
+        |name: &str| declared.0.contains_key(name) && difference(name, &old, &declared).is_some();
+    let inherited = old.0.keys().filter(|name| !is_asked_for(name));
+    let (names, differences): (Vec<_>, Vec<_>) =
+        inherited.filter_map(|name| Some((name.as_str(), difference(name, &old, &new)?))).unzip();
+    let params =
+        find_target_kind(&task.target.provider).map_err(Fault::permanent)?.description().params.iter();
+    Ok(Some((
+        differences.join("; "),
+        params.map(|param| param.name).filter(|name| names.contains(name)).collect(),
+    )))
+}
+
+/// What a check of a credential says about the rights of its next value.
+pub(super) fn check(
+    check: &TargetCheck,
+    strategy: &Strategy,
+    origin: ValueOrigin,
+    inherited: Option<&KeyRights>,
+) -> Result<Option<PreflightIssue>, Fault> {
+    if let Some(rights) = inherited {
+        return declared_change(&check.target, rights);
+    }
+    let reason = match comparison_at(&check.target) {
+        RightsComparison::Unknown | RightsComparison::OfAccount if strategy.usernames().len() > 1 => {
+            "Revolve cannot see whether both accounts may do the same"
+        }
+        RightsComparison::Unknown if origin == ValueOrigin::Issued && !check.target.is_manual() => {
+            "Revolve cannot see whether a new key may do what the old one did"
+        }
+        RightsComparison::Described(_) if check.login.is_some() => {
+            "those of the value in use could not be read"
+        }
+        RightsComparison::Unknown
+        | RightsComparison::OfAccount
+        | RightsComparison::Equal
+        | RightsComparison::OfUsers(_)
+        | RightsComparison::Described(_) => return Ok(None),
+    };
+    Ok(Some(PreflightIssue::notice(format!("rights not compared: {reason}"))))
+}
+
+/// A target may need a moment to show a new value, so only a worker that is too old gives `None`.
+async fn describe_new(login: &Login, provider: &dyn Provider) -> Result<Option<KeyRights>, Fault> {
+    let missing = || Fault::retryable("the target does not show the rights of the new value");
+    none_if_unknown(
+        provider
+            .inspector()
+            .describe_rights(login)
+            .await
+            .and_then(|found| found.ok_or_else(missing).map(Some)),
+    )
+}
+
+async fn describe(login: &Login, provider: &dyn Provider) -> Result<Option<KeyRights>, Fault> {
+    let described = none_if_unknown(provider.inspector().describe_rights(login).await);
+    described
+        .map_err(|fault| fault.with_context(&format!("failed to read the rights of `{}`", login.principal)))
+}
+
+fn comparison_at(target: &Target) -> RightsComparison {
+    find_target_kind(&target.provider).map(|kind| kind.rights_comparison()).unwrap_or_default()
+}
+
+fn declared_at(target: &Target) -> Result<KeyRights, Fault> {
+    find_target_kind(&target.provider).map_err(Fault::permanent)?.declared_rights(target)
+}
