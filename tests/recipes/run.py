@@ -143,7 +143,9 @@ def check_replacement(trial: Trial, adopted: Key) -> None:
     """Revoke an adopted key and rotate its replacement twice. The service must give each successor the same rights."""
     service, name = trial.service, trial.recipe["name"]
     policy = {"overlapQuiet": "1s", "overlapMax": "1s"}
-    trial.run_revolve("apply", "-f", trial.declare("Schedule", {"credential": name, "timing": {"every": "30d"}, "policy": policy}))
+    trial.run_revolve(
+        "apply", "-f", trial.declare("Schedule", {"credential": name, "timing": {"every": "30d"}, "policy": policy})
+    )
     # After a revocation, a key that rotates itself has nothing to issue its replacement with.
     first = ["rotate"] if service.first_value else ["revoke", "--yes"]
     for number, command in enumerate([first] + [["rotate"]] * (2 if service.rights_params else 0), 2):

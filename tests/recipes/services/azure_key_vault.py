@@ -1,4 +1,4 @@
-"""Secrets in Azure Key Vault. Tags, the content type and the expiry belong to a version, and a policy limits the last."""
+"""Secrets in Azure Key Vault. Tags, the content type and the expiry belong to a version."""
 
 import secrets
 import time
@@ -23,7 +23,15 @@ class Mock(AzureService, StoreService):
         return self.latest[path]["value"] if path in self.latest else None
 
     def write_entry(self, path: str, value: str) -> None:
-        self.add_version(path, {"value": value, "tags": {"team": "shop"}, "contentType": "text/plain", "attributes": {"exp": int(time.time()) + LIFETIME}})
+        self.add_version(
+            path,
+            {
+                "value": value,
+                "tags": {"team": "shop"},
+                "contentType": "text/plain",
+                "attributes": {"exp": int(time.time()) + LIFETIME},
+            },
+        )
 
     def add_version(self, name: str, version: Json) -> None:
         self.latest[name] = version | {

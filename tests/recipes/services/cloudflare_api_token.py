@@ -37,7 +37,8 @@ def _describe(key: Key) -> Json:
     if key.rights:
         policies, condition = key.rights
         token["policies"] = [
-            it | {"id": key.id, "permission_groups": [group | {"name": "Zone Read"} for group in it["permission_groups"]]}
+            it
+            | {"id": key.id, "permission_groups": [group | {"name": "Zone Read"} for group in it["permission_groups"]]}
             for it in policies
         ]
         token |= {"condition": condition} if condition else {}
@@ -91,7 +92,10 @@ class Mock(NamedKeyService):
         self.authorize(request, owner)
         key = self.create_key(request.json["name"])
         key.rights = (request.json["policies"], request.json.get("condition"))
-        assert "policies" not in self.params or key.rights == (POLICIES, json.loads(self.params.get("condition", "null")))
+        assert "policies" not in self.params or key.rights == (
+            POLICIES,
+            json.loads(self.params.get("condition", "null")),
+        )
         key.expires = parse_time(request.json.get("expires_on"))
         return _succeed(_describe(key) | {"value": key.secret})
 
