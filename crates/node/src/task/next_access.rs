@@ -2,7 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::future::{join, join_all};
+use futures::{
+    StreamExt as _,
+    future::{join, join_all},
+    stream,
+};
 use model::{
     State,
     name::StoreName,
@@ -24,6 +28,8 @@ use super::{
 
 /// How many of the credentials at a target or store are checked.
 const MAX_CREDENTIALS: usize = 3;
+/// SSH hosts limit the number of concurrent logins.
+const MAX_CONCURRENT_CHECKS: usize = 4;
 
 /// Returns a problem that the checks find with version `number` of `own`, and not with the version in use.
 pub(super) async fn find_problem(
@@ -61,17 +67,22 @@ pub(super) async fn find_problem(
             checks.push((TargetCheck { access: access.clone(), ..old.clone() }, old));
         }
     }
-    // One after another, because SSH hosts limit the number of concurrent logins.
-    let started = tokio::time::Instant::now();
-    for (new, old) in checks {
-        let run = |check| workers::check(check, Arc::clone(tools), timeout.saturating_sub(started.elapsed()));
-        let (place, new) = (format!("target `{}`", new.target.name), run(new).await);
-        let is_clean = new.as_ref().is_ok_and(|issues| !issues.iter().any(is_problem));
-        if !is_clean && let Some(fault) = new_problem(&place, run(old).await, new) {
-            return Ok(Some(fault));
+    // A server that does not respond must leave time for the others.
+    let run = |check| workers::check(check, Arc::clone(tools), timeout / 3);
+    let problems = checks.into_iter().map(async |(new, old): (TargetCheck, TargetCheck)| {
+        let name = new.target.name.clone();
+        let new = run(new).await;
+        if new.as_ref().is_ok_and(|issues| !issues.iter().any(is_problem)) {
+            return None;
         }
-    }
-    Ok(None)
+        let old = run(old).await;
+        // A broken target that merely follows must not hold up the rotation.
+        let is_follower = own.settings.access_for.as_ref().is_some_and(|link| !link.is_target(&name));
+        if is_follower && old.is_err() { None } else { new_problem(&format!("target `{name}`"), old, new) }
+    });
+    let problems: Vec<_> =
+        stream::iter(Vec::from_iter(problems)).buffered(MAX_CONCURRENT_CHECKS).collect().await;
+    Ok(problems.into_iter().flatten().next())
 }
 
 /// Pairs of what is published to a store with the access in use, and with the next one.

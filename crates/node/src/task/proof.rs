@@ -23,6 +23,11 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         expects_replacement: open.is_some_and(|open| open.order == RotationOrder::RevokeFirst),
         revived: revived.map(EndedLogin::from).collect(),
         recorded_rights: state.recorded_rights(&credential.name).cloned(),
+        is_about_to_expire: rotation
+            .from
+            .iter()
+            .filter_map(version)
+            .any(|old| old.is_about_to_expire(state.now())),
         is_switch_in_doubt: state.is_switch_in_doubt(rotation),
     }
 }

@@ -15,6 +15,7 @@ use provider_sdk::{Material, PreflightIssue, ValueOrigin, target::kind_of};
 use super::{
     SecretCipher, TaskError,
     access::{declared_access, declared_store_access, parse_store_access},
+    open_version,
 };
 
 /// Finds the credential that rotates a target's administrative login. It may be declared for another target at the same
@@ -100,9 +101,9 @@ fn find_sharing(
         })
     };
     // A key that a service has issued is deleted for everyone. A password or an SSH key ends only at its own servers.
-    let is_issued = state.targets().get(&credential.target).is_some_and(|target| {
+    let ends_everywhere = state.targets().get(&credential.target).is_some_and(|target| {
         kind_of(target).is_ok_and(|kind| kind.capabilities(target).origin == ValueOrigin::Issued)
-    });
+    }) && has_live_version_with(state, secrets, credential, declared.get(&link.field))?;
     let locked_out = |system: ManagedSystem| {
         PreflightIssue::blocking(format!(
             "`{system}` is declared with the same secret and cannot follow this credential, so a rotation would lock Revolve \
@@ -124,14 +125,14 @@ fn find_sharing(
                 leader.name
             )));
         } else if used.is_none()
-            && (is_issued
+            && (ends_everywhere
                 || leader.is_some_and(|leader| !destinations(leader).is_disjoint(&destinations(other))))
             && has_secret(declared_access(state, secrets, other)?)
         {
             issues.push(locked_out(ManagedSystem::Target(other.name.clone())));
         }
     }
-    for store in state.stores().values().filter(|_| is_issued) {
+    for store in state.stores().values().filter(|_| ends_everywhere) {
         let system = ManagedSystem::Store(store.name.clone());
         if state.access_credential(&system).is_none()
             && has_secret(parse_store_access(store, declared_store_access(state, secrets, store)?)?)
@@ -140,6 +141,22 @@ fn find_sharing(
         }
     }
     Ok(issues)
+}
+
+/// A declared secret that the credential has not adopted outlives its rotations.
+fn has_live_version_with(
+    state: &State,
+    secrets: &dyn SecretCipher,
+    credential: &Credential,
+    secret: &str,
+) -> Result<bool, TaskError> {
+    for version in state.versions_of(&credential.name).filter(|version| version.state.is_live()) {
+        let opened = open_version(state, secrets, &credential.name, version.number)?;
+        if opened.is_some_and(|opened| is_same_secret(opened.login.password(), secret)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Whether `target` would use the secret of `leader` nowhere else. An operator's target never follows, because its

@@ -33,18 +33,29 @@ pub fn validate(chain: &CertificateChain, root: Option<&RootCa>) -> Result<(), P
     if usage.is_some_and(|usage| !usage.digital_signature() && !usage.key_encipherment()) {
         return Err(PathError::UnusableKey);
     }
-    let issuers = &chain.certificates()[1..];
-    let Some(anchor) = root.map(|root| root.certificate().leaf()).or(issuers.last()) else { return Ok(()) };
     // The issuer's clock may be ahead, and the caller has checked by how much.
     let now = chain.starts().max(Time(UnixTime::now().as_secs() * 1_000)).0 / 1_000;
+    let is_in_date = |ca: &X509Certificate<'_>| {
+        (ca.validity().not_before.timestamp()..=ca.validity().not_after.timestamp())
+            .contains(&now.cast_signed())
+    };
+    // A chain can have an outdated copy of a CA beside the renewed one.
+    let all = &chain.certificates()[1..];
+    let is_superseded = |ca: X509Certificate<'_>| {
+        !is_in_date(&ca)
+            && all
+                .iter()
+                .map(parse_checked)
+                .any(|copy| copy.subject().as_raw() == ca.subject().as_raw() && is_in_date(&copy))
+    };
+    let issuers = &Vec::from_iter(all.iter().filter(|der| !is_superseded(parse_checked(der))).cloned())[..];
+    let Some(anchor) = root.map(|root| root.certificate().leaf()).or(issuers.last()) else { return Ok(()) };
     let validated = verify(chain.leaf(), issuers, anchor, now);
     // The library takes an anchor on trust. With a known root, clients ignore a CA that the path does not need.
     let is_checked = |der: &&CertificateDer<'_>| *der == anchor || root.is_none() || validated.is_err();
-    for ca in issuers.iter().chain([anchor]).filter(is_checked).map(parse_checked) {
-        let validity = ca.validity();
-        if !(validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&now.cast_signed()) {
-            return Err(PathError::OutdatedCa(ca.subject().to_string()));
-        }
+    let mut checked = issuers.iter().chain([anchor]).filter(is_checked).map(parse_checked);
+    if let Some(ca) = checked.find(|ca| !is_in_date(ca)) {
+        return Err(PathError::OutdatedCa(ca.subject().to_string()));
     }
     let authorities: Vec<_> = issuers.iter().chain([anchor]).map(parse_checked).collect();
     let cannot_sign = |ca: &&X509Certificate<'_>| {

@@ -107,23 +107,21 @@ async fn disabling_clause(client: &AdminSession, username: &str) -> Result<&'sta
 /// Removes a role's password and its right to log in. Terminates any session whose open transaction blocks that, so no
 /// client can delay it.
 pub async fn retire(client: &AdminSession, username: &str) -> Result<String, Fault> {
-    let statement = format!(
-        "ALTER ROLE {} {} PASSWORD NULL",
-        quote_role(username)?,
-        disabling_clause(client, username).await?
-    );
+    let (role, clause) = (quote_role(username)?, disabling_clause(client, username).await?);
+    let statement = format!("ALTER ROLE {role} {clause} PASSWORD NULL");
+    let result = if clause == "NOLOGIN" {
+        format!("`{username}` has no password and may not log in")
+    } else {
+        format!("`{username}` has no password, and keeps LOGIN because background work may run as that role")
+    };
     let set_timeout = format!("SET lock_timeout = {}", LOCK_TIMEOUT.as_millis());
     client.batch_execute(&set_timeout).await.map_err(|error| errors::classify_read_error(&error))?;
     let mut terminated = 0;
     for _ in 0..MAX_LOCK_ATTEMPTS {
         match client.batch_execute(&statement).await {
-            Ok(()) if terminated == 0 => {
-                return Ok(format!("`{username}` has no password and may not log in"));
-            }
+            Ok(()) if terminated == 0 => return Ok(result),
             Ok(()) => {
-                return Ok(format!(
-                    "`{username}` has no password and may not log in; {terminated} sessions that kept it locked were terminated"
-                ));
+                return Ok(format!("{result}; {terminated} sessions that kept it locked were terminated"));
             }
             Err(error) if errors::is_unknown_role(&error) => {
                 return Ok(format!("there is no role `{username}`"));

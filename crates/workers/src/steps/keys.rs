@@ -1,13 +1,13 @@
 //! The parts of a rotation that differ at a target that issues the values.
 
 use model::{
-    process::attempt::{PlaceholderKey, StepOutcome},
+    process::attempt::{FailureClass, PlaceholderKey, StepOutcome},
     sealed::associated,
     time::Span,
 };
 use provider_sdk::{
-    Fault, IssueRequest, IssueSeverity, IssuedKey, KeyRules, Login, LoginActivity, Material, PreflightIssue,
-    Probe, Provider, Requirements, RetireRequest, preflight::fail_if_blocking,
+    Fault, IssueRequest, IssueSeverity, IssuedKey, KeyRights, KeyRules, Login, LoginActivity, Material,
+    PreflightIssue, Probe, Provider, Requirements, RetireRequest, preflight::fail_if_blocking,
 };
 
 use super::{
@@ -116,9 +116,7 @@ pub(super) async fn issue(
     if rules.rotates_itself {
         check_current_can_issue(rotation, provider).await.map_err(without_effect)?;
     }
-    let inherited = rights::of_predecessor(task, rotation, provider).await.map_err(without_effect)?;
-    let requirements = Requirements { inherited: inherited.as_ref(), ..preflight_requirements(rotation) };
-    provider.preflight(requirements).await.map_err(without_effect)?;
+    let inherited = check_inherited_rights(task, rotation, provider).await.map_err(without_effect)?;
     let last_key = make_room(rotation, account, rules, provider).await.map_err(without_effect)?;
     let sample = bundle(task, rotation, reserved)?;
     for placement in &rotation.placements {
@@ -135,6 +133,29 @@ pub(super) async fn issue(
     retire_by_id(last_key.as_slice(), provider).await.map_err(Fault::response_lost)?;
     let sealed = task.seal(&login.material, &associated::version(&rotation.credential, reserved.number))?;
     Ok(StepOutcome::Issued { principal: login.principal, sealed, expires })
+}
+
+/// Runs the preflight check, and returns the rights that the next key inherits. If no key is left, one with the
+/// target's default rights is better than none.
+async fn check_inherited_rights(
+    task: &StepTask,
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+) -> Result<Option<KeyRights>, Fault> {
+    let inherited = rights::of_predecessor(task, rotation, provider).await?;
+    let requirements = Requirements { inherited: inherited.as_ref(), ..preflight_requirements(rotation) };
+    let Err(fault) = provider.preflight(requirements).await else { return Ok(inherited) };
+    let may_fall_back =
+        rotation.current.is_none() && inherited.is_some() && fault.class == FailureClass::RejectedByTarget;
+    if may_fall_back
+        && provider
+            .preflight(Requirements { inherited: None, ..preflight_requirements(rotation) })
+            .await
+            .is_ok()
+    {
+        return Ok(None);
+    }
+    Err(fault)
 }
 
 pub(super) fn issue_request<'a>(

@@ -72,62 +72,80 @@ pub(super) async fn of_predecessor(
 }
 
 /// Compares the candidate with its predecessor, and returns a note. A difference fails the step while the predecessor
-/// works. Once that has ended, a value that differs is better than none.
+/// works. Once that has ended or is about to expire, a value that differs is better than none.
 pub(super) async fn compare(
     task: &StepTask,
     rotation: &RotationContext,
     provider: &dyn Provider,
 ) -> Result<Option<String>, Fault> {
-    if !comparison_at(&task.target).is_described() {
+    if !comparison_at(&task.target).is_described() || rotation.next_version <= 2 && rotation.current.is_none()
+    {
         return Ok(None);
     }
-    let can_stop = rotation.current.is_some() && rotation.strategy.has_overlap();
-    match find_differences(task, rotation, provider).await {
-        Ok(None) => Ok(None),
-        Ok(Some((differences, _))) if differences.is_empty() => {
-            Ok(Some("its rights are as expected".to_owned()))
+    let can_stop =
+        rotation.current.is_some() && rotation.strategy.has_overlap() && !rotation.proof.is_about_to_expire;
+    let (old, new) = match describe_both(task, rotation, provider).await {
+        Ok(Some(both)) => both,
+        Ok(None) => {
+            return Ok(Some("rights not compared: those of its predecessor are not known".to_owned()));
         }
-        Ok(Some((differences, params))) if can_stop => {
-            let fault =
-                Fault::rejected(format!("the new value has other rights than the one in use: {differences}"));
-            let advice =
-                format!("if that is intended, declare it in the target's `{}`", params.join("` and `"));
-            Err(if params.is_empty() { fault } else { fault.with_advice(&advice) })
-        }
-        Ok(Some((differences, _))) => {
-            Ok(Some(format!("it has other rights than its predecessor: {differences}")))
-        }
-        Err(fault) if can_stop => Err(fault),
-        Err(fault) => Ok(Some(format!("rights not compared: {fault}"))),
+        Err(fault) if can_stop => return Err(fault),
+        Err(fault) => return Ok(Some(format!("rights not compared: {fault}"))),
+    };
+    let declared = declared_at(&task.target)?;
+    let (names, differences): (Vec<_>, Vec<_>) = unexpected_changes(&old, &new, &declared).unzip();
+    let differences = differences.join("; ");
+    if names.is_empty() {
+        let ignored = Vec::from_iter(differences_from(&declared, &new));
+        return Ok(Some(if ignored.is_empty() {
+            "its rights are as expected".to_owned()
+        } else {
+            format!(
+                "it has the rights of its predecessor, which differ from the declared ones: {}",
+                ignored.join("; ")
+            )
+        }));
     }
+    if !can_stop {
+        return Ok(Some(format!("it has other rights than expected: {differences}")));
+    }
+    let fault = Fault::rejected(format!("the new value has other rights than expected: {differences}"));
+    let params =
+        find_target_kind(&task.target.provider).map_err(Fault::permanent)?.description().params.iter();
+    let params = Vec::from_iter(params.map(|param| param.name).filter(|name| names.contains(name)));
+    let advice = format!("if that is intended, declare it in the target's `{}`", params.join("` and `"));
+    Err(if params.is_empty() { fault } else { fault.with_advice(&advice) })
 }
 
-/// Returns the differences that were not declared, and the parameters that could declare them.
-async fn find_differences(
+/// The rights of the predecessor and of the candidate, if both are known.
+async fn describe_both(
     task: &StepTask,
     rotation: &RotationContext,
     provider: &dyn Provider,
-) -> Result<Option<(String, Vec<&'static str>)>, Fault> {
-    if rotation.current.is_none() && rotation.proof.recorded_rights.is_none() {
-        return Ok(None);
-    }
+) -> Result<Option<(KeyRights, KeyRights)>, Fault> {
     let (old, new) =
         join(of_predecessor(task, rotation, provider), describe_new(&candidate(rotation)?.login, provider))
             .await;
-    let Some(old) = old? else { return Ok(None) };
-    let Some(new) = new? else { return Ok(None) };
-    let declared = declared_at(&task.target)?;
-    let is_asked_for =
-        |name: &str| declared.0.contains_key(name) && difference(name, &old, &declared).is_some();
-    let inherited = old.0.keys().filter(|name| !is_asked_for(name));
-    let (names, differences): (Vec<_>, Vec<_>) =
-        inherited.filter_map(|name| Some((name.as_str(), difference(name, &old, &new)?))).unzip();
-    let params =
-        find_target_kind(&task.target.provider).map_err(Fault::permanent)?.description().params.iter();
-    Ok(Some((
-        differences.join("; "),
-        params.map(|param| param.name).filter(|name| names.contains(name)).collect(),
-    )))
+    let Some(old) = old?.filter(|old| !old.0.is_empty()) else { return Ok(None) };
+    Ok(new?.map(|new| (old, new)))
+}
+
+/// The aspects in which `new` is neither like `old` nor as declared, each with its difference.
+fn unexpected_changes<'a>(
+    old: &'a KeyRights,
+    new: &'a KeyRights,
+    declared: &'a KeyRights,
+) -> impl Iterator<Item = (&'a str, String)> {
+    old.0.keys().filter_map(move |name| {
+        let change = difference(name, old, new)?;
+        let is_declared = declared.0.contains_key(name);
+        Some((name.as_str(), if is_declared { difference(name, declared, new)? } else { change }))
+    })
+}
+
+fn differences_from<'a>(declared: &'a KeyRights, actual: &'a KeyRights) -> impl Iterator<Item = String> {
+    let known = declared.0.keys().filter(|name| actual.0.contains_key(*name));
+    known.filter_map(move |name| difference(name, declared, actual))
 }
 
 /// What a check of a credential says about the rights of its next value.
@@ -183,4 +201,27 @@ fn comparison_at(target: &Target) -> RightsComparison {
 
 fn declared_at(target: &Target) -> Result<KeyRights, Fault> {
     find_target_kind(&target.provider).map_err(Fault::permanent)?.declared_rights(target)
+}
+
+#[cfg(test)]
+mod tests {
+    use provider_sdk::rights::describe;
+
+    use super::*;
+
+    #[test]
+    fn a_change_is_expected_only_as_it_was_declared() {
+        for (old, new, declared, expected) in [
+            ("a", "a", None, None),
+            ("a", "b", Some("b"), None),
+            ("a", "a", Some("b"), None),
+            ("a", "b", None, Some("`role` is `b` instead of `a`")),
+            ("a", "c", Some("b"), Some("`role` is `c` instead of `b`")),
+        ] {
+            let [old, new, declared] =
+                [Some(old), Some(new), declared].map(|role| describe([("role", role.into())]));
+            let found = unexpected_changes(&old, &new, &declared).next().map(|(_, text)| text);
+            assert_eq!(found.as_deref(), expected);
+        }
+    }
 }

@@ -9,7 +9,7 @@ use crate::{
         attempt::{Job, StepProgress},
         rotation::{CompletedStages, Rotation, RotationEvent, RotationOrder, RotationStage},
     },
-    resource::credential::Version,
+    resource::credential::{Strategy, Version},
     time::Span,
 };
 
@@ -113,7 +113,8 @@ impl State {
         self.enter_rotation_stage(rotation, RotationStage::Aborted);
     }
 
-    /// Whether the other rotation of the same credential has an attempt with side effects in flight.
+    /// Whether the other rotation of the same credential has an attempt with side effects in flight, or needs a user
+    /// that this one would disable.
     pub(in crate::process) fn is_blocked_by_other_rotation(&self, job: Job) -> bool {
         let Job::Rotation(id) = job else { return false };
         let credential =
@@ -123,6 +124,32 @@ impl State {
         let mut others = others.filter(|other| *other != id).filter_map(|other| self.rotations.get(&other));
         others.any(|other| {
             other.progress().attempt.as_ref().is_some_and(|attempt| attempt.step.has_side_effects())
+        }) || self.rotations.get(&id).is_some_and(|rotation| self.would_disable_reused_user(rotation))
+    }
+
+    /// A follow-up rotation spares only the user of the current version. From feature level 5 on, it waits while a
+    /// later version has the user of one that it retires, and is installed but not current.
+    fn would_disable_reused_user(&self, follow_up: &Rotation) -> bool {
+        let Some(credential) = self.credentials.get(&follow_up.credential) else { return false };
+        if !self.keeps_evidence()
+            || credential.owed != Some(follow_up.id)
+            || matches!(credential.strategy, Strategy::Overlapping { .. })
+        {
+            return false;
+        }
+        let Some(open) = credential.rotation.and_then(|id| self.rotations.get(&id)) else { return false };
+        let version = |number: u32| self.versions.get(&(credential.name.clone(), number));
+        let current_user = credential.current.and_then(version).map(|current| &current.principal);
+        let installed = open.to.filter(|_| open.completed_stages.contains(RotationStage::Install));
+        let mut needed = installed.into_iter().chain(open.from).filter_map(version);
+        needed.any(|needed| {
+            needed.state.is_live()
+                && current_user != Some(&needed.principal)
+                && follow_up
+                    .retiring
+                    .iter()
+                    .filter_map(|old| version(*old))
+                    .any(|old| old.principal == needed.principal)
         })
     }
 

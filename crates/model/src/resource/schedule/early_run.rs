@@ -22,6 +22,12 @@ impl Version {
         Span(expires.since(self.created).0 / 10).min(caps::KEY_EXPIRY_MARGIN)
     }
 
+    /// Whether the version has expired, or only the time for replacing it is left.
+    #[must_use]
+    pub fn is_about_to_expire(&self, now: Time) -> bool {
+        self.times.expires.is_some_and(|at| at.since(now) <= self.expiry_margin(at).max(caps::EARLY_RUN_GAP))
+    }
+
     /// When to renew a certificate. If a run has already failed to do so, the next one waits for half of the remaining time.
     /// The runs continue after the expiry, at growing intervals.
     fn renewal_time(&self, expires: Time, last_run: Option<Time>) -> Time {

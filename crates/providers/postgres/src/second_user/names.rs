@@ -9,7 +9,8 @@ const SESSION_USER: &str = "SESSION_USER";
 const CURRENT_USER: &str = "(CURRENT_USER|CURRENT_ROLE|USER)";
 
 /// Lists the policies and views that apply to the role `$1` and read a name that matches `$2`. Each comes with whether it
-/// certainly differs for two users: it is a policy that compares the name, looks nothing up, and does not know the users `$3`.
+/// certainly differs for the two users `$3`: it is a policy that looks nothing up, and that either names only one of them
+/// or compares the name with something other than a literal.
 const NAME_READERS_QUERY: &str = r"WITH me AS (SELECT * FROM pg_roles WHERE rolname = $1),
     reader(name, is_policy, source) AS (
         SELECT format('policy %I on %s', polname, polrelid::regclass), true,
@@ -23,8 +24,10 @@ const NAME_READERS_QUERY: &str = r"WITH me AS (SELECT * FROM pg_roles WHERE roln
             FROM me, pg_class
             WHERE relkind = 'v' AND pg_class.oid >= 16384 AND relnamespace <> coalesce(to_regnamespace('information_schema')::oid, 0)
                 AND has_any_column_privilege(me.oid, pg_class.oid, 'SELECT'))
-    SELECT name, is_policy AND source ~ ('= \(?' || $2::text || '\M|\m' || $2 || '(\)::\w+)? =') AND source !~ '\mSELECT\M'
-            AND NOT (SELECT bool_and(strpos(source, quote_literal(it)) > 0) FROM unnest($3::text[]) AS it)
+    SELECT name, is_policy AND source !~ '\mSELECT\M'
+            AND (SELECT NOT bool_and(is_named) AND (bool_or(is_named)
+                    OR regexp_replace(source, '= (''|ANY)|''(::\w+)? =', '', 'g') ~ ('= \(?' || $2::text || '\M|\m' || $2 || '(\)::\w+)? ='))
+                FROM (SELECT strpos(source, quote_literal(it)) > 0 FROM unnest($3::text[]) AS it) AS users(is_named))
         FROM reader WHERE regexp_replace(source, 'pg_has_role\(\(?\w+', '', 'g') ~ ('\m' || $2 || '\M') ORDER BY 1";
 
 const LOST_MAPPINGS_QUERY: &str = "SELECT quote_ident(srvname) FROM pg_user_mappings AS own WHERE usename = $1 \
