@@ -146,6 +146,10 @@ def check_replacement(trial: Trial, adopted: Key) -> None:
     trial.run_revolve(
         "apply", "-f", trial.declare("Schedule", {"credential": name, "timing": {"every": "30d"}, "policy": policy})
     )
+
+    def active_rights() -> list[Json]:
+        return [it.rights for it in service.keys_of(adopted.owner) if it.is_active]
+
     # After a revocation, a key that rotates itself has nothing to issue its replacement with.
     first = ["rotate"] if service.first_value else ["revoke", "--yes"]
     for number, command in enumerate([first] + [["rotate"]] * (2 if service.rights_params else 0), 2):
@@ -154,7 +158,8 @@ def check_replacement(trial: Trial, adopted: Key) -> None:
         assert not any(it.secret == adopted.secret and it.is_active for it in service.keys), "the adopted key works"
         if service.rights_params:
             assert adopted.rights is not None
-            assert [it.rights for it in service.keys_of(adopted.owner) if it.is_active] == [adopted.rights]
+            wait_until("one key is left", lambda: len(active_rights()) == 1)
+            assert active_rights() == [adopted.rights]
     wait_until("the refusal is final", lambda: "refused" in trial.read_version(1))
     trial.run_revolve("credential", "check", name)
 

@@ -178,7 +178,7 @@ impl UserPair<'_> {
         let is_strict = self.current.is_none() && !self.is_managed();
         issues.extend(differences.into_iter().map(|issue| if is_strict { issue } else { as_notice(issue) }));
         let mut on_return = objects::check(self, reverse, &databases, &shared).await?;
-        on_return.retain(|issue| issues.iter().all(|reported| reported.message != issue.message));
+        on_return.retain(|issue| issues.iter().all(|reported| !reported.message.starts_with(&issue.message)));
         issues.extend(on_return.into_iter().map(as_notice));
         issues.extend([first, second].into_iter().flat_map(objects::check_directly_owned_objects));
         issues.extend(skipped);

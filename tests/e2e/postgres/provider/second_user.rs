@@ -146,10 +146,10 @@ async fn policies_and_user_mappings_that_depend_on_the_name_block_a_rotation() {
     stage.sql("shop", setup).await;
     let first = stage.publish_version(&run, None, 1).await;
     let _session = stage.postgres.client("app_a", first.login.password(), "shop").await.unwrap();
-    stage.assert_blocked(&run, &first, "policy own on notes. That reads `session_user`").await;
+    stage.assert_blocked(&run, &first, "policy own on public.notes. That reads `session_user`").await;
 
     stage.sql("shop", "ALTER POLICY own ON notes USING (author = current_user)").await;
-    stage.assert_blocked(&run, &first, "policy own on notes. That reads `current_user`").await;
+    stage.assert_blocked(&run, &first, "policy own on public.notes. That reads `current_user`").await;
     stage.sql("shop", "ALTER POLICY own ON notes USING (session_user = 'etl' OR author = 'shop')").await;
     stage.sql("shop", "CREATE USER MAPPING FOR app_a SERVER archive").await;
     stage.assert_blocked(&run, &first, "`app_b` lacks the user mapping that `app_a` has").await;
