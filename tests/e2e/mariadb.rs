@@ -43,6 +43,7 @@ async fn adopt_and_rotate(server: &MySql) {
 
     // The event and the view run as a user that has been retired.
     server.run("DELETE FROM shop.ticks").await;
+    let mut client = server.open(&current.0, &current.1).await.unwrap();
     eventually("the event to run", WITHIN, async || {
         client.query("SELECT count(*) > 0 FROM shop.all_ticks").await.unwrap().trim() == "1"
     })

@@ -43,6 +43,8 @@ const SITUATIONS: [&str; 12] = [
 ];
 /// The same for worlds with key rings.
 const KEY_RING_SEEDS: u32 = 1;
+/// The first world that has all of these situations.
+const FIRST_KEY_RING_SEED: u64 = sim::KEY_RINGS_FROM + 2;
 const KEY_RING_SITUATIONS: [&str; 5] =
     ["signer-switches-key", "signer-switches-back", "key-dropped", "key-revoked", "data-reencrypted"];
 
@@ -62,7 +64,7 @@ fn invariants_hold_with_windows_freezes_jobs_remote_workers_and_unadopted_logins
 #[test]
 fn no_signer_uses_a_key_that_a_required_verifier_lacks() {
     let reports =
-        assert_seeds_pass(sim::KEY_RINGS_FROM..sim::KEY_RINGS_FROM + u64::from(cases(KEY_RING_SEEDS)));
+        assert_seeds_pass(FIRST_KEY_RING_SEED..FIRST_KEY_RING_SEED + u64::from(cases(KEY_RING_SEEDS)));
     assert_situations_occur(&reports, &KEY_RING_SITUATIONS);
 }
 

@@ -67,7 +67,7 @@ impl Mongod {
     pub async fn create_users(&self) {
         client(self.port, None).request(create_user("admin", "root", "root")).await.unwrap();
         let privileges = json!([
-            { "resource": { "db": "orders", "collection": "" }, "actions": ["viewUser", "changePassword"] },
+            { "resource": { "db": "orders", "collection": "" }, "actions": ["viewUser", "changePassword", "changeCustomData"] },
             { "resource": { "cluster": true }, "actions": ["replSetGetConfig"] },
             { "resource": { "db": "admin", "collection": "system.users" }, "actions": ["update"] },
         ]);

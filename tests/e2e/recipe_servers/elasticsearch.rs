@@ -33,7 +33,7 @@ async fn keys_conform_and_keep_the_privileges_of_the_adopted_one() {
     let declared = target.with_param("role_descriptors", &roles.to_string());
     declared.assert_test_fails("tested", "a key cannot exceed its creator");
     grant("o*");
-    declared.assert_conforms(&["tested"]);
+    declared.assert_conforms_with_any_account(&["tested"]);
 
     let create_key = |expiration: &str| {
         let key = json!({ "name": "orders", "role_descriptors": roles, "expiration": expiration });

@@ -31,9 +31,15 @@ impl RecipeTarget {
     }
 
     pub fn assert_conforms(&self, accounts: &[&str]) {
+        let output = self.assert_conforms_with_any_account(accounts);
+        assert!(!output.contains("accepts any account"), "{output}");
+    }
+
+    /// For a recipe whose account is only the name of its keys. Returns the report.
+    pub fn assert_conforms_with_any_account(&self, accounts: &[&str]) -> String {
         let (has_passed, output) = self.run_conformance_suite(accounts);
-        assert!(has_passed, "{output}");
-        assert!(output.contains("both logged in") && !output.contains("accepts any account"), "{output}");
+        assert!(has_passed && output.contains("both logged in"), "{output}");
+        output
     }
 
     pub fn assert_test_fails(&self, account: &str, message: &str) {
@@ -81,6 +87,10 @@ pub async fn assert_rotates(deployment: &Deployment, works: impl Fn(&str) -> boo
     let old = deployment.secret().await;
     assert!(works(&old.password), "the value should work before the rotation");
     deployment.rotate().await;
+    eventually("the refusal to be final", WITHIN, async || {
+        deployment.credential().await.versions.iter().any(|it| it.number == old.version && it.refused_ms > 0)
+    })
+    .await;
     assert!(!works(&old.password), "the retired value should be refused");
     assert!(works(&deployment.secret().await.password), "the new value should work");
 }

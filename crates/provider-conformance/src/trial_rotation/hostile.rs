@@ -95,6 +95,15 @@ impl TrialRotation<'_> {
         let (mut old, provider) = (self.last_retired()?, self.suite.provider(self.suite.access.as_ref())?);
         let current = &self.versions.last().ok_or(CheckError::NoVersion("current"))?.login;
         let is_same_user = current.principal == old.login.principal;
+        // Without the right to mark a retired user, some targets show it as enabled. A cluster does not watch it then.
+        let ended = EndedLogin {
+            credential: self.name.clone(),
+            version: old.number,
+            principal: old.login.principal.clone(),
+        };
+        let shows_end = self.suite.tools.lists_sessions(&self.suite.target)
+            || self.origin()? == ValueOrigin::Issued
+            || self.find_revived(&ended).await?.is_none_or(|enabled| enabled.is_empty());
         if self.origin()? == ValueOrigin::Issued {
             // No service takes a deleted key back on request, so another one stands in for it.
             old.login = provider.issuer().issue_key(&self.issue_request()).await?.login;
@@ -115,7 +124,7 @@ impl TrialRotation<'_> {
         }
         self.run_to_completion(Step::Verify, self.rotation(Some(&old), &[])).await?;
         let key_name = self.suite.tools.key_name(&self.suite.target, &old.login);
-        let is_listed = key_name.is_some() || !is_same_user;
+        let is_listed = key_name.is_some() || !is_same_user && shows_end;
         let principal = key_name.unwrap_or_else(|| old.login.principal.clone());
         let login = EndedLogin { credential: self.name.clone(), version: old.number, principal };
         let Some(found) = self.find_revived(&login).await?.filter(|_| is_listed) else {
