@@ -50,7 +50,8 @@ func (c *Client) newFeed(instance string) (*feed, error) {
 	if !isPrintableASCII(instance) || len(instance) > maxInstanceBytes {
 		return nil, invalidOptions("use a name such as `pod-1`", "an instance name is printable ASCII of at most %d bytes", maxInstanceBytes)
 	}
-	return &feed{client: c, instance: instance, header: http.Header{"Revolve-Instance": {instance}}}, nil
+	header := http.Header{"Revolve-Instance": {instance}, "Revolve-Renew-Token": {"1"}}
+	return &feed{client: c, instance: instance, header: header}, nil
 }
 
 // fetch returns the updates that follow the last call of advance, which may be none.

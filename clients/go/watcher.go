@@ -79,7 +79,6 @@ func (c *Client) Watch(ctx context.Context, options WatchOptions) (*Watcher, err
 		return nil, err
 	}
 	feed.header.Set("Revolve-Instance-Credentials", strings.Join(options.Credentials, ","))
-	feed.header.Set("Revolve-Renew-Token", "1")
 	ctx, w.stop = context.WithCancel(context.WithoutCancel(ctx))
 	go w.run(ctx)
 	return w, nil

@@ -99,7 +99,8 @@ export class Feed {
     const keepsRunning = this.#acknowledges && !options.untilCaughtUp && options.maxEvents === undefined;
     const { instance = "" } = options;
     const named = keepsRunning && /^[ -~]+$/.test(instance) ? { "revolve-instance": instance } : {};
-    this.#headers = { ...named, ...(options.keyRings && KEY_RING_HEADERS), ...defaults.headers };
+    const keyRings = options.keyRings && KEY_RING_HEADERS;
+    this.#headers = { "revolve-renew-token": "1", ...named, ...keyRings, ...defaults.headers };
   }
 
   /** Goes on at the saved place. */

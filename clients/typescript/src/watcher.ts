@@ -130,7 +130,7 @@ export class Watcher {
   async #followUntilClosed(transport: Transport): Promise<void> {
     const { signal } = this.#stop;
     const options = { instance: this.#instance, onRetry: this.#onError, signal };
-    const headers = { "revolve-instance-credentials": [...this.#logins.keys()].join(","), "revolve-renew-token": "1" };
+    const headers = { "revolve-instance-credentials": [...this.#logins.keys()].join(",") };
     // Only the current state matters, so the snapshot after an error also repairs a gap.
     const defaults = { acknowledges: true, needsSnapshot: true, pollSeconds: POLL_SECONDS, headers };
     for (let delayMs = 0; ; delayMs = this.#backoff.waitMs()) {

@@ -49,8 +49,11 @@ impl Agent {
         }
     }
 
-    /// Reports a clean shutdown, so that rotations no longer wait for this instance.
+    /// Reports a clean shutdown, so that rotations no longer wait for this instance. With a key ring they still do,
+    /// because the application may go on verifying with the agent's last files.
     pub async fn leave(&self, connector: &impl Connector) {
-        self.follower.report_shutdown(|| connector.connect()).await;
+        if !self.follower.has_key_ring() {
+            self.follower.report_shutdown(|| connector.connect()).await;
+        }
     }
 }

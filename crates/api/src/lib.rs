@@ -77,7 +77,7 @@ pub const INSTANCE: &str = "revolve-instance";
 pub const INSTANCE_CREDENTIALS: &str = "revolve-instance-credentials";
 /// The gRPC metadata key and HTTP header with which a client states that it supports key rings.
 pub const KEY_RINGS: &str = "revolve-key-rings";
-/// The HTTP header with which a poll of the feed also renews the reader's token.
+/// The header with which a poll or a gRPC stream of the feed also extends the reader's token.
 pub const RENEW_TOKEN: &str = "revolve-renew-token";
 /// The maximum size of an operator's request, chosen to fit a file of declarations.
 pub const REQUEST_BYTES: usize = 4 << 20;

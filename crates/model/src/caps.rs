@@ -67,6 +67,8 @@ pub const JWKS_MAX_AGE_MAX: Span = Span::days(7);
 pub const EARLY_RUN_GAP: Span = Span::seconds(10);
 /// How long before its expiry a key becomes a finding, if no rotation will replace it in time.
 pub const KEY_EXPIRY_WARNING: Span = Span::days(14);
+/// How long before the expiry that finding becomes critical, at most a quarter of the key's life.
+pub const KEY_EXPIRY_CRITICAL: Span = Span::days(7);
 /// How long before its expiry Revolve's own access is reported. A person has to replace it.
 pub const ACCESS_EXPIRY_WARNING: Span = Span::days(30);
 /// The size of the recorded rights of a key.

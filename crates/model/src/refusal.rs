@@ -84,7 +84,7 @@ codes! {
     TakenByAnother = "taken_by_another", "give each credential its own user and its own path in the store";
     Conflict = "conflict", "read the current state and try again";
     RotationEnded = "rotation_ended", "start another with `revolve schedule trigger`";
-    PastAbort = "past_abort", "let it finish; the old version is already being retired";
+    PastAbort = "past_abort", "let it finish, or revoke the version that must not be used";
     NotQuarantined = "not_quarantined", "nothing needs to be done; the rotation continues automatically";
     WrongStep = "wrong_step", "read the pending work again";
     StaleAttempt = "stale_attempt", "discard the result; a newer attempt has replaced this one";

@@ -213,19 +213,20 @@ impl State {
         let of_ring = rotation.ring.iter().flat_map(|_| self.subscribers_of(&rotation.credential));
         let of_login = rotation.ring.is_none().then(|| self.required_consumers_of(rotation));
         of_ring.chain(of_login.into_iter().flatten()).filter(move |consumer| {
-            consumer.required
+            (consumer.required || rotation.ring.is_none())
                 && self.awaited_revision(rotation, consumer).is_some_and(|revision| {
                     !consumer.has_settled(revision) || consumer.has_failed_instance(revision)
                 })
         })
     }
 
-    /// The required consumers that must acknowledge `rotation`'s new version.
+    /// The consumers that must acknowledge `rotation`'s new version: the required ones, or after an abort those that
+    /// may have switched.
     pub fn required_consumers_of<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
         let target = self.credentials.get(&rotation.credential).map(|credential| &credential.target);
         let published = rotation.published_revision.zip(target);
         self.consumers.values().filter(move |consumer| {
-            consumer.required
+            (consumer.required || rotation.reverting.is_some() && self.keeps_evidence())
                 && rotation.reverting.as_ref().is_none_or(|awaited| awaited.contains(&consumer.name))
                 && published.is_some_and(|(revision, target)| {
                     revision > consumer.since

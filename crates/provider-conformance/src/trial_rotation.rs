@@ -88,7 +88,7 @@ impl<'a> TrialRotation<'a> {
         let outcome = self.run_rotation_step(Step::Prepare, self.rotation(None, &[])).await?;
         let login = match outcome {
             StepOutcome::Prepared { principal, sealed } => self.unseal_login(principal, &sealed, number)?,
-            StepOutcome::Reserved { principal } => Login::new(principal, Material::default()),
+            StepOutcome::Reserved { principal, .. } => Login::new(principal, Material::default()),
             other => return Err(CheckError::step(Step::Prepare, other)),
         };
         self.next_version += 1;

@@ -345,6 +345,7 @@ impl Client {
                 request.metadata_mut().insert(key, value);
             }
         }
+        request.metadata_mut().insert(api::RENEW_TOKEN, MetadataValue::from_static("1"));
         match feed.watch(request).await {
             Ok(stream) => {
                 self.inner.preferred.store(index, Ordering::Relaxed);

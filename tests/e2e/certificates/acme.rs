@@ -1,6 +1,9 @@
 //! The kind `acme` at Pebble.
 
-use harness::{port, stage::SingleNode};
+use harness::{
+    eventually, port,
+    stage::{SingleNode, WITHIN},
+};
 
 use super::{
     servers::{Nginx, Pebble},
@@ -122,6 +125,27 @@ async fn a_failed_challenge_is_explained_and_a_foreign_certificate_is_replaced()
     let id = trigger(node);
     wait_for_rotation(node, &id, "stage", "settled").await;
     wait_for_rotation(node, &id, "history", "failed to revoke the certificate, which is valid until").await;
+}
+
+#[tokio::test]
+async fn a_certificate_of_another_account_is_revoked_with_its_own_key() {
+    let node = &SingleNode::init();
+    let (_process, pebble) = (node.start("").await, Pebble::start(node).await);
+    let target = |key_type: &str| pebble.target(&format!("domains: shop.test, key_type: {key_type}"));
+    node.run(&declaration("shop", &target("ecdsa-p256"), ""));
+    let _challenges = answer_challenges(node, &pebble).await;
+    node.run("openssl ecparam -genkey -name prime256v1 -out other.key");
+    for key_type in ["ecdsa-p256", "ecdsa-p384", "rsa-2048"] {
+        node.run(&SingleNode::apply("Target", "shop", &target(key_type)));
+        rotate(node).await;
+        let serial = save_current(node, key_type);
+        let other_account = target(key_type).replace("account.key", "other.key");
+        node.run(&declaration(key_type, &other_account, &format!("adoptPassword: {{file: {key_type}.pem}}")));
+        node.run(&format!(
+            "revolve revocation create credential {key_type} --reason-code cessation-of-operation --reason leaked --yes"
+        ));
+        eventually("the revocation", WITHIN, async || pebble.status(node, &serial) == "Revoked").await;
+    }
 }
 
 /// Starts nginx with the guide's rule for HTTP-01.

@@ -60,11 +60,14 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
     deployment.apply(as_the_user.resources("orders", &adopted)).await;
     assert_ne!(deployment.credential().await.versions[0].last_used_ms, 0);
     assert_rotates(&deployment, works).await;
+    let by_hand =
+        text(&admin.send("POST", TOKENS, json!({ "name": "app-by-hand", "scopes": scopes }))["sha1"]);
     assert_revokes(&deployment, works).await;
+    assert!(works(&by_hand), "a replacement leaves the account's other keys alone");
     assert!(unrelated.iter().all(|token| works(token)));
     let pages = [1, 2].map(|page| admin.call("GET", &format!("{TOKENS}?page={page}")));
     let tokens = pages.iter().flat_map(|page| page.as_array().unwrap());
-    assert_eq!(Vec::from_iter(tokens.map(|token| &token["scopes"])), [&scopes; 3]);
+    assert_eq!(Vec::from_iter(tokens.map(|token| &token["scopes"])), [&scopes; 4]);
 }
 
 pub async fn start_gitea(directory: &Path) -> (Child, Curl) {

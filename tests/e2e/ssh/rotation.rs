@@ -101,6 +101,29 @@ async fn a_host_that_is_down_delays_the_first_key_but_catches_up_after_a_revocat
 }
 
 #[tokio::test]
+async fn a_host_that_rejects_edits_does_not_hold_up_the_replacement_at_the_others() {
+    let stage = SshStage::start(2).await;
+    stage.declare(stage.target(&[]), credential("")).await.unwrap();
+    stage.rotate().await;
+    stage.save_current_key("leaked").await;
+    stage.servers[1].run("chmod 500 home/deploy/.ssh");
+
+    let id = revoke(&stage, "key-compromise", 3_600_000).await;
+    eventually("the replacement", WITHIN, async || stage.versions().await.contains(&(2, "active".into())))
+        .await;
+    stage.save_current_key("new").await;
+    assert_eq!([stage.accepted_by("leaked"), stage.accepted_by("new")], [[false, true], [true, false]]);
+    wait_for_revocation_state(&stage, &id, "unproven at the broken host", |status| {
+        status.evidence.iter().any(|row| row.refused_ms == 0 && format!("{row:?}").contains("not writable"))
+    })
+    .await;
+
+    stage.servers[1].run("chmod 700 home/deploy/.ssh");
+    wait_until_proven(&stage, &id).await;
+    assert_eq!([stage.accepted_by("leaked"), stage.accepted_by("new")], [[false; 2], [true; 2]]);
+}
+
+#[tokio::test]
 async fn a_revocation_reaches_a_host_that_was_removed_from_the_target() {
     let stage = SshStage::start(2).await;
     stage.declare(stage.target(&[]), credential("")).await.unwrap();

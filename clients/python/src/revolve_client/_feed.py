@@ -88,7 +88,7 @@ class Feed:
         name = self._instance or ""
         is_named = keeps_running and name != "" and name.isascii()
         self._headers = {"revolve-instance": name} if is_named else {}
-        self._headers |= headers or {}
+        self._headers |= {"revolve-renew-token": "1"} | (headers or {})
         if options.get("key_rings"):
             self._headers |= KEY_RING_HEADERS
         self._checkpoints = options.get("checkpoints")

@@ -173,7 +173,7 @@ class Watcher:
 
     async def _follow(self) -> None:
         servers, run = Servers(self._options.addresses), self._transport.run
-        headers = {"revolve-instance-credentials": ",".join(self._logins), "revolve-renew-token": "1"}
+        headers = {"revolve-instance-credentials": ",".join(self._logins)}
         feed = Feed(servers, {"instance": self._instance}, needs_snapshot=True, headers=headers)
         while True:
             # Polling continues during a drain, so that a long transaction does not delay a revocation.

@@ -35,6 +35,10 @@ impl VersionAnnouncement {
 }
 
 impl<H: ValueSink> FeedFollower<H> {
+    pub(crate) fn has_key_ring(&self) -> bool {
+        self.credentials.keys().any(|name| self.sink.installed_ring(name).is_some())
+    }
+
     /// Reports a clean shutdown, after `run` was dropped. An instance that has reported a failure stays registered,
     /// so that the rollout remains halted.
     pub async fn report_shutdown(&self, connect: impl Fn() -> Result<Client, AgentError>) {

@@ -185,6 +185,12 @@ async fn confirm_selected_credentials(
             app.output
                 .print_note(&format!("`{}` is Revolve's own login and stays: rotate it", credential.name));
         } else {
+            if credential.key_ring.is_some_and(|ring| ring.encrypts_data) {
+                app.output.print_note(&format!(
+                    "`{}` encrypts stored data, so it can only be put on hold or replaced for new data",
+                    credential.name
+                ));
+            }
             names.push(credential.name);
         }
     }

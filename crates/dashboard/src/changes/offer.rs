@@ -101,7 +101,7 @@ fn pending_manual_step(state: &State, id: &str) -> Option<Step> {
 }
 
 fn rotation_blocker(state: &State, credential: &Credential) -> Option<String> {
-    match state.blocking_rotation(&credential.name) {
+    match state.rotation_blocking_request(&credential.name) {
         Some(rotation_id) => Some(format!("it is being rotated by {rotation_id}")),
         None => (credential.current.is_none() && state.is_locked(&credential.identity))
             .then(|| "its identity is locked".to_owned()),

@@ -214,7 +214,11 @@ async fn a_rotation_that_waits_for_a_secret_has_no_field_to_paste_it_into() {
     fleet.target("paygate", "manual");
     fleet.credential("key", "paygate");
     let id = fleet.trigger("key");
-    fleet.finish_step(id, Step::Prepare, StepOutcome::Reserved { principal: "key".into() });
+    fleet.finish_step(
+        id,
+        Step::Prepare,
+        StepOutcome::Reserved { principal: "key".into(), foreign_keys: Vec::new() },
+    );
     let page = fleet.read("operator", "/ui/rotations/rot-1").await;
     assert!(page.contains("revolve rotation confirm rot-1 --evidence TICKET --secret-file FILE"), "{page}");
     assert!(!page.contains("/ui/do/confirm"));

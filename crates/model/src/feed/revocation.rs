@@ -146,7 +146,7 @@ impl State {
             return self.revoke_grant(id, actor, command);
         }
         let mut versions = self.live_versions(&command.subject)?;
-        self.spare_encryption_keys(command, &mut versions)?;
+        let spared = self.spare_encryption_keys(command, &mut versions)?;
         let obsolete = self.obsolete_replacements(command);
         let mut inherited = self.inherited_users_revoked_by(command);
         self.check_own_login_not_revoked(&versions)?;
@@ -190,6 +190,7 @@ impl State {
                 self.retire_now(&credential, numbers, command.code);
             }
         }
+        spared.iter().for_each(|name| self.replace_spared_key(name, id, command.code));
         for (credential, users) in inherited {
             self.queue_inherited_users(&credential, users);
         }

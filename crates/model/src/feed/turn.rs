@@ -14,9 +14,12 @@ use crate::{
     level::Level,
     name::ConsumerName,
     outcome::{CommandEffect, CommandOutcome},
-    process::rotation::{Rotation, RotationStage},
+    process::rotation::{Rotation, RotationOrder, RotationStage},
     refusal::Code,
-    resource::consumer::Consumer,
+    resource::{
+        consumer::Consumer,
+        credential::{Credential, Version, VersionState},
+    },
     time::Time,
 };
 
@@ -43,8 +46,17 @@ pub struct HaltingInstance<'a> {
     /// Empty if the consumer does not name its instances.
     pub name: &'a str,
     pub since: Time,
-    /// The reported failure; `None` if the instance took its turn and never reported back.
-    pub failure: Option<&'a str>,
+    pub cause: HaltCause<'a>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum HaltCause<'a> {
+    /// What the instance has reported.
+    Failed(&'a str),
+    /// It took its turn and never reported back.
+    Overdue,
+    /// The consumer declares it, but it is not running.
+    Missing,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,8 +120,13 @@ impl Consumer {
 
     /// Clears one failed or stuck instance. An instance that switches without a turn has just started, so it replaces
     /// one that failed or died. Only turns for which `may_be_dead` returns true are released.
-    fn replace_stuck_instance(&mut self, revision: u64, may_be_dead: impl Fn(&Turn) -> bool) {
-        let failed = self.instance_failures.iter().filter(|(_, failure)| failure.revision == revision);
+    fn replace_stuck_instance(
+        &mut self,
+        revision: u64,
+        halts: impl Fn(&InstanceFailure) -> bool,
+        may_be_dead: impl Fn(&Turn) -> bool,
+    ) {
+        let failed = self.instance_failures.iter().filter(|(_, failure)| halts(failure));
         let switching = self.turns.iter().filter(|(_, turn)| turn.revision == revision && may_be_dead(turn));
         let stuck = failed.map(|(name, _)| name).chain(switching.map(|(name, _)| name)).next().cloned();
         if let Some(name) = stuck {
@@ -134,9 +151,16 @@ impl State {
         let is_halted = consumer
             .instance_failures
             .iter()
-            .any(|(name, failure)| name != instance && failure.revision == revision)
+            .any(|(name, failure)| name != instance && self.halts(failure, revision))
             || self.level() >= Level::FOURTH
-                && consumer.turns.values().any(|turn| is_for_event(turn) && turn.is_overdue(self.now()));
+                && consumer.turns.values().any(|turn| is_for_event(turn) && turn.is_overdue(self.now()))
+            // Clients of earlier releases are not known to be running.
+            || self.instances.contains(&(consumer.name.clone(), instance.to_owned()))
+                && !consumer.instance_failures.contains_key(instance)
+                && self.waits_for_missing_instance(consumer, revision);
+        if is_halted && self.replaces_expiring_version(revision) {
+            return SwitchPermission::Now;
+        }
         let is_other = |(name, turn): &(&String, &Turn)| *name != instance && self.is_turn_held(turn);
         let others = consumer.turns.iter().filter(is_other).count();
         let max_turns = self.instance_count(consumer) / caps::INSTANCES_PER_TURN;
@@ -158,24 +182,30 @@ impl State {
             let failures = consumer
                 .instance_failures
                 .iter()
-                .filter(move |(_, failure)| Some(failure.revision) == announced);
+                .filter(move |(_, failure)| announced.is_some_and(|revision| self.halts(failure, revision)));
             let failed = failures.map(move |(name, failure)| HaltingInstance {
                 consumer,
                 name,
                 since: failure.at,
-                failure: Some(&failure.detail),
+                cause: HaltCause::Failed(&failure.detail),
             });
             let turns = consumer.turns.iter().filter(move |(name, turn)| {
                 Some(turn.revision) == announced
                     && turn.is_overdue(now)
                     && !consumer.instance_failures.contains_key(*name)
             });
-            failed.chain(turns.map(move |(name, turn)| HaltingInstance {
-                consumer,
-                name,
-                since: turn.since.plus(caps::TURN_TIMEOUT),
-                failure: None,
-            }))
+            let missing = announced.filter(|revision| self.waits_for_missing_instance(consumer, *revision));
+            let since = rotation.stage_entered_at();
+            let missing =
+                missing.map(|_| HaltingInstance { consumer, name: "", since, cause: HaltCause::Missing });
+            failed
+                .chain(turns.map(move |(name, turn)| HaltingInstance {
+                    consumer,
+                    name,
+                    since: turn.since.plus(caps::TURN_TIMEOUT),
+                    cause: HaltCause::Overdue,
+                }))
+                .chain(missing)
         })
     }
 
@@ -191,7 +221,9 @@ impl State {
             |revision: u64| ack.ranges.iter().any(|(first, last)| (*first..=*last).contains(&revision));
         // Failed instances are tracked from level 4 on.
         let is_rolling_out = |revision: &u64| self.level() >= Level::FOURTH && self.is_in_overlap(*revision);
-        consumer.instance_failures.retain(|_, failure| is_rolling_out(&failure.revision));
+        consumer.instance_failures.retain(|_, failure| {
+            is_rolling_out(&failure.revision) || self.is_still_rotating(failure.revision)
+        });
         for revision in announced.filter(|revision| covers(*revision)).filter(is_rolling_out) {
             let has_enforced =
                 consumer.instance_enforced.get(instance).is_some_and(|enforced| enforced.contains(revision));
@@ -212,13 +244,77 @@ impl State {
                     .events
                     .get(&revision)
                     .is_some_and(|event| event.kind == EventKind::CredentialRestored);
-                consumer.replace_stuck_instance(revision, |turn| !is_rollback || turn.is_overdue(self.now()));
+                let is_replaced = |failure: &InstanceFailure| self.halts(failure, revision);
+                consumer.replace_stuck_instance(revision, is_replaced, |turn| {
+                    !is_rollback || turn.is_overdue(self.now())
+                });
+            }
+            if ack.receipt == Receipt::Enforced {
+                consumer
+                    .instance_failures
+                    .retain(|name, failure| name != instance || !self.halts(failure, revision));
             }
         }
         if ack.receipt == Receipt::Enforced {
             consumer.turns.retain(|name, turn| name != instance || !covers(turn.revision));
             consumer.instance_failures.retain(|name, failure| name != instance || !covers(failure.revision));
         }
+    }
+
+    /// Whether a failure halts the rollout of an event. From feature level 5 on, it also halts those of the credential's
+    /// later events.
+    fn halts(&self, failure: &InstanceFailure, revision: u64) -> bool {
+        let credential = |revision| self.version_in_event(revision).map(|(credential, _)| &credential.name);
+        failure.revision == revision
+            || failure.revision < revision
+                && credential(revision).is_some_and(|name| credential(failure.revision) == Some(name))
+    }
+
+    fn is_still_rotating(&self, revision: u64) -> bool {
+        self.version_in_event(revision).is_some_and(|(credential, _)| credential.rotation.is_some())
+    }
+
+    /// Whether running instances have yet to switch while a declared one is not there. The rotation waits for it anyway.
+    fn waits_for_missing_instance(&self, consumer: &Consumer, revision: u64) -> bool {
+        let awaited = self.awaited_instances(consumer, revision);
+        self.level() >= Level::FIFTH
+            && consumer.required
+            && awaited.missing > 0
+            && !awaited.running.is_empty()
+    }
+
+    /// Whether the instances that do not switch to the event's version are going to fail anyway.
+    fn replaces_expiring_version(&self, revision: u64) -> bool {
+        self.versions_replaced_by(revision).any(|version| version.is_about_to_expire(self.now()))
+    }
+
+    /// The versions that still work, and that the event's version replaces.
+    fn versions_replaced_by(&self, revision: u64) -> impl Iterator<Item = &Version> {
+        self.version_in_event(revision).into_iter().flat_map(|(credential, number)| {
+            let is_replaced =
+                move |old: &&Version| old.state == VersionState::Tainted && old.number != number;
+            self.versions_of(&credential.name).filter(is_replaced)
+        })
+    }
+
+    /// The credential and the version of an event, for the rules of feature level 5.
+    fn version_in_event(&self, revision: u64) -> Option<(&Credential, u32)> {
+        let event = self.events.get(&revision).filter(|_| self.level() >= Level::FIFTH)?;
+        let EventSubject::Version { credential, version } = &event.about else { return None };
+        Some((self.credentials.get(credential)?, *version))
+    }
+
+    /// Whether the next rotation has taken over the event's rollout, and has not published its version yet.
+    fn is_overtaken(&self, revision: u64) -> bool {
+        self.version_in_event(revision).is_some_and(|(credential, number)| {
+            let open = credential.rotation.and_then(|id| self.rotations.get(&id));
+            credential.current == Some(number)
+                && open.is_some_and(|open| {
+                    open.order == RotationOrder::OverlapFirst
+                        && open.from == Some(number)
+                        && open.retiring.len() > 1
+                })
+        })
     }
 
     /// Below feature level 4 a turn expires. From then on it is held for as long as the old version works.
@@ -252,7 +348,7 @@ impl State {
 
     /// Whether the previous version still works while the event's version is rolled out.
     fn is_in_overlap(&self, revision: u64) -> bool {
-        if self.is_ring_rollout(revision) {
+        if self.is_ring_rollout(revision) || self.is_overtaken(revision) {
             return true;
         }
         let mut announced = self.announced.iter().filter_map(|id| self.rotations.get(id));

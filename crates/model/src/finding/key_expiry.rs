@@ -1,8 +1,9 @@
 //! Findings about keys that expire at their target before a rotation replaces them.
 
 use super::{
-    Finding, Kind,
+    Finding, Kind, Severity,
     derive::{FindingSearch, format_to_second},
+    sanitize_line,
 };
 use crate::{
     caps,
@@ -12,7 +13,7 @@ use crate::{
         credential::{Version, VersionState},
         schedule::ForecastHorizon,
     },
-    time::Time,
+    time::{Span, Time},
 };
 
 impl<'a> FindingSearch<'a> {
@@ -26,7 +27,10 @@ impl<'a> FindingSearch<'a> {
             let verb = if expires <= self.now { "expired" } else { "expires" };
             let text = format!("`{name}@{number}` {verb} at {}, and {reason}", format_to_second(expires));
             let (object, since) = (format!("credential/{name}"), warn_from.max(version.created));
-            Some(Finding::new(Kind::KeyExpiring, object, since, text, next_step).with_owners([owner]))
+            let finding =
+                Finding::new(Kind::KeyExpiring, object, since, text, next_step).with_owners([owner]);
+            let critical_within = Span(expires.since(version.created).0 / 4).min(caps::KEY_EXPIRY_CRITICAL);
+            Some(self.escalate(finding, expires, critical_within))
         })
     }
 
@@ -40,14 +44,16 @@ impl<'a> FindingSearch<'a> {
             let text = RecordAccessExpiry { system: system.clone(), expires: Some(row.expires) }
                 .warning(self.now)?;
             let since = Time(row.expires.0.saturating_sub(caps::ACCESS_EXPIRY_WARNING.0)).max(row.recorded);
-            Some(Finding::new(
-                Kind::KeyExpiring,
-                system.to_string(),
-                since,
-                text,
-                "revolve help own-logins".to_owned(),
-            ))
+            let next_step = "revolve help own-logins".to_owned();
+            let finding = Finding::new(Kind::KeyExpiring, system.to_string(), since, text, next_step);
+            Some(self.escalate(finding, row.expires, caps::KEY_EXPIRY_CRITICAL))
         })
+    }
+
+    /// Makes the finding critical from `within` before the expiry.
+    fn escalate(self, finding: Finding, expires: Time, within: Span) -> Finding {
+        let since = Time(expires.0.saturating_sub(within.0)).max(finding.since);
+        if since <= self.now { Finding { severity: Severity::Critical, since, ..finding } } else { finding }
     }
 
     /// Returns the reason and the next step, or `None` if the version will be replaced in time.
@@ -56,12 +62,15 @@ impl<'a> FindingSearch<'a> {
         if let Some(rotation) = state.blocking_rotation(name).and_then(|id| state.rotations.get(&id)) {
             let is_late = expires.since(self.now).0 <= version.expiry_margin(expires).0 / 2
                 || rotation.stage == RotationStage::Quarantined
+                || rotation.from == Some(version.number) && rotation.progress.retry.count > 1
                 || rotation.deferred_until.max(rotation.job_wait_until).max(rotation.held_until)
                     >= Some(expires);
             if is_late || rotation.from == Some(version.number) {
-                let id = rotation.id;
-                return is_late
-                    .then(|| (format!("{id} has not finished"), format!("revolve rotation get {id}")));
+                let (id, failure) = (rotation.id, rotation.progress.retry.last_failure.as_ref());
+                let cause = failure.map(|it| format!(": {}", sanitize_line(&it.message))).unwrap_or_default();
+                return is_late.then(|| {
+                    (format!("{id} has not finished{cause}"), format!("revolve rotation get {id}"))
+                });
             }
         }
         let Some(schedule) = state.schedule_of(name) else {

@@ -3,7 +3,7 @@
 use super::{Finding, Kind, derive::FindingSearch, sanitize_line};
 use crate::{
     caps,
-    feed::instance::AwaitedInstances,
+    feed::{instance::AwaitedInstances, turn::HaltCause},
     process::rotation::{Rotation, RotationOrder, RotationStage},
     resource::consumer::Consumer,
 };
@@ -20,10 +20,11 @@ impl FindingSearch<'_> {
             "" => format!("consumer `{consumer}`"),
             name => format!("instance `{}` of consumer `{consumer}`", sanitize_line(name)),
         };
-        let cause = halting.failure.map_or_else(
-            || format!("has not come back within {} of its restart", caps::TURN_TIMEOUT),
-            |detail| format!("has failed on the new version: {}", sanitize_line(detail)),
-        );
+        let cause = match halting.cause {
+            HaltCause::Failed(detail) => format!("has failed on the new version: {}", sanitize_line(detail)),
+            HaltCause::Overdue => format!("has not come back within {} of its restart", caps::TURN_TIMEOUT),
+            HaltCause::Missing => "declares an instance that is not running".to_owned(),
+        };
         let text = format!(
             "the rollout of `{credential}` has halted, and the old login keeps working: {instance} {cause}. It resumes when \
              that instance or its replacement acknowledges the new version"

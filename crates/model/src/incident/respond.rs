@@ -114,8 +114,8 @@ impl State {
             return;
         }
         let before = self.content_digest();
-        let id = match self.blocking_rotation(name).and_then(|id| self.rotations.get(&id)) {
-            None => self.start_next_rotation(name, RotationCause::Leak, self.rotation_policy_of(name)),
+        let id = match self.rotation_blocking_request(name).and_then(|id| self.rotations.get(&id)) {
+            None => self.start_requested_rotation(name, RotationCause::Leak, self.rotation_policy_of(name)),
             Some(running) if running.from == Some(*number) && running.cause != RotationCause::Revoked => {
                 let id = running.id;
                 self.write_rotation(Rotation {

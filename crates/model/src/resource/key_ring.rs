@@ -9,10 +9,11 @@ use crate::{
     apply::{check, refuse},
     caps,
     command::{CreateRevocation, PutConsumer, PutCredential},
-    feed::event::{EventKind, EventSubject},
-    feed::event::{ReasonCode, RevocationSubject},
-    name::CredentialName,
-    process::rotation::RotationStage,
+    feed::event::{EventKind, EventSubject, ReasonCode, RevocationSubject},
+    finding::Kind,
+    level::Level,
+    name::{CredentialName, RevocationId},
+    process::rotation::{RotationCause, RotationStage},
     refusal::{Code, Refusal},
     resource::{
         consumer::Consumer,
@@ -115,7 +116,7 @@ impl State {
             (old.settings.key_role, &old.settings.keys) != (changed.settings.key_role, &changed.settings.keys)
         };
         let old = self.consumers.get(&changed.name).filter(has_other_roles);
-        let Some(old) = old.filter(|_| self.level() >= crate::level::Level::FIFTH) else { return Vec::new() };
+        let Some(old) = old.filter(|_| self.level() >= Level::FIFTH) else { return Vec::new() };
         let rings = self.credentials.values().filter(|ring| {
             old.key_role(&ring.name) != changed.key_role(&ring.name)
                 && self.has_key_ring(ring)
@@ -217,23 +218,48 @@ impl State {
     }
 
     /// Refuses to revoke keys that protect data. Locking an identity must not fail, so it leaves them on hold instead.
+    /// From feature level 5 on, a revocation that covers other credentials too goes ahead, and this returns what it spares.
     pub(crate) fn spare_encryption_keys(
         &self,
         command: &CreateRevocation,
         versions: &mut BTreeMap<CredentialName, Vec<u32>>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Vec<CredentialName>, Refusal> {
         if command.code == ReasonCode::Hold {
-            return Ok(());
+            return Ok(Vec::new());
         }
+        let has_data =
+            |name: &CredentialName| self.versions_of(name).any(|version| self.protects_data(version));
         if command.code == ReasonCode::PrivilegeWithdrawn
             && matches!(&command.subject, RevocationSubject::Identity(name) if self.is_locked(name))
         {
-            versions.retain(|name, _| !self.versions_of(name).any(|version| self.protects_data(version)));
+            versions.retain(|name, _| !has_data(name));
+        }
+        if self.level() >= Level::FIFTH && !versions.keys().all(has_data) {
+            let spared = versions.keys().filter(|name| has_data(name)).cloned().collect();
+            versions.retain(|name, _| !has_data(name));
+            return Ok(spared);
         }
         let mut revoked = versions.iter().flat_map(|(name, numbers)| {
             self.versions_of(name).filter(|version| numbers.contains(&version.number))
         });
-        revoked.try_for_each(|version| self.check_protects_no_data(version))
+        revoked.try_for_each(|version| self.check_protects_no_data(version)).map(|()| Vec::new())
+    }
+
+    /// Names a key that revocation `id` has spared in a finding, and replaces it for new data.
+    pub(crate) fn replace_spared_key(&mut self, name: &CredentialName, id: RevocationId, code: ReasonCode) {
+        let Some(credential) = self.credentials.get(name).cloned() else { return };
+        let can_rotate =
+            self.rotation_blocking_request(name).is_none() && !self.is_held(name, self.next_version(name));
+        let next_step = if code.needs_replacement() && can_rotate {
+            let rotation =
+                self.start_requested_rotation(name, RotationCause::Leak, self.rotation_policy_of(name));
+            format!("{rotation} replaces it for new data, and ends it once the data is re-encrypted")
+        } else {
+            "rotate it and re-encrypt the data".to_owned()
+        };
+        let text = format!("{id} has spared `{name}`, because stored data needs that key: {next_step}");
+        let (target, object) = (&credential.target, format!("credential/{name}/spared"));
+        self.record_finding_at(target, Some(&credential.identity), Kind::EndOutstanding, &object, text);
     }
 
     pub(super) fn check_key_settings(&self, command: &PutCredential) -> Result<(), Refusal> {

@@ -150,15 +150,16 @@ impl Notification {
         let current_keys: BTreeSet<String> = findings.iter().map(Finding::key).collect();
         // What an upgrade has raised is sent once it is more than a notice.
         let has_lasted = |finding: &Finding| {
-            finding.severity == finding.kind.severity()
+            finding.severity <= finding.kind.severity()
                 && (finding.is_about_revocation
                     || finding.since.plus(finding.kind.notify_delay()) <= now
                     || self.sent.contains_key(&finding.key()))
         };
         let is_due = |alert: &Finding| {
-            self.sent
-                .get(&alert.key())
-                .is_none_or(|at| self.repeat_every.is_some_and(|every| at.plus(every) <= now))
+            self.sent.get(&alert.key()).is_none_or(|at| {
+                let has_escalated = alert.severity < alert.kind.severity() && *at < alert.since;
+                has_escalated || self.repeat_every.is_some_and(|every| at.plus(every) <= now)
+            })
         };
         let alerts = finding::merge_into_alerts(findings.into_iter().filter(has_lasted));
         let counted =

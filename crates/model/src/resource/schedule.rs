@@ -426,7 +426,7 @@ impl Apply for TriggerSchedule {
         state.check_restore_confirmed("rotate")?;
         let schedule = state.require_schedule(&self.name)?;
         let credential = state.require_credential(&schedule.credential)?;
-        if let Some(rotation) = state.blocking_rotation(&credential.name) {
+        if let Some(rotation) = state.rotation_blocking_request(&credential.name) {
             return refuse(
                 Code::RotationInFlight,
                 format!("credential `{}` is being rotated by {rotation}", credential.name),
@@ -438,7 +438,7 @@ impl Apply for TriggerSchedule {
         }
         let (credential, policy) = (schedule.credential.clone(), schedule.policy.clone());
         let cause = RotationCause::Triggered { schedule: self.name.clone() };
-        Ok(CommandEffect::Started(state.start_next_rotation(&credential, cause, policy)))
+        Ok(CommandEffect::Started(state.start_requested_rotation(&credential, cause, policy)))
     }
 }
 

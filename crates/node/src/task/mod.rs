@@ -176,7 +176,7 @@ fn rotation_subject(
         placements: open_placements(state, secrets, &credential.stores)?,
         inherited: rotation.inherited.clone(),
         is_own_login: credential.is_admin_of_own_target(),
-        recorded_principals: stored_principals(state, credential),
+        recorded_principals: [stored_principals(state, credential), foreign_keys(state, credential)].concat(),
         placeholder: credential.placeholder.as_deref().cloned(),
         waited: state.now().since(delay_start),
         needed_until: needed_until(state, name),
@@ -195,6 +195,12 @@ fn rotation_subject(
         key_ring::add_authorities(state, secrets, (credential, rotation), &mut target)?;
     }
     Ok((StepSubject::Rotation(subject), target))
+}
+
+/// The keys that the credential's open rotation must not take for those of a lost response.
+fn foreign_keys(state: &State, credential: &Credential) -> Vec<String> {
+    let open = credential.rotation.and_then(|id| state.rotations().get(&id));
+    open.filter(|open| open.to.is_some()).map(|open| open.foreign_keys.clone()).unwrap_or_default()
 }
 
 fn install_progress(rotation: &rotation::Rotation) -> InstallProgress {

@@ -1,17 +1,19 @@
 //! Certificates from an ACME server (RFC 8555), with its renewal information (RFC 9773).
 
 mod challenge;
+mod key_revocation;
 mod kind;
 mod transport;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use challenge::ChallengeSolver;
 use http::{Method, StatusCode};
 use instant_acme::{
-    Account, AccountBuilder, CertificateIdentifier, Error, Identifier, Key, NewOrder, Order, RetryPolicy,
-    RevocationReason, RevocationRequest,
+    Account, AccountBuilder, CertificateIdentifier, Error, Identifier, Key, NewOrder, Order, OrderStatus,
+    RetryPolicy, RevocationReason, RevocationRequest,
 };
 pub use kind::ACME;
 use model::{
@@ -19,12 +21,11 @@ use model::{
     time::{Span, Time},
 };
 use provider_sdk::{Fault, PreflightIssue, http::OutboundHttpClient, parse_timestamp};
-use rcgen::CertificateSigningRequest;
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use serde_json::Value;
 use transport::{AcmeTransport, problem_type, to_fault};
 
-use crate::{authority::RootCa, chain::CertificateChain, kind::CertificateIssuer};
+use crate::{authority::RootCa, chain::CertificateChain, kind::CertificateIssuer, order::CertificateOrder};
 
 /// The step's own timeout ends the polling.
 const POLLING: RetryPolicy =
@@ -39,15 +40,20 @@ struct AcmeIssuer {
 }
 
 impl AcmeIssuer {
-    fn account_builder(&self) -> AccountBuilder {
-        Account::builder_with_http(Box::new(AcmeTransport(self.http.clone())))
+    fn account_builder(&self, order: Option<&Arc<CertificateOrder>>) -> AccountBuilder {
+        Account::builder_with_http(Box::new(AcmeTransport { http: self.http.clone(), order: order.cloned() }))
     }
 
     /// Finds the account of the key, or registers one.
-    async fn account(&self) -> Result<Account, Fault> {
+    async fn account(&self, order: Option<&Arc<CertificateOrder>>) -> Result<Account, Fault> {
         let key = Key::from_pkcs8_der(self.account_key.clone_key()).map_err(to_fault)?;
         let key = (key, self.account_key.clone_key().into());
-        Ok(self.account_builder().create_from_key(key, self.directory_url.clone()).await.map_err(to_fault)?.0)
+        Ok(self
+            .account_builder(order)
+            .create_from_key(key, self.directory_url.clone())
+            .await
+            .map_err(to_fault)?
+            .0)
     }
 
     async fn create_order(
@@ -92,27 +98,49 @@ impl CertificateIssuer for AcmeIssuer {
     async fn check(&self) -> Result<Vec<PreflightIssue>, Fault> {
         // This reads the directory without registering the account.
         let (key, url) = (self.account_key.clone_key(), self.directory_url.clone());
-        let account = self.account_builder().from_parts(String::new(), key, url).await.map_err(to_fault)?;
+        let account =
+            self.account_builder(None).from_parts(String::new(), key, url).await.map_err(to_fault)?;
         Ok(self.solver.check(&account).into_iter().collect())
     }
 
     async fn sign(
         &self,
-        request: &CertificateSigningRequest,
+        order: &Arc<CertificateOrder>,
         domains: &[String],
         replaces: Option<&CertificateChain>,
         _: Option<&RootCa>,
     ) -> Result<String, Fault> {
-        let account = self.account().await?;
-        let mut order = self.create_order(&account, domains, replaces).await.map_err(to_fault)?;
-        self.solver.authorize(&account, &mut order, domains).await?;
-        order.finalize_csr(request.der()).await.map_err(to_fault)?;
-        order.poll_certificate(&POLLING).await.map_err(to_fault)
+        let account = self.account(Some(order)).await?;
+        let mut remote = match order.url.get() {
+            Some(url) => account.order(url.clone()).await,
+            None => self.create_order(&account, domains, replaces).await,
+        }
+        .map_err(to_fault)?;
+        order.url.get_or_init(|| remote.url().to_owned());
+        if !matches!(remote.state().status, OrderStatus::Processing | OrderStatus::Valid) {
+            self.solver.authorize(&account, &mut remote, domains).await?;
+            remote.finalize_csr(order.request.der()).await.map_err(to_fault)?;
+        }
+        remote.poll_certificate(&POLLING).await.map_err(to_fault)
     }
 
-    async fn revoke(&self, chain: &CertificateChain, is_superseded: bool) -> Result<(), Fault> {
+    async fn revoke(
+        &self,
+        chain: &CertificateChain,
+        key_pem: &str,
+        is_superseded: bool,
+    ) -> Result<(), Fault> {
         let reason = is_superseded.then_some(RevocationReason::Superseded);
-        match self.account().await?.revoke(&RevocationRequest { certificate: chain.leaf(), reason }).await {
+        let request = RevocationRequest { certificate: chain.leaf(), reason };
+        let result = match self.account(None).await?.revoke(&request).await {
+            // Another account has ordered the certificate.
+            Err(Error::Api(problem)) if problem_type(&problem) == "unauthorized" => {
+                let directory = self.get_json(&self.directory_url).await?;
+                key_revocation::revoke(&self.http, &directory, &request, key_pem).await?.map_err(Error::Api)
+            }
+            result => result,
+        };
+        match result {
             Err(Error::Api(problem)) if problem_type(&problem) == "alreadyRevoked" => Ok(()),
             Err(Error::Api(problem)) if problem_type(&problem) == "malformed" => {
                 Err(Fault::permanent(problem))

@@ -25,7 +25,7 @@ use x509_parser::{
 };
 
 pub const CERTIFICATE_FIELD: &str = "certificate";
-const PRIVATE_KEY_FIELD: &str = "private_key";
+pub const PRIVATE_KEY_FIELD: &str = "private_key";
 /// How far an issuer's clock may be ahead of ours.
 const CLOCK_SKEW: Span = Span::minutes(1);
 

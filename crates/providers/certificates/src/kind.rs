@@ -15,12 +15,13 @@ use provider_sdk::{
     params::{KindDescription, ParamError, Params},
     target::{StrategyError, TargetKind, invalid_target_fault},
 };
-use rcgen::CertificateSigningRequest;
 use secrecy::{ExposeSecret as _, SecretString};
+use std::sync::Arc;
 
 use crate::{
     authority::RootCa,
     chain::{CERTIFICATE_FIELD, CertificateChain, parse_private_key},
+    order::CertificateOrder,
     provider::CertificateProvider,
     rights,
     settings::CertificateSettings,
@@ -44,7 +45,7 @@ pub trait CertificateIssuer: Send + Sync {
     /// Returns the certificate and its chain as PEM. An issuer that has several CAs uses one under `root`.
     async fn sign(
         &self,
-        request: &CertificateSigningRequest,
+        order: &Arc<CertificateOrder>,
         domains: &[String],
         replaces: Option<&CertificateChain>,
         root: Option<&RootCa>,
@@ -52,7 +53,8 @@ pub trait CertificateIssuer: Send + Sync {
 
     /// Succeeds if the issuer confirms that the certificate is revoked, also by an earlier call. A permanent fault means
     /// that it has not issued the certificate.
-    async fn revoke(&self, chain: &CertificateChain, is_superseded: bool) -> Result<(), Fault>;
+    async fn revoke(&self, chain: &CertificateChain, key_pem: &str, is_superseded: bool)
+    -> Result<(), Fault>;
 
     /// False if the issuer does not report this.
     async fn is_revoked(&self, chain: &CertificateChain) -> Result<bool, Fault>;

@@ -5,6 +5,7 @@ mod acme;
 mod authority;
 mod chain;
 mod kind;
+mod order;
 mod path;
 mod provider;
 mod rights;

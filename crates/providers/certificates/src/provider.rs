@@ -13,13 +13,14 @@ use provider_sdk::{
     network::Endpoint,
     tls::{KeyFamily, inspection_config},
 };
-use tokio::{net::TcpStream, task::spawn_blocking, time::timeout};
+use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::TlsConnector;
 
 use crate::{
     authority::RootCa,
-    chain::{CertificateChain, CertificateError},
+    chain::{CertificateChain, CertificateError, PRIVATE_KEY_FIELD},
     kind::CertificateIssuer,
+    order::CertificateOrder,
     path, rights,
     settings::CertificateSettings,
 };
@@ -148,7 +149,8 @@ impl Provider for CertificateProvider {
         if let Err(expired @ CertificateError::Expired(_)) = chain.check_validity() {
             return Ok(expired.to_string());
         }
-        self.issuer.revoke(&chain, request.survivor.is_some()).await.map_err(|fault| {
+        let key = request.login.material.get(PRIVATE_KEY_FIELD);
+        self.issuer.revoke(&chain, key, request.survivor.is_some()).await.map_err(|fault| {
             fault.with_context(&format!(
                 "failed to revoke the certificate, which is valid until {}",
                 chain.expires()
@@ -188,19 +190,17 @@ impl Inspector for CertificateProvider {
 #[async_trait]
 impl KeyIssuer for CertificateProvider {
     async fn issue_key(&self, request: &IssueRequest<'_>) -> Result<IssuedKey, Fault> {
-        let (settings, root) = (self.settings.clone(), self.required_root()?);
-        let generated =
-            spawn_blocking(move || settings.generate_request()).await.map_err(Fault::retryable)?;
-        let (key, signing_request) =
-            generated.map_err(|error| Fault::permanent(format!("failed to generate a key: {error}")))?;
+        let root = self.required_root()?;
+        let order = CertificateOrder::resume_or_create(request.idempotency_key, &self.settings).await?;
         let current = request.current.map(CertificateChain::from_login).transpose()?;
-        let pem = self
-            .issuer
-            .sign(&signing_request, &self.settings.domains, current.as_ref(), root.as_ref())
-            .await?;
+        let signed = self.issuer.sign(&order, &self.settings.domains, current.as_ref(), root.as_ref()).await;
+        if !signed.as_ref().is_err_and(|fault| fault.class.is_transient()) {
+            order.forget();
+        }
+        let pem = signed?;
         let unusable = |error| Fault::permanent(format!("the issuer's response cannot be used: {error}"));
         let chain = CertificateChain::from_pem(&pem).map_err(unusable)?;
-        let material = chain.to_material(&key, &self.settings.domains).map_err(unusable)?;
+        let material = chain.to_material(&order.key, &self.settings.domains).map_err(unusable)?;
         if let Some(root) = root.as_ref().filter(|root| !root.has_signed(&chain)) {
             return Err(Fault::rejected(format!(
                 "the new certificate does not chain to `{}`, the current CA of `issuedBy`: point the target at an \

@@ -1,5 +1,6 @@
 //! Certificates from the PKI engine of HashiCorp Vault or OpenBao.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,7 +14,6 @@ use provider_vault::{
     VaultClient,
     settings::{ACCESS, AUTH_MOUNT, NAMESPACE, URL, VaultSettings, parse_path_param},
 };
-use rcgen::CertificateSigningRequest;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -21,6 +21,7 @@ use crate::{
     authority::RootCa,
     chain::{CertificateChain, encode_pem},
     kind::{ACCOUNT_DOCS, CertificateIssuer, CertificateKind},
+    order::CertificateOrder,
     settings::{ADDRESSES, DOMAINS, HANDSHAKE_TIMEOUT, KEY_TYPE, SERVER_NAME, TIMEOUT, USAGES},
 };
 
@@ -167,14 +168,14 @@ impl CertificateIssuer for PkiIssuer {
 
     async fn sign(
         &self,
-        request: &CertificateSigningRequest,
+        order: &Arc<CertificateOrder>,
         domains: &[String],
         _: Option<&CertificateChain>,
         root: Option<&RootCa>,
     ) -> Result<String, Fault> {
         self.client.renew_token().await?;
         let body = json!({
-            "csr": request.pem().map_err(Fault::permanent)?,
+            "csr": order.request.pem().map_err(Fault::permanent)?,
             // Vault checks a common name against the role's domains, also if it is an IP address.
             "common_name": domains.iter().find(|name| name.parse::<std::net::IpAddr>().is_err()).or(domains.first()),
             "ttl": self.settings.ttl.as_secs(),
@@ -188,7 +189,7 @@ impl CertificateIssuer for PkiIssuer {
         Ok(format!("{}\n{}\n", signed.certificate, signed.ca_chain.unwrap_or_default().join("\n")))
     }
 
-    async fn revoke(&self, chain: &CertificateChain, _: bool) -> Result<(), Fault> {
+    async fn revoke(&self, chain: &CertificateChain, _: &str, _: bool) -> Result<(), Fault> {
         // Unlike a serial number, the certificate itself also works for a role with `no_store`.
         let body = json!({ "certificate": encode_pem(chain.leaf()) }).to_string();
         match self.client.update::<RevocationStatus>("revoke", &body).await {

@@ -8,7 +8,7 @@ use crate::{
 };
 
 impl SshProvider {
-    /// Returns the issues, and separately the hosts that could not be checked because they are down.
+    /// Returns the issues, and separately the hosts that could not be checked.
     pub(crate) async fn find_issues(
         &self,
         requirements: Requirements<'_>,
@@ -16,7 +16,7 @@ impl SshProvider {
         let account = requirements.strategy.map(|strategy| strategy.next_username(None));
         let current = requirements.current.map(SshKey::of_login).transpose()?;
         let current = current.as_ref();
-        let (mut issues, mut unreachable) = (Vec::new(), Vec::new());
+        let (mut issues, mut failed) = (Vec::new(), Vec::new());
         let login_user = self.settings.login_user.as_str();
         if requirements.is_own_login && account != Some(login_user) {
             issues.push(PreflightIssue::refused(format!(
@@ -39,14 +39,10 @@ impl SshProvider {
         for (host, result) in results {
             match result {
                 Ok(issue) => issues.extend(issue),
-                Err(error) if error.is_unreachable() => unreachable.push((host, error)),
-                Err(HostError::Rejected(cause)) => {
-                    issues.push(PreflightIssue::blocking(format!("{host}: {cause}")))
-                }
-                Err(error) => return Err(error.to_fault(&host)),
+                Err(error) => failed.push((host, error)),
             }
         }
-        Ok((issues, unreachable))
+        Ok((issues, failed))
     }
 
     async fn check_host(

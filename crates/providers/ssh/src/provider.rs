@@ -29,14 +29,17 @@ pub(crate) struct SshProvider {
 #[async_trait]
 impl Provider for SshProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let (mut issues, unreachable) = self.find_issues(requirements).await?;
-        issues.extend(
-            unreachable.iter().map(|(host, error)| PreflightIssue::blocking(format!("{host}: {error}"))),
-        );
+        let (mut issues, failed) = self.find_issues(requirements).await?;
+        for (host, error) in failed {
+            if matches!(error, HostError::LoginRefused(_) | HostError::Contended) {
+                return Err(error.to_fault(&host));
+            }
+            issues.push(PreflightIssue::blocking(format!("{host}: {error}")));
+        }
         Ok(issues)
     }
 
-    /// Ignores hosts that are down: the install decides whether to wait for them.
+    /// Ignores hosts that fail: the install decides whether to wait for them.
     async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
         fail_if_blocking(&self.find_issues(requirements).await?.0)
     }
@@ -267,9 +270,9 @@ impl SshProvider {
     }
 }
 
-/// Describes where an operation succeeded, or returns its failures. With `may_skip_unreachable`, hosts that are down
-/// fail it only if all are.
-fn summarize<T>(results: &HostResults<T>, may_skip_unreachable: bool) -> Result<String, Fault> {
+/// Describes where an operation succeeded, or returns its failures. With `may_skip_hosts`, it fails only if it
+/// has failed on all hosts.
+fn summarize<T>(results: &HostResults<T>, may_skip_hosts: bool) -> Result<String, Fault> {
     let mut errors: Vec<_> =
         results.iter().filter_map(|(host, result)| Some((host, result.as_ref().err()?))).collect();
     errors.sort_by_key(|(_, error)| error.is_unreachable());
@@ -278,7 +281,7 @@ fn summarize<T>(results: &HostResults<T>, may_skip_unreachable: bool) -> Result<
     let Some((host, worst)) = errors.first() else { return Ok(summary) };
     let message =
         errors.iter().map(|(host, error)| format!("{host}: {error}")).collect::<Vec<_>>().join("; ");
-    if may_skip_unreachable && succeeded > 0 && worst.is_unreachable() {
+    if may_skip_hosts && succeeded > 0 {
         return Ok(format!("{summary}; not on {message}"));
     }
     Err(Fault { message, ..worst.to_fault(host) })

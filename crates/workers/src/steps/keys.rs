@@ -1,6 +1,7 @@
 //! The parts of a rotation that differ at a target that issues the values.
 
 use model::{
+    caps,
     process::attempt::{FailureClass, PlaceholderKey, StepOutcome},
     sealed::associated,
     time::Span,
@@ -37,23 +38,40 @@ pub(super) async fn reserve(
         return Err(Fault::permanent(NEEDS_ADOPTION));
     }
     let account = next_user(rotation);
-    let unrecorded = check_unrecorded_keys(&rotation.recorded_principals, account, rules, provider).await?;
-    if let Err(fault) = fail_if_blocking(unrecorded.as_slice()) {
-        return wait_for_delay(rotation, rules.refused_after, "remove a deleted key from its list")
-            .ok_or(fault);
+    let listed = list_key_ids(account, rules, provider).await?;
+    let foreign_keys =
+        Vec::from_iter(listed.iter().filter(|id| !rotation.recorded_principals.contains(id)).cloned());
+    // The application has no key, so other keys must not hold up the replacement if there is room for it.
+    let is_urgent =
+        rotation.current.is_none() && rotation.proof.expects_replacement && rotation.proof.keeps_evidence;
+    let has_room = listed.len() < rules.max_keys.unwrap_or(caps::MAX_LIST_ENTRIES);
+    let issue = describe_unrecorded(listed, &rotation.recorded_principals, account, rules, provider);
+    if let Err(fault) = fail_if_blocking(issue.filter(|_| !(is_urgent && has_room)).as_slice()) {
+        let change =
+            format!("remove a deleted key from its list, which still has `{}`", foreign_keys.join("`, `"));
+        return wait_for_delay(rotation, rules.refused_after, &change).ok_or(fault);
     }
-    Ok(StepOutcome::Reserved { principal: account.to_owned() })
+    Ok(StepOutcome::Reserved { principal: account.to_owned(), foreign_keys })
 }
 
-/// Reports the values of `account` that Revolve has not issued. They block a rotation, and the replacement of a revoked value.
+/// Reports the values of `account` that Revolve has not issued. They block a rotation.
 pub(super) async fn check_unrecorded_keys(
     recorded: &[String],
     account: &str,
     rules: KeyRules,
     provider: &dyn Provider,
 ) -> Result<Option<PreflightIssue>, Fault> {
-    let (known, unrecorded): (Vec<_>, Vec<_>) =
-        list_key_ids(account, rules, provider).await?.into_iter().partition(|id| recorded.contains(id));
+    Ok(describe_unrecorded(list_key_ids(account, rules, provider).await?, recorded, account, rules, provider))
+}
+
+fn describe_unrecorded(
+    listed: Vec<String>,
+    recorded: &[String],
+    account: &str,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Option<PreflightIssue> {
+    let (known, unrecorded): (Vec<_>, Vec<_>) = listed.into_iter().partition(|id| recorded.contains(id));
     let removals: Vec<_> =
         unrecorded.iter().filter_map(|id| provider.issuer().removal_command(account, id)).collect();
     let advice = if rules.keeps_last && known.is_empty() {
@@ -61,14 +79,14 @@ pub(super) async fn check_unrecorded_keys(
     } else {
         "remove them at the target"
     };
-    Ok((!unrecorded.is_empty()).then(|| PreflightIssue {
+    (!unrecorded.is_empty()).then(|| PreflightIssue {
         severity: IssueSeverity::Missing,
         message: format!(
             "`{account}` has values that no version records: `{}`; {advice}",
             unrecorded.join("`, `")
         ),
         fix: (!removals.is_empty()).then(|| removals.join("; ")),
-    }))
+    })
 }
 
 /// Lists the keys that can be left behind. A value that the next one overwrites is not among them.

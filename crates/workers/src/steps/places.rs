@@ -44,10 +44,12 @@ pub async fn list_places(
 pub(super) async fn verify(
     task: &StepTask,
     rotation: &RotationContext,
+    rules: KeyRules,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let version = candidate(rotation)?;
     let verified = provider.verify(&version.login).await?;
+    fail_if_a_place_rejects(rotation, rules, &verified.places)?;
     let mut notes = vec![verified.note];
     notes.extend(rights::compare(task, rotation, provider).await?);
     let mut places = verified.places;
@@ -90,6 +92,24 @@ pub(super) async fn verify(
     let observations =
         places.into_iter().map(|(place, probe)| to_observation(version.number, place, probe)).collect();
     Ok(outcome_with_places(join_notes(notes), observations))
+}
+
+/// One of several independent places stops a rotation if it is up and fails its test. It does not hold up the replacement
+/// of a revoked value for the others, if it is going to catch up.
+fn fail_if_a_place_rejects(
+    rotation: &RotationContext,
+    rules: KeyRules,
+    places: &[(String, Probe)],
+) -> Result<(), Fault> {
+    if !rules.has_independent_places || rotation.current.is_none() && will_catch_up(rotation, rules) {
+        return Ok(());
+    }
+    places.iter().try_for_each(|(_, probe)| match probe {
+        Probe::Unknown(fault) if fault.class != FailureClass::Unreachable => Err(fault.clone()),
+        Probe::Unknown(_) | Probe::Live | Probe::Admitted(_) | Probe::Refused(_) | Probe::Untestable(_) => {
+            Ok(())
+        }
+    })
 }
 
 fn replica_lag_fault(replica: &str, version: &OpenedVersion) -> Fault {

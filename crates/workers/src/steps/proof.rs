@@ -90,6 +90,7 @@ pub(super) async fn prove_refused(
             }
         }
         for observation in observations {
+            let observation = keep_pending_if_missed(rotation, rules, version.number, observation);
             if observation.found == PlaceStatus::Works && observation.test.repeat_after.is_none() {
                 let message = describe_acceptance(task, version.number, name, &observation);
                 return Ok(StepOutcome::StillLive {
@@ -111,6 +112,23 @@ pub(super) async fn prove_refused(
     }
     let note = join_notes(notes);
     Ok(if places.is_empty() { done(note) } else { StepOutcome::Observed { note, places } })
+}
+
+/// An independent place at which the version could not be ended still accepts it. It is retried like one that is down.
+fn keep_pending_if_missed(
+    rotation: &RotationContext,
+    rules: KeyRules,
+    version: u32,
+    observation: PlaceObservation,
+) -> PlaceObservation {
+    let mut earlier = rotation.places.get(&version).into_iter().flatten();
+    let missed = earlier.find(|it| it.place == observation.place && it.found == PlaceStatus::NotReached);
+    match missed.filter(|_| rules.has_independent_places && observation.found == PlaceStatus::Works) {
+        Some(missed) => {
+            PlaceObservation { note: format!("it still logs in there: {}", missed.note), ..missed.clone() }
+        }
+        None => observation,
+    }
 }
 
 pub(super) struct RefusalJudge<'a> {

@@ -168,7 +168,7 @@ async fn verify(
         {
             return Ok(provisional);
         }
-        places::verify(task, rotation, provider).await
+        places::verify(task, rotation, rules, provider).await
     };
     match verified.await {
         Err(fault) if !matches!(fault.class, FailureClass::Unreachable | FailureClass::Permanent) => {

@@ -110,7 +110,7 @@ impl Fixture {
 async fn a_value_whose_response_was_lost_is_removed_before_another_is_issued() {
     let fixture = Fixture::new();
     let reserved = fixture.perform(Step::Prepare, None, &[]).await;
-    assert_eq!(reserved, StepOutcome::Reserved { principal: "erp".into() });
+    assert_eq!(reserved, StepOutcome::Reserved { principal: "erp".into(), foreign_keys: Vec::new() });
     let placeholder = Login::new("erp", Material::default());
 
     fs::write(fixture.program_file("dies"), "").unwrap();

@@ -36,7 +36,11 @@ fn a_manual_rotation_needs_confirmation_of_install_and_retire() {
     let id = machine.trigger();
     let job = Job::Rotation(id);
     machine.refused(Code::InvalidRequest, confirm(id, None));
-    machine.attempt(job, Step::Prepare, StepOutcome::Reserved { principal: "shop".into() });
+    machine.attempt(
+        job,
+        Step::Prepare,
+        StepOutcome::Reserved { principal: "shop".into(), foreign_keys: Vec::new() },
+    );
 
     assert_eq!(machine.state.pending_manual_step(job), Some(Step::Install));
     assert!(machine.state.collect_ready_work(NodeId(1), machine.now).is_empty(), "no worker begins it");

@@ -9,8 +9,8 @@ use super::{
 use crate::{
     caps,
     command::{
-        AcknowledgeEvents, ConsumerAck, PutConsumer, RaiseLevel, Receipt, RemoveInstance, ReportInstance,
-        TakeTurn, WaiveReceipt,
+        AbortRotation, AcknowledgeEvents, ConsumerAck, PutConsumer, RaiseLevel, Receipt, RemoveInstance,
+        ReportInstance, TakeTurn, WaiveReceipt,
     },
     feed::{
         event::{ReasonCode, RevocationSubject},
@@ -20,6 +20,7 @@ use crate::{
     level::Level,
     name::{CredentialName, RotationId},
     process::{attempt::Step, rotation::RotationStage},
+    refusal::Code,
     resource::schedule::OverlapEndAction,
     time::Span,
 };
@@ -221,4 +222,50 @@ fn a_crash_after_the_last_acknowledgement_holds_the_old_login_until_it_is_waived
     let (revision, reason) = (rollout.revision(), "it crashed for another reason".to_owned());
     rollout.machine.ok(WaiveReceipt { consumer: name("edge"), revision, reason, lasts: Span(0) });
     assert!(rollout.is_acknowledged() && rollout.halted().is_empty());
+}
+
+#[test]
+fn no_instance_gets_a_turn_while_a_declared_one_is_missing() {
+    let mut rollout = Rollout::start(2, &["a"]);
+    assert!(!rollout.may_switch("a"));
+    assert!(rollout.halted()[0].contains("declares an instance that is not running"));
+    rollout.connect("b");
+    assert!(rollout.may_switch("a") && rollout.halted().is_empty());
+}
+
+#[test]
+fn a_failed_instance_also_halts_the_rollout_of_the_next_version() {
+    let mut rollout = Rollout::start(2, &["a", "b"]);
+    assert!(rollout.may_switch("a"));
+    rollout.fail("a");
+    rollout.machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 2), ReasonCode::Superseded));
+    rollout.machine.run(rollout.id);
+    rollout.machine.deliver("edge");
+    assert!(!rollout.may_switch("b") && rollout.halted().len() == 1);
+    rollout.enforce("a");
+    assert!(rollout.may_switch("b"));
+}
+
+#[test]
+fn an_abort_does_not_return_to_a_version_on_hold() {
+    let mut rollout = Rollout::start(1, &["a"]);
+    rollout.machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::Hold));
+    rollout.machine.refused(Code::PastAbort, AbortRotation { id: rollout.id, reason: "slow".into() });
+}
+
+#[test]
+fn an_abort_waits_for_an_optional_consumer_that_runs() {
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine.ok(consumer("edge", false));
+    let mut rollout = Rollout { id: machine.trigger(), machine };
+    rollout.connect("a");
+    rollout.machine.run(rollout.id);
+    rollout.machine.ok(AbortRotation { id: rollout.id, reason: "not today".into() });
+    assert_eq!(rollout.machine.run(rollout.id), [Step::Rollback]);
+    assert!(rollout.machine.version_state(2).is_live());
+    rollout.machine.deliver("edge");
+    rollout.enforce("a");
+    rollout.machine.run(rollout.id);
+    assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Aborted);
 }

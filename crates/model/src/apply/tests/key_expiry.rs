@@ -2,16 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use super::{machine::*, windows::freeze_between};
+use super::{findings::findings_of, machine::*, windows::freeze_between};
 use crate::{
     command::{
         AbortRotation, AdoptedSecret, LoginCheckResult, PauseSchedule, PutCredential, PutSchedule,
         RaiseLevel, RecordAccessExpiry, RecordLoginChecks, RemoveSchedule, ResumeSchedule,
     },
-    finding::Kind,
+    finding::{Kind, Severity},
     level::Level,
     name::RotationId,
-    process::attempt::{Job, Liveness, Step, StepOutcome},
+    process::{
+        attempt::{FailureClass, Job, Liveness, Step, StepOutcome},
+        rotation::RotationStage,
+    },
     resource::{
         credential::{KeyTimes, ManagedSystem},
         schedule::{MisfirePolicy, RotationPolicy},
@@ -51,7 +54,11 @@ fn next_run(machine: &Machine) -> Time {
 
 fn publish(machine: &mut Machine, id: RotationId, expires: Option<Time>) {
     let job = Job::Rotation(id);
-    machine.attempt(job, Step::Prepare, StepOutcome::Reserved { principal: "orders".into() });
+    machine.attempt(
+        job,
+        Step::Prepare,
+        StepOutcome::Reserved { principal: "orders".into(), foreign_keys: Vec::new() },
+    );
     machine.attempt(
         job,
         Step::Install,
@@ -198,4 +205,76 @@ fn the_expiry_of_the_own_access_is_announced_30_days_ahead() {
     assert!(warning(&machine).starts_with("Revolve's own access to `target/db` expires at"));
     machine.ok(record(None));
     assert_eq!(warning(&machine), "");
+}
+
+/// The version that is due for renewal at hour 143, with a required consumer that never acknowledges.
+fn expiring_with_a_dead_consumer() -> Machine {
+    let mut machine = expiring_at(hour(168));
+    machine.ok(RaiseLevel { to: Level::FIFTH });
+    machine.ok(consumer("edge", true));
+    machine
+}
+
+#[test]
+fn fifty_renewals_go_on_although_a_consumer_is_dead() {
+    let mut machine = expiring_with_a_dead_consumer();
+    for number in 1..=50 {
+        let expires = machine.version(number).times.expires.unwrap();
+        while machine.rotation_of_current().is_none() {
+            machine.wait_until(next_run(&machine));
+        }
+        assert!(machine.now < expires, "version {number} has expired");
+        let id = machine.rotation_of_current().unwrap();
+        if machine.stage(id) == RotationStage::Retire {
+            machine.perform(id, &[Step::Retire, Step::Sever, Step::ProveRefused]);
+        }
+        let next_expiry = machine.now.plus(Span::hours(168));
+        publish(&mut machine, id, Some(next_expiry));
+        let live = machine.state.versions_of(&name("orders-db")).filter(|version| version.state.is_live());
+        assert_eq!(Vec::from_iter(live.map(|version| version.number)), [number, number + 1]);
+    }
+}
+
+#[test]
+fn a_renewal_keeps_an_older_value_that_a_consumer_may_still_use() {
+    let mut machine = expiring_with_a_dead_consumer();
+    let first = machine.trigger();
+    publish(&mut machine, first, Some(hour(100)));
+    machine.wait_until(hour(75));
+    let second = machine.rotation_of_current().unwrap();
+    publish(&mut machine, second, Some(hour(900)));
+    assert_eq!(
+        (machine.stage(second), machine.rotation(second).retiring),
+        (RotationStage::Drain, vec![1, 2])
+    );
+    assert!(machine.version_state(1).is_live());
+}
+
+#[test]
+fn a_quarantined_rotation_resumes_for_a_renewal_and_then_does_not_give_up() {
+    let mut machine = expiring_with_a_dead_consumer();
+    let id = machine.trigger();
+    let fail = |machine: &mut Machine| {
+        machine.attempt(Job::Rotation(id), Step::Prepare, failed(FailureClass::RejectedByTarget, Span(0)));
+    };
+    let severities = |machine: &Machine| {
+        Vec::from_iter(findings_of(machine, Kind::KeyExpiring).iter().map(|finding| finding.severity))
+    };
+    fail(&mut machine);
+    assert_eq!(
+        (machine.stage(id), severities(&machine)),
+        (RotationStage::Quarantined, vec![Severity::Warning])
+    );
+    machine.wait_until(hour(143));
+    (0..20).for_each(|_| fail(&mut machine));
+    assert_eq!((machine.stage(id), severities(&machine)), (RotationStage::Prepare, vec![Severity::Critical]));
+    publish(&mut machine, id, Some(hour(900)));
+    assert_eq!(severities(&machine), []);
+}
+
+impl Machine {
+    fn rotation_of_current(&self) -> Option<RotationId> {
+        let credential = self.credential();
+        credential.rotation.filter(|id| self.rotation(*id).from == credential.current)
+    }
 }

@@ -305,6 +305,24 @@ fn an_encryption_key_is_destroyed_early_only_after_the_loss_is_accepted() {
     machine.ok(revoke_key(1, ReasonCode::KeyCompromise));
 }
 
+#[test]
+fn a_bulk_revocation_spares_an_encryption_key_and_replaces_it_for_new_data() {
+    let mut machine = without_consumers(DATA);
+    machine.ok(PutCredential { adopt: Some(adopt(&other_user())), ..credential("other", other_user()) });
+    let waiting = machine.trigger();
+    machine.run(waiting);
+    machine.ok(revoke(RevocationSubject::Identity(name("orders")), ReasonCode::KeyCompromise));
+    assert_eq!(machine.state.credentials().get(&name("other")).unwrap().current, None);
+    assert!(finding_texts(&machine, &[Kind::EndOutstanding]).contains("has spared `orders-db`"));
+
+    let id = machine.credential().rotation.unwrap();
+    machine.run(id);
+    assert_eq!(ring(&machine), [3, 2, 1]);
+    machine.ok(reencrypted(None, 3));
+    machine.run(id);
+    assert_eq!(ring(&machine), [3]);
+}
+
 fn other_user() -> Strategy {
     Strategy::Overlapping { username: "other".into() }
 }

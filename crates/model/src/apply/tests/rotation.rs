@@ -389,7 +389,7 @@ fn a_value_issued_by_the_target_is_recorded_at_install() {
     let job = Job::Rotation(id);
     let StepOutcome::Prepared { principal, sealed } = machine.prepared(id) else { panic!("a candidate") };
     let fence = machine.begin(job, Step::Prepare);
-    machine.finish(job, fence, StepOutcome::Reserved { principal });
+    machine.finish(job, fence, StepOutcome::Reserved { principal, foreign_keys: Vec::new() });
     let candidate = |machine: &Machine| {
         let to = machine.rotation(id).to.unwrap();
         machine.state.versions().get(&(name("orders-db"), to)).unwrap().clone()

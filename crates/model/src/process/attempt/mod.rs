@@ -257,6 +257,9 @@ pub enum StepOutcome {
     Reserved {
         /// The principal that the value will be issued for.
         principal: String,
+        /// The keys of that principal that are not Revolve's, and must be left alone.
+        #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+        foreign_keys: Vec<String>,
     },
     /// The target has issued the value of the candidate.
     Issued {
@@ -369,7 +372,13 @@ impl std::fmt::Display for StepOutcome {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Prepared { .. } => f.write_str("candidate sealed"),
-            Self::Reserved { principal } => write!(f, "the target will issue a value for `{principal}`"),
+            Self::Reserved { principal, foreign_keys } => {
+                write!(f, "the target will issue a value for `{principal}`")?;
+                if foreign_keys.is_empty() {
+                    return Ok(());
+                }
+                write!(f, "; Revolve leaves its other keys alone: `{}`", foreign_keys.join("`, `"))
+            }
             Self::Issued { principal, .. } => write!(f, "issued by the target: `{principal}`"),
             Self::Done { note } => write!(f, "done: {note}"),
             Self::Failed { failure, .. } => {

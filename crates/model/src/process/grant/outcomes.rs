@@ -22,7 +22,7 @@ use crate::{
 impl State {
     pub(crate) fn finish_grant_step(&mut self, id: GrantId, outcome: &StepOutcome) -> CommandOutcome {
         let mut grant = self.known_grant(id)?.clone();
-        if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal } = outcome
+        if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal, .. } = outcome
             && !(1..=caps::USERNAME_BYTES).contains(&principal.len())
         {
             let message =
@@ -54,7 +54,7 @@ impl State {
         let attempt = grant.progress.attempt.take();
         grant.progress.retry =
             self.grant_retry(&grant, stage, outcome).with_uncertain_until(attempt.as_ref(), outcome);
-        if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal } = outcome {
+        if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal, .. } = outcome {
             grant.principal = Some(principal.clone());
         }
         grant.sealed = outcome.sealed().cloned().or(grant.sealed);

@@ -59,13 +59,21 @@ impl Apply for AbortRotation {
             rotation.order,
             rotation.completed_stages,
         ) else {
-            let message = format!("{} is in `{}` and cannot go back", self.id, rotation.stage.as_str());
+            let reason = match rotation.order {
+                RotationOrder::OverlapFirst => "the old version is already being retired",
+                RotationOrder::RevokeFirst | RotationOrder::RevokeOnly => "it began by ending a version",
+            };
+            let message =
+                format!("{} is in `{}` and cannot go back: {reason}", self.id, rotation.stage.as_str());
             return refuse(Code::PastAbort, message);
         };
         if state.may_sign_with_candidate(&rotation) && state.version_in_use(&rotation).is_none() {
             let message =
                 format!("the new key of {} may be in use, and there is no key to go back to", self.id);
             return refuse(Code::PastAbort, message);
+        }
+        if let Some(reason) = state.why_no_return(&rotation) {
+            return refuse(Code::PastAbort, format!("{} cannot go back: {reason}", self.id));
         }
         rotation.progress.cancel_attempt();
         rotation.completed_stages = completed;
@@ -153,6 +161,7 @@ impl State {
             is_closing_gate_connections: false,
             ring: has_key_ring.then(Box::default),
             switch: None,
+            foreign_keys: Vec::new(),
         };
         if rotation.retiring.is_empty() && order == RotationOrder::OverlapFirst {
             for stage in [

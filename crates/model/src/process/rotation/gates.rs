@@ -79,7 +79,7 @@ impl State {
     }
 }
 
-fn is_held_in_drain(rotation: &Rotation) -> bool {
+pub(super) fn is_held_in_drain(rotation: &Rotation) -> bool {
     rotation.stage == RotationStage::Quarantined
         && rotation.order.next_stage(rotation.completed_stages) == RotationStage::Drain
 }

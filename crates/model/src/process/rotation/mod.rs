@@ -18,6 +18,7 @@ mod key_ring;
 pub mod manual;
 mod outcomes;
 pub(super) mod overlap;
+mod overtake;
 pub(super) mod pending_retirement;
 mod places;
 mod reorder;
@@ -109,6 +110,9 @@ pub struct Rotation {
     pub ring: Option<Box<RingProgress>>,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
     pub switch: Option<Box<SwitchEvidence>>,
+    /// The keys that the account had beside a revoked one. Its replacement leaves them alone.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub foreign_keys: Vec<String>,
 }
 
 impl Row for Rotation {

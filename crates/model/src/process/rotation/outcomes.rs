@@ -25,7 +25,7 @@ use crate::{
 impl State {
     pub(crate) fn finish_rotation_step(&mut self, id: RotationId, outcome: &StepOutcome) -> CommandOutcome {
         let Some(mut rotation) = self.rotations.get(&id).cloned() else { return unknown_rotation(id) };
-        if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal } = outcome {
+        if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal, .. } = outcome {
             self.check_candidate(&rotation, principal)?;
         }
         self.record_places(&mut rotation, outcome);
@@ -86,7 +86,10 @@ impl State {
             StepOutcome::Prepared { principal, sealed } => {
                 self.add_candidate(rotation, principal, Some(sealed.clone()))
             }
-            StepOutcome::Reserved { principal } => self.add_candidate(rotation, principal, None),
+            StepOutcome::Reserved { principal, foreign_keys } => {
+                rotation.foreign_keys.clone_from(foreign_keys);
+                self.add_candidate(rotation, principal, None);
+            }
             StepOutcome::Issued { principal, sealed, expires } => {
                 if self.credentials.get(&rotation.credential).is_some_and(|row| row.placeholder.is_some()) {
                     self.credentials.update(&rotation.credential, |row| row.placeholder = None);
@@ -128,6 +131,9 @@ impl State {
     /// Adjusts `event` where giving up would lock users out or leave a revoked login working. The step then repeats
     /// until it succeeds, or the rotation rolls back.
     fn prevent_giving_up(&self, rotation: &Rotation, event: RotationEvent) -> RotationEvent {
+        if self.must_retry_renewal(rotation, event) {
+            return RotationEvent::Failed { class: FailureClass::Unreachable, exhausted: false };
+        }
         let must_finish = match rotation.stage {
             RotationStage::Retire
             | RotationStage::Sever
@@ -188,6 +194,13 @@ impl State {
             | RotationEvent::Irreversible
             | RotationEvent::InUse => event,
         }
+    }
+
+    /// A renewal that is due gives up only where a retry cannot help.
+    fn must_retry_renewal(&self, rotation: &Rotation, event: RotationEvent) -> bool {
+        matches!(rotation.stage, RotationStage::Prepare | RotationStage::Install | RotationStage::Uncertain)
+            && matches!(event, RotationEvent::Failed { class, .. } if class != FailureClass::Permanent)
+            && self.is_renewal_due(&rotation.credential)
     }
 
     fn check_candidate(&self, rotation: &Rotation, principal: &str) -> Result<(), Refusal> {

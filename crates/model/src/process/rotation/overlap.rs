@@ -58,7 +58,9 @@ impl State {
             {
                 OverlapEndAction::Hold
             }
-            OverlapEndAction::Abort if rotation.is_reverted() => OverlapEndAction::Hold,
+            OverlapEndAction::Abort if rotation.is_reverted() || self.why_no_return(rotation).is_some() => {
+                OverlapEndAction::Hold
+            }
             declared @ (OverlapEndAction::Retire | OverlapEndAction::Hold | OverlapEndAction::Abort) => {
                 declared
             }

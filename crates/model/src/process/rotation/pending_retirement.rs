@@ -72,6 +72,7 @@ impl State {
             is_closing_gate_connections: false,
             ring: rotation.ring.as_ref().map(|_| Box::default()),
             switch: None,
+            foreign_keys: Vec::new(),
             ..rotation.clone()
         };
         let provisional = self.versions_pending_retirement(rotation).flat_map(Version::provisional_places);

@@ -10,11 +10,24 @@ use crate::{
     level::Level,
     name::ConsumerName,
     process::rotation::{Rotation, RotationStage},
-    resource::credential::VersionState,
+    resource::{consumer::Consumer, credential::VersionState},
     time::Span,
 };
 
 impl State {
+    /// Why consumers could not be served after an abort of a published version. It is refused from feature level 5 on.
+    pub(super) fn why_no_return(&self, rotation: &Rotation) -> Option<String> {
+        let is_published = rotation.published_revision.is_some() && self.level() >= Level::FIFTH;
+        let (name, old) = (&rotation.credential, rotation.from.filter(|_| is_published)?);
+        if self.has_expired(name, old) {
+            return Some(format!("`{name}@{old}` has expired"));
+        }
+        let is_only_old_held =
+            self.is_held(name, old) && rotation.to.is_some_and(|to| !self.is_held(name, to));
+        is_only_old_held
+            .then(|| format!("`{name}@{old}` is on hold, so it is not served until the hold is lifted"))
+    }
+
     /// Whether both versions work and an application may have switched to the new one. A store may serve the new
     /// version as soon as it is verified, even if publishing it to another store fails.
     pub(super) fn needs_reverse_overlap(&self, rotation: &Rotation) -> bool {
@@ -41,7 +54,26 @@ impl State {
                 || consumer.instance_enforced.values().any(|receipts| receipts.contains(revision))
                 || self.running_instances(&consumer.name).next().is_some()
         });
-        switched.map(|consumer| consumer.name.clone()).collect()
+        let optional = self.optional_consumers_with_new_version(rotation, revision);
+        switched.chain(optional).map(|consumer| consumer.name.clone()).collect()
+    }
+
+    /// A rotation does not wait for these, but from feature level 5 on an abort does.
+    fn optional_consumers_with_new_version<'a>(
+        &'a self,
+        rotation: &'a Rotation,
+        revision: u64,
+    ) -> impl Iterator<Item = &'a Consumer> {
+        let credential = self.credentials.get(&rotation.credential).filter(|_| self.level() >= Level::FIFTH);
+        credential.filter(|_| rotation.ring.is_none()).into_iter().flat_map(move |credential| {
+            self.consumers.values().filter(move |consumer| {
+                !consumer.required
+                    && !consumer.settings.listen_only
+                    && consumer.subscription.covers_credential(&credential.name, &credential.target)
+                    && (consumer.enforced.contains(revision)
+                        || self.running_instances(&consumer.name).next().is_some())
+            })
+        })
     }
 
     /// Announces the previous version, which works and is back in the stores, and starts to drain the aborted one.

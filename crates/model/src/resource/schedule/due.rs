@@ -100,11 +100,15 @@ impl State {
         let policy = schedule.policy.clone();
         self.write_schedule(schedule);
 
-        let effect = match self.skip_reason(&credential) {
-            Some(reason) => format!("due {nominal}: left out, {reason}"),
-            None if is_missed => format!("due {nominal}: missed, left out by policy"),
-            None => {
-                let cause = RotationCause::Due { schedule: name.clone(), at: nominal };
+        let cause = RotationCause::Due { schedule: name.clone(), at: nominal };
+        let blocking = self.blocking_rotation(&credential);
+        let renewal =
+            blocking.and_then(|blocking| self.renew_despite(blocking, cause.clone(), policy.clone()));
+        let effect = match (renewal, self.skip_reason(&credential)) {
+            (Some(rotation), _) => format!("due {nominal}: {rotation} goes ahead, because the key expires"),
+            (None, Some(reason)) => format!("due {nominal}: left out, {reason}"),
+            (None, None) if is_missed => format!("due {nominal}: missed, left out by policy"),
+            (None, None) => {
                 let rotation = self.start_next_rotation(&credential, cause, policy);
                 let reason = if early_run.is_some() { " early, because the key expires" } else { "" };
                 format!("due {nominal}: {rotation} started{reason}")

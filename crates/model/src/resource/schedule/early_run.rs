@@ -3,7 +3,9 @@
 use super::Schedule;
 use crate::{
     State, caps,
+    level::Level,
     name::CredentialName,
+    process::rotation::{Rotation, RotationStage},
     resource::credential::{KeyTimes, Version},
     time::{Span, Time},
 };
@@ -55,22 +57,36 @@ impl State {
         }
     }
 
+    /// Whether the current version has to be replaced now, because it expires. From feature level 5 on, that renewal
+    /// does not give up and does not wait for an earlier rotation.
+    pub(crate) fn is_renewal_due(&self, credential: &CredentialName) -> bool {
+        let schedule = self.schedule_of(credential).filter(|_| self.level() >= Level::FIFTH);
+        schedule.and_then(|schedule| self.renewal_after(schedule, None)).is_some_and(|due| due <= self.now())
+    }
+
     fn early_run_of(&self, schedule: &Schedule) -> Option<Time> {
+        let credential = self.credentials.get(&schedule.credential)?;
+        let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
+        let is_replacing = |rotation: &Rotation| {
+            rotation.from == credential.current
+                && (rotation.stage != RotationStage::Quarantined || self.level() < Level::FIFTH)
+        };
+        if rotation.is_some_and(is_replacing) { None } else { self.renewal_after(schedule, schedule.last) }
+    }
+
+    /// When to replace the current version, if the schedule last ran at `last_run`.
+    fn renewal_after(&self, schedule: &Schedule, last_run: Option<Time>) -> Option<Time> {
         let credential = self.credentials.get(&schedule.credential)?;
         let version = self.versions.get(&(credential.name.clone(), credential.current?))?;
         let expires = version.times.expires?;
-        let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
-        if rotation.is_some_and(|rotation| rotation.from == credential.current) {
-            return None;
-        }
         // The only keys of a ring that expire are the certificates of CAs.
         if self.is_certificate(&credential.name) || self.has_key_ring(credential) {
-            return Some(version.renewal_time(expires, schedule.last));
+            return Some(version.renewal_time(expires, last_run));
         }
         let overlap = if credential.strategy.has_overlap() { schedule.policy.overlap_max } else { Span(0) };
         let wanted = Time(expires.0.saturating_sub(overlap.0 + version.expiry_margin(expires).0));
         // Waiting for half of the remaining time prevents a loop if keys live shorter than the overlap, or if runs are aborted.
-        let since = version.created.max(schedule.last.unwrap_or_default());
+        let since = version.created.max(last_run.unwrap_or_default());
         let earliest = since.plus(Span(expires.since(since).0 / 2).max(caps::EARLY_RUN_GAP));
         (earliest < expires).then(|| wanted.max(earliest))
     }

@@ -97,10 +97,8 @@ impl FeedHandler {
         {
             tracing::warn!(%error, "failed to record the instance as running");
         }
-        if request.metadata().contains_key(api::RENEW_TOKEN)
-            && let Err(error) = token::extend_if_due(&call).await
-        {
-            tracing::warn!(%error, "failed to renew the reader's token");
+        if request.metadata().contains_key(api::RENEW_TOKEN) {
+            extend_token(&call).await;
         }
         poll::poll_events(&call, &view, request.into_inner()).await.map_err(|error| call.error_status(&error))
     }
@@ -132,6 +130,19 @@ impl FeedHandler {
     }
 }
 
+async fn extend_token(call: &ApiCall) {
+    if let Err(error) = token::extend_if_due(call).await {
+        tracing::warn!(%error, "failed to renew the reader's token");
+    }
+}
+
+async fn keep_extending_token(call: &ApiCall, interval: Duration) -> std::convert::Infallible {
+    loop {
+        tokio::time::sleep(interval).await;
+        extend_token(call).await;
+    }
+}
+
 impl FeedService for FeedHandler {
     type WatchStream = ResponseStream<v1::WatchResponse>;
 
@@ -158,6 +169,7 @@ impl FeedHandler {
     ) -> Result<Response<ResponseStream<v1::WatchResponse>>, Status> {
         let (call, view) = self.authorize_reader(&request, |watch| watch).await?;
         let reader = instance::instance_report(&request, &view);
+        let renews_token = request.metadata().contains_key(api::RENEW_TOKEN);
         let request = request.into_inner();
         let heartbeat = match request.heartbeat_ms {
             0 => DEFAULT_HEARTBEAT,
@@ -174,6 +186,7 @@ impl FeedHandler {
             tokio::select! {
                 biased;
                 never = instance::keep_reporting(&call, reader) => match never {},
+                never = keep_extending_token(&call, heartbeat), if renews_token => match never {},
                 end = events => end,
             }
         })

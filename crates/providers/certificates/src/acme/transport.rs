@@ -1,5 +1,7 @@
 //! Sends ACME requests through the node's HTTP client, which applies its proxy, CAs and size limit.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -10,15 +12,24 @@ use provider_sdk::{
     http::{OutboundHttpClient, check_url},
 };
 
-pub struct AcmeTransport(pub OutboundHttpClient);
+use crate::order::CertificateOrder;
+
+#[derive(Clone)]
+pub struct AcmeTransport {
+    pub http: OutboundHttpClient,
+    /// The order that a `Retry-After` pauses. A limit may apply to its names only, so other orders go on.
+    pub order: Option<Arc<CertificateOrder>>,
+}
 
 impl HttpClient for AcmeTransport {
     fn request(
         &self,
         request: Request<BodyWrapper<Bytes>>,
     ) -> BoxFuture<'static, Result<BytesResponse, Error>> {
-        let http = self.0.clone();
-        Box::pin(async move { send(&http, request).await.map_err(|fault| Error::Other(Box::new(fault))) })
+        let transport = self.clone();
+        Box::pin(
+            async move { send(&transport, request).await.map_err(|fault| Error::Other(Box::new(fault))) },
+        )
     }
 }
 
@@ -45,7 +56,7 @@ pub fn to_fault(error: Error) -> Fault {
 }
 
 async fn send(
-    http: &OutboundHttpClient,
+    AcmeTransport { http, order }: &AcmeTransport,
     request: Request<BodyWrapper<Bytes>>,
 ) -> Result<BytesResponse, Fault> {
     let (head, body) = request.into_parts();
@@ -53,8 +64,14 @@ async fn send(
     check_url(&url)
         .map_err(|error| Fault::rejected(format!("the ACME server sent an unusable URL: {error}")))?;
     let Ok(body) = body.collect().await;
+    if let Some(order) = order {
+        order.wait_out_pause().await?;
+    }
     let received =
         http.send(http.request(head.method, &url).headers(head.headers).body(body.to_bytes())).await?;
+    if let (Some(order), Some(seconds), 429 | 503) = (order, received.retry_after, received.status.as_u16()) {
+        order.pause_for(seconds, received.to_fault(&received.readable_text()).message);
+    }
     if received.status.is_server_error() {
         return Err(Fault::unreachable(received.to_fault(&received.readable_text())));
     }

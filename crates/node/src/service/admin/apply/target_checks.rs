@@ -418,6 +418,13 @@ fn no_expiry_warning(state: &State, put: &PutLeaseTemplate) -> Option<String> {
 fn rotation_frequency_warning(state: &State, put: &PutSchedule) -> Option<String> {
     let Timing::Every { period, .. } = put.timing else { return None };
     let credential = state.credentials().get(&put.credential)?;
+    let lifetime = credential.key_ring_policy().token_lifetime;
+    if lifetime > period {
+        return Some(format!(
+            "each rotation of `{}` lasts for its `keyRing.tokenLifetime` of {lifetime}, and the runs in that time are left out",
+            credential.name
+        ));
+    }
     let mut stores = credential.stores.iter().filter_map(|placement| state.stores().get(&placement.store));
     stores.find_map(|store| store::find_store_kind(&store.kind).ok()?.frequency_warning(period))
 }

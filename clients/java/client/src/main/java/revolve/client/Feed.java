@@ -39,6 +39,7 @@ final class Feed {
         this.transport = transport;
         instance = options.instance();
         headers = new HashMap<>(extraHeaders);
+        headers.put("revolve-renew-token", "1");
         if (instance != null) {
             headers.put("revolve-instance", instance);
         }

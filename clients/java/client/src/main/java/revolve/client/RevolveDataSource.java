@@ -58,7 +58,7 @@ public class RevolveDataSource extends HikariDataSource {
         feed = new Feed(
                 client.transport,
                 new FollowOptions(this.instance, null),
-                Map.of("revolve-instance-credentials", credential, "revolve-renew-token", "1"));
+                Map.of("revolve-instance-credentials", credential));
         // Registering first keeps a rotation from ending the login between the read and the first poll.
         startRevision = feed.register();
         try {

@@ -1,0 +1,102 @@
+//! A rotation that waits for a consumer or a person must not hold up a value that is needed now: the renewal of one that
+//! expires, or the replacement of a key that encrypts data. All of this starts at feature level 5.
+
+use super::{RetryRotation, Rotation, RotationCause, RotationOrder, RotationStage, gates::is_held_in_drain};
+use crate::{
+    State,
+    apply::Apply as _,
+    level::Level,
+    name::{CredentialName, RotationId},
+    process::attempt::Job,
+    resource::{credential::Strategy, schedule::RotationPolicy},
+    state::Timer,
+};
+
+impl State {
+    /// Resumes or overtakes the rotation that holds up a renewal. Returns the rotation that renews the value.
+    pub(crate) fn renew_despite(
+        &mut self,
+        blocking: RotationId,
+        cause: RotationCause,
+        policy: RotationPolicy,
+    ) -> Option<RotationId> {
+        let rotation = self.rotations.get(&blocking).filter(|it| self.is_renewal_due(&it.credential))?;
+        let credential = self.credentials.get(&rotation.credential)?;
+        if self.is_held(&credential.name, self.next_version(&credential.name)) {
+            return None;
+        }
+        if rotation.stage == RotationStage::Quarantined && rotation.from == credential.current {
+            return RetryRotation { id: blocking }.apply(self, "").ok().map(|_| blocking);
+        }
+        // With two users, the next value takes the place of the oldest.
+        let has_room = matches!(credential.strategy, Strategy::Overlapping { .. })
+            || rotation.retiring.iter().all(|number| self.has_expired(&credential.name, *number));
+        let is_waiting = rotation.stage == RotationStage::Drain || is_held_in_drain(rotation);
+        (is_waiting && has_room && rotation.ring.is_none())
+            .then(|| rotation.clone())
+            .map(|it| self.overtake(it, cause, policy))
+    }
+
+    /// The rotation that prevents one that a person or a leak asks for. A key that encrypts data can be replaced while
+    /// an older one is still kept. A schedule does not do that, because no key would ever leave the ring.
+    #[must_use]
+    pub fn rotation_blocking_request(&self, credential: &CredentialName) -> Option<RotationId> {
+        self.blocking_rotation(credential).filter(|_| self.rotation_keeping_data_key(credential).is_none())
+    }
+
+    /// Starts a rotation that [`Self::rotation_blocking_request`] allows.
+    pub(crate) fn start_requested_rotation(
+        &mut self,
+        credential: &CredentialName,
+        cause: RotationCause,
+        policy: RotationPolicy,
+    ) -> RotationId {
+        match self.rotation_keeping_data_key(credential).cloned() {
+            Some(waiting) => self.overtake(waiting, cause, policy),
+            None => self.start_next_rotation(credential, cause, policy),
+        }
+    }
+
+    /// The rotation whose signers have switched, and that keeps the old key only for stored data.
+    fn rotation_keeping_data_key(&self, name: &CredentialName) -> Option<&Rotation> {
+        let credential = self.credentials.get(name).filter(|row| row.key_ring_policy().encrypts_data)?;
+        self.rotations.get(&credential.rotation?).filter(|rotation| {
+            self.level() >= Level::FIFTH
+                && rotation.stage == RotationStage::Drain
+                && rotation.ring.as_ref().is_some_and(|ring| ring.switched_at.is_some())
+        })
+    }
+
+    /// Ends a waiting rotation and starts the next one, which retires the expired versions first and keeps the others.
+    fn overtake(
+        &mut self,
+        mut waiting: Rotation,
+        cause: RotationCause,
+        policy: RotationPolicy,
+    ) -> RotationId {
+        let (name, waiting_id, is_reverted) = (waiting.credential.clone(), waiting.id, waiting.is_reverted());
+        waiting.progress.cancel_attempt();
+        (waiting.is_acknowledged, waiting.job_wait_until) = (false, None);
+        self.write_rotation(waiting);
+        let old = self.close_overlap(&name, "the next rotation cannot wait, and takes over the old version");
+        if is_reverted {
+            self.rotations.update(&waiting_id, Rotation::finish_reverse_overlap);
+        }
+        let (expired, kept): (Vec<_>, Vec<_>) =
+            old.into_iter().flatten().partition(|number| self.has_expired(&name, *number));
+        let order = if expired.is_empty() { RotationOrder::OverlapFirst } else { RotationOrder::RevokeFirst };
+        let id = self.start_rotation(&name, cause, order, policy);
+        self.write_with_timer(Timer::Job(Job::Rotation(id)), |state| {
+            state.rotations.update(&id, |rotation| {
+                rotation.retiring =
+                    if expired.is_empty() { [kept, rotation.retiring.clone()].concat() } else { expired };
+            })
+        });
+        id
+    }
+
+    pub(crate) fn has_expired(&self, credential: &CredentialName, number: u32) -> bool {
+        let version = self.versions.get(&(credential.clone(), number));
+        version.and_then(|version| version.times.expires).is_some_and(|expires| expires <= self.now())
+    }
+}
