@@ -53,9 +53,12 @@ class Trial:
             finally:
                 process.kill()
 
+    def read_status(self) -> Json:
+        status: Json = json.loads(self.run_revolve("credential", "get", self.recipe["name"], "--output=json"))["status"]
+        return status
+
     def read_version(self, number: int) -> Json:
-        credential = json.loads(self.run_revolve("credential", "get", self.recipe["name"], "--output=json"))
-        return next((it for it in credential["status"]["versions"] if it["number"] == number), {})
+        return next((it for it in self.read_status()["versions"] if it["number"] == number), {})
 
     def run_revolve(self, *arguments: str, must_fail: bool = False) -> str:
         result = subprocess.run(
@@ -160,6 +163,7 @@ def check_replacement(trial: Trial, adopted: Key) -> None:
             assert adopted.rights is not None
             wait_until("one key is left", lambda: len(active_rights()) == 1)
             assert active_rights() == [adopted.rights]
+            wait_until("the rotation ends", lambda: not trial.read_status().get("rotation"))
     wait_until("the refusal is final", lambda: "refused" in trial.read_version(1))
     trial.run_revolve("credential", "check", name)
 

@@ -124,6 +124,8 @@ pub struct ProofContext {
     pub is_switch_in_doubt: bool,
     /// The rights that were last read from a value of the credential.
     pub recorded_rights: Option<KeyRights>,
+    /// A new value with other rights needs a finding before it is published.
+    pub must_report_rights: bool,
     /// The version in use has expired, or has only the time of a rotation left.
     pub is_about_to_expire: bool,
 }

@@ -115,6 +115,21 @@ async fn options_that_were_added_by_hand_stop_a_rotation() {
     stage.wait_for_failure(&stage.trigger().await, r#"`key_options` to `no-pty,command="id"`"#).await;
 }
 
+#[tokio::test]
+async fn options_that_the_replacement_of_a_revoked_key_lacks_are_a_finding() {
+    let stage = SshStage::start(1).await;
+    stage.declare(stage.target(&[]), credential("")).await.unwrap();
+    stage.rotate().await;
+    stage.servers[0].run(&format!("sed -i 's/^/no-pty /' {KEY_FILE}"));
+    assert!(!stage.cluster.cli(["credential", "check", CREDENTIAL]).status.success());
+
+    assert!(stage.cluster.cli(["revoke", CREDENTIAL, "--yes"]).status.success());
+    stage.save_current_key("replacement").await;
+    assert_eq!(stage.accepted_by("replacement"), [true]);
+    let findings = stage.cluster.cli(["finding", "list", "--kind=rights-changed", "--output=json"]).stdout;
+    assert!(String::from_utf8_lossy(&findings).contains("no-pty"), "{}", String::from_utf8_lossy(&findings));
+}
+
 /// Repeats a dry run until it is refused, because `apply` only warns if a busy host responds too late.
 async fn assert_refused(stage: &SshStage, target: v1::Target, credential: v1::Credential, cause: &str) {
     let resources = vec![identity().into(), target.into(), credential.into()];

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{State, caps, name::CredentialName};
+use crate::{
+    State, apply::truncate_str, caps, finding::Kind, name::CredentialName, process::rotation::Rotation,
+};
 
 /// What a value may do. Each aspect, such as `scopes`, is JSON text, and is named after the parameter that declares it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +25,32 @@ impl State {
     #[must_use]
     pub fn recorded_rights(&self, name: &CredentialName) -> Option<&KeyRights> {
         self.versions_of(name).rev().find_map(|version| version.evidence.as_ref()?.rights.as_ref())
+    }
+
+    /// Whether a difference in the rights of a rotation's new value would be news.
+    #[must_use]
+    pub fn must_report_rights(&self, rotation: &Rotation) -> bool {
+        self.keeps_evidence()
+            && self.recorded_finding(Kind::RightsChanged, &finding_object(rotation)).is_none()
+    }
+
+    pub(crate) fn report_other_rights(&mut self, rotation: &Rotation, difference: &str) {
+        let Some(credential) = self.credentials.get(&rotation.credential).cloned() else { return };
+        let text = format!(
+            "`{}@{}` is published with other rights than expected, because there is no value to return to: {}. Later \
+             values inherit from it, so declare the rights that it needs, and rotate again",
+            credential.name,
+            rotation.to.unwrap_or_default(),
+            truncate_str(difference, caps::TEXT_BYTES)
+        );
+        let object = finding_object(rotation);
+        self.record_finding_at(
+            &credential.target,
+            Some(&credential.identity),
+            Kind::RightsChanged,
+            &object,
+            text,
+        );
     }
 
     /// Replaces the record of a credential.
@@ -43,4 +71,8 @@ impl State {
             });
         }
     }
+}
+
+fn finding_object(rotation: &Rotation) -> String {
+    format!("rotation/{}", rotation.id)
 }

@@ -66,6 +66,7 @@ impl<'a> FindingSearch<'a> {
             Kind::ReviewDue => Box::new(self.review_dates(kind)),
             Kind::ReviewOverdue => Box::new(self.review_dates(kind).chain(self.grant_reviews(kind))),
             Kind::PrivilegeGrown
+            | Kind::RightsChanged
             | Kind::CredentialReused
             | Kind::LeaseOffSchedule
             | Kind::OutsideTask

@@ -94,11 +94,14 @@ impl<'a> FindingSearch<'a> {
         let still_live = || grant.notes.iter().rfind(|note| note.starts_with(STILL_LIVE_PREFIX)).cloned();
         let reason = is_ending.then(|| last_failure_message(&grant.progress.retry).or_else(still_live))??;
         let owners = self.selected_owners_at(&grant.target)?;
+        let is_unproven =
+            grant.stage == GrantStage::ProveRefused && grant.progress.retry.last_failure.is_some();
         let since = grant.ended.as_ref().map_or(grant.requested, |(_, at)| *at);
         let text = format!(
-            "the login of {} at `{}` has not been disabled, and Revolve is retrying: {}{}",
+            "the login of {} at `{}` {}, and Revolve is retrying: {}{}",
             grant.id,
             grant.target,
+            if is_unproven { "was disabled, but its refusal is not proven" } else { "has not been disabled" },
             sanitize_line(&reason),
             self.describe_open_sessions(&grant.target, &grant.principal)
         );

@@ -116,7 +116,7 @@ kinds! {
         "Emergency access is being used in place of a missing regular role.";
     RotationMissing = "rotation-missing", Warning, "logins are never rotated",
         "A leaked secret would work forever.";
-    EndOutstanding = "end-outstanding", Critical, "logins are not disabled everywhere",
+    EndOutstanding = "end-outstanding", Critical, "logins are not proven to be disabled",
         "The login may still work in those places.";
     OldLoginUsed = "old-login-used", Warning, "old logins are still used",
         "Its users will be locked out.";
@@ -232,6 +232,8 @@ kinds! {
         "Anyone who has the key can forge what these verifiers accept.";
     DestinationUnapproved = "destination-unapproved", Warning, "secrets go where no admin has approved",
         "An operator may be able to read the secrets.";
+    RightsChanged = "rights-changed", Critical, "new values have other rights than the old ones",
+        "The application may be refused, or may be able to do more than before.";
 }
 
 impl Kind {

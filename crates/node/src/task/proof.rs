@@ -23,6 +23,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         expects_replacement: open.is_some_and(|open| open.order == RotationOrder::RevokeFirst),
         revived: revived.map(EndedLogin::from).collect(),
         recorded_rights: state.recorded_rights(&credential.name).cloned(),
+        must_report_rights: state.must_report_rights(rotation),
         is_about_to_expire: rotation
             .from
             .iter()

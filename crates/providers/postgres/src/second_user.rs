@@ -1,9 +1,10 @@
 //! Checks that the next of two alternating users gives the application everything that the current one does.
 //!
-//! A difference blocks a rotation only if the application would lose access because of it. A loss that would come
-//! later, at a migration or when rotating back, is only a notice.
+//! A difference blocks a rotation if the application would lose or gain access because of it. One that would come later,
+//! at a migration, is only a notice.
 
 mod hba;
+mod name_use;
 mod names;
 mod objects;
 mod profile;
@@ -143,11 +144,11 @@ impl UserPair<'_> {
         } else {
             UserSwitch { from: first, to: second }
         };
-        let reverse = UserSwitch { from: next.to, to: next.from };
         let (databases, skipped) = self.databases_used_by(next.from);
         let shared = objects::shared_role(self.session(), first, second, self.database).await?;
 
         let mut issues = roles::check(self.session(), next, &databases).await?;
+        issues.extend(roles::check_connection_limit(next));
         issues.extend(roles::check_settings(next));
         // A managed second user mirrors the first, so switching back to the first loses nothing that was intended.
         if self.is_managed() && (is_second_in_use || self.current.is_none()) {
@@ -173,16 +174,35 @@ impl UserPair<'_> {
         // Without a current login there is no application to protect, and a revoked login must get its replacement.
         issues.extend(access_losses.into_iter().map(as_notice));
 
-        let databases = self.databases_used_by(reverse.from).0;
-        let differences = roles::check(self.session(), reverse, &databases).await?;
-        let is_strict = self.current.is_none() && !self.is_managed();
-        issues.extend(differences.into_iter().map(|issue| if is_strict { issue } else { as_notice(issue) }));
-        let mut on_return = objects::check(self, reverse, &databases, &shared).await?;
-        on_return.retain(|issue| issues.iter().all(|reported| !reported.message.starts_with(&issue.message)));
-        issues.extend(on_return.into_iter().map(as_notice));
+        let surplus = self.check_surplus(next, &shared, &issues).await?;
+        issues.extend(surplus);
         issues.extend([first, second].into_iter().flat_map(objects::check_directly_owned_objects));
         issues.extend(skipped);
         Ok(issues)
+    }
+
+    /// Lists what only the next user may do, apart from what is `reported` already.
+    async fn check_surplus(
+        &self,
+        next: UserSwitch<'_>,
+        shared_role: &str,
+        reported: &[PreflightIssue],
+    ) -> Result<Vec<PreflightIssue>, Fault> {
+        let reverse = UserSwitch { from: next.to, to: next.from };
+        let databases = self.databases_used_by(reverse.from).0;
+        let mut of_roles = roles::check(self.session(), reverse, &databases).await?;
+        let limit = roles::check_connection_limit(reverse);
+        let mut of_objects = objects::check(self, reverse, &databases, shared_role).await?;
+        of_objects.retain(|issue| reported.iter().all(|known| !known.message.starts_with(&issue.message)));
+        Ok(if self.is_managed() {
+            of_roles.into_iter().chain(limit).chain(of_objects).map(as_notice).collect()
+        } else if self.current.is_none() {
+            of_roles.extend(limit.into_iter().chain(of_objects.into_iter().map(as_notice)));
+            of_roles
+        } else {
+            let surplus = of_roles.into_iter().chain(of_objects).map(|issue| as_surplus(issue, next));
+            surplus.chain(limit.map(as_notice)).collect()
+        })
     }
 
     /// Returns the databases that a user's application needs, and a notice if there are too many to inspect.
@@ -215,4 +235,17 @@ fn is_covered(reported: &PreflightIssue, other: &PreflightIssue) -> bool {
 
 fn as_notice(issue: PreflightIssue) -> PreflightIssue {
     PreflightIssue { severity: IssueSeverity::Notice, ..issue }
+}
+
+/// The fix of `issue` would give the application more, so the choice is left to a person.
+fn as_surplus(issue: PreflightIssue, UserSwitch { from, to }: UserSwitch<'_>) -> PreflightIssue {
+    if issue.severity == IssueSeverity::Notice {
+        return issue;
+    }
+    let (from, to) = (&from.name, &to.name);
+    PreflightIssue::blocking(format!(
+        "`{to}` may do more than `{from}`, which is in use: {}. Take that from `{to}`, or give it to `{from}` if the \
+         application needs it",
+        issue.message
+    ))
 }

@@ -11,7 +11,16 @@ pub(crate) struct KeyEntry<'a> {
     pub(crate) options: &'a [u8],
     data: &'a [u8],
     /// Whether Revolve wrote the line, and nobody is known to have changed its options since.
-    pub(crate) is_managed: bool,
+    is_managed: bool,
+}
+
+impl KeyEntry<'_> {
+    /// Whether a key with the `declared` options would lose some that nobody asked to drop.
+    pub(crate) fn has_undeclared_options(&self, declared: &str) -> bool {
+        !self.options.is_empty()
+            && self.options != declared.as_bytes()
+            && (declared.is_empty() || !self.is_managed)
+    }
 }
 
 pub(crate) fn find_entries<'a>(file: &'a [u8], public_key: &str) -> impl Iterator<Item = KeyEntry<'a>> {

@@ -55,12 +55,8 @@ impl SshProvider {
         let file = KeyFile::open(self, host, account).await?;
         let Some(current) = current else { return Ok(None) };
         // New keys cannot copy their options from the old line, because a revocation removes that first.
-        let declared = self.settings.key_options.as_bytes();
-        let restricted = find_entries(&file.content, &current.public).find(|entry| {
-            !entry.options.is_empty()
-                && entry.options != declared
-                && (declared.is_empty() || !entry.is_managed)
-        });
+        let restricted = find_entries(&file.content, &current.public)
+            .find(|entry| entry.has_undeclared_options(&self.settings.key_options));
         Ok(restricted.map(|entry| {
             PreflightIssue::refused(format!(
                 "{}: the next key would lose the options of the current one: set the target's `key_options` to `{}`, or edit the line",

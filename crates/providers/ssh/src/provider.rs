@@ -8,7 +8,7 @@ use model::process::attempt::FailureClass;
 use provider_sdk::{
     AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, KeyRights, Login, PlaceKind,
     PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology, Verification,
-    preflight::fail_if_blocking, provider::unknown_password_fault,
+    preflight::fail_if_blocking, provider::unknown_password_fault, rights::describe,
 };
 
 use crate::{
@@ -158,8 +158,19 @@ impl Inspector for SshProvider {
             .iter()
             .filter_map(|(_, file)| file.as_ref().ok())
             .flat_map(|file| find_entries(&file.content, &key.public));
-        let options: BTreeSet<_> = entries.map(|entry| String::from_utf8_lossy(entry.options)).collect();
-        Ok((!options.is_empty()).then(|| options_as_rights(&Vec::from_iter(options).join(" or "))))
+        let (mut all, mut undeclared) = (BTreeSet::new(), BTreeSet::new());
+        for entry in entries {
+            let options = String::from_utf8_lossy(entry.options).into_owned();
+            undeclared
+                .extend(entry.has_undeclared_options(&self.settings.key_options).then(|| options.clone()));
+            all.insert(options);
+        }
+        // A declaration excuses a change of `key_options`, so the other options are an aspect of their own.
+        let aspects = [("key_options", all), ("options_added_by_hand", undeclared)].into_iter();
+        let aspects = aspects.filter(|(_, options)| !options.is_empty());
+        let rights =
+            describe(aspects.map(|(name, options)| (name, Vec::from_iter(options).join(" or ").into())));
+        Ok((!rights.0.is_empty()).then_some(rights))
     }
 
     async fn enabled_users(&self, names: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
@@ -296,5 +307,5 @@ fn to_probes(results: HostResults<Probe>) -> Vec<(String, Probe)> {
 }
 
 pub(crate) fn options_as_rights(options: &str) -> KeyRights {
-    provider_sdk::rights::describe([("key_options", options.into())])
+    describe([("key_options", options.into())])
 }

@@ -1,6 +1,6 @@
 //! Checks at each place of a target whether a version works, and records where sessions were closed.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use model::{
     process::attempt::{
@@ -51,7 +51,10 @@ pub(super) async fn verify(
     let verified = provider.verify(&version.login).await?;
     fail_if_a_place_rejects(rotation, rules, &verified.places)?;
     let mut notes = vec![verified.note];
-    notes.extend(rights::compare(task, rotation, provider).await?);
+    match rights::compare(task, rotation, provider).await? {
+        ControlFlow::Continue(note) => notes.extend(note),
+        ControlFlow::Break(unfinished) => return Ok(StepOutcome::Unfinished(unfinished)),
+    }
     let mut places = verified.places;
     let lagging = places.iter().find(|(_, probe)| probe.is_lagging()).map(|(place, _)| place.clone());
     // Applications may read at any replica. Waiting for it costs nothing while the login in use still works.

@@ -1,10 +1,13 @@
 //! Makes sure that a new value can do what its predecessor could, and no more. A value inherits each aspect of its
 //! predecessor's rights, unless the target declares another.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use futures::future::join;
-use model::resource::{credential::Strategy, target::Target};
+use model::{
+    process::attempt::UnfinishedStep,
+    resource::{credential::Strategy, target::Target},
+};
 use provider_sdk::{
     Fault, KeyRights, Login, PreflightIssue, Provider, RightsComparison, ValueOrigin, rights::difference,
     target::find_target_kind,
@@ -72,44 +75,48 @@ pub(super) async fn of_predecessor(
 }
 
 /// Compares the candidate with its predecessor, and returns a note. A difference fails the step while the predecessor
-/// works. Once that has ended or is about to expire, a value that differs is better than none.
+/// works. Once that has ended or is about to expire, a value that differs is better than none, and becomes a finding.
 pub(super) async fn compare(
     task: &StepTask,
     rotation: &RotationContext,
     provider: &dyn Provider,
-) -> Result<Option<String>, Fault> {
+) -> Result<ControlFlow<UnfinishedStep, Option<String>>, Fault> {
+    let note = |text: String| Ok(ControlFlow::Continue(Some(text)));
     if !comparison_at(&task.target).is_described() || rotation.next_version <= 2 && rotation.current.is_none()
     {
-        return Ok(None);
+        return Ok(ControlFlow::Continue(None));
     }
     let can_stop =
         rotation.current.is_some() && rotation.strategy.has_overlap() && !rotation.proof.is_about_to_expire;
     let (old, new) = match describe_both(task, rotation, provider).await {
         Ok(Some(both)) => both,
         Ok(None) => {
-            return Ok(Some("rights not compared: those of its predecessor are not known".to_owned()));
+            return note("rights not compared: those of its predecessor are not known".to_owned());
         }
         Err(fault) if can_stop => return Err(fault),
-        Err(fault) => return Ok(Some(format!("rights not compared: {fault}"))),
+        Err(fault) => return note(format!("rights not compared: {fault}")),
     };
     let declared = declared_at(&task.target)?;
     let (names, differences): (Vec<_>, Vec<_>) = unexpected_changes(&old, &new, &declared).unzip();
     let differences = differences.join("; ");
     if names.is_empty() {
         let ignored = Vec::from_iter(differences_from(&declared, &new));
-        return Ok(Some(if ignored.is_empty() {
+        return note(if ignored.is_empty() {
             "its rights are as expected".to_owned()
         } else {
             format!(
                 "it has the rights of its predecessor, which differ from the declared ones: {}",
                 ignored.join("; ")
             )
-        }));
+        });
+    }
+    if !can_stop && rotation.proof.must_report_rights {
+        return Ok(ControlFlow::Break(UnfinishedStep::OtherRights { difference: differences }));
     }
     if !can_stop {
-        return Ok(Some(format!("it has other rights than expected: {differences}")));
+        return note(format!("it has other rights than expected: {differences}"));
     }
-    let fault = Fault::rejected(format!("the new value has other rights than expected: {differences}"));
+    let fault = Fault::permanent(format!("the new value has other rights than expected: {differences}"));
     let params =
         find_target_kind(&task.target.provider).map_err(Fault::permanent)?.description().params.iter();
     let params = Vec::from_iter(params.map(|param| param.name).filter(|name| names.contains(name)));

@@ -128,11 +128,16 @@ async fn each_missing_privilege_blocks_rotation_until_its_suggested_fix_runs() {
         stage.sql("shop", &stage.assert_blocked(&run, &first, reason).await.fix.unwrap()).await;
     }
     stage.sql("shop", &stage.assert_blocked(&run, &first, "public.hidden").await.fix.unwrap()).await;
-    // A privilege that only the next user has is not lost in this rotation.
-    stage.sql("shop", "ALTER ROLE app_b CREATEDB").await;
-    let second = stage.publish_version(&run, Some(&first), 2).await;
-    stage.run_as(&second, &format!("{MIGRATE}; SELECT id FROM rates; TABLE hidden")).await;
-    stage.assert_blocked(&run, &second, "CREATEDB").await;
+    for (grant, reason, revoke) in [
+        ("ALTER ROLE app_b CREATEDB", "CREATEDB", "ALTER ROLE app_b NOCREATEDB"),
+        ("GRANT INSERT ON rates TO app_b", "public.rates", "REVOKE INSERT ON rates FROM app_b"),
+    ] {
+        stage.sql("shop", grant).await;
+        let issue = stage.assert_blocked(&run, &first, "`app_b` may do more than `app_a`").await;
+        assert!(issue.message.contains(reason) && issue.fix.is_none(), "{issue:?}");
+        stage.sql("shop", revoke).await;
+    }
+    stage.publish_version(&run, Some(&first), 2).await;
 }
 
 #[tokio::test]
@@ -146,6 +151,11 @@ async fn policies_and_user_mappings_that_depend_on_the_name_block_a_rotation() {
     stage.sql("shop", setup).await;
     let first = stage.publish_version(&run, None, 1).await;
     let _session = stage.postgres.client("app_a", first.login.password(), "shop").await.unwrap();
+    stage.assert_blocked(&run, &first, "policy own on public.notes. That reads `session_user`").await;
+
+    let through_function = "CREATE FUNCTION me() RETURNS text LANGUAGE sql AS 'SELECT session_user::text'; \
+        ALTER POLICY own ON notes USING (author = lower(me()))";
+    stage.sql("shop", through_function).await;
     stage.assert_blocked(&run, &first, "policy own on public.notes. That reads `session_user`").await;
 
     stage.sql("shop", "ALTER POLICY own ON notes USING (author = current_user)").await;

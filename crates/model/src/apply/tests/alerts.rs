@@ -179,7 +179,7 @@ fn an_outage_makes_one_alert_after_a_minute() {
     assert!(
         alert
             .text
-            .starts_with("one cause at `target/db`: logins are not disabled everywhere (3). The first: ")
+            .starts_with("one cause at `target/db`: logins are not proven to be disabled (3). The first: ")
     );
     assert_eq!(send_pending(&mut machine, "ops"), ["critical target/db/unavailable"]);
 

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Attempt, PlaceStatus, Step, StepFailure, StepOutcome};
+use super::{Attempt, PlaceStatus, Step, StepFailure, StepOutcome, UnfinishedStep};
 use crate::process::{Job, JobProcess};
 use crate::{
     State,
@@ -105,6 +105,7 @@ impl Apply for FinishAttempt {
                 Level::FIFTH
             }
             StepOutcome::Observed { .. } | StepOutcome::InUse { .. } => Level::THIRD,
+            StepOutcome::Unfinished(UnfinishedStep::OtherRights { .. }) => Level::FIFTH,
             StepOutcome::Unfinished(_) => Level::FOURTH,
             StepOutcome::Prepared { .. }
             | StepOutcome::Done { .. }

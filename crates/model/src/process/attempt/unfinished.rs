@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{FailureClass, Step, StepFailure, StepOutcome};
 use crate::time::Span;
 
-/// Why a step is unfinished. None of these uses up an attempt or raises a finding.
+/// Why a step is unfinished. None of these uses up an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UnfinishedStep {
     /// The change has not taken effect yet, and the target's declared delay has not passed.
@@ -16,6 +16,9 @@ pub enum UnfinishedStep {
     Placeholder(PlaceholderKey),
     /// The previous value no longer exists, so the rotation continues instead of rolling back.
     Irreversible,
+    /// The new value has other rights than expected, and there is none to return to. The step continues once that is a
+    /// finding. Requires feature level 5.
+    OtherRights { difference: String },
 }
 
 /// A key whose secret is discarded. It lets Revolve delete all other keys at a service that refuses to delete the last one.
@@ -37,6 +40,7 @@ impl UnfinishedStep {
             ),
             Self::Placeholder(_) => matches!(step, Step::Retire | Step::Rollback),
             Self::Irreversible => matches!(step, Step::Rollback),
+            Self::OtherRights { .. } => matches!(step, Step::Verify),
         }
     }
 
@@ -44,7 +48,7 @@ impl UnfinishedStep {
     pub(super) fn to_failure(&self) -> StepOutcome {
         let (message, retry_after) = match self {
             Self::Waiting { retry_after, .. } => (self.to_string(), *retry_after),
-            Self::Placeholder(_) | Self::Irreversible => {
+            Self::Placeholder(_) | Self::Irreversible | Self::OtherRights { .. } => {
                 (format!("{self}; this needs feature level 4: finish the upgrade"), Span::minutes(1))
             }
         };
@@ -64,6 +68,9 @@ impl fmt::Display for UnfinishedStep {
             }
             Self::Placeholder(PlaceholderKey::Issued { id }) => {
                 write!(f, "issued the placeholder `{id}` and discarded its secret")
+            }
+            Self::OtherRights { difference } => {
+                write!(f, "warning: the new value has other rights than expected: {difference}")
             }
             Self::Irreversible => {
                 f.write_str("the target cannot restore the previous value, so the rotation continues")

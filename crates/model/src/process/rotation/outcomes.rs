@@ -120,6 +120,9 @@ impl State {
                     .update(&rotation.credential, |row| row.placeholder = Some(Box::new(key.clone())));
             }
             StepOutcome::Unfinished(UnfinishedStep::Irreversible) => rotation.reverting = None,
+            StepOutcome::Unfinished(UnfinishedStep::OtherRights { difference }) => {
+                self.report_other_rights(rotation, difference)
+            }
             StepOutcome::Unfinished(UnfinishedStep::Waiting { .. })
             | StepOutcome::Failed { .. }
             | StepOutcome::Unknown { .. }
@@ -162,10 +165,12 @@ impl State {
         if self.level() < Level::SECOND || !must_finish {
             return event;
         }
+        let stage_aborts_at_once = rotation.stage == RotationStage::Verify && self.level() >= Level::FIFTH;
         match event {
             RotationEvent::Failed { class, .. }
                 if !class.is_transient()
-                    && rotation.progress.retry.counted_failures + 1 >= caps::MAX_PERMANENT_FAILURES
+                    && (rotation.progress.retry.counted_failures + 1 >= caps::MAX_PERMANENT_FAILURES
+                        || class == FailureClass::Permanent && stage_aborts_at_once)
                     && rotation.from.is_some()
                     && transition(
                         rotation.stage,

@@ -2,33 +2,57 @@
 
 use provider_sdk::{Fault, PreflightIssue};
 
-use super::objects::summarize_objects;
+use super::{
+    name_use::{NameDependence, classify},
+    objects::summarize_objects,
+};
 use crate::{admin_session::AdminSession, catalog::query};
 
-const SESSION_USER: &str = "SESSION_USER";
-const CURRENT_USER: &str = "(CURRENT_USER|CURRENT_ROLE|USER)";
+/// How SQL reads a name: by these keywords, which a stored expression holds as these nodes.
+struct NameSource {
+    keywords: &'static str,
+    nodes: &'static str,
+    /// Whether a `SECURITY DEFINER` function sees it too.
+    reaches_definer: bool,
+}
 
-/// Lists the policies and views that apply to the role `$1` and read a name that matches `$2`. Each comes with whether it
-/// certainly differs for the two users `$3`: it is a policy that looks nothing up, and that either names only one of them
-/// or compares the name with something other than a literal.
-const NAME_READERS_QUERY: &str = r"WITH me AS (SELECT * FROM pg_roles WHERE rolname = $1),
-    reader(name, is_policy, source) AS (
-        SELECT format('policy %I on %s', polname, polrelid::regclass), true,
-                concat_ws(' ', pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid))
+const SESSION_USER: NameSource =
+    NameSource { keywords: "SESSION_USER", nodes: "SQLVALUEFUNCTION :op 12 ", reaches_definer: true };
+const CURRENT_USER: NameSource = NameSource {
+    keywords: "CURRENT_USER|CURRENT_ROLE",
+    nodes: "SQLVALUEFUNCTION :op (9|10|11) ",
+    reaches_definer: false,
+};
+
+/// Lists the policies and views that apply to the role `$1` and read a name, each with its source and with the functions
+/// through which it does. A function that only calls such a function has no body here.
+///
+/// Printing an expression waits for a lock on its table, so only those are printed that read the name.
+const NAME_READERS_QUERY: &str = r"WITH RECURSIVE me AS (SELECT * FROM pg_roles WHERE rolname = $1),
+    routine AS (SELECT * FROM pg_proc WHERE oid >= 16384 AND prokind = 'f' AND ($4 OR NOT prosecdef)),
+    helper(oid, name, body) AS (
+        SELECT oid, proname::text, CASE WHEN prosrc = '' THEN pg_get_functiondef(oid) ELSE prosrc END FROM routine
+            WHERE prosrc ~* ('\m(' || $2::text || ')\M') OR prosrc = '' AND to_jsonb(routine) ->> 'prosqlbody' ~ $3
+        UNION SELECT routine.oid, proname::text, NULL FROM routine, helper
+            WHERE routine.oid <> helper.oid AND strpos(lower(prosrc), lower(helper.name) || '(') > 0),
+    reader(name, policy, relation, tree) AS (
+        SELECT format('policy %I on %s', polname, polrelid::regclass), pg_policy.oid, polrelid, concat(polqual, polwithcheck)
             FROM me, pg_policy JOIN pg_class ON pg_class.oid = polrelid
             WHERE relrowsecurity AND NOT rolsuper AND NOT rolbypassrls
                 AND (relforcerowsecurity OR NOT pg_has_role(me.oid, relowner, 'USAGE'))
                 AND has_any_column_privilege(me.oid, polrelid, 'SELECT, INSERT, UPDATE')
                 AND EXISTS (SELECT FROM unnest(polroles) AS it WHERE it = 0 OR pg_has_role(me.oid, it, 'USAGE'))
-        UNION ALL SELECT 'view ' || pg_class.oid::regclass, false, pg_get_viewdef(pg_class.oid)
-            FROM me, pg_class
-            WHERE relkind = 'v' AND pg_class.oid >= 16384 AND relnamespace <> coalesce(to_regnamespace('information_schema')::oid, 0)
-                AND has_any_column_privilege(me.oid, pg_class.oid, 'SELECT'))
-    SELECT name, is_policy AND source !~ '\mSELECT\M'
-            AND (SELECT NOT bool_and(is_named) AND (bool_or(is_named)
-                    OR regexp_replace(source, '= (''|ANY)|''(::\w+)? =', '', 'g') ~ ('= \(?' || $2::text || '\M|\m' || $2 || '(\)::\w+)? ='))
-                FROM (SELECT strpos(source, quote_literal(it)) > 0 FROM unnest($3::text[]) AS it) AS users(is_named))
-        FROM reader WHERE regexp_replace(source, 'pg_has_role\(\(?\w+', '', 'g') ~ ('\m' || $2 || '\M') ORDER BY 1";
+        UNION ALL SELECT 'view ' || ev_class::regclass, NULL, ev_class, ev_action::text
+            FROM me, pg_rewrite JOIN pg_class ON pg_class.oid = ev_class
+            WHERE relkind = 'v' AND ev_type = '1' AND ev_class >= 16384
+                AND relnamespace <> coalesce(to_regnamespace('information_schema')::oid, 0)
+                AND has_any_column_privilege(me.oid, ev_class, 'SELECT'))
+    SELECT name, policy IS NOT NULL, CASE WHEN policy IS NULL THEN pg_get_viewdef(relation)
+            ELSE (SELECT concat_ws(' ', pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid))
+                FROM pg_policy WHERE oid = policy) END, coalesce(functions, '{}'), coalesce(bodies, '{}')
+        FROM reader, LATERAL (SELECT array_agg(helper.name) AS functions, array_agg(body) AS bodies
+            FROM helper WHERE strpos(tree, ':funcid ' || helper.oid || ' ') > 0) AS called
+        WHERE tree ~ $3 OR functions IS NOT NULL ORDER BY 1";
 
 const LOST_MAPPINGS_QUERY: &str = "SELECT quote_ident(srvname) FROM pg_user_mappings AS own WHERE usename = $1 \
     AND NOT EXISTS (SELECT FROM pg_user_mappings WHERE srvid = own.srvid AND usename = $2) ORDER BY 1";
@@ -48,7 +72,7 @@ impl NameCheck<'_> {
         let advice =
             "use `current_user` there and let both users act as one role, or use the strategy `single-user`";
         self.check_readers(
-            SESSION_USER,
+            &SESSION_USER,
             &format!("`session_user`, which changes with every rotation: {advice}"),
         )
         .await
@@ -57,7 +81,7 @@ impl NameCheck<'_> {
     /// For users that act as different roles. `fix` makes them act as one.
     pub async fn check_role_name(&self, next_role: &str, fix: &str) -> Result<Vec<PreflightIssue>, Fault> {
         let mut issues =
-            self.check_readers(CURRENT_USER, "`current_user`, which changes with every rotation").await?;
+            self.check_readers(&CURRENT_USER, "`current_user`, which changes with every rotation").await?;
         let servers = query(self.session, LOST_MAPPINGS_QUERY, &[&self.role, &next_role]).await?;
         if !servers.is_empty() {
             issues.push(PreflightIssue::blocking(format!(
@@ -70,12 +94,27 @@ impl NameCheck<'_> {
         Ok(issues.into_iter().map(|issue| issue.with_fix(fix)).collect())
     }
 
-    async fn check_readers(&self, pattern: &str, description: &str) -> Result<Vec<PreflightIssue>, Fault> {
-        let rows =
-            query(self.session, NAME_READERS_QUERY, &[&self.role, &pattern, &&self.usernames[..]]).await?;
-        let (certain, possible): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.get(1));
-        let describe = |rows: Vec<&tokio_postgres::Row>, verb: &str| {
-            let names = summarize_objects(rows.iter().map(|row| row.get(0)).collect());
+    async fn check_readers(
+        &self,
+        name: &NameSource,
+        description: &str,
+    ) -> Result<Vec<PreflightIssue>, Fault> {
+        let NameSource { keywords, nodes, reaches_definer } = name;
+        let readers =
+            query(self.session, NAME_READERS_QUERY, &[&self.role, keywords, nodes, reaches_definer]).await?;
+        let (mut certain, mut possible) = (Vec::new(), Vec::new());
+        for row in &readers {
+            let functions = Vec::from_iter(
+                row.get::<_, Vec<&str>>(3).into_iter().zip(row.get::<_, Vec<Option<&str>>>(4)),
+            );
+            match classify(row.get(2), &functions, keywords, self.usernames) {
+                NameDependence::Certain if row.get(1) => certain.push(row.get(0)),
+                NameDependence::Certain | NameDependence::Possible => possible.push(row.get(0)),
+                NameDependence::Unrelated => {}
+            }
+        }
+        let describe = |rows: Vec<String>, verb: &str| {
+            let names = summarize_objects(rows.clone());
             (!rows.is_empty()).then(|| format!("in the database `{}`, the two users {verb} different rows, because of {names}. That reads {description}", self.database))
         };
         let blocking = describe(certain, "see").map(PreflightIssue::blocking);

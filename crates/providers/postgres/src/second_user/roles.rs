@@ -27,13 +27,17 @@ pub async fn check(
     if from.can_replicate && !to.can_replicate {
         issues.push(missing_attribute_issue(&from.name, &to.name, "REPLICATION"));
     }
-    if to.connection_limit >= 0 && (from.connection_limit < 0 || to.connection_limit < from.connection_limit)
-    {
+    Ok(issues)
+}
+
+pub fn check_connection_limit(UserSwitch { from, to }: UserSwitch<'_>) -> Option<PreflightIssue> {
+    let is_lower = to.connection_limit >= 0
+        && (from.connection_limit < 0 || to.connection_limit < from.connection_limit);
+    is_lower.then(|| {
         let message = format!("`{}` has a lower connection limit than `{}`", to.name, from.name);
         let fix = format!("ALTER ROLE {} CONNECTION LIMIT {}", to.quoted_name(), from.connection_limit);
-        issues.push(PreflightIssue::refused(message).with_fix(fix));
-    }
-    Ok(issues)
+        PreflightIssue::refused(message).with_fix(fix)
+    })
 }
 
 /// A setting that only the next user has changes the application's behaviour as much as one that it lacks.

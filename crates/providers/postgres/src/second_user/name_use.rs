@@ -1,0 +1,101 @@
+//! Judges from its SQL whether a policy or a view gives different results for two user names.
+
+use regex::Regex;
+
+/// Stands for the user's name in simplified SQL.
+const NAME: &str = "THE_NAME";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NameDependence {
+    Unrelated,
+    /// It looks the name up or takes a part of it, which may give the same for both users.
+    Possible,
+    /// It names only one of the users, or compares the whole name with something other than a literal.
+    Certain,
+}
+
+/// `functions` are those that `source` calls and that read the name, with their bodies if they read it themselves.
+pub fn classify(
+    source: &str,
+    functions: &[(&str, Option<&str>)],
+    keywords: &str,
+    usernames: &[String; 2],
+) -> NameDependence {
+    // `USER` is a keyword only as the server prints it.
+    let keywords = if keywords.contains("CURRENT_USER") {
+        format!("{keywords}|(?-i:USER)")
+    } else {
+        keywords.to_owned()
+    };
+    let mut sql = source.to_owned();
+    for (function, body) in functions {
+        let Some(body) = body.map(|body| simplify(body, &keywords)) else { continue };
+        let returns_name = format!(
+            r"(?is)^(create .*?|\s*(begin)?)\s*(select|return)\s+{NAME}( as \S+?)?[\s;]*(end[\s;]*)?$"
+        );
+        if pattern(&returns_name).is_match(&body) {
+            let call = format!(r#"[\w".]*\b{}"?\(\)"#, regex::escape(function));
+            sql = pattern(&call).replace_all(&sql, NAME).into_owned();
+        } else {
+            sql = format!("{sql} {body}");
+        }
+    }
+    let sql = simplify(&sql, &keywords);
+    let is_indirect = functions.iter().any(|(_, body)| body.is_none());
+    let named = usernames.iter().filter(|name| sql.contains(&format!("'{name}'"))).count();
+    let without_literals = pattern(r"= ('|ANY)|' =").replace_all(&sql, "");
+    let is_compared = pattern(&format!(r"=\s*{NAME}|{NAME}\s*=")).is_match(&without_literals);
+    if !sql.contains(NAME) && !is_indirect {
+        NameDependence::Unrelated
+    } else if sql.contains(NAME)
+        && !pattern(r"(?i)\bfrom\b").is_match(&sql)
+        && (named == 1 || named == 0 && is_compared)
+    {
+        NameDependence::Certain
+    } else {
+        NameDependence::Possible
+    }
+}
+
+/// Replaces the keywords with [`NAME`], and removes whatever around it keeps two names apart. A test of a role's
+/// membership does not count as reading the name.
+fn simplify(sql: &str, keywords: &str) -> String {
+    let sql = pattern(&format!(r#"(?i)(^|[^\w"])({keywords})\b"#)).replace_all(sql, format!("${{1}}{NAME}"));
+    let mut sql = pattern(r"::\w+( varying)?").replace_all(&sql, "").into_owned();
+    let wrapped = pattern(&format!(r"(?i)(^|\W)(lower|upper|btrim)?\(\s*(select )?{NAME}( as [^()]+)?\s*\)"));
+    while wrapped.is_match(&sql) {
+        sql = wrapped.replace_all(&sql, format!("${{1}}{NAME}")).into_owned();
+    }
+    sql.replace(&format!("pg_has_role({NAME}"), "")
+}
+
+fn pattern(text: &str) -> Regex {
+    Regex::new(text).expect("the patterns are fixed, and names in them are escaped")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{NameDependence::*, *};
+
+    #[test]
+    fn only_a_comparison_of_the_whole_name_is_certain() {
+        for (source, body, expected) in [
+            ("(author = SESSION_USER)", None, Certain),
+            ("(author = lower((SESSION_USER)::text))", None, Certain),
+            ("(author = ( SELECT SESSION_USER AS \"session_user\"))", None, Certain),
+            ("(SESSION_USER = 'app_a'::name)", None, Certain),
+            ("(author = auth.me())", Some("select session_user::text"), Certain),
+            ("(author = me())", Some("\nBEGIN RETURN lower(session_user); END "), Certain),
+            ("me(author)", Some("select $1 = session_user"), Certain),
+            ("(me() = 'etl'::text)", Some("select session_user"), Possible),
+            ("(tenant = me())", Some("select tenant from users where name = session_user"), Possible),
+            ("(tenant = split_part((SESSION_USER)::text, '_'::text, 1))", None, Possible),
+            ("(SESSION_USER = ANY (ARRAY['app_a'::name, 'app_b'::name]))", None, Possible),
+            ("pg_has_role(SESSION_USER, 'readers'::name, 'MEMBER'::text)", None, Unrelated),
+        ] {
+            let functions = Vec::from_iter(body.map(|body| ("me", Some(body))));
+            let found = classify(source, &functions, "SESSION_USER", &["app_a".into(), "app_b".into()]);
+            assert_eq!(found, expected, "{source}");
+        }
+    }
+}
