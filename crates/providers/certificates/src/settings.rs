@@ -56,7 +56,7 @@ pub struct CertificateSettings {
     pub addresses: Vec<Endpoint>,
     pub server_name: ServerName<'static>,
     pub handshake_timeout: Duration,
-    key_type: String,
+    pub(crate) key_type: String,
 }
 
 impl CertificateSettings {

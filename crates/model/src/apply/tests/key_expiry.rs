@@ -230,7 +230,8 @@ fn fifty_renewals_go_on_although_a_consumer_is_dead() {
         }
         let next_expiry = machine.now.plus(Span::hours(168));
         publish(&mut machine, id, Some(next_expiry));
-        let live = machine.state.versions_of(&name("orders-db")).filter(|version| version.state.is_live());
+        let credential = name("orders-db");
+        let live = machine.state.versions_of(&credential).filter(|version| version.state.is_live());
         assert_eq!(Vec::from_iter(live.map(|version| version.number)), [number, number + 1]);
     }
 }
