@@ -27,6 +27,8 @@ type Client struct {
 	// options is a pointer so that printing a Client does not print the token.
 	options *Options
 	http    *http.Client
+	// certificate is nil without a client certificate.
+	certificate *clientCertificate
 	// preferred is the index of the address that is tried first.
 	preferred atomic.Int64
 }
@@ -55,7 +57,11 @@ func NewClient(options Options) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	tlsConfig, err := options.tlsConfig()
+	var certificate *clientCertificate
+	if options.ClientCertFile != "" {
+		certificate = &clientCertificate{file: options.ClientCertFile, keyFile: options.ClientKeyFile}
+	}
+	tlsConfig, err := options.tlsConfig(certificate)
 	if err != nil {
 		return nil, err
 	}
@@ -69,7 +75,8 @@ func NewClient(options Options) (*Client, error) {
 	}
 	// Nodes never redirect, and following a redirect could send a secret elsewhere.
 	refuseRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	return &Client{options: &options, http: &http.Client{Transport: transport, CheckRedirect: refuseRedirect}}, nil
+	client := &http.Client{Transport: transport, CheckRedirect: refuseRedirect}
+	return &Client{options: &options, http: client, certificate: certificate}, nil
 }
 
 // Close closes the client's idle connections.

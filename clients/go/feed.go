@@ -56,6 +56,7 @@ func (c *Client) newFeed(instance string) (*feed, error) {
 
 // fetch returns the updates that follow the last call of advance, which may be none.
 func (f *feed) fetch(ctx context.Context, wait time.Duration) ([]Update, error) {
+	f.client.renewCertificateIfDue(ctx)
 	request := Request{Method: http.MethodGet, Path: "/v1/feed/snapshot", Header: f.header}
 	if f.needsSnapshot {
 		var snapshot Snapshot

@@ -33,6 +33,7 @@ type Options struct {
 	// CACertFile holds the cluster's CA certificate (REVOLVE_CACERT). The default is the system's trust store.
 	CACertFile string
 	// ClientCertFile holds the client certificate, and is read again for each connection (REVOLVE_CLIENT_CERT).
+	// A client that follows the feed renews it.
 	ClientCertFile string
 	// ClientKeyFile holds that certificate's key (REVOLVE_CLIENT_KEY). The default is ClientCertFile.
 	ClientKeyFile string
@@ -91,7 +92,7 @@ func (o Options) currentToken() (string, error) {
 	return token, nil
 }
 
-func (o Options) tlsConfig() (*tls.Config, error) {
+func (o Options) tlsConfig(certificate *clientCertificate) (*tls.Config, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	if o.CACertFile != "" {
 		pem, err := os.ReadFile(o.CACertFile)
@@ -103,17 +104,10 @@ func (o Options) tlsConfig() (*tls.Config, error) {
 			return nil, invalidOptions("check REVOLVE_CACERT", "`%s` holds no PEM certificate", o.CACertFile)
 		}
 	}
-	if o.ClientCertFile == "" {
+	if certificate == nil {
 		return config, nil
 	}
-	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-		certificate, err := tls.LoadX509KeyPair(o.ClientCertFile, o.ClientKeyFile)
-		if err != nil {
-			remedy := "check REVOLVE_CLIENT_CERT and REVOLVE_CLIENT_KEY"
-			return nil, invalidOptions(remedy, "failed to load the client certificate: %v", err)
-		}
-		return &certificate, nil
-	}
+	config.GetClientCertificate = certificate.load
 	_, err := config.GetClientCertificate(nil)
 	return config, err
 }

@@ -1,11 +1,10 @@
 /** What Node and Deno add: files, environment variables, and certificates of your own. */
 import { open, readFile, rename, stat } from "node:fs/promises";
-import { Agent, request as send } from "node:https";
 import process from "node:process";
-import { text } from "node:stream/consumers";
 import { Client } from "./client.js";
+import { fetchWith } from "./node-tls.js";
 import type { Place } from "./place.js";
-import { type Fetch, invalid, type TokenSource } from "./transport.js";
+import { invalid, type TokenSource } from "./transport.js";
 
 export * from "./index.js";
 
@@ -87,48 +86,4 @@ async function readSecret(path: string): Promise<string> {
   const content = await readFile(path);
   // PowerShell writes UTF-16 with a byte order mark.
   return new TextDecoder(content[0] === 0xff && content[1] === 0xfe ? "utf-16le" : "utf-8").decode(content);
-}
-
-/** The files of a TLS connection. */
-interface Certificates {
-  ca: string | undefined;
-  cert: string | undefined;
-  key: string | undefined;
-}
-
-/** A `fetch` with certificates of its own, which the global one cannot have. */
-function fetchWith(files: Certificates): Fetch {
-  const agent = new Agent({ keepAlive: true });
-  return async (url, init) => {
-    if (url.startsWith("http:")) {
-      return fetch(url, init);
-    }
-    // Read each time, because certificates are renewed in their files.
-    const [ca, cert, key] = await Promise.all([files.ca, files.cert, files.key].map(readCertificate));
-    const headers = Object.fromEntries(new Headers(init.headers));
-    const method = init.method ?? "GET";
-    return new Promise((resolve, reject) => {
-      const options = { agent, ca, cert, key, headers, method, ...(init.signal && { signal: init.signal }) };
-      const request = send(url, options, async (response) => {
-        try {
-          const status = response.statusCode ?? 0;
-          const body = await text(response);
-          const retryAfter = response.headers["retry-after"] ?? "";
-          resolve(new Response(status === 204 ? null : body, { status, headers: { "retry-after": retryAfter } }));
-        } catch (error) {
-          reject(error);
-        }
-      });
-      request.on("error", reject);
-      request.end(init.body);
-    });
-  };
-}
-
-async function readCertificate(path: string | undefined): Promise<Buffer | undefined> {
-  try {
-    return path === undefined ? undefined : await readFile(path);
-  } catch (error) {
-    throw invalid(`a certificate cannot be read: ${error}`, "see REVOLVE_CACERT and REVOLVE_CLIENT_CERT");
-  }
 }

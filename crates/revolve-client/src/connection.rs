@@ -13,6 +13,7 @@ use std::{
 use api::MESSAGE_BYTES;
 use secrecy::ExposeSecret;
 use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{
     Code, Request, Response, Status,
     metadata::{Ascii, MetadataValue},
@@ -20,7 +21,8 @@ use tonic::{
 };
 
 use crate::{
-    Error, Options, OptionsError, ReceiptStage, WorkloadLogin,
+    ClientCertificate, Error, Options, OptionsError, ReceiptStage, WorkloadLogin,
+    certificate::RenewableCertificate,
     transport::NodeTransport,
     v1::{
         AcknowledgeRequest, LeaveInstanceRequest, RevisionRange, TakeTurnRequest, WatchRequest,
@@ -42,6 +44,7 @@ pub struct Client {
 
 struct ClientInner {
     nodes: Vec<Node>,
+    certificate: Option<Arc<RenewableCertificate>>,
     /// The index of the node that responded last.
     preferred: AtomicUsize,
     authorization: Option<MetadataValue<Ascii>>,
@@ -84,8 +87,9 @@ impl Client {
     /// # Errors
     /// [`Error::Options`] when an address, the CA certificate or the token cannot be used.
     pub fn connect(options: Options) -> Result<Self, Error> {
-        let nodes = options
-            .checked_addresses()?
+        let addresses = options.checked_addresses()?;
+        let certificate = addresses.iter().find_map(|address| address.certificate.clone());
+        let nodes = addresses
             .into_iter()
             .zip(&options.addresses)
             .map(|(checked, address)| Node {
@@ -96,6 +100,7 @@ impl Client {
         let authorization = options.token.as_ref().map(bearer_header).transpose()?;
         let inner = ClientInner {
             nodes,
+            certificate,
             preferred: AtomicUsize::new(0),
             authorization,
             plaintext_address: options.plaintext_address().cloned(),
@@ -117,6 +122,19 @@ impl Client {
     #[must_use]
     pub fn workload_login(&self) -> Option<&WorkloadLogin> {
         self.login.as_deref()
+    }
+
+    /// Returns the client certificate. A running [`crate::Subscriber`] renews it in memory in the last third of its
+    /// lifetime, so a program should save this one regularly for its next start.
+    #[must_use]
+    pub fn certificate(&self) -> Option<ClientCertificate> {
+        self.inner.certificate.as_ref().map(|certificate| certificate.pem())
+    }
+
+    /// Starts the task that renews the client certificate, if there is one.
+    pub(crate) fn start_certificate_renewal(&self) -> Option<AbortOnDropHandle<()>> {
+        let renewal = self.inner.certificate.clone()?.keep_renewed(self.clone());
+        Some(AbortOnDropHandle::new(tokio::spawn(renewal)))
     }
 
     /// Acknowledges events for the token's consumer. Success means that a quorum has committed the acknowledgement, and

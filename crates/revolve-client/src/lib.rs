@@ -25,6 +25,7 @@
 
 mod admin;
 mod approval;
+mod certificate;
 mod connection;
 mod error;
 mod gate;

@@ -13,6 +13,8 @@ use rustls::{
 };
 use secrecy::{ExposeSecret as _, SecretString};
 
+use crate::certificate::RenewableCertificate;
+
 /// Default of [`Options::timeout`].
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default of [`Options::connect_timeout`].
@@ -58,6 +60,8 @@ pub(crate) struct NodeAddress {
     /// The name that the server's certificate must have, and the TLS configuration; none for plain text.
     pub(crate) tls: Option<(ServerName<'static>, Arc<ClientConfig>)>,
     /// The timeout for connecting, including the TLS handshake.
+    /// The client certificate, which all addresses share.
+    pub(crate) certificate: Option<Arc<RenewableCertificate>>,
     pub(crate) connect_timeout: Duration,
 }
 
@@ -102,7 +106,8 @@ impl Options {
         if self.addresses.is_empty() {
             return Err(OptionsError::NoAddress);
         }
-        self.addresses.iter().map(|address| self.checked_address(address)).collect()
+        let mut certificate = None;
+        self.addresses.iter().map(|address| self.checked_address(address, &mut certificate)).collect()
     }
 
     /// Returns the first address at which a token could be read on the network, unless that is allowed.
@@ -113,7 +118,11 @@ impl Options {
             .find(|address| !self.insecure_plaintext && address.parse().is_ok_and(is_exposed))
     }
 
-    fn checked_address(&self, address: &str) -> Result<NodeAddress, OptionsError> {
+    fn checked_address(
+        &self,
+        address: &str,
+        certificate: &mut Option<Arc<RenewableCertificate>>,
+    ) -> Result<NodeAddress, OptionsError> {
         let invalid = || OptionsError::Address { address: address.to_owned() };
         let uri: Uri = address.parse().map_err(|_| invalid())?;
         let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(invalid)?;
@@ -125,8 +134,8 @@ impl Options {
         if self.token.is_some() && self.plaintext_address().is_some_and(|exposed| exposed == address) {
             return Err(OptionsError::Plaintext { address: address.to_owned() });
         }
-        let tls = tls.then(|| self.tls_config(address, host)).transpose()?;
-        Ok(NodeAddress { uri, tls, connect_timeout: self.connect_timeout })
+        let tls = tls.then(|| self.tls_config(address, host, certificate)).transpose()?;
+        Ok(NodeAddress { uri, tls, certificate: certificate.clone(), connect_timeout: self.connect_timeout })
     }
 
     /// Returns the name that the server's certificate must have, and the TLS configuration.
@@ -134,6 +143,7 @@ impl Options {
         &self,
         address: &str,
         host: &str,
+        shared: &mut Option<Arc<RenewableCertificate>>,
     ) -> Result<(ServerName<'static>, Arc<ClientConfig>), OptionsError> {
         let name = self.server_name.as_deref().unwrap_or_else(|| without_brackets(host)).to_owned();
         let name =
@@ -144,11 +154,12 @@ impl Options {
             .with_safe_default_protocol_versions()
             .map_err(|source| OptionsError::Ca { source })?
             .with_root_certificates(roots);
-        let mut config = match &self.certificate {
-            Some(certificate) => certificate
-                .parse_pem()
-                .and_then(|(chain, key)| config.with_client_auth_cert(chain, key))
-                .map_err(|source| OptionsError::Certificate { source })?,
+        if let (None, Some(pem)) = (&shared, &self.certificate) {
+            let parsed = RenewableCertificate::new(pem.clone());
+            *shared = Some(Arc::new(parsed.map_err(|source| OptionsError::Certificate { source })?));
+        }
+        let mut config = match shared.clone() {
+            Some(certificate) => config.with_client_cert_resolver(certificate),
             None => config.with_no_client_auth(),
         };
         config.alpn_protocols = vec![ALPN.to_vec()];
@@ -157,7 +168,9 @@ impl Options {
 }
 
 impl ClientCertificate {
-    fn parse_pem(&self) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), rustls::Error> {
+    pub(crate) fn parse_pem(
+        &self,
+    ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), rustls::Error> {
         let key = PrivateKeyDer::from_pem_slice(self.key.expose_secret().as_bytes()).map_err(pem_error)?;
         Ok((parse_certificates(&self.certificate)?, key))
     }

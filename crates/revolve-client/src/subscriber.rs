@@ -10,6 +10,7 @@ use std::{
 use backoff::{ExponentialBackoffBuilder, backoff::Backoff as _};
 use futures::{FutureExt as _, Stream, stream};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Streaming, metadata::AsciiMetadataValue};
 
 use crate::{
@@ -90,6 +91,7 @@ pub struct Subscriber {
     gap_at: Option<u64>,
     /// The error that ended the last batch, which the next call returns.
     pending_error: Option<Error>,
+    certificate_renewal: Option<AbortOnDropHandle<()>>,
 }
 
 /// The progress of a subscriber, which can be read while the subscriber waits. Clones share the same state.
@@ -199,6 +201,7 @@ impl Subscriber {
             last_contact: now,
             gap_at: None,
             pending_error: None,
+            certificate_renewal: None,
         }
     }
 
@@ -360,6 +363,9 @@ impl Subscriber {
             Ok(stream) => {
                 self.progress.lock().connections += 1;
                 self.stream = Some(stream);
+                if self.certificate_renewal.is_none() {
+                    self.certificate_renewal = self.client.start_certificate_renewal();
+                }
                 Ok(())
             }
             Err(error) => self.retry_or_fail(error),

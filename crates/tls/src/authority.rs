@@ -21,7 +21,8 @@ use rustls::{
 };
 use time::OffsetDateTime;
 use x509_parser::{
-    certification_request::X509CertificationRequest, pem::parse_x509_pem, prelude::FromDer as _,
+    certificate::X509Certificate, certification_request::X509CertificationRequest, pem::parse_x509_pem,
+    prelude::FromDer as _,
 };
 use zeroize::Zeroizing;
 
@@ -177,6 +178,19 @@ impl Authority {
         clock: &CertificateClock,
     ) -> Result<String, TlsError> {
         Ok(self.sign_public_key(&verified_public_key(request)?, leaf, serial, clock)?.pem())
+    }
+
+    /// Issues a certificate for the key of another one. The caller must have seen a proof of that key.
+    pub fn sign_again(
+        &self,
+        certificate: &CertificateDer<'_>,
+        leaf: &CertificateSpec,
+        serial: &[u8],
+        clock: &CertificateClock,
+    ) -> Result<String, TlsError> {
+        let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| TlsError::InvalidCertificate)?;
+        let key = SubjectPublicKeyInfo::from_der(parsed.public_key().raw)?;
+        Ok(self.sign_public_key(&key, leaf, serial, clock)?.pem())
     }
 
     fn sign_public_key(

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use api::v1::{self, peer_client::PeerClient};
-use client::{CertificateProblem, Client, Error};
+use client::{CertificateProblem, Client, Error, SubscribeOptions};
 use harness::certificates::{Authorities, connector, now, send_plaintext};
-use harness::{Cluster, Setup, eventually};
+use harness::{Cluster, Setup, eventually, stage::SingleNode};
 use tls::{AuthorityKind, CertificateInfo, parse_certificate};
 use tonic::Code;
 use tonic::transport::Endpoint;
@@ -191,6 +191,25 @@ async fn a_connection_does_not_outlive_its_certificate() {
         .expect("the connection must be closed");
     assert!(now() > parse_certificate(&expired.certificate).unwrap().not_after, "closed before the expiry");
     write(&cluster.admin(), "goes-on").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_subscriber_renews_its_certificate_and_outlives_the_first() {
+    let node = SingleNode::init();
+    let _process = node.start("").await;
+    node.run("revolve certificate issue app --out app --ttl 12s");
+    node.run("cp app/app.pem admin.pem; cp app/app.key admin.key");
+    let client = node.admin();
+    let options =
+        SubscribeOptions { all: true, heartbeat: Duration::from_secs(1), ..SubscribeOptions::default() };
+    let mut feed = client.subscribe(options);
+    // The node closes the first connection when its certificate expires.
+    while feed.progress().connections() < 2 {
+        tokio::time::timeout(WITHIN, feed.next()).await.unwrap().unwrap();
+    }
+    assert!(node.try_run("revolve token list").is_err());
+    std::fs::write(node.path("admin.pem"), client.certificate().unwrap().certificate).unwrap();
+    node.run("revolve token list");
 }
 
 #[tokio::test]

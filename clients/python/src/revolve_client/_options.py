@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TypeAlias
 from urllib.parse import urlsplit
 
+from ._certificate import ClientCertificate
 from ._error import RevolveError
 
 StrPath: TypeAlias = "str | os.PathLike[str]"
@@ -28,6 +29,7 @@ class Options:
     cacert: Path | None
     client_cert: Path | None
     client_key: Path | None
+    certificate: ClientCertificate | None = field(repr=False)
 
     @classmethod
     def read(  # noqa: PLR0913
@@ -45,13 +47,16 @@ class Options:
             token, token_file = _variable("REVOLVE_TOKEN"), _variable("REVOLVE_TOKEN_FILE")
         addr = addr or _variable("REVOLVE_ADDR") or DEFAULT_ADDRESS
         addresses = addr.split(",") if isinstance(addr, str) else addr
+        cert_file = _path(client_cert or _variable("REVOLVE_CLIENT_CERT"))
+        key_file = _path(client_key or _variable("REVOLVE_CLIENT_KEY"))
         options = cls(
             addresses=tuple(_checked_address(address.strip()) for address in addresses),
             token=token,
             token_file=_path(token_file),
             cacert=_path(cacert or _variable("REVOLVE_CACERT")),
-            client_cert=_path(client_cert or _variable("REVOLVE_CLIENT_CERT")),
-            client_key=_path(client_key or _variable("REVOLVE_CLIENT_KEY")),
+            client_cert=cert_file,
+            client_key=key_file,
+            certificate=None if cert_file is None else ClientCertificate(cert_file, key_file),
         )
         options.authorization()
         return options
@@ -78,10 +83,10 @@ class Options:
 
     def load_client_certificate(self, context: ssl.SSLContext) -> None:
         """Use the client certificate that is in its file now, for new connections."""
-        if self.client_cert is None:
+        if self.certificate is None:
             return
         try:
-            context.load_cert_chain(self.client_cert, self.client_key)
+            self.certificate.load_into(context)
         except OSError as error:
             files = f"look at `{self.client_cert}` and `{self.client_key}`"
             raise _invalid(f"the client certificate or its key cannot be used: {error}", files) from error

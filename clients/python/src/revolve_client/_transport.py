@@ -45,6 +45,7 @@ class Transport:
 
     def _send(self, request: Request) -> Answer | RevolveError:
         time.sleep(request.delay)
+        self.run(_maintain_access(request, self._options))
         try:
             response = self._http.request(**_arguments(request, self._options))
         except httpx.HTTPError as error:
@@ -80,11 +81,18 @@ class AsyncTransport:
 
     async def _send(self, request: Request) -> Answer | RevolveError:
         await asyncio.sleep(request.delay)
+        await self.run(_maintain_access(request, self._options))
         try:
             response = await self._http.request(**_arguments(request, self._options))
         except httpx.HTTPError as error:
             return _explain(error, request, self._options, self._tls)
         return Answer(response.status_code, response.content, response.headers.get("retry-after", ""))
+
+
+def _maintain_access(request: Request, options: Options) -> Steps[None]:
+    """Renew the client certificate before a poll of the feed, which every long-running mode makes."""
+    if options.certificate is not None and request.path == "/v1/feed":
+        yield from options.certificate.renew_if_due(request.server)
 
 
 def _connection(options: Options, tls: ssl.SSLContext) -> dict[str, Any]:

@@ -34,6 +34,8 @@ document! {
         expires: Timestamp = expires_ms,
         certificate: String = certificate_pem,
         ca: String = ca_pem,
+        /// After a renewal without a signing request: when to ask again
+        check_after_seconds: Option<u32>,
     }
 }
 

@@ -36,6 +36,15 @@ use crate::{
 
 /// `h2` for gRPC, and `http/1.1` for browsers and Prometheus.
 const ALPN: [&str; 2] = ["h2", "http/1.1"];
+/// The key for a new client certificate.
+#[derive(Clone, Copy, Debug)]
+pub enum ClientKey<'a> {
+    /// That of a signing request, as PEM.
+    Requested(&'a str),
+    /// That of the certificate with which the client has connected.
+    Presented(&'a tls::CertificateChain),
+}
+
 /// Maximum wait between expiry checks, because the clock may be corrected.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RENEWAL_RETRY: Duration = Duration::from_secs(5);
@@ -142,7 +151,7 @@ impl ClientPortTls {
     pub fn sign_client_certificate(
         &self,
         root: &RootKey,
-        request: &str,
+        key: ClientKey<'_>,
         name: &str,
         serial: &[u8],
         lifetime: Duration,
@@ -154,7 +163,12 @@ impl ClientPortTls {
             client_auth: true,
             lifetime,
         };
-        authority(root)?.sign(request, &leaf, serial, &self.0.clock)
+        match key {
+            ClientKey::Requested(request) => authority(root)?.sign(request, &leaf, serial, &self.0.clock),
+            ClientKey::Presented(chain) => {
+                authority(root)?.sign_again(&chain.leaf, &leaf, serial, &self.0.clock)
+            }
+        }
     }
 
     /// When the server certificate expires, or `None` if the port uses plain text.

@@ -10,4 +10,5 @@ pub(crate) use authority::{authority, server_name};
 pub use client_certificate::{
     IssuedFiles, PkiError, TemporaryCertificate, issue_files, temporary_certificate, temporary_certificates,
 };
+pub(crate) use client_port::ClientKey;
 pub use endpoint::{EndpointError, TlsOptions, client_endpoint};

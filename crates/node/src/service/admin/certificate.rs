@@ -16,10 +16,17 @@ use model::{
 use workers::RootKey;
 
 use super::page;
-use crate::{error::CallError, keys::KeyError, pki::authority, service::call::ApiCall};
+use crate::{
+    error::CallError,
+    keys::KeyError,
+    pki::{ClientKey, authority},
+    service::call::ApiCall,
+};
 
 const DEFAULT_LIFETIME: Span = Span::days(90);
 const MAX_LIFETIME: Span = Span::days(398);
+/// An operator may replace a certificate with one that is due sooner.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 const MAX_REQUEST_PEM_BYTES: usize = 16 * 1_024;
 
 pub(crate) async fn issue_certificate(
@@ -33,7 +40,7 @@ pub(crate) async fn issue_certificate(
         let message = format!("a certificate's lifetime must be at least 1s and at most {MAX_LIFETIME}");
         return Err(CallError::refused(Code::OutOfRange, message));
     }
-    sign_and_record(call, name, &request.request_pem, lifetime, None).await
+    sign_and_record(call, name, ClientKey::Requested(&request.request_pem), lifetime, None).await
 }
 
 /// Issues a certificate with the same name and lifetime as the one that the caller presented, which stays valid.
@@ -52,7 +59,28 @@ pub(super) async fn renew_certificate(
     call.record_object("certificate", &info.name);
     let lifetime = Span(u64::try_from((info.not_after - info.not_before).as_millis()).unwrap_or(u64::MAX));
     let (name, renews) = (api::parse("name", &info.name)?, info.serial.parse().ok());
-    sign_and_record(call, name, &request.request_pem, lifetime.min(MAX_LIFETIME), renews).await
+    let lifetime = lifetime.min(MAX_LIFETIME);
+    if !request.request_pem.is_empty() {
+        return sign_and_record(call, name, ClientKey::Requested(&request.request_pem), lifetime, renews)
+            .await;
+    }
+    // Programs that send a signing request renew at half of the lifetime, and so come first.
+    let last_third = Duration::from_millis(lifetime.0 / 3);
+    let until_due =
+        info.not_after.saturating_sub(last_third).saturating_sub(Duration::from_millis(call.now().0));
+    let seconds = |wait: Duration| u32::try_from(wait.as_secs() + 1).unwrap_or(u32::MAX);
+    if !until_due.is_zero() {
+        return Ok(v1::IssueCertificateResponse {
+            certificate_pem: String::new(),
+            ca_pem: cluster_cas,
+            serial: info.serial,
+            expires_ms: u64::try_from(info.not_after.as_millis()).unwrap_or(u64::MAX),
+            check_after_seconds: seconds(until_due.min(MAX_CHECK_INTERVAL)),
+        });
+    }
+    let issued = sign_and_record(call, name, ClientKey::Presented(&presented.0), lifetime, renews).await?;
+    // By then, no connection with the old certificate is left to ask for another renewal.
+    Ok(v1::IssueCertificateResponse { check_after_seconds: seconds(last_third), ..issued })
 }
 
 #[allow(clippy::unused_async, reason = "all handlers have the same signature")]
@@ -76,11 +104,11 @@ fn active_root_key(call: &ApiCall, state: &State) -> Result<Arc<RootKey>, KeyErr
 async fn sign_and_record(
     call: &ApiCall,
     name: CertificateName,
-    request_pem: &str,
+    key: ClientKey<'_>,
     lifetime: Span,
     renews: Option<CertificateSerial>,
 ) -> Result<v1::IssueCertificateResponse, CallError> {
-    if request_pem.len() > MAX_REQUEST_PEM_BYTES {
+    if matches!(key, ClientKey::Requested(pem) if pem.len() > MAX_REQUEST_PEM_BYTES) {
         return Err(
             FieldError::new("request_pem", format!("is longer than {MAX_REQUEST_PEM_BYTES} bytes")).into()
         );
@@ -90,13 +118,8 @@ async fn sign_and_record(
     let port = &call.context.tls;
     let state = call.current_state().await?;
     let (root, renews) = (active_root_key(call, &state)?, renews.filter(|_| state.level() >= Level::FOURTH));
-    let signed = port.sign_client_certificate(
-        &root,
-        request_pem,
-        name.as_str(),
-        &bytes,
-        Duration::from_millis(lifetime.0),
-    );
+    let signed =
+        port.sign_client_certificate(&root, key, name.as_str(), &bytes, Duration::from_millis(lifetime.0));
     let certificate_pem = signed.map_err(|error| FieldError::new("request_pem", error.to_string()))?;
     let expires = call.now().plus(lifetime);
     // Record the certificate before returning it, so that every node can revoke it.
@@ -106,6 +129,7 @@ async fn sign_and_record(
         ca_pem: port.authorities_pem(),
         serial: serial.to_string(),
         expires_ms: expires.0,
+        check_after_seconds: 0,
     })
 }
 

@@ -57,6 +57,7 @@ final class Feed {
 
     /** Returns the next updates, or none. */
     List<? extends Update> poll(int maxWaitSeconds) throws InterruptedException {
+        transport.certificate.renewIfDue(transport);
         int waitSeconds = unacknowledged.isEmpty() ? maxWaitSeconds : 0;
         long start = System.nanoTime();
         FeedPage page;

@@ -5,6 +5,8 @@ import java.io.IOException;
 import java.net.http.HttpClient;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.nio.file.StandardCopyOption;
+import java.nio.file.StandardOpenOption;
 import java.security.GeneralSecurityException;
 import java.security.KeyFactory;
 import java.security.KeyStore;
@@ -15,6 +17,8 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Base64;
 import java.util.List;
+import java.util.UUID;
+import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import javax.net.ssl.KeyManager;
 import javax.net.ssl.KeyManagerFactory;
@@ -26,12 +30,17 @@ import javax.net.ssl.TrustManagerFactory;
 final class HttpClients {
     private static final Pattern PRIVATE_KEY = Pattern.compile("-----BEGIN PRIVATE KEY-----([^-]+)");
     private static final Pattern CERTIFICATE = Pattern.compile("-----BEGIN CERTIFICATE-----([^-]+)");
+    private static final Pattern CERTIFICATE_BLOCK = Pattern.compile(CERTIFICATE + "-----END CERTIFICATE-----");
 
     private final Path cacert;
     private final Path clientCert;
     private final Path clientKey;
     private List<String> loaded;
     private HttpClient client;
+    /** The last renewal of the client certificate, which stands in for the file while that holds {@link #replaced}. */
+    private String renewed;
+
+    private String replaced;
 
     HttpClients(ClientOptions options) {
         cacert = options.cacert;
@@ -41,7 +50,8 @@ final class HttpClients {
 
     synchronized HttpClient current() {
         try {
-            var pems = List.of(read(cacert), read(clientCert), read(clientKey));
+            var saved = read(clientCert);
+            var pems = List.of(read(cacert), saved.equals(replaced) ? renewed : saved, read(clientKey));
             if (!pems.equals(loaded)) {
                 var tls = SSLContext.getInstance("TLS");
                 tls.init(
@@ -60,6 +70,29 @@ final class HttpClients {
             throw RevolveException.invalidOptions(
                     "failed to load the certificates: " + error,
                     "check REVOLVE_CACERT, REVOLVE_CLIENT_CERT and REVOLVE_CLIENT_KEY");
+        }
+    }
+
+    boolean hasClientCertificate() {
+        return clientCert != null;
+    }
+
+    /** Puts a renewal in the place of the file's first certificate. The file may hold the key too. */
+    synchronized void storeClientCertificate(String pem) throws IOException, GeneralSecurityException {
+        var saved = read(clientCert);
+        if (!certificates(saved)[0].getPublicKey().equals(certificates(pem)[0].getPublicKey())) {
+            throw new GeneralSecurityException("its key was replaced");
+        }
+        renewed = CERTIFICATE_BLOCK.matcher(saved).replaceFirst(Matcher.quoteReplacement(pem.strip()));
+        replaced = saved;
+        var path = clientCert.toRealPath();
+        var temporary = path.resolveSibling(path.getFileName() + "." + UUID.randomUUID());
+        try {
+            Files.copy(path, temporary, StandardCopyOption.COPY_ATTRIBUTES);
+            Files.writeString(temporary, renewed, StandardOpenOption.TRUNCATE_EXISTING, StandardOpenOption.SYNC);
+            Files.move(temporary, path, StandardCopyOption.ATOMIC_MOVE);
+        } finally {
+            Files.deleteIfExists(temporary);
         }
     }
 

@@ -47,6 +47,7 @@ final class Transport {
     private static final long MAX_RETRY_AFTER_SECONDS = 60;
 
     final List<URI> nodes;
+    final CertificateRenewal certificate;
     private final String token;
     private final Path tokenFile;
     private final Duration timeout;
@@ -64,6 +65,7 @@ final class Transport {
         tokenFile = options.tokenFile;
         timeout = options.timeout;
         clients = new HttpClients(options);
+        certificate = new CertificateRenewal(clients);
         // Unusable files are reported at startup.
         clients.current();
         currentToken();
