@@ -55,6 +55,12 @@ mutations! {
     KeyUndistributed = "key-undistributed";
     /// A key is dropped while its tokens are still valid.
     TokenLifetimeSkipped = "token-lifetime-skipped";
+    /// A renewal waits for an earlier rotation, and gives up like any other.
+    RenewalWaits = "renewal-waits";
+    /// The replacement of a revoked value waits for a place that is broken.
+    PlaceBlocks = "place-blocks";
+    /// A failed instance halts only the rollout in which it has failed.
+    FailureForgotten = "failure-forgotten";
 }
 
 /// The environment variable that names the bug to activate when the process starts.

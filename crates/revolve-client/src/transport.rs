@@ -137,7 +137,7 @@ impl NodeConnector {
 
     /// Returns a tunnel if a proxy applies. Plain text never goes through the proxy, which could read the token.
     fn tunnel(&self) -> Option<Tunnel> {
-        let NodeAddress { uri, tls, connect_timeout } = &self.address;
+        let NodeAddress { uri, tls, connect_timeout, .. } = &self.address;
         let open = PROXY.get().filter(|_| tls.is_some())?;
         // The tunnel times out before the connection does, so that the error names the proxy.
         open(uri.host()?, uri.port_u16().unwrap_or(443), *connect_timeout * 3 / 4)
@@ -213,6 +213,7 @@ mod tests {
             .with_no_client_auth();
         // The server accepts connections and never responds.
         let address = NodeAddress {
+            certificate: None,
             uri: format!("https://127.0.0.1:{port}").parse().unwrap(),
             tls: Some(("node".try_into().unwrap(), Arc::new(config))),
             connect_timeout: Duration::from_millis(300),

@@ -12,6 +12,7 @@ use crate::{
         receipt::{ConsumerAck, Receipt},
     },
     level::Level,
+    mutations::{Mutation, is_mutated},
     name::ConsumerName,
     outcome::{CommandEffect, CommandOutcome},
     process::rotation::{Rotation, RotationOrder, RotationStage},
@@ -267,6 +268,7 @@ impl State {
         let credential = |revision| self.version_in_event(revision).map(|(credential, _)| &credential.name);
         failure.revision == revision
             || failure.revision < revision
+                && !is_mutated(Mutation::FailureForgotten)
                 && credential(revision).is_some_and(|name| credential(failure.revision) == Some(name))
     }
 

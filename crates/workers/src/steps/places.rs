@@ -3,6 +3,7 @@
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use model::{
+    mutations::{Mutation, is_mutated},
     process::attempt::{
         FailureClass, Liveness, PlaceObservation, PlaceStatus, StepFailure, StepOutcome, VersionObservation,
     },
@@ -148,6 +149,7 @@ fn refused_for_consumers(version: &OpenedVersion, place: &str, reason: &str) -> 
 pub(super) fn will_catch_up(rotation: &RotationContext, rules: KeyRules) -> bool {
     !rules.has_independent_places
         || rotation.places.values().flatten().any(|place| place.found == PlaceStatus::NotReached)
+            && !is_mutated(Mutation::PlaceBlocks)
 }
 
 /// Returns a login's liveness, ignoring unreachable places as the install did. Used while there is no other login.

@@ -9,8 +9,8 @@ use model::{
     resource::{credential::Strategy, target::Target},
 };
 use provider_sdk::{
-    Fault, KeyRights, Login, PreflightIssue, Provider, RightsComparison, ValueOrigin, rights::difference,
-    target::find_target_kind,
+    Fault, KeyRights, Login, PreflightIssue, Probe, Provider, RightsComparison, ValueOrigin,
+    rights::difference, target::find_target_kind,
 };
 
 use super::{StepTools, rotation::candidate};
@@ -110,6 +110,10 @@ pub(super) async fn compare(
             )
         });
     }
+    let can_stop = match rotation.current.as_ref().filter(|_| can_stop) {
+        Some(old) => !matches!(provider.probe(&old.login).await, Probe::Refused(_)),
+        None => false,
+    };
     if !can_stop && rotation.proof.must_report_rights {
         return Ok(ControlFlow::Break(UnfinishedStep::OtherRights { difference: differences }));
     }

@@ -173,6 +173,16 @@ async fn restore_target(
     let is_ended =
         (is_overwriting && has_value) || matches!(provider.probe(current).await, Probe::Refused(_));
     match tools.capabilities(&task.target)?.origin {
+        // The rotation has not touched this user, so somebody else has locked it or changed its password on purpose.
+        ValueOrigin::Generated if is_ended && current.principal != candidate.principal => {
+            if matches!(provider.probe(candidate).await, Probe::Live) {
+                return Ok(Some(StepOutcome::Unfinished(UnfinishedStep::Irreversible)));
+            }
+            return Err(Fault::retryable(format!(
+                "`{}` is refused, although this rotation has not changed it: restore its login at the target",
+                current.principal
+            )));
+        }
         ValueOrigin::Generated if is_ended => {
             drop(provider.install(&install_request(rotation, current)).await?)
         }

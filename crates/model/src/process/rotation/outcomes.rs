@@ -165,7 +165,10 @@ impl State {
         if self.level() < Level::SECOND || !must_finish {
             return event;
         }
-        let stage_aborts_at_once = rotation.stage == RotationStage::Verify && self.level() >= Level::FIFTH;
+        // A rollback that could not restore the old version leads back here, and must not repeat without a pause.
+        let stage_aborts_at_once = rotation.stage == RotationStage::Verify
+            && self.level() >= Level::FIFTH
+            && rotation.history.iter().all(|entry| entry.stage != RotationStage::Rollback);
         match event {
             RotationEvent::Failed { class, .. }
                 if !class.is_transient()

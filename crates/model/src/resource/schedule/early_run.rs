@@ -4,6 +4,7 @@ use super::Schedule;
 use crate::{
     State, caps,
     level::Level,
+    mutations::{Mutation, is_mutated},
     name::CredentialName,
     process::rotation::{Rotation, RotationStage},
     resource::credential::{KeyTimes, Version},
@@ -60,7 +61,8 @@ impl State {
     /// Whether the current version has to be replaced now, because it expires. From feature level 5 on, that renewal
     /// does not give up and does not wait for an earlier rotation.
     pub(crate) fn is_renewal_due(&self, credential: &CredentialName) -> bool {
-        let schedule = self.schedule_of(credential).filter(|_| self.level() >= Level::FIFTH);
+        let is_urgent = self.level() >= Level::FIFTH && !is_mutated(Mutation::RenewalWaits);
+        let schedule = self.schedule_of(credential).filter(|_| is_urgent);
         schedule.and_then(|schedule| self.renewal_after(schedule, None)).is_some_and(|due| due <= self.now())
     }
 
