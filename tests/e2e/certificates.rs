@@ -1,7 +1,7 @@
 //! TLS certificates from real issuers, served by nginx.
 
 mod acme;
-mod servers;
+pub mod servers;
 mod site;
 mod trust_bundle;
 mod vault_pki;

@@ -19,6 +19,7 @@ mod integrations;
 mod keys;
 mod leaks;
 mod mariadb;
+mod mishaps;
 mod no_outage;
 mod operations;
 mod own_logins;

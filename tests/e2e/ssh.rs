@@ -1,6 +1,6 @@
 //! The `ssh` kind, with OpenSSH's server and client.
 
 mod files;
-mod fixture;
+pub mod fixture;
 mod rotation;
 mod takeover;

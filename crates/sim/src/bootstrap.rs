@@ -88,12 +88,12 @@ impl StartState {
                 return None;
             }
         }
-        for command in setup::commands(rng, world.has_key_rings) {
+        for command in setup::commands(rng, world) {
             while !operator.propose(&first, command.clone()).await {
                 check_start_timeout()?;
             }
         }
-        if world.uses_newest_level && !world.has_key_rings {
+        if world.uses_newest_level && !world.has_key_rings && !world.has_mishaps {
             let raise_level: Command = RaiseLevel { to: Level::NEWEST }.into();
             while !operator.propose(&first, raise_level.clone()).await {
                 check_start_timeout()?;

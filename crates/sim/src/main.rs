@@ -13,7 +13,7 @@ use std::{
 };
 
 use clap::Parser;
-use sim::{EXTENDED_FROM, Invariant, KEY_RINGS_FROM, SimReport, SimStats};
+use sim::{EXTENDED_FROM, Invariant, KEY_RINGS_FROM, MISHAPS_FROM, SimReport, SimStats};
 
 /// How often progress is printed.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
@@ -42,7 +42,7 @@ fn main() -> ExitCode {
         options.threads.or_else(|| thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
     let (started_at, next) = (Instant::now(), AtomicU64::new(0));
     let run_count =
-        options.seeds.saturating_add(if options.from < EXTENDED_FROM { options.seeds / 10 * 2 } else { 0 });
+        options.seeds.saturating_add(if options.from < EXTENDED_FROM { options.seeds / 10 * 3 } else { 0 });
     let total = Mutex::new(Totals::default());
     thread::scope(|scope| {
         let (reports, received) = mpsc::channel();
@@ -52,7 +52,9 @@ fn main() -> ExitCode {
                 loop {
                     let run_index = next.fetch_add(1, Ordering::Relaxed);
                     let extended = run_index.checked_sub(options.seeds).map(|index| {
-                        index / 2 + if index.is_multiple_of(2) { EXTENDED_FROM } else { KEY_RINGS_FROM }
+                        index / 3
+                            + [EXTENDED_FROM, KEY_RINGS_FROM, MISHAPS_FROM]
+                                [usize::try_from(index % 3).unwrap_or_default()]
                     });
                     let seed = options.from.saturating_add(extended.unwrap_or(run_index));
                     if run_index >= run_count || reports.send(sim::run(seed, options.trace)).is_err() {

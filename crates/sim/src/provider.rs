@@ -8,15 +8,16 @@ use model::resource::{
     target::{SecretPolicy, Target as Declared},
 };
 use provider_sdk::{
-    Capabilities, ClosedSessions, Fault, InstallRequest, Login, Material, Password, PreflightIssue, Probe,
-    Provider, Requirements, RetireRequest, TemporaryUser, TemporaryUsers, ValueOrigin, bundle::Bundle,
-    store::Store,
+    Capabilities, ClosedSessions, Fault, InstallRequest, KeyRules, Login, Material, Password, PreflightIssue,
+    Probe, Provider, Requirements, RetireRequest, TemporaryUser, TemporaryUsers, ValueOrigin, bundle::Bundle,
+    store::Store, target::find_target_kind,
 };
 use secrecy::SecretString;
 use workers::{StepTools, placement::StorePlacement};
 
 use crate::{
     key_rings::KeyProvider,
+    mishaps::{HOSTS, HostsProvider},
     secrets::secret_of,
     target::{Caller, SimTarget},
     target_state::{MULTI_SECRET_PREFIX, TargetRequest, TargetResponse},
@@ -45,7 +46,18 @@ impl StepTools for SimTools {
         if target.profile().has_key_ring {
             return Ok(Box::new(KeyProvider(self.caller.node.local_state())));
         }
+        if target.name.as_str() == HOSTS {
+            return Ok(Box::new(HostsProvider {
+                first: self.clone(),
+                second: self.target.second_host().clone(),
+            }));
+        }
         Ok(Box::new(self.clone()))
+    }
+
+    fn key_rules(&self, target: &Declared) -> KeyRules {
+        let rules = find_target_kind(&target.provider).map(|kind| kind.key_rules(target)).unwrap_or_default();
+        KeyRules { has_independent_places: target.name.as_str() == HOSTS, ..rules }
     }
 
     fn capabilities(&self, _: &Declared) -> Result<Capabilities, Fault> {

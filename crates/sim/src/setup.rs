@@ -24,6 +24,7 @@ use crate::rng::SeededRng;
 use crate::secrets::Secret;
 use crate::secrets::seal;
 use crate::target_state::MULTI_SECRET_PREFIX;
+use crate::world::World;
 
 /// The role that grants are for.
 pub(crate) const ROLE: &str = "reader";
@@ -41,7 +42,7 @@ const INITIAL_CREDENTIALS: u64 = 3;
 const FIRST_ADOPTED_SECRET: Secret = 1_000_000;
 
 /// Returns the commands that declare the initial resources, in order.
-pub(crate) fn commands(rng: &mut SeededRng, has_key_rings: bool) -> Vec<Command> {
+pub(crate) fn commands(rng: &mut SeededRng, world: &World) -> Vec<Command> {
     let mut commands: Vec<Command> = vec![
         PutIdentity {
             name: parsed("orders"),
@@ -62,7 +63,12 @@ pub(crate) fn commands(rng: &mut SeededRng, has_key_rings: bool) -> Vec<Command>
         PutStore { name: parsed(STORE), kind: "simulated".into(), params: BTreeMap::new(), access: None }
             .into(),
     ];
-    if has_key_rings {
+    if world.has_mishaps {
+        commands.push(RaiseLevel { to: Level::NEWEST }.into());
+        commands.extend(crate::mishaps::commands());
+        return commands;
+    }
+    if world.has_key_rings {
         // Without other credentials, the clients' aborts, revocations and waivers affect keys.
         commands.push(RaiseLevel { to: Level::NEWEST }.into());
         commands.extend(crate::key_rings::commands(rng));

@@ -25,6 +25,7 @@ use crate::jobs;
 use crate::key_rings;
 use crate::member::SimHost;
 use crate::member::any_node;
+use crate::mishaps;
 use crate::rng::SeededRng;
 use crate::setup;
 use crate::takeover;
@@ -33,7 +34,7 @@ use crate::trace::Trace;
 use crate::trace::TraceRecord;
 use crate::turnover;
 use crate::worker_faults;
-use crate::world::{EXTENDED_FROM, POLL_INTERVAL, SimStats, World, leader};
+use crate::world::{EXTENDED_FROM, MISHAPS_FROM, POLL_INTERVAL, SimStats, World, leader};
 
 /// Timeout for settling after the faults.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -43,6 +44,8 @@ const FAULT_PHASE_MS: std::ops::RangeInclusive<u64> = 10_000..=35_000;
 const EXTENDED_BY: Duration = Duration::from_secs(55);
 /// Extra time for a world with key rings, so that each goes through its three phases several times.
 const KEY_RINGS_EXTENDED_BY: Duration = Duration::from_secs(100);
+/// Extra time for a world with mishaps, so that a key is renewed several times.
+const MISHAPS_EXTENDED_BY: Duration = Duration::from_secs(240);
 const CLIENTS: u64 = 3;
 const JOB_RUNNERS: u64 = 3;
 
@@ -65,7 +68,11 @@ pub fn run(seed: u64, full_trace: bool) -> SimReport {
         let trace = Trace::new(full_trace);
         let mut rng = SeededRng::new(seed, 0);
         let size = if rng.permille(350) { 5 } else { 3 };
-        let start_state = StartState::choose(SeededRng::new(seed, 5));
+        let start_state = if seed >= MISHAPS_FROM {
+            StartState::Together
+        } else {
+            StartState::choose(SeededRng::new(seed, 5))
+        };
         let world = Arc::new(World::new(seed, size, start_state.retention(), trace.clone()));
         if simulate(&world, start_state, seed, &mut rng).await.is_none()
             && world.checker.violation().is_none()
@@ -86,6 +93,7 @@ async fn simulate(world: &Arc<World>, start_state: StartState, seed: u64, rng: &
     world.checker.on_consumer_switched(&setup::credential_name(0));
     // More clients would interrupt nearly every key rotation.
     let clients = if world.has_key_rings { 1 } else { CLIENTS };
+    let clients = if world.has_mishaps { 0 } else { clients };
     for number in 1..=clients {
         time::spawn(client(world, seed, number).run(Arc::clone(world)));
     }
@@ -100,13 +108,18 @@ async fn simulate(world: &Arc<World>, start_state: StartState, seed: u64, rng: &
         };
         time::spawn(consumer.run(Arc::clone(world)));
     }
-    time::spawn(faults::run(Arc::clone(world), SeededRng::new(seed, 3)));
-    time::spawn(turnover::run(Arc::clone(world), SeededRng::new(seed, 4)));
+    if !world.has_mishaps {
+        time::spawn(faults::run(Arc::clone(world), SeededRng::new(seed, 3)));
+        time::spawn(turnover::run(Arc::clone(world), SeededRng::new(seed, 4)));
+    }
     let mut faults_end_at = time::elapsed() + rng.millis(FAULT_PHASE_MS);
     if world.is_remote {
         time::spawn(worker_faults::run(Arc::clone(world), SeededRng::new(seed, 7)));
     }
-    if world.has_key_rings {
+    if world.has_mishaps {
+        faults_end_at += MISHAPS_EXTENDED_BY;
+        mishaps::spawn(world, seed, client(world, seed, 1), client(world, seed, 2));
+    } else if world.has_key_rings {
         faults_end_at += KEY_RINGS_EXTENDED_BY;
         key_rings::spawn_consumers(world, seed);
     } else if seed >= EXTENDED_FROM {
@@ -142,6 +155,7 @@ async fn heal_faults(world: &World) {
     world.trace.line("peace");
     world.network.heal();
     world.target.set_condition(TargetCondition::default());
+    world.target.second_host().heal();
     for is_offline in &world.consumers_offline {
         is_offline.store(false, Ordering::Relaxed);
     }
@@ -179,6 +193,7 @@ async fn settle(world: &World, operator: &mut SimClient, rng: &mut SeededRng) ->
         if has_no_pending_work(&state) && digests_match && has_membership_converged(world, &running_nodes) {
             let states: Vec<_> = running_nodes.iter().map(|node| (node.id(), node.local_state())).collect();
             world.checker.check_final_states(&states, &world.target.contents());
+            mishaps::check_second_host(world, &state);
             return Some(());
         }
         time::sleep(POLL_INTERVAL).await;

@@ -13,6 +13,7 @@ use provider_sdk::Fault;
 use tokio::sync::oneshot;
 
 use crate::check::Checker;
+use crate::mishaps::SecondHost;
 use crate::rng::SeededRng;
 use crate::secrets::Secret;
 use crate::target_state::{TargetContents, TargetRequest, TargetResponse};
@@ -61,6 +62,7 @@ struct Inner {
 #[derive(Clone)]
 pub(crate) struct SimTarget {
     inner: Arc<Mutex<Inner>>,
+    second_host: SecondHost,
     checker: Checker,
     trace: Trace,
 }
@@ -74,7 +76,11 @@ impl SimTarget {
             rng,
             effects: 0,
         };
-        Self { inner: Arc::new(Mutex::new(inner)), checker, trace }
+        Self { inner: Arc::new(Mutex::new(inner)), second_host: SecondHost::default(), checker, trace }
+    }
+
+    pub(crate) const fn second_host(&self) -> &SecondHost {
+        &self.second_host
     }
 
     pub(crate) fn set_condition(&self, condition: TargetCondition) {

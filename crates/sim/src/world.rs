@@ -31,6 +31,8 @@ use crate::trace::lock;
 pub const EXTENDED_FROM: u64 = 1_000_000_000;
 /// Worlds from this seed on have key rings with signers and verifiers instead.
 pub const KEY_RINGS_FROM: u64 = 2_000_000_000;
+/// Worlds from this seed on have values that expire, two hosts and two instances instead, and long mishaps.
+pub const MISHAPS_FROM: u64 = 3_000_000_000;
 
 /// Timeout for forming the cluster.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -71,6 +73,7 @@ pub(crate) struct World {
     /// Whether only remote workers reach the target: in three of four extended worlds.
     pub(crate) is_remote: bool,
     pub(crate) has_key_rings: bool,
+    pub(crate) has_mishaps: bool,
     /// The nodes that the cluster was formed of.
     pub(crate) founders: BTreeSet<NodeId>,
     faults_ended: AtomicBool,
@@ -83,8 +86,7 @@ impl World {
         let checker = Checker::new(trace.clone());
         let network = SimNetwork::new(derive(seed, 1));
         let target = SimTarget::new(SeededRng::new(seed, 2), checker.clone(), trace.clone());
-        let has_key_rings = seed >= KEY_RINGS_FROM;
-        prepare_target(&target, has_key_rings);
+        prepare_target(&target, seed < KEY_RINGS_FROM);
         let workers = Workers::new(SeededRng::new(seed, 6), checker.clone());
         let founders: BTreeSet<NodeId> = (1..=size).map(NodeId).collect();
         let all_ids: BTreeSet<NodeId> = (1..=size + SPARE_HOSTS).map(NodeId).collect();
@@ -109,7 +111,8 @@ impl World {
             checker,
             uses_newest_level: (seed > 0 && seed.is_multiple_of(4)) || seed >= EXTENDED_FROM,
             is_remote: (EXTENDED_FROM..KEY_RINGS_FROM).contains(&seed) && seed % 4 != 3,
-            has_key_rings,
+            has_key_rings: (KEY_RINGS_FROM..MISHAPS_FROM).contains(&seed),
+            has_mishaps: seed >= MISHAPS_FROM,
             founders,
             faults_ended: AtomicBool::new(false),
             over: AtomicBool::new(false),
@@ -189,10 +192,10 @@ pub(crate) fn start_later(world: &Arc<World>, host_index: usize, pause: Duration
 }
 
 /// Sets up the target to accept the administrative user and the logins that will be adopted.
-fn prepare_target(target: &SimTarget, has_key_rings: bool) {
+fn prepare_target(target: &SimTarget, adopts_logins: bool) {
     target.add_user(setup::ADMIN, setup::ADMIN_SECRET);
     target.set_protected(setup::ADMIN, true);
-    for (user, secret) in setup::adopted_logins().filter(|_| !has_key_rings) {
+    for (user, secret) in setup::adopted_logins().filter(|_| adopts_logins) {
         target.add_user(&user, secret);
     }
 }

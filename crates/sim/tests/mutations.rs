@@ -39,6 +39,9 @@ caught! {
     an_effect_before_its_intent_is_caught: EffectBeforeIntent breaks IntentBeforeEffect from 0;
     a_key_that_signs_before_verifiers_have_it_is_caught: KeyUndistributed breaks VerifiersHaveSigningKey from 2_000_000_000;
     a_key_that_is_dropped_before_its_tokens_expire_is_caught: TokenLifetimeSkipped breaks TokensStayValid from 2_000_000_000;
+    a_renewal_that_waits_for_a_dead_consumer_is_caught: RenewalWaits breaks ValuesAreRenewed from 3_000_000_000;
+    a_replacement_that_waits_for_a_broken_host_is_caught: PlaceBlocks breaks HealthyPlacesAreServed from 3_000_000_000;
+    a_restart_of_the_last_healthy_instance_is_caught: FailureForgotten breaks RolloutsKeepCapacity from 3_000_000_000;
 }
 
 fn assert_caught(bug: Mutation, invariant: Invariant, first_seed: u64) {

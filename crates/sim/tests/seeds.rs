@@ -47,6 +47,11 @@ const KEY_RING_SEEDS: u32 = 1;
 const FIRST_KEY_RING_SEED: u64 = sim::KEY_RINGS_FROM + 2;
 const KEY_RING_SITUATIONS: [&str; 5] =
     ["signer-switches-key", "signer-switches-back", "key-dropped", "key-revoked", "data-reencrypted"];
+/// The same for worlds with long mishaps.
+const MISHAP_SEEDS: u32 = 2;
+const FIRST_MISHAP_SEED: u64 = sim::MISHAPS_FROM;
+const MISHAP_SITUATIONS: [&str; 3] =
+    ["renewal-without-consumer", "replacement-beside-a-broken-host", "rollout-halts"];
 
 #[test]
 fn invariants_hold_for_the_first_seeds() {
@@ -66,6 +71,12 @@ fn no_signer_uses_a_key_that_a_required_verifier_lacks() {
     let reports =
         assert_seeds_pass(FIRST_KEY_RING_SEED..FIRST_KEY_RING_SEED + u64::from(cases(KEY_RING_SEEDS)));
     assert_situations_occur(&reports, &KEY_RING_SITUATIONS);
+}
+
+#[test]
+fn one_broken_party_does_not_take_the_healthy_ones_down() {
+    let reports = assert_seeds_pass(FIRST_MISHAP_SEED..FIRST_MISHAP_SEED + u64::from(cases(MISHAP_SEEDS)));
+    assert_situations_occur(&reports, &MISHAP_SITUATIONS);
 }
 
 fn assert_situations_occur(reports: &[sim::SimReport], expected: &[&str]) {

@@ -14,6 +14,8 @@
 //!
 //! With `REVOLVE_CRASH_FILE=<file>`, the point is read from that file if it exists, which arms running processes. The
 //! file is removed first, so only one of the processes that share it crashes.
+//!
+//! With `REVOLVE_PAUSE_FILE=<file>`, a step of a rotation waits for as long as that file holds its name.
 
 /// Ends the process here if the environment names this point.
 #[cfg(debug_assertions)]
@@ -37,6 +39,14 @@ pub fn reached(name: &str) {
     let is_selected = std::env::var("REVOLVE_CRASH_AT").is_ok_and(|wanted| wanted == name);
     if (is_selected && first_time()) || is_requested(name) {
         std::process::abort();
+    }
+}
+
+#[cfg(debug_assertions)]
+pub async fn pause_before(step: &str) {
+    let Some(file) = std::env::var_os("REVOLVE_PAUSE_FILE") else { return };
+    while std::fs::read_to_string(&file).is_ok_and(|wanted| wanted == step) {
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
 }
 

@@ -17,10 +17,15 @@ pub struct Nginx(Child);
 impl Nginx {
     /// `server` is the content of a `server` block that listens on `port`.
     pub async fn start(node: &SingleNode, name: &str, port: u16, server: &str) -> Self {
+        Self::start_with(node, name, port, &format!("server {{ {server} }}")).await
+    }
+
+    /// `http` is the content of the `http` block.
+    pub async fn start_with(node: &SingleNode, name: &str, port: u16, http: &str) -> Self {
         let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
             .map(|kind| format!("{kind}_temp_path {name}.tmp;"));
         let configuration = format!(
-            "daemon off; pid {name}.pid; events {{}} http {{ access_log off; {} server {{ {server} }} }}",
+            "daemon off; pid {name}.pid; events {{}} http {{ access_log off; {} {http} }}",
             temporary.concat()
         );
         let path = node.path(&format!("{name}.conf"));
@@ -28,6 +33,10 @@ impl Nginx {
         let mut command = Command::new(surroundings::server("nginx"));
         command.args(["-e", "stderr", "-p"]).arg(node.path("")).arg("-c").arg(path);
         Self(start_listening(node, name, command, port).await)
+    }
+
+    pub fn log(&self) -> String {
+        self.0.stderr()
     }
 
     /// Serves the certificate and key in the file `NAME.pem`.

@@ -1,8 +1,11 @@
 //! The kind `vault-pki` at OpenBao.
 
-use std::fs;
+use std::{fs, time::Duration};
 
-use harness::{Openbao, port, stage::SingleNode};
+use harness::{
+    Openbao, eventually, port,
+    stage::{SingleNode, WITHIN},
+};
 
 use super::{
     servers::Nginx,
@@ -64,6 +67,36 @@ async fn a_short_lived_certificate_is_renewed_although_an_address_is_down() {
     wait_for_output(node, "revolve secret get shop -o json | jq '.version > 2'", "true").await;
     wait_for_output(node, "revolve finding list -o json", &format!("{address}: the TLS handshake failed"))
         .await;
+}
+
+#[tokio::test]
+async fn fifty_renewals_outlast_a_dead_server_and_an_issuer_that_fails_every_third_order() {
+    let node = &SingleNode::init();
+    let (_process, bao) = (node.start("").await, start_pki(node).await);
+    let ([front, closed, healthy, dead], issuer) = ([(); 4].map(|()| port::free()), bao.url());
+    let http = format!(
+        "upstream orders {{ server {} weight=2 max_fails=0; server 127.0.0.1:{closed} max_fails=0; }}
+         server {{ listen 127.0.0.1:{front}; location / {{ proxy_pass {issuer}; }}
+                   location /v1/pki/sign/ {{ proxy_pass http://orders; proxy_next_upstream off; }} }}",
+        issuer.trim_start_matches("http://")
+    );
+    let orders = Nginx::start_with(node, "front", front, &http).await;
+    let target = target(&bao, &format!("ttl: 24s, addresses: '127.0.0.1:{healthy}, 127.0.0.1:{dead}'"));
+    node.run(&declaration("shop", &target.replace(&issuer, &format!("http://127.0.0.1:{front}")), ""));
+    rotate(node).await;
+    let (_agent, _nginx) = (start_agent(node, "a").await, Nginx::serve_tls(node, "a", healthy).await);
+    start_agent(node, "b").await.kill();
+
+    let (traffic, mut served) = (Traffic::start(node, healthy), served_serial(node, healthy));
+    for _ in 0..50 {
+        served = eventually("the next certificate", WITHIN, async || {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            Some(served_serial(node, healthy)).filter(|serial| *serial != served)
+        })
+        .await;
+    }
+    traffic.assert_no_failure();
+    assert!(orders.log().matches("Connection refused").count() >= 25, "{}", orders.log());
 }
 
 #[tokio::test]

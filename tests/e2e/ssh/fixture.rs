@@ -119,24 +119,9 @@ impl Deref for SshStage {
 }
 
 impl SshStage {
-    /// Starts up to three servers. Each is trusted by another type of host key.
     pub async fn start(server_count: usize) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        run_in(
-            directory.path(),
-            "for name in revolve colleague; do ssh-keygen -q -N '' -t ed25519 -f $name; done",
-        );
-        let mut servers = Vec::new();
-        for key_type in &["ed25519", "ecdsa", "rsa"][..server_count] {
-            let mut server =
-                SshServer { process: None, directory: directory.path().join(key_type), port: port::free() };
-            fs::create_dir(&server.directory).unwrap();
-            server.run(CREATE_HOST);
-            server
-                .run(&format!("echo \"[127.0.0.1]:{} $(cat {key_type}.pub)\" >>../known_hosts", server.port));
-            server.start().await;
-            servers.push(server);
-        }
+        let servers = start_servers(directory.path(), server_count).await;
         let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
         Self { servers, deployment: Deployment::new(cluster), directory }
     }
@@ -208,6 +193,21 @@ impl SshStage {
     }
 }
 
+/// Starts up to three servers. Each is trusted by another type of host key.
+pub async fn start_servers(directory: &Path, server_count: usize) -> Vec<SshServer> {
+    run_in(directory, "for name in revolve colleague; do ssh-keygen -q -N '' -t ed25519 -f $name; done");
+    let mut servers = Vec::new();
+    for key_type in &["ed25519", "ecdsa", "rsa"][..server_count] {
+        let mut server = SshServer { process: None, directory: directory.join(key_type), port: port::free() };
+        fs::create_dir(&server.directory).unwrap();
+        server.run(CREATE_HOST);
+        server.run(&format!("echo \"[127.0.0.1]:{} $(cat {key_type}.pub)\" >>../known_hosts", server.port));
+        server.start().await;
+        servers.push(server);
+    }
+    servers
+}
+
 /// The credential of `deploy`. It takes over `adopted_key` unless that is empty.
 pub fn credential(adopted_key: &str) -> v1::Credential {
     let credential = stage::credential(&Strategy::Overlapping { username: "deploy".into() });
@@ -216,9 +216,13 @@ pub fn credential(adopted_key: &str) -> v1::Credential {
 
 /// Runs `id -un` as `deploy`, with the files `key` and `known_hosts` in `directory`.
 pub fn log_in(directory: &Path, port: u16, key: &str) -> Result<String, String> {
+    try_run_in(directory, &login_command(port, key))
+}
+
+pub fn login_command(port: u16, key: &str) -> String {
     let options = "-F none -oBatchMode=yes -oIdentitiesOnly=yes -oIdentityAgent=none -oStrictHostKeyChecking=yes \
                    -oUserKnownHostsFile=known_hosts -oKexAlgorithms=curve25519-sha256 -oLogLevel=ERROR";
-    try_run_in(directory, &format!("ssh {options} -p {port} -i {key} deploy@127.0.0.1 id -un"))
+    format!("ssh {options} -p {port} -i {key} deploy@127.0.0.1 id -un")
 }
 
 fn run_in(directory: &Path, script: &str) -> String {

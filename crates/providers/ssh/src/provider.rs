@@ -295,7 +295,10 @@ fn summarize<T>(results: &HostResults<T>, may_skip_hosts: bool) -> Result<String
     if may_skip_hosts && succeeded > 0 {
         return Ok(format!("{summary}; not on {message}"));
     }
-    Err(Fault { message, ..worst.to_fault(host) })
+    let fault = worst.to_fault(host);
+    // One of several hosts that rejects a change is retried like one that is down.
+    let is_retried = succeeded > 0 && fault.class == FailureClass::RejectedByTarget;
+    Err(if is_retried { Fault::unreachable(message) } else { Fault { message, ..fault } })
 }
 
 fn to_probes(results: HostResults<Probe>) -> Vec<(String, Probe)> {

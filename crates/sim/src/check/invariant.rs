@@ -99,6 +99,12 @@ invariants! {
     TokensStayValid = "tokens-stay-valid";
     /// No key ends while stored data is encrypted with it.
     DataKeysSurvive = "data-keys-survive";
+    /// A key that expires is replaced in time, although its consumer is dead or its issuer fails for a while.
+    ValuesAreRenewed = "values-are-renewed";
+    /// A healthy host gets the replacement of a revoked key while another host is broken.
+    HealthyPlacesAreServed = "healthy-places-are-served";
+    /// While an instance is down, the other restarts only if its login was revoked.
+    RolloutsKeepCapacity = "rollouts-keep-capacity";
     /// No step disables the administrative user or cuts its sessions.
     AdminStaysEnabled = "admin-stays-enabled";
     /// A published secret was first verified at the target.

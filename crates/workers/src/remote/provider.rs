@@ -7,7 +7,7 @@ use model::{
     name::NetworkName,
     resource::target::{SecretPolicy, Target},
 };
-use provider_sdk::{Capabilities, Fault, Material, Password, Provider, store::Store};
+use provider_sdk::{Capabilities, Fault, KeyRules, Material, Password, Provider, store::Store};
 use serde::de::DeserializeOwned;
 
 use super::{
@@ -39,6 +39,10 @@ impl StepTools for RemoteTools {
 
     fn capabilities(&self, target: &Target) -> Result<Capabilities, Fault> {
         self.local.capabilities(target)
+    }
+
+    fn key_rules(&self, target: &Target) -> KeyRules {
+        self.local.key_rules(target)
     }
 
     async fn store(&self, placement: &StorePlacement) -> Result<Box<dyn Store>, Fault> {

@@ -12,11 +12,8 @@ use provider_sdk::{
 };
 
 use super::{
-    StepTools, rights,
-    rotation::{
-        bundle, candidate, next_user, preflight_requirements, retire_request, with_store_context,
-        without_effect,
-    },
+    StepTools, publish, rights,
+    rotation::{bundle, candidate, next_user, preflight_requirements, retire_request, without_effect},
     wait_for_delay,
 };
 use crate::{
@@ -138,10 +135,8 @@ pub(super) async fn issue(
     let last_key = make_room(rotation, account, rules, provider).await.map_err(without_effect)?;
     let sample = bundle(task, rotation, reserved)?;
     for placement in &rotation.placements {
-        let with_context =
-            |fault| without_effect(with_store_context(fault, placement.store.name.as_str(), &placement.path));
-        let store = tools.store(placement).await.map_err(with_context)?;
-        store.check(&placement.path, &sample).await.map_err(with_context)?;
+        let checked = async { tools.store(placement).await?.check(&placement.path, &sample).await };
+        publish::judge_preparation(rotation, placement, checked.await)?;
     }
     let key = format!("{}-{}", rotation.credential, reserved.number);
     let request = IssueRequest { inherited: inherited.as_ref(), ..issue_request(rotation, account, &key) };

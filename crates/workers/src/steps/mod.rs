@@ -156,6 +156,8 @@ pub async fn step(task: &StepTask, tools: &dyn StepTools) -> StepOutcome {
     let outcome = match &task.subject {
         StepSubject::Rotation(rotation) => {
             crash_point!("{}.before", task.step.as_str());
+            #[cfg(debug_assertions)]
+            crate::crash::pause_before(task.step.as_str()).await;
             let direct = proxy::bypass(task, rotation);
             let outcome = match &rotation.ring {
                 Some(ring) => Box::pin(key_ring::step(task, rotation, ring, tools)).await,

@@ -118,10 +118,7 @@ async fn install(
             Ok(store) => store.stage(&placement.path, &bundle).await,
             Err(fault) => Err(fault),
         };
-        // A value that is staged and not installed does no harm, so the outcome is not in doubt.
-        staged.map_err(|fault| {
-            without_effect(with_store_context(fault, placement.store.name.as_str(), &placement.path))
-        })?;
+        publish::judge_preparation(rotation, placement, staged)?;
     }
     crash_point!("install.staged");
     let overlaps = matches!(rotation.strategy, Strategy::Overlapping { .. });

@@ -186,7 +186,7 @@ fn a_turn_expires_only_below_level_4() {
 #[test]
 fn a_failed_instance_halts_the_rollout_until_it_or_a_replacement_works() {
     for recovered in ["a", "replacement"] {
-        let mut rollout = Rollout::start(8, &["a", "b"]);
+        let mut rollout = Rollout::start(8, &["a", "b", "c", "d", "e", "f", "g", "h"]);
         assert!(rollout.may_switch("a"));
         rollout.fail("a");
         assert!(!rollout.may_switch("b"), "although two of eight may switch at once");

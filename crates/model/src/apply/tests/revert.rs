@@ -67,6 +67,9 @@ fn no_instance_switches_to_a_version_that_is_being_aborted_and_they_switch_back_
     rollout.machine.run(rollout.id);
     let restored = rollout.revision();
     assert!(!rollout.gets_turn("b", announced));
+    assert!(!rollout.gets_turn("b", restored), "`a` is still down");
+    rollout.machine.deliver("edge");
+    rollout.enforce("a");
     assert!(rollout.gets_turn("b", restored) && !rollout.gets_turn("c", restored));
 }
 

@@ -8,6 +8,7 @@ use crate::{
     access::scope::ChangeScope,
     apply::{Apply, check, refuse, truncate_str},
     caps,
+    level::Level,
     name::{CredentialName, RotationId},
     outcome::{CommandEffect, CommandOutcome},
     process::{
@@ -59,12 +60,14 @@ impl Apply for AbortRotation {
             rotation.order,
             rotation.completed_stages,
         ) else {
+            // The audit log has the message, so it stays as it was below feature level 5.
             let reason = match rotation.order {
-                RotationOrder::OverlapFirst => "the old version is already being retired",
-                RotationOrder::RevokeFirst | RotationOrder::RevokeOnly => "it began by ending a version",
+                _ if state.level() < Level::FIFTH => "",
+                RotationOrder::OverlapFirst => ": the old version is already being retired",
+                RotationOrder::RevokeFirst | RotationOrder::RevokeOnly => ": it began by ending a version",
             };
             let message =
-                format!("{} is in `{}` and cannot go back: {reason}", self.id, rotation.stage.as_str());
+                format!("{} is in `{}` and cannot go back{reason}", self.id, rotation.stage.as_str());
             return refuse(Code::PastAbort, message);
         };
         if state.may_sign_with_candidate(&rotation) && state.version_in_use(&rotation).is_none() {

@@ -5,7 +5,7 @@ use crate::{
     feed::event::{EventKind, EventSubject, ReasonCode},
     process::{
         attempt::{Job, PlaceStatus},
-        rotation::{Rotation, RotationStage},
+        rotation::{Rotation, RotationOrder, RotationStage},
     },
     resource::credential::{Version, VersionState},
 };
@@ -45,8 +45,30 @@ impl State {
         }
     }
 
+    /// From feature level 5 on, the cluster serves the replacement of a revoked value while a store is still retried.
+    pub(super) fn publish_despite_stores(&mut self, rotation: &mut Rotation) {
+        let has_no_value =
+            self.credentials.get(&rotation.credential).is_some_and(|row| row.current.is_none());
+        if self.keeps_evidence()
+            && has_no_value
+            && rotation.order == RotationOrder::RevokeFirst
+            && rotation.ring.is_none()
+        {
+            self.publish_candidate(rotation);
+        }
+    }
+
     fn publish_candidate(&mut self, rotation: &mut Rotation) {
         let Some(to) = rotation.to else { return };
+        let is_current =
+            self.credentials.get(&rotation.credential).is_some_and(|row| row.current == Some(to));
+        if is_current
+            && self.keeps_evidence()
+            && rotation.published_revision.is_some()
+            && rotation.order == RotationOrder::RevokeFirst
+        {
+            return;
+        }
         self.interrupt_jobs(rotation);
         rotation.switch = None;
         self.update_versions(rotation, Some(to), |version| version.state = VersionState::Active);

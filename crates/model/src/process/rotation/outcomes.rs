@@ -123,6 +123,9 @@ impl State {
             StepOutcome::Unfinished(UnfinishedStep::OtherRights { difference }) => {
                 self.report_other_rights(rotation, difference)
             }
+            StepOutcome::Failed { .. } | StepOutcome::Unknown { .. } if stage == RotationStage::Publish => {
+                self.publish_despite_stores(rotation)
+            }
             StepOutcome::Unfinished(UnfinishedStep::Waiting { .. })
             | StepOutcome::Failed { .. }
             | StepOutcome::Unknown { .. }

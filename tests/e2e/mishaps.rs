@@ -1,0 +1,107 @@
+//! Every kind of secret goes through a rotation, an abort at each stage and a revocation, during each mishap.
+//!
+//! Real clients judge whether the applications have a working value. Revolve's own status only says when to look.
+
+mod api_key;
+mod certificate;
+mod database;
+mod signing_key;
+mod site;
+mod ssh_key;
+
+use self::{
+    api_key::ApiKey,
+    certificate::{Certificate, TrustBundle},
+    database::DatabaseLogin,
+    signing_key::SigningKey,
+    site::{Mishap, SecretKind, Site},
+    ssh_key::SshKey,
+};
+
+macro_rules! table {
+    ($($module:ident, $kind:ident: $($name:ident)*;)*) => {$(
+        mod $module {
+            $(
+                #[tokio::test]
+                async fn $name() {
+                    super::run::<super::$kind>(mishap!($name)).await;
+                }
+            )*
+        }
+    )*};
+}
+
+#[rustfmt::skip]
+macro_rules! mishap {
+    (a_place_is_down) => { super::Mishap::PlaceDown };
+    (a_place_rejects_changes) => { super::Mishap::PlaceRejects };
+    (a_consumer_is_dead) => { super::Mishap::ConsumerDead };
+    (the_issuer_fails_once) => { super::Mishap::IssuerFails };
+}
+
+table! {
+    // The sample that CI runs.
+    suite_postgres, DatabaseLogin: a_consumer_is_dead;
+    database_logins, DatabaseLogin: a_place_is_down a_place_rejects_changes the_issuer_fails_once;
+    api_keys, ApiKey: a_place_is_down a_place_rejects_changes a_consumer_is_dead the_issuer_fails_once;
+    ssh_keys, SshKey: a_place_is_down a_place_rejects_changes a_consumer_is_dead the_issuer_fails_once;
+    certificates, Certificate: a_place_is_down a_place_rejects_changes a_consumer_is_dead the_issuer_fails_once;
+    trust_bundles, TrustBundle: a_place_is_down a_place_rejects_changes a_consumer_is_dead the_issuer_fails_once;
+    // Revolve itself issues signing keys.
+    signing_keys, SigningKey: a_place_is_down a_place_rejects_changes a_consumer_is_dead;
+}
+
+async fn run<K: SecretKind>(mishap: Mishap) {
+    let mut site = Site::<K>::start().await;
+    rotate(&mut site, mishap).await;
+    for stage in ["prepare", "install", "distribute", "verify", "publish", "drain"] {
+        if K::HAS_KEY_RING || stage != "distribute" {
+            abort(&mut site, mishap, stage).await;
+        }
+    }
+    revoke(&mut site, mishap).await;
+}
+
+async fn rotate<K: SecretKind>(site: &mut Site<K>, mishap: Mishap) {
+    eprintln!("=== a rotation");
+    site.keep_copy_of_value();
+    site.begin(mishap).await;
+    site.trigger();
+    site.watch("a finding to name the cause", async |site| site.is_cause_named().await).await;
+    site.end(mishap).await;
+    site.watch("the rotation to finish", async |site| site.is_idle().await).await;
+    site.assert_replaced().await;
+}
+
+async fn abort<K: SecretKind>(site: &mut Site<K>, mishap: Mishap, stage: &str) {
+    eprintln!("=== an abort in `{stage}`");
+    let before = site.current_version().await;
+    let id = site.trigger_and_stop_in(stage).await;
+    site.begin(mishap).await;
+    site.node.run(&format!("revolve rotation abort {id} --reason test --yes"));
+    site.release(stage);
+    site.watch("the abort to finish, or a finding to name the cause", async |site| {
+        site.is_idle().await || site.is_cause_named().await
+    })
+    .await;
+    site.end(mishap).await;
+    site.watch("the abort to finish", async |site| site.is_idle().await).await;
+    assert_eq!(site.current_version().await, before);
+}
+
+async fn revoke<K: SecretKind>(site: &mut Site<K>, mishap: Mishap) {
+    eprintln!("=== a revocation");
+    site.keep_copy_of_value();
+    site.begin(mishap).await;
+    site.revoke();
+    if mishap != Mishap::IssuerFails {
+        site.wait_for_replacement(0).await;
+    }
+    site.watch("a finding to name the cause", async |site| site.is_cause_named().await).await;
+    site.end(mishap).await;
+    for application in 0..2 {
+        site.wait_for_replacement(application).await;
+    }
+    site.watch("the revocation to finish", async |site| site.is_idle().await).await;
+    site.assert_replaced().await;
+}
