@@ -22,7 +22,8 @@ macro_rules! table {
     ($($module:ident, $kind:ident: $($name:ident)*;)*) => {$(
         mod $module {
             $(
-                #[tokio::test]
+                // The proxies must keep working while the test waits for a command.
+                #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
                 async fn $name() {
                     super::run::<super::$kind>(mishap!($name)).await;
                 }

@@ -65,7 +65,7 @@ pub fn declare(node: &SingleNode, name: &str, target: &str, credential: &str) {
     ] {
         node.run(&SingleNode::apply(kind, name, &spec));
     }
-    node.run(&format!("revolve rotate {name}"));
+    node.run(&format!("revolve rotate {name} --timeout 1m"));
 }
 
 /// Lets the second application's agent fail to deliver, and returns the text by which a finding names that.

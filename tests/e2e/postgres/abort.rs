@@ -80,3 +80,17 @@ async fn abort_when_quarantined(stage: &Stage) {
     stage.client.abort_rotation(request).await.unwrap();
     stage.wait_for_rotation_stage(&id, "aborted").await;
 }
+
+#[tokio::test]
+async fn an_abort_does_not_unlock_a_user_that_somebody_else_has_locked() {
+    let policy = v1::RotationPolicy { overlap_max_ms: 3_600_000, ..v1::RotationPolicy::default() };
+    let stage = Stage::start(Setup::default(), &alternating_users(), policy).await;
+    let (old, id) = (stage.secret().await, stage.trigger().await);
+    stage.wait_for_rotation_stage(&id, "drain").await;
+    stage.postgres.admin().await.batch_execute("ALTER ROLE app_a NOLOGIN").await.unwrap();
+
+    let abort = v1::AbortRotationRequest { id: id.clone(), reason: "test".into() };
+    stage.client.abort_rotation(abort).await.unwrap();
+    stage.wait_until_settled(&id).await;
+    assert!(stage.secret().await.works(&stage.postgres).await && !old.works(&stage.postgres).await);
+}

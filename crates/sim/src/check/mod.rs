@@ -17,7 +17,7 @@ use std::{
 };
 
 use cluster::sim::{AppendedEntry, CommittedEntry, NodeObserver, RaftStatus, SimMembership, StateChange};
-use model::{
+use model::{feed::event::EventSubject, 
     State,
     name::{CredentialName, NodeId, ScheduleName},
     outcome::CommandOutcome,
@@ -257,9 +257,18 @@ impl Checker {
 
     /// Checks the revisions delivered to a consumer after `cursor`.
     pub(crate) fn check_delivery(&self, consumer: &str, cursor: u64, revisions: &[u64]) {
-        self.0.run_check(|_| {
-            let is_contiguous = revisions.iter().copied().eq(cursor + 1..=cursor + revisions.len() as u64);
-            ensure(is_contiguous, Invariant::FeedIsWhole, || {
+        self.0.run_check(|history| {
+            let state = &history.reference;
+            let row = state.consumers().values().find(|row| row.name.as_str() == consumer);
+            let chosen = row.map(|row| &row.subscription.credentials).filter(|chosen| !chosen.is_empty());
+            let is_subscribed = |revision: &u64| {
+                let subject = state.events().get(revision).map(|event| &event.about);
+                chosen.is_none_or(|chosen| {
+                    matches!(subject, Some(EventSubject::Version { credential, .. }) if chosen.contains(credential))
+                })
+            };
+            let expected = (cursor + 1..=revisions.last().copied().unwrap_or(cursor)).filter(is_subscribed);
+            ensure(revisions.iter().copied().eq(expected), Invariant::FeedIsWhole, || {
                 format!("{consumer} was at revision {cursor} and received {revisions:?}")
             })
         });
