@@ -94,12 +94,15 @@ async fn revoke<K: SecretKind>(site: &mut Site<K>, mishap: Mishap) {
     eprintln!("=== a revocation");
     site.keep_copy_of_value();
     site.begin(mishap).await;
+    site.stop_judging();
     site.revoke();
     if mishap != Mishap::IssuerFails {
         site.wait_for_replacement(0).await;
     }
     site.watch("a finding to name the cause", async |site| site.is_cause_named().await).await;
     site.end(mishap).await;
+    // The place or the application that was broken needs a moment to catch up.
+    site.stop_judging();
     for application in 0..2 {
         site.wait_for_replacement(application).await;
     }

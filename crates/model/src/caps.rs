@@ -85,6 +85,8 @@ pub const MAX_GRANT_NOTES: usize = 8;
 pub const LOGIN_CHECK_INTERVAL: Span = Span::days(1);
 /// How often an active version is checked after the target refused it.
 pub const REFUSED_LOGIN_CHECK_INTERVAL: Span = Span::minutes(10);
+/// How long signers wait for a verifier when their key was revoked. Below feature level 5, that is only reported.
+pub const KEYLESS_PATIENCE: Span = Span::seconds(30);
 /// Non-transient failures after which a rotation rolls back, if it still can.
 pub const MAX_PERMANENT_FAILURES: u32 = 3;
 /// Events kept in the feed; a consumer behind them is given a snapshot.

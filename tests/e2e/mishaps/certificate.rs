@@ -120,7 +120,10 @@ impl<const IS_BUNDLE: bool> SecretKind for PkiSite<IS_BUNDLE> {
             Mishap::PlaceDown if is_on => self.servers[1] = None,
             Mishap::PlaceDown => self.start_server(node, 1).await,
             Mishap::PlaceRejects => return set_delivery_failing(node, is_on),
-            Mishap::IssuerFails | Mishap::ConsumerDead => return set_unreachable(&self.proxy, is_on),
+            Mishap::IssuerFails | Mishap::ConsumerDead => {
+                set_unreachable(&self.proxy, is_on);
+                return "the connection was lost".to_owned();
+            }
         }
         port::loopback(self.ports[1]).to_string()
     }

@@ -194,8 +194,11 @@ impl<K: SecretKind> Site<K> {
     }
 
     /// From now on, an application is judged only once it has the replacement.
-    pub fn revoke(&mut self) {
+    pub fn stop_judging(&mut self) {
         self.is_judged = [false; 2];
+    }
+
+    pub fn revoke(&self) {
         self.node.run(
             "revolve revocation create credential shop --reason-code key-compromise --reason leaked --ack-within 5s --yes",
         );

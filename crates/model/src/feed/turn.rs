@@ -152,7 +152,7 @@ impl State {
         let is_halted = consumer
             .instance_failures
             .iter()
-            .any(|(name, failure)| name != instance && self.halts(failure, revision))
+            .any(|(name, failure)| name != instance && self.halts(consumer, name, failure, revision))
             || self.level() >= Level::FOURTH
                 && consumer.turns.values().any(|turn| is_for_event(turn) && turn.is_overdue(self.now()))
             // Clients of earlier releases are not known to be running.
@@ -180,10 +180,9 @@ impl State {
             .published_revision
             .filter(|revision| self.level() >= Level::FOURTH && self.is_in_overlap(*revision));
         self.awaited_consumers(rotation).flat_map(move |consumer| {
-            let failures = consumer
-                .instance_failures
-                .iter()
-                .filter(move |(_, failure)| announced.is_some_and(|revision| self.halts(failure, revision)));
+            let failures = consumer.instance_failures.iter().filter(move |(name, failure)| {
+                announced.is_some_and(|revision| self.halts(consumer, name, failure, revision))
+            });
             let failed = failures.map(move |(name, failure)| HaltingInstance {
                 consumer,
                 name,
@@ -222,9 +221,22 @@ impl State {
             |revision: u64| ack.ranges.iter().any(|(first, last)| (*first..=*last).contains(&revision));
         // Failed instances are tracked from level 4 on.
         let is_rolling_out = |revision: &u64| self.level() >= Level::FOURTH && self.is_in_overlap(*revision);
-        consumer.instance_failures.retain(|_, failure| {
-            is_rolling_out(&failure.revision) || self.is_still_rotating(failure.revision)
+        let consumer_name = consumer.name.clone();
+        let is_running = |name: &str| self.instances.contains(&(consumer_name.clone(), name.to_owned()));
+        consumer.instance_failures.retain(|name, failure| {
+            is_rolling_out(&failure.revision)
+                || self.is_still_rotating(failure.revision)
+                || self.announces_current_version(failure.revision) && is_running(name)
         });
+        // The replacement of a revoked value has no rollout, but an instance that fails on it must halt the next one.
+        if let (Receipt::Failed { detail }, Some(&(_, revision))) = (&ack.receipt, ack.ranges.last())
+            && self.announces_current_version(revision)
+            && !is_rolling_out(&revision)
+            && is_running(instance)
+        {
+            let (at, detail) = (self.now(), truncate_str(detail, caps::PLACE_BYTES).to_owned());
+            consumer.instance_failures.insert(instance.to_owned(), InstanceFailure { revision, at, detail });
+        }
         for revision in announced.filter(|revision| covers(*revision)).filter(is_rolling_out) {
             let has_enforced =
                 consumer.instance_enforced.get(instance).is_some_and(|enforced| enforced.contains(revision));
@@ -245,7 +257,7 @@ impl State {
                     .events
                     .get(&revision)
                     .is_some_and(|event| event.kind == EventKind::CredentialRestored);
-                let is_replaced = |failure: &InstanceFailure| self.halts(failure, revision);
+                let is_replaced = |failure: &InstanceFailure| self.precedes(failure, revision);
                 consumer.replace_stuck_instance(revision, is_replaced, |turn| {
                     !is_rollback || turn.is_overdue(self.now())
                 });
@@ -253,7 +265,7 @@ impl State {
             if ack.receipt == Receipt::Enforced {
                 consumer
                     .instance_failures
-                    .retain(|name, failure| name != instance || !self.halts(failure, revision));
+                    .retain(|name, failure| name != instance || !self.precedes(failure, revision));
             }
         }
         if ack.receipt == Receipt::Enforced {
@@ -262,14 +274,29 @@ impl State {
         }
     }
 
-    /// Whether a failure halts the rollout of an event. From feature level 5 on, it also halts those of the credential's
-    /// later events.
-    fn halts(&self, failure: &InstanceFailure, revision: u64) -> bool {
+    /// Whether a failure halts the rollout of an event. One on an earlier version does so if it happened during this
+    /// rotation, or if the instance is still there.
+    fn halts(&self, consumer: &Consumer, instance: &str, failure: &InstanceFailure, revision: u64) -> bool {
+        let open = self
+            .version_in_event(revision)
+            .and_then(|(credential, _)| self.rotations.get(&credential.rotation?));
+        self.precedes(failure, revision)
+            && (failure.revision == revision
+                || open.is_some_and(|rotation| rotation.started <= failure.at)
+                || self.instances.contains(&(consumer.name.clone(), instance.to_owned())))
+    }
+
+    /// Whether a failure is about this event or, from feature level 5 on, about an earlier one of its credential.
+    fn precedes(&self, failure: &InstanceFailure, revision: u64) -> bool {
         let credential = |revision| self.version_in_event(revision).map(|(credential, _)| &credential.name);
         failure.revision == revision
             || failure.revision < revision
                 && !is_mutated(Mutation::FailureForgotten)
                 && credential(revision).is_some_and(|name| credential(failure.revision) == Some(name))
+    }
+
+    fn announces_current_version(&self, revision: u64) -> bool {
+        self.version_in_event(revision).is_some_and(|(credential, number)| credential.current == Some(number))
     }
 
     fn is_still_rotating(&self, revision: u64) -> bool {

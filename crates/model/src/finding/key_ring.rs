@@ -5,13 +5,10 @@ use crate::{
     feed::event::{EventKind, EventSubject},
     process::rotation::{Rotation, RotationStage},
     resource::consumer::Consumer,
-    time::Span,
 };
 
 /// Most consumers or certificates that one finding names.
 const MAX_NAMES: usize = 8;
-/// How long signers may wait for the replacement of a revoked key before it is reported.
-const KEYLESS_PATIENCE: Span = Span(30_000);
 
 impl<'a> FindingSearch<'a> {
     /// No deadline ends a phase, so a person must learn that it takes long.
@@ -27,7 +24,7 @@ impl<'a> FindingSearch<'a> {
             patience = patience.min(rotation.policy.ack_within);
             let action = match rotation.phase()? {
                 1 if state.credentials.get(name)?.current.is_none() && rotation.to > Some(1) => {
-                    patience = patience.min(KEYLESS_PATIENCE);
+                    patience = patience.min(crate::caps::KEYLESS_PATIENCE);
                     "accept the new key, and nothing can be signed until then: repair or waive them"
                 }
                 1 => "accept the new key",

@@ -71,7 +71,7 @@ invariants! {
     EndsAreFinal = "ends-are-final";
     /// A revoked version never becomes live again.
     RevokedStayDead = "revoked-stay-dead";
-    /// Unless it is revoked, a version ends only after its successor was verified, or as a rolled-back candidate.
+    /// Unless it is revoked or has expired, a version ends only after its successor was verified, or as a rolled-back candidate.
     RetiredAfterVerified = "retired-after-verified";
     /// No grant is live at or after its end, or comes back.
     GrantsEnd = "grants-end";
@@ -93,7 +93,7 @@ invariants! {
     /// waived, or `onOverlapEnd: retire` ended the overlap.
     ConsumersKeepLogins = "consumers-keep-logins";
     /// No signer uses a key that a required verifier or a cached JWKS lacks, unless the key was revoked or put on hold, or
-    /// one of the two consumers was waived.
+    /// one of the two consumers was waived. The replacement of a revoked key does not wait for a verifier that is late.
     VerifiersHaveSigningKey = "verifiers-have-the-signing-key";
     /// With the same exceptions, verifiers keep a key until its last token has expired.
     TokensStayValid = "tokens-stay-valid";

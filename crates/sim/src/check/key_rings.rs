@@ -155,9 +155,13 @@ impl RingUsage {
             .chain(unexpired.map(|(key, _)| (*key, Invariant::TokensStayValid)));
         for (key, invariant) in needed.filter(|(key, _)| !self.revoked_keys.contains(key)) {
             for (name, verifier) in self.instances.iter().filter(|(_, instance)| instance.role.verifies()) {
-                ensure(verifier.ring.keys.contains(&key) || self.is_waived(verifier), invariant, || {
-                    format!("{name} lacks {credential}@{key}; it holds {:?}", verifier.ring)
-                })?;
+                let is_late =
+                    self.emergency_keys.contains(&key) && verifier.ring.keys.iter().all(|held| *held < key);
+                ensure(
+                    verifier.ring.keys.contains(&key) || self.is_waived(verifier) || is_late,
+                    invariant,
+                    || format!("{name} lacks {credential}@{key}; it holds {:?}", verifier.ring),
+                )?;
             }
         }
         Ok(())

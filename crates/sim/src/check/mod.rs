@@ -17,8 +17,9 @@ use std::{
 };
 
 use cluster::sim::{AppendedEntry, CommittedEntry, NodeObserver, RaftStatus, SimMembership, StateChange};
-use model::{feed::event::EventSubject, 
+use model::{
     State,
+    feed::event::EventSubject,
     name::{CredentialName, NodeId, ScheduleName},
     outcome::CommandOutcome,
     process::attempt::{Job, Step},

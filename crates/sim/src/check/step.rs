@@ -221,9 +221,11 @@ fn check_version_end(before: &State, version: &Version, command: &Command) -> In
         if rotation.stage == RotationStage::Rollback {
             return rotation.to == Some(version.number);
         }
+        let has_expired = version.times.expires.is_some_and(|expires| expires <= before.now());
         let successor = rotation.to.and_then(|to| before.versions().get(&(rotation.credential.clone(), to)));
         rotation.retiring.contains(&version.number)
-            && successor.is_some_and(|row| row.verified.is_some() && row.state == VersionState::Active)
+            && (has_expired
+                || successor.is_some_and(|row| row.verified.is_some() && row.state == VersionState::Active))
     });
     ensure(is_allowed, Invariant::RetiredAfterVerified, || {
         format!("{}@{} was ended by {}", version.credential, version.number, command.action())

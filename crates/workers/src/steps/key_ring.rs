@@ -19,13 +19,18 @@ use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
 
 use super::{
-    StepTools, done, rotation,
+    StepTools, done,
+    publish::is_replacement,
+    rotation,
     stores::{RepairMode, StoreStatus, missing_issue},
 };
 use crate::{
     placement::StorePlacement,
     task::{InstallProgress, RingContext, RotationContext, StepTask},
 };
+
+/// Failed tests at check URLs after which the replacement of a revoked key goes on.
+const REPLACEMENT_TESTS: u32 = 3;
 
 pub(super) async fn step(
     task: &StepTask,
@@ -39,6 +44,12 @@ pub(super) async fn step(
         Step::Rollback => done("the new key leaves the ring"),
         // A key takes effect only through the ring, so an interrupted install can simply be repeated.
         Step::Probe => return Ok(not_installed(rotation)),
+        Step::Verify if is_replacement(rotation) && task.failures >= REPLACEMENT_TESTS => {
+            let verified = rotation::step(task, rotation, tools).await;
+            verified.unwrap_or_else(|fault| {
+                done(format!("signers have no key, so they get this one, although {fault}"))
+            })
+        }
         Step::Install | Step::Verify | Step::Publish | Step::Retire => {
             rotation::step(task, rotation, tools).await?
         }
@@ -62,7 +73,8 @@ pub(super) async fn step(
             // The store may be the very reason why the install failed, and no signer has had the key.
             if task.step == Step::Rollback && rotation.install != InstallProgress::Installed {
                 result = Ok(done(format!("the new key was never used. A copy of it may remain in {fault}")));
-            } else {
+            } else if task.step == Step::Publish || !is_replacement(rotation) {
+                // During a replacement, only the publication is retried, and it writes the whole ring.
                 result = Err(rotation::without_effect(fault));
             }
         }

@@ -14,12 +14,18 @@ use model::{
 };
 use provider_sdk::{Fault, KeyRules, Login, Probe, Provider};
 
-use super::{StepTools, done, join_notes, places::to_observation, retry_delay, revived, steady};
+use super::{
+    StepTools, done, join_notes, places::to_observation, publish::is_replacement, retry_delay, revived,
+    steady,
+};
 use crate::deadline;
 use crate::task::{RotationContext, StepTask};
 
 /// How long the test of a revoked value may delay its retirement.
 const LAST_TEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a place that still accepts a revoked value, such as a lagging replica, may delay its replacement. From then on
+/// it is retried like one that is down.
+const LAG_PATIENCE: Span = Span::seconds(3);
 /// How long a value is kept while its refusal has no control, and the bounds of the pause between its tests.
 const CONTROL_PATIENCE: Span = Span::days(1);
 const CONTROL_PAUSES: (Span, Span) = (Span(500), Span::minutes(15));
@@ -89,8 +95,20 @@ pub(super) async fn prove_refused(
                 Err(fault) => notes.push(format!("a return of `{name}` will not be noticed: {fault}")),
             }
         }
+        let is_ended_elsewhere = observations.iter().any(|it| it.found == PlaceStatus::Refused);
+        let may_go_on = is_replacement(rotation)
+            && is_ended_elsewhere
+            && judge.since_retirement(version.number) >= LAG_PATIENCE;
         for observation in observations {
-            let observation = keep_pending_if_missed(rotation, rules, version.number, observation);
+            let mut observation = keep_pending_if_missed(rotation, rules, version.number, observation);
+            if may_go_on && observation.found == PlaceStatus::Works && observation.test.repeat_after.is_none()
+            {
+                observation = PlaceObservation::new(
+                    observation.place,
+                    PlaceStatus::NotReached,
+                    "it still logs in there",
+                );
+            }
             if observation.found == PlaceStatus::Works && observation.test.repeat_after.is_none() {
                 let message = describe_acceptance(task, version.number, name, &observation);
                 return Ok(StepOutcome::StillLive {

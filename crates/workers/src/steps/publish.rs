@@ -67,6 +67,7 @@ pub(super) fn judge_preparation(
     Err(without_effect(with_store_context(fault, placement.store.name.as_str(), &placement.path)))
 }
 
-fn is_replacement(rotation: &RotationContext) -> bool {
+/// Whether the rotation replaces a revoked value, so that no application has one.
+pub(super) fn is_replacement(rotation: &RotationContext) -> bool {
     rotation.proof.keeps_evidence && rotation.proof.expects_replacement && rotation.current.is_none()
 }

@@ -49,11 +49,7 @@ impl State {
     pub(super) fn publish_despite_stores(&mut self, rotation: &mut Rotation) {
         let has_no_value =
             self.credentials.get(&rotation.credential).is_some_and(|row| row.current.is_none());
-        if self.keeps_evidence()
-            && has_no_value
-            && rotation.order == RotationOrder::RevokeFirst
-            && rotation.ring.is_none()
-        {
+        if self.keeps_evidence() && has_no_value && rotation.order == RotationOrder::RevokeFirst {
             self.publish_candidate(rotation);
         }
     }

@@ -1,11 +1,11 @@
 //! Decides when each phase of a key ring's rotation is complete.
 
 use crate::{
-    State,
+    State, caps,
     feed::event::EventKind,
     mutations::{Mutation, is_mutated},
     name::{ConsumerName, CredentialName, RotationId},
-    process::rotation::{Rotation, RotationEvent, RotationStage, transition},
+    process::rotation::{Rotation, RotationEvent, RotationOrder, RotationStage, transition},
     resource::{consumer::Consumer, credential::Credential},
     time::{Span, Time},
 };
@@ -81,6 +81,15 @@ impl State {
         let overlap =
             if has_verifiers || credential.stores.is_empty() { Span(0) } else { rotation.policy.overlap_max };
         let until = staged_at.map(|at| credential.jwks_refreshed_at(at).max(at.plus(overlap)));
+        let is_replacement = rotation.order == RotationOrder::RevokeFirst && credential.current.is_none();
+        if is_replacement && self.keeps_evidence() && self.awaited_consumers(rotation).next().is_some() {
+            let patience = rotation.policy.ack_within.min(caps::KEYLESS_PATIENCE);
+            return PhaseWait {
+                is_acknowledged: staged_at.is_some(),
+                until: staged_at.map(|at| at.plus(patience)),
+                note: "signers have no key, so they do not wait any longer for the verifiers that are late",
+            };
+        }
         PhaseWait {
             is_acknowledged: staged_at.is_some()
                 && (self.awaited_consumers(rotation).next().is_none()
