@@ -91,6 +91,10 @@ async fn an_abort_does_not_unlock_a_user_that_somebody_else_has_locked() {
 
     let abort = v1::AbortRotationRequest { id: id.clone(), reason: "test".into() };
     stage.client.abort_rotation(abort).await.unwrap();
-    stage.wait_until_settled(&id).await;
+    stage
+        .wait_for_rotation_state(&id, "the overlap again", |rotation| {
+            rotation.stage == "drain" && rotation.history.iter().any(|entry| entry.stage == "rollback")
+        })
+        .await;
     assert!(stage.secret().await.works(&stage.postgres).await && !old.works(&stage.postgres).await);
 }

@@ -15,7 +15,7 @@ use crate::{
     mutations::{Mutation, is_mutated},
     name::ConsumerName,
     outcome::{CommandEffect, CommandOutcome},
-    process::rotation::{Rotation, RotationOrder, RotationStage},
+    process::rotation::{Rotation, RotationStage},
     refusal::Code,
     resource::{
         consumer::Consumer,
@@ -237,7 +237,9 @@ impl State {
             let (at, detail) = (self.now(), truncate_str(detail, caps::PLACE_BYTES).to_owned());
             consumer.instance_failures.insert(instance.to_owned(), InstanceFailure { revision, at, detail });
         }
-        for revision in announced.filter(|revision| covers(*revision)).filter(is_rolling_out) {
+        let rolling_out =
+            Vec::from_iter(announced.filter(|revision| covers(*revision)).filter(is_rolling_out));
+        for &revision in &rolling_out {
             let has_enforced =
                 consumer.instance_enforced.get(instance).is_some_and(|enforced| enforced.contains(revision));
             let is_known = has_enforced
@@ -257,20 +259,21 @@ impl State {
                     .events
                     .get(&revision)
                     .is_some_and(|event| event.kind == EventKind::CredentialRestored);
-                let is_replaced = |failure: &InstanceFailure| self.precedes(failure, revision);
+                let is_replaced = |failure: &InstanceFailure| {
+                    failure.revision == revision || !is_rollback && self.precedes(failure, revision)
+                };
                 consumer.replace_stuck_instance(revision, is_replaced, |turn| {
                     !is_rollback || turn.is_overdue(self.now())
                 });
             }
-            if ack.receipt == Receipt::Enforced {
-                consumer
-                    .instance_failures
-                    .retain(|name, failure| name != instance || !self.precedes(failure, revision));
-            }
         }
         if ack.receipt == Receipt::Enforced {
             consumer.turns.retain(|name, turn| name != instance || !covers(turn.revision));
-            consumer.instance_failures.retain(|name, failure| name != instance || !covers(failure.revision));
+            consumer.instance_failures.retain(|name, failure| {
+                let is_past =
+                    covers(failure.revision) || rolling_out.iter().any(|it| self.precedes(failure, *it));
+                name != instance || !is_past
+            });
         }
     }
 
@@ -314,7 +317,8 @@ impl State {
 
     /// Whether the instances that do not switch to the event's version are going to fail anyway.
     fn replaces_expiring_version(&self, revision: u64) -> bool {
-        self.versions_replaced_by(revision).any(|version| version.is_about_to_expire(self.now()))
+        let mut replaced = self.versions_replaced_by(revision).peekable();
+        replaced.peek().is_some() && replaced.all(|version| version.is_about_to_expire(self.now()))
     }
 
     /// The versions that still work, and that the event's version replaces.
@@ -333,16 +337,17 @@ impl State {
         Some((self.credentials.get(credential)?, *version))
     }
 
-    /// Whether the next rotation has taken over the event's rollout, and has not published its version yet.
+    /// Whether the next rotation has taken over the event's rollout, and has not published its version, or was aborted.
     fn is_overtaken(&self, revision: u64) -> bool {
         self.version_in_event(revision).is_some_and(|(credential, number)| {
             let open = credential.rotation.and_then(|id| self.rotations.get(&id));
+            let still_works = |old: &Version| match old.times.expires {
+                Some(expires) => expires > self.now(),
+                None => open.is_some(),
+            };
             credential.current == Some(number)
-                && open.is_some_and(|open| {
-                    open.order == RotationOrder::OverlapFirst
-                        && open.from == Some(number)
-                        && open.retiring.len() > 1
-                })
+                && open.is_none_or(|open| open.from == Some(number))
+                && self.versions_replaced_by(revision).any(|old| old.number < number && still_works(old))
         })
     }
 

@@ -31,8 +31,8 @@ pub(super) async fn publish(
         };
         if let Err(fault) = published.await {
             let fault = with_store_context(fault, placement.store.name.as_str(), &placement.path);
-            // The readers of the other stores have no login, and must not wait for this one.
-            if !is_replacement(rotation) {
+            // The readers of the other stores need the value now, and must not wait for this one.
+            if !is_urgent(rotation) {
                 return Err(fault);
             }
             first_fault.get_or_insert(fault);
@@ -53,18 +53,22 @@ pub(super) async fn publish(
 }
 
 /// Judges what a store has answered before the target changes. One that fails or rejects the value holds up a rotation,
-/// and is retried. It does not hold up the replacement of a revoked value, which it gets when it can.
+/// and is retried. It does not hold up the replacement of a value that is revoked or about to expire.
 pub(super) fn judge_preparation(
     rotation: &RotationContext,
     placement: &StorePlacement,
     result: Result<(), Fault>,
 ) -> Result<(), Fault> {
-    let Some(mut fault) = result.err().filter(|_| !is_replacement(rotation)) else { return Ok(()) };
+    let Some(mut fault) = result.err().filter(|_| !is_urgent(rotation)) else { return Ok(()) };
     if fault.class == FailureClass::RejectedByTarget {
         fault.class = FailureClass::Unreachable;
     }
     // A value that is staged and not installed does no harm, so the outcome is not in doubt.
     Err(without_effect(with_store_context(fault, placement.store.name.as_str(), &placement.path)))
+}
+
+fn is_urgent(rotation: &RotationContext) -> bool {
+    is_replacement(rotation) || rotation.proof.keeps_evidence && rotation.proof.is_about_to_expire
 }
 
 /// Whether the rotation replaces a revoked value, so that no application has one.

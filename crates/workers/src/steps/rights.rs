@@ -82,8 +82,9 @@ pub(super) async fn compare(
     provider: &dyn Provider,
 ) -> Result<ControlFlow<UnfinishedStep, Option<String>>, Fault> {
     let note = |text: String| Ok(ControlFlow::Continue(Some(text)));
-    if !comparison_at(&task.target).is_described() || rotation.next_version <= 2 && rotation.current.is_none()
-    {
+    let is_first =
+        rotation.next_version <= 2 && rotation.current.is_none() && rotation.proof.recorded_rights.is_none();
+    if !comparison_at(&task.target).is_described() || is_first {
         return Ok(ControlFlow::Continue(None));
     }
     let can_stop =

@@ -1775,6 +1775,7 @@ spec:
                   - key-rotation-waiting
                   - revoked-key-trusted
                   - destination-unapproved
+                  - rights-changed
                   type: string
                 type: array
               kind:

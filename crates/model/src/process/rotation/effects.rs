@@ -45,11 +45,16 @@ impl State {
         }
     }
 
-    /// From feature level 5 on, the cluster serves the replacement of a revoked value while a store is still retried.
+    /// From feature level 5 on, the cluster serves the replacement of a value that is revoked or about to expire while a
+    /// store is still retried.
     pub(super) fn publish_despite_stores(&mut self, rotation: &mut Rotation) {
-        let has_no_value =
-            self.credentials.get(&rotation.credential).is_some_and(|row| row.current.is_none());
-        if self.keeps_evidence() && has_no_value && rotation.order == RotationOrder::RevokeFirst {
+        let current = self.credentials.get(&rotation.credential).and_then(|row| row.current);
+        let is_urgent =
+            match current.and_then(|number| self.versions.get(&(rotation.credential.clone(), number))) {
+                Some(version) => version.is_about_to_expire(self.now()),
+                None => rotation.order == RotationOrder::RevokeFirst,
+            };
+        if self.keeps_evidence() && is_urgent {
             self.publish_candidate(rotation);
         }
     }
@@ -58,11 +63,7 @@ impl State {
         let Some(to) = rotation.to else { return };
         let is_current =
             self.credentials.get(&rotation.credential).is_some_and(|row| row.current == Some(to));
-        if is_current
-            && self.keeps_evidence()
-            && rotation.published_revision.is_some()
-            && rotation.order == RotationOrder::RevokeFirst
-        {
+        if is_current && self.keeps_evidence() && rotation.published_revision.is_some() {
             return;
         }
         self.interrupt_jobs(rotation);

@@ -48,6 +48,17 @@ impl State {
         if stage == RotationStage::Rollback && rotation.is_reverted() {
             (next, completed) = (RotationStage::Drain, rotation.completed_stages);
         }
+        // An old user that somebody else has locked may still have sessions, so its consumers get their time to switch.
+        if event == RotationEvent::Irreversible
+            && self.level() >= Level::FIFTH
+            && rotation.completed_stages.contains(RotationStage::Publish)
+            && self
+                .credentials
+                .get(&rotation.credential)
+                .is_some_and(|row| row.strategy.usernames().len() > 1)
+        {
+            (next, completed) = (RotationStage::Drain, completed.without(RotationStage::Drain));
+        }
         rotation.progress.retry = if event == RotationEvent::AbortRequested {
             self.add_history_entry(
                 &mut rotation,

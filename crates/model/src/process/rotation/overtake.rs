@@ -28,10 +28,19 @@ impl State {
         if rotation.stage == RotationStage::Quarantined && rotation.from == credential.current {
             return RetryRotation { id: blocking }.apply(self, "").ok().map(|_| blocking);
         }
-        // With two users, the next value takes the place of the oldest.
-        let has_room = matches!(credential.strategy, Strategy::Overlapping { .. })
-            || rotation.retiring.iter().all(|number| self.has_expired(&credential.name, *number));
-        let is_waiting = rotation.stage == RotationStage::Drain || is_held_in_drain(rotation);
+        // With two users, the next value takes the place of the oldest. An account may have no room for a third key
+        // either, so that is tried only as a last resort.
+        let current = self.versions.get(&(credential.name.clone(), credential.current?))?;
+        let may_add = self.is_certificate(&credential.name) || current.is_about_to_expire(self.now());
+        let has_room = matches!(credential.strategy, Strategy::Overlapping { .. }) && may_add
+            || rotation.retiring.iter().all(|number| {
+                self.has_expired(&credential.name, *number) || !self.is_live(&credential.name, *number)
+            });
+        let is_stuck = matches!(rotation.stage, RotationStage::Publish | RotationStage::Retire)
+            && rotation.to == credential.current
+            && rotation.progress.retry.last_failure.is_some()
+            && (rotation.stage == RotationStage::Publish || rotation.order == RotationOrder::OverlapFirst);
+        let is_waiting = rotation.stage == RotationStage::Drain || is_held_in_drain(rotation) || is_stuck;
         (is_waiting && has_room && rotation.ring.is_none())
             .then(|| rotation.clone())
             .map(|it| self.overtake(it, cause, policy))
@@ -55,6 +64,10 @@ impl State {
             Some(waiting) => self.overtake(waiting, cause, policy),
             None => self.start_next_rotation(credential, cause, policy),
         }
+    }
+
+    fn is_live(&self, name: &CredentialName, number: u32) -> bool {
+        self.versions.get(&(name.clone(), number)).is_some_and(|version| version.state.is_live())
     }
 
     /// The rotation whose signers have switched, and that keeps the old key only for stored data.
@@ -82,8 +95,11 @@ impl State {
         if is_reverted {
             self.rotations.update(&waiting_id, Rotation::finish_reverse_overlap);
         }
-        let (expired, kept): (Vec<_>, Vec<_>) =
-            old.into_iter().flatten().partition(|number| self.has_expired(&name, *number));
+        let (expired, kept): (Vec<_>, Vec<_>) = old
+            .into_iter()
+            .flatten()
+            .filter(|number| self.is_live(&name, *number))
+            .partition(|number| self.has_expired(&name, *number));
         let order = if expired.is_empty() { RotationOrder::OverlapFirst } else { RotationOrder::RevokeFirst };
         let id = self.start_rotation(&name, cause, order, policy);
         self.write_with_timer(Timer::Job(Job::Rotation(id)), |state| {

@@ -69,6 +69,8 @@ pub(super) async fn renew_certificate(
     let until_due =
         info.not_after.saturating_sub(last_third).saturating_sub(Duration::from_millis(call.now().0));
     let seconds = |wait: Duration| u32::try_from(wait.as_secs() + 1).unwrap_or(u32::MAX);
+    // Below feature level 4, a revocation of the certificate would miss its renewal.
+    let until_due = if call.local_state().level() < Level::FOURTH { MAX_CHECK_INTERVAL } else { until_due };
     if !until_due.is_zero() {
         return Ok(v1::IssueCertificateResponse {
             certificate_pem: String::new(),
