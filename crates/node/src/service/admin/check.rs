@@ -22,7 +22,7 @@ use model::{
 use provider_sdk::{Fault, IssueSeverity, PlaceKind, PreflightIssue, TargetPlace};
 use tokio::time::Instant;
 use workers::{
-    steps::{RepairMode, StoreCheckReport},
+    steps::{RepairMode, StoreCheckReport, read_rights},
     task::TargetCheck,
 };
 
@@ -38,6 +38,7 @@ use crate::task::shared_access::shared_admin_issues;
 
 /// Time limit for one target.
 const TIMEOUT: Duration = Duration::from_secs(9);
+const RIGHTS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of templates that are checked at a target concurrently.
 const MAX_CONCURRENT_TEMPLATES: usize = 4;
 
@@ -212,7 +213,7 @@ fn listing_error(fault: Fault) -> CallError {
     CallError::refused(code, fault.message)
 }
 
-/// Records whether the current version logs in, and any problems in its stores, for `revolve status`.
+/// Records whether the current version logs in, its rights, and any problems in its stores, for `revolve status`.
 async fn record_login_check(
     call: &ApiCall,
     state: &State,
@@ -239,7 +240,16 @@ async fn record_login_check(
         Some(last) => last.found == liveness && last.stores.is_empty() == store_problems.is_empty(),
         None => liveness == Liveness::Live && store_problems.is_empty(),
     };
-    if !is_unchanged {
+    // The replacement of a revoked value is compared with the recorded rights. The check has reported any failure.
+    let request = task::build_login_probe(state, &*call.context.keys, &credential, version).ok();
+    let read = match request.filter(|_| state.keeps_evidence() && lockout.is_none()) {
+        Some(request) => {
+            read_rights(request, Arc::clone(&call.context.tools), RIGHTS_TIMEOUT).await.ok().flatten()
+        }
+        None => None,
+    };
+    let rights = read.filter(|rights| state.recorded_rights(&credential) != Some(rights));
+    if !is_unchanged || rights.is_some() {
         let note = lockout.map(|issue| issue.message.clone()).unwrap_or_default();
         let stores = (!store_problems.is_empty()).then(|| StoreCheckResult {
             credential: credential.clone(),
@@ -253,7 +263,7 @@ async fn record_login_check(
             found: liveness,
             note,
             times: Default::default(),
-            rights: None,
+            rights,
         }];
         call.propose(RecordLoginChecks { login_checks, stores: stores.into_iter().collect() }).await?;
     }
