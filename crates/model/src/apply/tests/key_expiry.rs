@@ -241,7 +241,10 @@ fn a_renewal_keeps_an_older_value_that_a_consumer_may_still_use() {
     let mut machine = expiring_with_a_dead_consumer();
     let first = machine.trigger();
     publish(&mut machine, first, Some(hour(100)));
-    machine.wait_until(hour(75));
+    while machine.rotation_of_current().is_none() {
+        machine.wait_until(next_run(&machine));
+    }
+    assert!((hour(99)..hour(100)).contains(&machine.now), "a third key is the last resort");
     let second = machine.rotation_of_current().unwrap();
     publish(&mut machine, second, Some(hour(900)));
     assert_eq!(
