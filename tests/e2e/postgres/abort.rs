@@ -82,6 +82,16 @@ async fn abort_when_quarantined(stage: &Stage) {
 }
 
 #[tokio::test]
+async fn a_difference_of_the_idle_user_does_not_hold_up_a_replacement() {
+    let stage = Stage::start(Setup::default(), &alternating_users(), no_overlap()).await;
+    stage.postgres.admin().await.batch_execute("GRANT pg_read_all_data TO app_b").await.unwrap();
+    revoke(&stage, "key-compromise", 60_000).await;
+    eventually("the replacement", WITHIN, async || stage.versions().await.contains(&(2, "active".into())))
+        .await;
+    assert!(stage.secret().await.works(&stage.postgres).await);
+}
+
+#[tokio::test]
 async fn an_abort_does_not_unlock_a_user_that_somebody_else_has_locked() {
     let policy = v1::RotationPolicy { overlap_max_ms: 3_600_000, ..v1::RotationPolicy::default() };
     let stage = Stage::start(Setup::default(), &alternating_users(), policy).await;
@@ -97,4 +107,27 @@ async fn an_abort_does_not_unlock_a_user_that_somebody_else_has_locked() {
         })
         .await;
     assert!(stage.secret().await.works(&stage.postgres).await && !old.works(&stage.postgres).await);
+}
+
+#[tokio::test]
+async fn an_abort_waits_until_the_old_user_gets_a_session() {
+    let policy = v1::RotationPolicy { overlap_max_ms: 3_600_000, ..v1::RotationPolicy::default() };
+    let stage = Stage::start(Setup::default(), &alternating_users(), policy).await;
+    let mut feed = stage.consumer("edge").await.subscribe_as("a", client::SubscribeOptions::default());
+    feed.next().await.unwrap();
+    let id = stage.trigger().await;
+    stage
+        .wait_for_rotation_state(&id, "the instance", |it| it.stage == "drain" && !it.waiting_for.is_empty())
+        .await;
+    let admin = stage.postgres.admin().await;
+    admin.batch_execute("ALTER ROLE app_a CONNECTION LIMIT 0").await.unwrap();
+
+    let abort = v1::AbortRotationRequest { id: id.clone(), reason: "test".into() };
+    stage.client.abort_rotation(abort).await.unwrap();
+    stage
+        .wait_for_rotation_state(&id, "the cause", |it| it.failure.contains("until it gets a session"))
+        .await;
+    assert!(stage.secret().await.works(&stage.postgres).await);
+    admin.batch_execute("ALTER ROLE app_a CONNECTION LIMIT -1").await.unwrap();
+    eventually("the old version", WITHIN, async || stage.secret().await.version == 1).await;
 }

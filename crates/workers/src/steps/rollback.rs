@@ -196,6 +196,18 @@ async fn restore_target(
         ValueOrigin::Generated | ValueOrigin::Issued => {}
     }
     provider.verify(current).await?;
+    // A password that is accepted is not enough for the consumers that are about to return to this user.
+    if rotation.is_reverting && current.principal != candidate.principal {
+        let for_consumers = provider.probe_for_consumers(current).await.map(|(_, probe)| probe);
+        for probe in for_consumers.into_iter().chain([provider.probe(current).await]) {
+            if let Probe::Admitted(reason) = probe {
+                return Err(Fault::retryable(format!(
+                    "consumers cannot return to `{}` until it gets a session: {reason}",
+                    current.principal
+                )));
+            }
+        }
+    }
     Ok(wait_for_delay(rotation, rules.refused_after, "show whether it replaced the value")
         .filter(|_| is_overwriting))
 }

@@ -111,7 +111,7 @@ async fn install(
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let version = candidate(rotation)?;
-    provider.preflight(preflight_requirements(rotation)).await.map_err(without_effect)?;
+    preflight(rotation, &version.login, provider).await.map_err(without_effect)?;
     let bundle = bundle(task, rotation, version)?;
     for placement in &rotation.placements {
         let staged = match tools.store(placement).await {
@@ -125,6 +125,23 @@ async fn install(
     let mut request = InstallRequest { overlaps, ..install_request(rotation, &version.login) };
     request.is_urgent &= places::will_catch_up(rotation, tools.key_rules(&task.target));
     provider.install(&request).await.map(done)
+}
+
+/// A problem of the second user does not hold up the replacement of a revoked value for the first.
+async fn preflight(rotation: &RotationContext, login: &Login, provider: &dyn Provider) -> Result<(), Fault> {
+    let requirements = preflight_requirements(rotation);
+    let is_first_of_two = matches!(rotation.strategy.usernames()[..], [first, _] if first == login.principal);
+    match provider.preflight(requirements).await {
+        Err(fault)
+            if fault.class == FailureClass::RejectedByTarget
+                && is_first_of_two
+                && publish::is_replacement(rotation) =>
+        {
+            let alone = Strategy::SingleUser { username: login.principal.clone() };
+            provider.preflight(Requirements { strategy: Some(&alone), ..requirements }).await
+        }
+        result => result,
+    }
 }
 
 async fn probe(

@@ -153,7 +153,8 @@ async fn policies_and_user_mappings_that_depend_on_the_name_block_a_rotation() {
     let _session = stage.postgres.client("app_a", first.login.password(), "shop").await.unwrap();
     stage.assert_blocked(&run, &first, "policy own on public.notes. That reads `session_user`").await;
 
-    let through_function = "CREATE FUNCTION me() RETURNS text LANGUAGE sql AS 'SELECT session_user::text'; \
+    let through_function = "CREATE FUNCTION who() RETURNS text LANGUAGE sql AS 'SELECT session_user::text'; \
+        CREATE FUNCTION me() RETURNS text LANGUAGE sql AS 'SELECT who()'; \
         ALTER POLICY own ON notes USING (author = lower(me()))";
     stage.sql("shop", through_function).await;
     stage.assert_blocked(&run, &first, "policy own on public.notes. That reads `session_user`").await;

@@ -14,10 +14,11 @@ pub enum NameDependence {
     Certain,
 }
 
-/// `functions` are those that `source` calls and that read the name, with their bodies if they read it themselves.
+/// `helpers` are the names and bodies of the functions that read the name, and `called` those that `source` calls.
 pub fn classify(
     source: &str,
-    functions: &[(&str, Option<&str>)],
+    called: &[&str],
+    helpers: &[(&str, &str)],
     keywords: &str,
     usernames: &[String; 2],
 ) -> NameDependence {
@@ -27,21 +28,26 @@ pub fn classify(
     } else {
         keywords.to_owned()
     };
-    let mut sql = source.to_owned();
-    for (function, body) in functions {
-        let Some(body) = body.map(|body| simplify(body, &keywords)) else { continue };
-        let returns_name = format!(
-            r"(?is)^(create .*?|\s*(begin)?)\s*(select|return)\s+{NAME}( as \S+?)?[\s;]*(end[\s;]*)?$"
-        );
-        if pattern(&returns_name).is_match(&body) {
-            let call = format!(r#"[\w".]*\b{}"?\(\)"#, regex::escape(function));
-            sql = pattern(&call).replace_all(&sql, NAME).into_owned();
-        } else {
-            sql = format!("{sql} {body}");
+    let returns_name = pattern(&format!(
+        r"(?is)^(create .*?|\s*(begin)?)\s*(select|return)\s+{NAME}( as \S+?)?[\s;]*(end[\s;]*)?$"
+    ));
+    let mut sql = simplify(source, &keywords);
+    let mut bodies =
+        Vec::from_iter(helpers.iter().map(|(function, body)| (*function, simplify(body, &keywords))));
+    // A function that only returns the name stands for it, also in other functions.
+    while let Some(index) = bodies.iter().position(|(_, body)| returns_name.is_match(body)) {
+        let call = pattern(&format!(r#"(?i)[\w".]*\b{}"?\(\s*\)"#, regex::escape(bodies.remove(index).0)));
+        for text in bodies.iter_mut().map(|(_, body)| body).chain([&mut sql]) {
+            if call.is_match(text) {
+                *text = simplify(&call.replace_all(text, NAME), &keywords);
+            }
         }
     }
-    let sql = simplify(&sql, &keywords);
-    let is_indirect = functions.iter().any(|(_, body)| body.is_none());
+    let mut is_indirect = false;
+    for (_, body) in bodies.iter().filter(|(function, _)| called.contains(function)) {
+        is_indirect |= !body.contains(NAME);
+        sql = format!("{sql} {body}");
+    }
     let named = usernames.iter().filter(|name| sql.contains(&format!("'{name}'"))).count();
     let without_literals = pattern(r"= ('|ANY)|' =").replace_all(&sql, "");
     let is_compared = pattern(&format!(r"=\s*{NAME}|{NAME}\s*=")).is_match(&without_literals);
@@ -86,6 +92,7 @@ mod tests {
             ("(SESSION_USER = 'app_a'::name)", None, Certain),
             ("(author = auth.me())", Some("select session_user::text"), Certain),
             ("(author = me())", Some("\nBEGIN RETURN lower(session_user); END "), Certain),
+            ("(author = me())", Some("select who()"), Certain),
             ("me(author)", Some("select $1 = session_user"), Certain),
             ("(me() = 'etl'::text)", Some("select session_user"), Possible),
             ("(tenant = me())", Some("select tenant from users where name = session_user"), Possible),
@@ -93,8 +100,11 @@ mod tests {
             ("(SESSION_USER = ANY (ARRAY['app_a'::name, 'app_b'::name]))", None, Possible),
             ("pg_has_role(SESSION_USER, 'readers'::name, 'MEMBER'::text)", None, Unrelated),
         ] {
-            let functions = Vec::from_iter(body.map(|body| ("me", Some(body))));
-            let found = classify(source, &functions, "SESSION_USER", &["app_a".into(), "app_b".into()]);
+            let helpers = Vec::from_iter(
+                body.map(|body| ("me", body)).into_iter().chain([("who", "select session_user")]),
+            );
+            let found =
+                classify(source, &["me"], &helpers, "SESSION_USER", &["app_a".into(), "app_b".into()]);
             assert_eq!(found, expected, "{source}");
         }
     }

@@ -25,7 +25,7 @@ const CURRENT_USER: NameSource = NameSource {
 };
 
 /// Lists the policies and views that apply to the role `$1` and read a name, each with its source and with the functions
-/// through which it does. A function that only calls such a function has no body here.
+/// through which it does. The last two columns are the names and bodies of all functions that read the name.
 ///
 /// Printing an expression waits for a lock on its table, so only those are printed that read the name.
 const NAME_READERS_QUERY: &str = r"WITH RECURSIVE me AS (SELECT * FROM pg_roles WHERE rolname = $1),
@@ -33,7 +33,7 @@ const NAME_READERS_QUERY: &str = r"WITH RECURSIVE me AS (SELECT * FROM pg_roles 
     helper(oid, name, body) AS (
         SELECT oid, proname::text, CASE WHEN prosrc = '' THEN pg_get_functiondef(oid) ELSE prosrc END FROM routine
             WHERE prosrc ~* ('\m(' || $2::text || ')\M') OR prosrc = '' AND to_jsonb(routine) ->> 'prosqlbody' ~ $3
-        UNION SELECT routine.oid, proname::text, NULL FROM routine, helper
+        UNION SELECT routine.oid, proname::text, prosrc FROM routine, helper
             WHERE routine.oid <> helper.oid AND strpos(lower(prosrc), lower(helper.name) || '(') > 0),
     reader(name, policy, relation, tree) AS (
         SELECT format('policy %I on %s', polname, polrelid::regclass), pg_policy.oid, polrelid, concat(polqual, polwithcheck)
@@ -49,8 +49,9 @@ const NAME_READERS_QUERY: &str = r"WITH RECURSIVE me AS (SELECT * FROM pg_roles 
                 AND has_any_column_privilege(me.oid, ev_class, 'SELECT'))
     SELECT name, policy IS NOT NULL, CASE WHEN policy IS NULL THEN pg_get_viewdef(relation)
             ELSE (SELECT concat_ws(' ', pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid))
-                FROM pg_policy WHERE oid = policy) END, coalesce(functions, '{}'), coalesce(bodies, '{}')
-        FROM reader, LATERAL (SELECT array_agg(helper.name) AS functions, array_agg(body) AS bodies
+                FROM pg_policy WHERE oid = policy) END, coalesce(functions, '{}'),
+            ARRAY(SELECT helper.name FROM helper ORDER BY oid), ARRAY(SELECT body FROM helper ORDER BY oid)
+        FROM reader, LATERAL (SELECT array_agg(helper.name) AS functions
             FROM helper WHERE strpos(tree, ':funcid ' || helper.oid || ' ') > 0) AS called
         WHERE tree ~ $3 OR functions IS NOT NULL ORDER BY 1";
 
@@ -104,10 +105,9 @@ impl NameCheck<'_> {
             query(self.session, NAME_READERS_QUERY, &[&self.role, keywords, nodes, reaches_definer]).await?;
         let (mut certain, mut possible) = (Vec::new(), Vec::new());
         for row in &readers {
-            let functions = Vec::from_iter(
-                row.get::<_, Vec<&str>>(3).into_iter().zip(row.get::<_, Vec<Option<&str>>>(4)),
-            );
-            match classify(row.get(2), &functions, keywords, self.usernames) {
+            let helpers =
+                Vec::from_iter(row.get::<_, Vec<&str>>(4).into_iter().zip(row.get::<_, Vec<&str>>(5)));
+            match classify(row.get(2), &row.get::<_, Vec<&str>>(3), &helpers, keywords, self.usernames) {
                 NameDependence::Certain if row.get(1) => certain.push(row.get(0)),
                 NameDependence::Certain | NameDependence::Possible => possible.push(row.get(0)),
                 NameDependence::Unrelated => {}
