@@ -99,8 +99,9 @@ async fn an_abort_does_not_unlock_a_user_that_somebody_else_has_locked() {
     stage.wait_for_rotation_stage(&id, "drain").await;
     stage.postgres.admin().await.batch_execute("ALTER ROLE app_a NOLOGIN").await.unwrap();
 
-    let abort = v1::AbortRotationRequest { id: id.clone(), reason: "test".into() };
-    stage.client.abort_rotation(abort).await.unwrap();
+    let output = stage.cluster.cli(["rotation", "abort", &id, "--reason", "test", "--yes"]);
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && message.contains("`app_a` is refused"), "{message}");
     stage
         .wait_for_rotation_state(&id, "the overlap again", |rotation| {
             rotation.stage == "drain" && rotation.history.iter().any(|entry| entry.stage == "rollback")

@@ -122,7 +122,9 @@ impl SshStage {
     pub async fn start(server_count: usize) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let servers = start_servers(directory.path(), server_count).await;
-        let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+        let environment =
+            vec![("REVOLVE_PAUSE_FILE".into(), directory.path().join("pause").display().to_string())];
+        let cluster = Cluster::start_with(Setup { nodes: 1, environment, ..Setup::default() }).await;
         Self { servers, deployment: Deployment::new(cluster), directory }
     }
 

@@ -124,6 +124,25 @@ async fn a_host_that_rejects_edits_does_not_hold_up_the_replacement_at_the_other
 }
 
 #[tokio::test]
+async fn a_host_that_breaks_after_the_removal_does_not_hold_up_the_replacement() {
+    let mut stage = SshStage::start(2).await;
+    stage.declare(stage.target(&[]), credential("")).await.unwrap();
+    stage.rotate().await;
+    stage.run("printf prepare >pause");
+    let id = revoke(&stage, "key-compromise", 3_600_000).await;
+    wait_until_proven(&stage, &id).await;
+    stage.servers[1].stop();
+    stage.run("rm pause");
+
+    eventually("the replacement", WITHIN, async || stage.versions().await.contains(&(2, "active".into())))
+        .await;
+    stage.save_current_key("new").await;
+    assert!(stage.accepts(&stage.servers[0], "new"));
+    stage.servers[1].start().await;
+    eventually("the host to catch up", WITHIN, async || stage.accepted_by("new") == [true; 2]).await;
+}
+
+#[tokio::test]
 async fn a_revocation_reaches_a_host_that_was_removed_from_the_target() {
     let stage = SshStage::start(2).await;
     stage.declare(stage.target(&[]), credential("")).await.unwrap();

@@ -1,6 +1,6 @@
 //! Copies, lockout limits and static roles, at OpenBao and PostgreSQL.
 
-use std::{io::ErrorKind, net::TcpListener};
+use std::{io::ErrorKind, net::TcpListener, time::Duration};
 
 use api::v1;
 use harness::{Postgres, eventually, stage::WITHIN};
@@ -80,6 +80,34 @@ async fn failed_logins_are_limited_across_copies_runs_and_restarts() {
     let attempts = log.lines().filter(is_attempt);
     let attempts: String = attempts.map(|line| if line.contains(FAILURE) { 'F' } else { '.' }).collect();
     assert!(attempts.contains("FF") && !attempts.contains("FFF") && attempts.ends_with('.'), "{attempts}");
+}
+
+#[tokio::test]
+async fn a_store_that_hangs_neither_delays_nor_hides_the_replacement_of_a_revoked_login() {
+    let estate = Estate::start().await;
+    let (vault, postgres) = tokio::join!(estate.add_vault(), estate.add_postgres(&["shop"]));
+    vault.put("shop", secret_with_keys(postgres.port(), "shop")).await;
+    estate.report(&format!("{ADOPT} --secret shop"), 0);
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let spec = format!(
+        "kind: vault-kv, params: {{url: 'http://{}'}}, access: {{token: {{env: SECRET}}}}",
+        silent.local_addr().unwrap()
+    );
+    estate.declare("Store", "estate", &spec, "token");
+
+    let _revoke = estate
+        .node
+        .spawn("revoke", "sh -c 'revolve revoke shop --yes >revoke.out 2>&1; echo $? >revoke.code'");
+    // A call to the store times out after 15 seconds.
+    eventually("the replacement", Duration::from_secs(14), async || {
+        estate.node.try_run("revolve secret get shop -o json | jq -e '.version == 2'")
+    })
+    .await;
+    estate.node.run_until_success("grep -qx 2 revoke.code").await;
+    let status = estate.node.run("revolve revocation status $(revolve revocation list -o name) 2>&1");
+    for text in [estate.node.run("cat revoke.out"), status] {
+        assert!(text.contains("get version 2, but") && text.contains("store `estate`"), "{text}");
+    }
 }
 
 #[tokio::test]

@@ -2,6 +2,8 @@
 
 pub mod dependents;
 
+use std::collections::BTreeSet;
+
 use api::document::{Revocation, RevocationResult, RevocationStatus, Span};
 use clap::{Subcommand, ValueEnum, builder::PossibleValuesParser};
 use client::{
@@ -16,6 +18,7 @@ use model::feed::event::ReasonCode;
 use super::{
     list::{self, ListFilter},
     non_empty, note_if_truncated,
+    rotate::{describe_partial_publication, is_served_despite_failure},
 };
 use crate::{
     app::App,
@@ -107,8 +110,9 @@ pub async fn run(app: &App, verb: RevocationCommand) -> CommandResult {
     match verb {
         RevocationCommand::Create(args) => create_revocation(app, args).await,
         RevocationCommand::Status { id } => {
-            let response = app.client()?.get_revocation(GetRevocationRequest { id }).await?;
-            print_status(app, &(&response).into())
+            let client = app.client()?;
+            let response = client.get_revocation(GetRevocationRequest { id }).await?;
+            print_status(app, &client, &(&response).into()).await
         }
         RevocationCommand::List { limit } => {
             let response = app
@@ -216,7 +220,7 @@ async fn wait_and_print_status(
     timeout: Span,
 ) -> CommandResult {
     let status = wait_for_condition(app, client, id, condition, timeout).await?;
-    print_status(app, &status)?;
+    print_status(app, client, &status).await?;
     if matches!(condition, WaitCondition::Refused) && !status.is_refused() {
         app.output.print_note(
             "the revocation has ended without proof that every endpoint refuses the login; see above",
@@ -277,8 +281,30 @@ async fn wait_for_condition(
     polling.await
 }
 
-fn print_status(app: &App, status: &RevocationStatus) -> CommandResult {
+/// Names each store or server that still lacks the replacement of a revoked version. Returns whether there is one.
+pub async fn note_partial_publications(
+    app: &App,
+    client: &Client,
+    status: &RevocationStatus,
+) -> Result<bool, CommandError> {
+    let versions = status.evidence.iter().filter_map(|evidence| evidence.subject.split_once('@'));
+    let credentials: BTreeSet<&str> = versions.map(|(credential, _)| credential).collect();
+    let mut has_any = false;
+    let open = api::v1::ListRotationsRequest { open_only: true, ..Default::default() };
+    for rotation in client.rotations(open).await?.rotations {
+        if credentials.contains(rotation.credential.as_str())
+            && is_served_despite_failure(client, &rotation).await?
+        {
+            app.output.print_note(&describe_partial_publication(&rotation));
+            has_any = true;
+        }
+    }
+    Ok(has_any)
+}
+
+async fn print_status(app: &App, client: &Client, status: &RevocationStatus) -> CommandResult {
     app.output.print_view(status)?;
+    note_partial_publications(app, client, status).await?;
     Ok(if status.revocation.acked && status.is_carried_out() { ExitKind::Done } else { ExitKind::Attention })
 }
 

@@ -12,7 +12,10 @@ use model::{feed::event::ReasonCode, process::attempt::PlaceStatus};
 
 use super::{
     non_empty,
-    revocation::{SubjectKindArg, allowed_reason_codes, dependents, parse_subject, wait_until_tested},
+    revocation::{
+        SubjectKindArg, allowed_reason_codes, dependents, note_partial_publications, parse_subject,
+        wait_until_tested,
+    },
     rotate::follow_rotation,
 };
 use crate::{
@@ -79,7 +82,7 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
     let after = query::fetch_credential(&client, credential).await?;
     let (sentence, exit) = conclude(&name, &status, &before, &after);
     app.output.print_text(&status, &format!("{sentence}\n"))?;
-    Ok(exit)
+    Ok(if note_partial_publications(app, &client, &status).await? { ExitKind::Attention } else { exit })
 }
 
 async fn fetch_status(client: &Client, id: &str) -> Result<RevocationStatus, CommandError> {
@@ -166,6 +169,9 @@ fn conclude(
         }
         _ if status.tests().any(|test| test.has_status(PlaceStatus::Works)) => {
             "it still worked at the last test"
+        }
+        _ if status.evidence.iter().any(|evidence| evidence.refused.0 > 0) => {
+            "the target refuses some of its versions, no test could show that for the others yet"
         }
         _ => "no test could show that the target refuses it",
     };

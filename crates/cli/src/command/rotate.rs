@@ -98,6 +98,7 @@ pub async fn follow_rotation(
             || rotation.deferred_until_ms > 0
             || !rotation.first_use_advice.is_empty()
             || is_key_wait_long(&rotation)
+            || rotation.failed_attempts > 1 && is_served_despite_failure(client, &rotation).await?
             || (rotation.stage == "drain"
                 && !has_key_ring
                 && awaited.is_empty()
@@ -120,6 +121,25 @@ pub async fn follow_rotation(
         })
     })
     .await
+}
+
+/// Whether consumers get the new version although its publication is still retried, as with the replacement of a revoked one.
+pub async fn is_served_despite_failure(
+    client: &Client,
+    rotation: &v1::Rotation,
+) -> Result<bool, CommandError> {
+    Ok(rotation.stage == "publish"
+        && !rotation.failure.is_empty()
+        && query::fetch_credential(client, &rotation.credential).await?.current_version
+            == rotation.to_version)
+}
+
+pub fn describe_partial_publication(rotation: &v1::Rotation) -> String {
+    let v1::Rotation { id, credential: name, to_version: new, failure, .. } = rotation;
+    format!(
+        "Consumers of `{name}` get version {new}, but it has not arrived everywhere, and {id} is retrying: {}.",
+        escape_line(failure)
+    )
 }
 
 fn is_key_rotation(rotation: &v1::Rotation) -> bool {
@@ -266,6 +286,7 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
             ),
             ExitKind::Attention,
         ),
+        "publish" => (describe_partial_publication(rotation), ExitKind::Attention),
         "aborted" => (format!("The rotation of `{name}` was aborted; {details}."), ExitKind::Failed),
         _ if !rotation.by_hand.is_empty() => {
             (format!("The rotation of `{name}` is waiting for {}.", rotation.by_hand), ExitKind::Attention)

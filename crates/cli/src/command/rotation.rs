@@ -4,19 +4,25 @@ use std::path::PathBuf;
 
 use api::document::{Rotation, Span};
 use clap::Subcommand;
-use client::v1::{AbortRotationRequest, ConfirmRotationRequest, GetRotationRequest, RetryRotationRequest};
+use client::{
+    Client,
+    v1::{self, AbortRotationRequest, ConfirmRotationRequest, GetRotationRequest, RetryRotationRequest},
+};
 use secrecy::ExposeSecret as _;
 
 use super::{non_empty, note_if_truncated, schedule};
 use crate::{
     app::App,
     confirm::confirm,
-    exit::{CommandResult, ExitKind},
+    exit::{CommandError, CommandResult, ExitKind},
+    output::escape_line,
     query::unexpected_response,
     settings,
     show::rotation::print_with_evidence,
-    wait,
+    wait::{self, PollStatus},
 };
+
+const ROLLBACK_WAIT: Span = Span(3_000);
 
 #[derive(Debug, Subcommand)]
 pub enum RotationCommand {
@@ -99,8 +105,10 @@ pub async fn run(app: &App, verb: RotationCommand) -> CommandResult {
         }
         RotationCommand::Abort { id, reason, yes } => {
             confirm(&app.output, yes, &format!("aborting rotation `{id}`"), &id)?;
+            let before = client.get_rotation(GetRotationRequest { id: id.clone() }).await?.rotation;
+            let before = before.ok_or_else(unexpected_response)?;
             client.abort_rotation(AbortRotationRequest { id: id.clone(), reason }).await?;
-            app.output.print_note(&format!("rotation `{id}` rolls back to the previous version"));
+            return report_abort(app, &client, &id, before).await;
         }
         RotationCommand::Confirm { id, evidence, secret_file, principal } => {
             let secret = secret_file.map(|file| settings::read_secret(&file)).transpose()?;
@@ -114,6 +122,40 @@ pub async fn run(app: &App, verb: RotationCommand) -> CommandResult {
             client.retry_rotation(RetryRotationRequest { id: id.clone() }).await?;
             app.output.print_note(&format!("rotation `{id}` continues"));
         }
+    }
+    Ok(ExitKind::Done)
+}
+
+/// Only the target can show that the previous version no longer works, so this waits a moment for the rollback.
+async fn report_abort(app: &App, client: &Client, id: &str, before: v1::Rotation) -> CommandResult {
+    let resume = format!("revolve rotation get {id}");
+    let polling = wait::poll_until(&app.output, ROLLBACK_WAIT, &resume, async || {
+        let rotation = client.get_rotation(GetRotationRequest { id: id.to_owned() }).await?.rotation;
+        let rotation = rotation.ok_or_else(unexpected_response)?;
+        Ok(match rotation.stage == "rollback" && rotation.failure.is_empty() {
+            true => PollStatus::Pending(String::new()),
+            false => PollStatus::Done(rotation),
+        })
+    });
+    let rotation = match polling.await {
+        Err(CommandError::Local { exit: ExitKind::TimedOut, .. }) => {
+            app.output.print_note(&format!("rotation `{id}` is trying to roll back; see `{resume}`"));
+            return Ok(ExitKind::Done);
+        }
+        result => result?,
+    };
+    // While consumers switch back, the rotation leads from the newer version to the older one.
+    let has_returned = rotation.stage == "aborted" || rotation.to_version < rotation.from_version;
+    if has_returned {
+        app.output.print_note(&format!("rotation `{id}` rolls back to the previous version"));
+    } else if ["rollback", "quarantined"].contains(&rotation.stage.as_str()) {
+        let failure = escape_line(&rotation.failure);
+        app.output.print_note(&format!("rotation `{id}` has not rolled back yet: {failure}; see `{resume}`"));
+    } else {
+        let causes =
+            rotation.history.iter().filter(|it| it.stage == "rollback" && !before.history.contains(it));
+        let causes = Vec::from_iter(causes.map(|passage| escape_line(&passage.note))).join(": ");
+        return Err(CommandError::refused(format!("rotation `{id}` cannot go back: {causes}"), resume));
     }
     Ok(ExitKind::Done)
 }

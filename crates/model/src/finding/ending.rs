@@ -50,6 +50,7 @@ impl<'a> FindingSearch<'a> {
                 last_failure_message(&rotation.progress.retry).or_else(|| describe_still_live(rotation));
             failure.or_else(|| {
                 retiring()
+                    .filter(|version| !self.is_unused_candidate(version))
                     .flat_map(Version::provisional_places)
                     .find_map(|place| self.describe_unproven(place))
             })?
@@ -79,6 +80,14 @@ impl<'a> FindingSearch<'a> {
         let is_about_revocation =
             rotation.order == RotationOrder::RevokeFirst || events.any(|event| event.revocation.is_some());
         Some(self.with_failure_cause(rotation, Finding { is_about_revocation, alert_group, ..finding }))
+    }
+
+    /// Whether no test has ever accepted the version, and the same test has proven the refusal of one that was revoked
+    /// with it. It gets its own control with the next value.
+    fn is_unused_candidate(self, version: &Version) -> bool {
+        let mut others = self.state.versions_of(&version.credential);
+        self.state.acceptances_of(version).is_empty()
+            && others.any(|other| other.revoked == version.revoked && other.refused.is_some())
     }
 
     /// A refusal may lack its control for a moment, while the replacement is being created.

@@ -62,7 +62,9 @@ impl<'a> FindingSearch<'a> {
         if let Some(rotation) = state.blocking_rotation(name).and_then(|id| state.rotations.get(&id)) {
             let is_late = expires.since(self.now).0 <= version.expiry_margin(expires).0 / 2
                 || rotation.stage == RotationStage::Quarantined
-                || rotation.from == Some(version.number) && rotation.progress.retry.count > 1
+                || rotation.from == Some(version.number)
+                    && (rotation.progress.retry.count > 1
+                        || self.now.since(rotation.started) >= expires.since(self.now))
                 || rotation.deferred_until.max(rotation.job_wait_until).max(rotation.held_until)
                     >= Some(expires);
             if is_late || rotation.from == Some(version.number) {

@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use super::{
     StepTools, done,
-    publish::is_replacement,
+    publish::{call_store, is_replacement},
     rotation,
     stores::{RepairMode, StoreStatus, missing_issue},
 };
@@ -68,14 +68,15 @@ pub(super) async fn step(
             )
             .await
         };
-        if let Err(fault) = written.await {
-            let fault = rotation::with_store_context(fault, placement.store.name.as_str(), &placement.path);
+        if let Err(fault) = call_store(task, rotation, placement, written).await {
             // The store may be the very reason why the install failed, and no signer has had the key.
             if task.step == Step::Rollback && rotation.install != InstallProgress::Installed {
                 result = Ok(done(format!("the new key was never used. A copy of it may remain in {fault}")));
             } else if task.step == Step::Publish || !is_replacement(rotation) {
-                // During a replacement, only the publication is retried, and it writes the whole ring.
                 result = Err(rotation::without_effect(fault));
+            } else if let Ok(StepOutcome::Done { note } | StepOutcome::Observed { note, .. }) = &mut result {
+                // During a replacement, only the publication is retried, and it writes the whole ring.
+                *note = format!("{note}; the previous ring remains in {fault}");
             }
         }
     }

@@ -136,7 +136,7 @@ pub(super) async fn issue(
     let sample = bundle(task, rotation, reserved)?;
     for placement in &rotation.placements {
         let checked = async { tools.store(placement).await?.check(&placement.path, &sample).await };
-        publish::judge_preparation(rotation, placement, checked.await)?;
+        publish::prepare_store(task, rotation, placement, checked).await?;
     }
     let key = format!("{}-{}", rotation.credential, reserved.number);
     let request = IssueRequest { inherited: inherited.as_ref(), ..issue_request(rotation, account, &key) };

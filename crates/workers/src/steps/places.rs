@@ -10,10 +10,16 @@ use model::{
     time::Span,
 };
 use provider_sdk::{
-    ClosedSessions, Fault, KeyRules, Login, Probe, Provider, TargetPlace, fault::strip_place_prefix,
+    ClosedSessions, Fault, InstallRequest, KeyRules, Login, Probe, Provider, TargetPlace,
+    fault::strip_place_prefix,
 };
 
-use super::{StepTools, describe_closed_sessions, done, join_notes, rights, rotation::candidate};
+use super::{
+    StepTools, describe_closed_sessions, done, join_notes,
+    publish::is_replacement,
+    rights,
+    rotation::{candidate, install_request},
+};
 use crate::{
     deadline::timeout,
     task::{OpenedVersion, RotationContext, StepTask, TargetCheck},
@@ -147,9 +153,36 @@ fn refused_for_consumers(version: &OpenedVersion, place: &str, reason: &str) -> 
 
 /// Whether a place that misses the install will get the new value later.
 pub(super) fn will_catch_up(rotation: &RotationContext, rules: KeyRules) -> bool {
+    let has_pending_place = || rotation.places.values().flatten().any(is_missed);
     !rules.has_independent_places
-        || rotation.places.values().flatten().any(|place| place.found == PlaceStatus::NotReached)
-            && !is_mutated(Mutation::PlaceBlocks)
+        || (is_replacement(rotation) || has_pending_place()) && !is_mutated(Mutation::PlaceBlocks)
+}
+
+/// A place that misses a replacement gets it when the revoked value is removed there. If it broke only after that
+/// removal, the publication is retried until it has the replacement. Consumers are served meanwhile.
+pub(super) async fn install_where_missed(
+    rotation: &RotationContext,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<(), Fault> {
+    let version = candidate(rotation)?;
+    let missed = |number: u32| rotation.places.get(&number).into_iter().flatten().filter(|it| is_missed(it));
+    let is_pending = |place: &str| {
+        rotation.retiring.iter().flat_map(|revoked| missed(revoked.number)).any(|it| it.place == place)
+    };
+    if rules.has_independent_places
+        && is_replacement(rotation)
+        && missed(version.number).any(|it| !is_pending(&it.place))
+    {
+        provider
+            .install(&InstallRequest { is_urgent: false, ..install_request(rotation, &version.login) })
+            .await?;
+    }
+    Ok(())
+}
+
+fn is_missed(place: &PlaceObservation) -> bool {
+    place.found == PlaceStatus::NotReached
 }
 
 /// Returns a login's liveness, ignoring unreachable places as the install did. Used while there is no other login.

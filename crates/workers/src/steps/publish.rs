@@ -1,17 +1,23 @@
 //! Publishes a verified candidate to the stores of its credential.
 
-use model::process::attempt::{FailureClass, StepOutcome};
+use std::time::Duration;
+
+use model::process::attempt::{FailureClass, Step, StepOutcome};
 use provider_sdk::{Fault, Provider};
 
 use super::{
-    StepTools, done, proxy,
+    StepTools, done, places, proxy,
     rotation::{bundle, candidate, with_store_context, without_effect},
 };
 use crate::{
     crash::crash_point,
+    deadline,
     placement::StorePlacement,
     task::{RotationContext, StepTask},
 };
+
+/// How long a store that does not respond may delay a value that is needed now.
+const STORE_PATIENCE: Duration = Duration::from_secs(2);
 
 pub(super) async fn publish(
     task: &StepTask,
@@ -29,8 +35,7 @@ pub(super) async fn publish(
             crash_point!("publish.staged");
             store.promote(&placement.path, &bundle).await
         };
-        if let Err(fault) = published.await {
-            let fault = with_store_context(fault, placement.store.name.as_str(), &placement.path);
+        if let Err(fault) = call_store(task, rotation, placement, published).await {
             // The readers of the other stores need the value now, and must not wait for this one.
             if !is_urgent(rotation) {
                 return Err(fault);
@@ -39,6 +44,7 @@ pub(super) async fn publish(
         }
     }
     first_fault.map_or(Ok(()), Err)?;
+    places::install_where_missed(rotation, tools.key_rules(&task.target), provider).await?;
     let store_note = match rotation.ring.as_ref().map_or(&rotation.placements, |ring| &ring.stores).len() {
         0 => "no stores beside `builtin`".to_owned(),
         1 => "1 store flipped".to_owned(),
@@ -52,19 +58,40 @@ pub(super) async fn publish(
     Ok(done(store_note))
 }
 
-/// Judges what a store has answered before the target changes. One that fails or rejects the value holds up a rotation,
-/// and is retried. It does not hold up the replacement of a value that is revoked or about to expire.
-pub(super) fn judge_preparation(
+/// Calls a store before the target changes. One that fails or rejects the value holds up a rotation, and is retried.
+/// It does not hold up the replacement of a value that is revoked or about to expire.
+pub(super) async fn prepare_store(
+    task: &StepTask,
     rotation: &RotationContext,
     placement: &StorePlacement,
-    result: Result<(), Fault>,
+    call: impl Future<Output = Result<(), Fault>>,
 ) -> Result<(), Fault> {
+    let result = call_store(task, rotation, placement, call).await;
     let Some(mut fault) = result.err().filter(|_| !is_urgent(rotation)) else { return Ok(()) };
     if fault.class == FailureClass::RejectedByTarget {
         fault.class = FailureClass::Unreachable;
     }
     // A value that is staged and not installed does no harm, so the outcome is not in doubt.
-    Err(without_effect(with_store_context(fault, placement.store.name.as_str(), &placement.path)))
+    Err(without_effect(fault))
+}
+
+/// Names the store in a fault. An urgent value is served once its publication has failed, and only from then on does
+/// a store get its full timeout.
+pub(super) async fn call_store(
+    task: &StepTask,
+    rotation: &RotationContext,
+    placement: &StorePlacement,
+    call: impl Future<Output = Result<(), Fault>>,
+) -> Result<(), Fault> {
+    let is_served = task.step == Step::Publish && task.failures > 0;
+    let result = if is_urgent(rotation) && !is_served {
+        let timed_out =
+            || Err(Fault::unreachable(format!("no response within {}s", STORE_PATIENCE.as_secs())));
+        deadline::at_most(STORE_PATIENCE, call).await.unwrap_or_else(timed_out)
+    } else {
+        call.await
+    };
+    result.map_err(|fault| with_store_context(fault, placement.store.name.as_str(), &placement.path))
 }
 
 fn is_urgent(rotation: &RotationContext) -> bool {

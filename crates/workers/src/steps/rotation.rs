@@ -114,11 +114,8 @@ async fn install(
     preflight(rotation, &version.login, provider).await.map_err(without_effect)?;
     let bundle = bundle(task, rotation, version)?;
     for placement in &rotation.placements {
-        let staged = match tools.store(placement).await {
-            Ok(store) => store.stage(&placement.path, &bundle).await,
-            Err(fault) => Err(fault),
-        };
-        publish::judge_preparation(rotation, placement, staged)?;
+        let staged = async { tools.store(placement).await?.stage(&placement.path, &bundle).await };
+        publish::prepare_store(task, rotation, placement, staged).await?;
     }
     crash_point!("install.staged");
     let overlaps = matches!(rotation.strategy, Strategy::Overlapping { .. });

@@ -312,3 +312,28 @@ fn one_of_several_keys_of_an_account_is_watched_under_its_own_name() {
     assert!(machine.version(1).is_revived() && machine.version(1).refused.is_none());
     assert_eq!(machine.version(2).state, VersionState::Active);
 }
+
+#[test]
+fn a_candidate_that_never_worked_is_no_finding_while_it_waits_for_a_control() {
+    let mut machine = at_newest_level(Machine::with_credential(alternating()));
+    let stopped = machine.trigger();
+    machine.perform(stopped, &[Step::Prepare]);
+    let id = compromise(&mut machine);
+    let observe = |version, status, repeat_after| {
+        let test = PlaceTest { repeat_after, ..PlaceTest::default() };
+        VersionObservation {
+            version,
+            observation: PlaceObservation { test, ..PlaceObservation::new("", status, "") },
+        }
+    };
+    let places =
+        vec![observe(1, PlaceStatus::Refused, None), observe(2, PlaceStatus::NotProven, Some(PAUSE))];
+    machine.attempt(
+        Job::Rotation(id),
+        Step::ProveRefused,
+        StepOutcome::Observed { note: String::new(), places },
+    );
+    machine.wait(Span::minutes(2));
+    assert!(machine.version(2).needs_cleanup());
+    assert_eq!(finding_objects(&machine, Kind::EndOutstanding), [""; 0]);
+}

@@ -16,7 +16,7 @@ use crate::{
         rotation::RotationStage,
     },
     resource::{
-        credential::{KeyTimes, ManagedSystem},
+        credential::{KeyTimes, ManagedSystem, VersionState},
         schedule::{MisfirePolicy, RotationPolicy},
     },
     time::{Span, Time},
@@ -281,4 +281,36 @@ impl Machine {
         let credential = self.credential();
         credential.rotation.filter(|id| self.rotation(*id).from == credential.current)
     }
+}
+
+#[test]
+fn a_renewal_leaves_a_failing_retirement_to_a_follow_up() {
+    for failing in [Step::Sever, Step::ProveRefused] {
+        let mut machine = expiring_at(hour(160));
+        machine.ok(RaiseLevel { to: Level::FIFTH });
+        let first = machine.trigger();
+        publish(&mut machine, first, Some(hour(100)));
+        machine.wait_until(hour(25));
+        let steps = [Step::Retire, Step::Sever];
+        machine.perform(first, &steps[..if failing == Step::Sever { 1 } else { 2 }]);
+        machine.attempt(Job::Rotation(first), failing, failed(FailureClass::Unreachable, Span::days(30)));
+        while machine.rotation_of_current().is_none() {
+            machine.wait_until(next_run(&machine));
+        }
+        assert!(machine.now < hour(100));
+        let follow_up = machine.credential().owed.unwrap();
+        machine.wait(Span::minutes(1));
+        machine.perform(follow_up, &[Step::Retire, Step::Sever, Step::ProveRefused]);
+        assert_eq!(machine.version_state(1), VersionState::Destroyed);
+    }
+}
+
+#[test]
+fn a_rotation_is_late_once_it_has_taken_as_long_as_the_key_has_left() {
+    let mut machine = expiring_at(hour(160));
+    machine.trigger();
+    machine.wait_until(hour(79));
+    assert_eq!(findings_of(&machine, Kind::KeyExpiring), []);
+    machine.wait_until(hour(81));
+    assert_eq!(findings_of(&machine, Kind::KeyExpiring).len(), 1);
 }

@@ -58,6 +58,13 @@ impl State {
                 .is_some_and(|row| row.strategy.usernames().len() > 1)
         {
             (next, completed) = (RotationStage::Drain, completed.without(RotationStage::Drain));
+            if let Some(old) =
+                rotation.from.and_then(|it| self.versions.get(&(rotation.credential.clone(), it)))
+            {
+                let note =
+                    format!("`{}` is refused, although this rotation has not changed it", old.principal);
+                self.add_history_entry(&mut rotation, note);
+            }
         }
         rotation.progress.retry = if event == RotationEvent::AbortRequested {
             self.add_history_entry(

@@ -8,7 +8,10 @@ use crate::{
     level::Level,
     name::{CredentialName, RotationId},
     process::attempt::Job,
-    resource::{credential::Strategy, schedule::RotationPolicy},
+    resource::{
+        credential::{Strategy, VersionState},
+        schedule::RotationPolicy,
+    },
     state::Timer,
 };
 
@@ -36,10 +39,13 @@ impl State {
             || rotation.retiring.iter().all(|number| {
                 self.has_expired(&credential.name, *number) || !self.is_live(&credential.name, *number)
             });
-        let is_stuck = matches!(rotation.stage, RotationStage::Publish | RotationStage::Retire)
-            && rotation.to == credential.current
-            && rotation.progress.retry.last_failure.is_some()
-            && (rotation.stage == RotationStage::Publish || rotation.order == RotationOrder::OverlapFirst);
+        let is_publication_failing =
+            rotation.stage == RotationStage::Publish && rotation.progress.retry.last_failure.is_some();
+        let is_retirement_failing = rotation.is_retirement_failing()
+            && (rotation.order == RotationOrder::OverlapFirst
+                || rotation.retiring.iter().all(|number| !self.is_live(&credential.name, *number)));
+        let is_stuck = (is_publication_failing || is_retirement_failing)
+            && rotation.to.is_none_or(|to| Some(to) == credential.current);
         let is_waiting = rotation.stage == RotationStage::Drain || is_held_in_drain(rotation) || is_stuck;
         (is_waiting && has_room && rotation.ring.is_none())
             .then(|| rotation.clone())
@@ -81,6 +87,7 @@ impl State {
     }
 
     /// Ends a waiting rotation and starts the next one, which retires the expired versions first and keeps the others.
+    /// A follow-up rotation goes on with those that are already revoked.
     fn overtake(
         &mut self,
         mut waiting: Rotation,
@@ -90,7 +97,11 @@ impl State {
         let (name, waiting_id, is_reverted) = (waiting.credential.clone(), waiting.id, waiting.is_reverted());
         waiting.progress.cancel_attempt();
         (waiting.is_acknowledged, waiting.job_wait_until) = (false, None);
-        self.write_rotation(waiting);
+        self.write_rotation(waiting.clone());
+        let unproven = waiting.retiring.iter().copied().filter(|number| {
+            self.versions.get(&(name.clone(), *number)).is_some_and(|it| it.state == VersionState::Revoked)
+        });
+        self.hand_to_follow_up(&waiting, unproven.collect());
         let old = self.close_overlap(&name, "the next rotation cannot wait, and takes over the old version");
         if is_reverted {
             self.rotations.update(&waiting_id, Rotation::finish_reverse_overlap);

@@ -40,6 +40,10 @@ impl State {
     pub(in crate::process) fn schedule_pending_retirements(&mut self, rotation: &Rotation) {
         let numbers: Vec<u32> =
             self.versions_pending_retirement(rotation).map(|version| version.number).collect();
+        self.hand_to_follow_up(rotation, numbers);
+    }
+
+    pub(super) fn hand_to_follow_up(&mut self, rotation: &Rotation, numbers: Vec<u32>) {
         let Some(credential) = self.credentials.get(&rotation.credential).filter(|_| !numbers.is_empty())
         else {
             return;
@@ -171,6 +175,12 @@ impl State {
 }
 
 impl Rotation {
+    /// Whether an attempt to end the old versions has failed.
+    pub(crate) fn is_retirement_failing(&self) -> bool {
+        matches!(self.stage, RotationStage::Retire | RotationStage::Sever | RotationStage::ProveRefused)
+            && (self.progress.retry.last_failure.is_some() || self.failed_retirements > 0)
+    }
+
     /// Retiring again would close the sessions that the same user has opened with its next password.
     fn skip_to_proof(&mut self) {
         self.stage = RotationStage::ProveRefused;

@@ -70,8 +70,8 @@ impl State {
         let credential = self.credentials.get(&schedule.credential)?;
         let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
         let is_replacing = |rotation: &Rotation| {
-            rotation.from == credential.current
-                && (rotation.stage != RotationStage::Quarantined || self.level() < Level::FIFTH)
+            let is_stuck = rotation.stage == RotationStage::Quarantined || rotation.is_retirement_failing();
+            rotation.from == credential.current && (!is_stuck || self.level() < Level::FIFTH)
         };
         if rotation.is_some_and(is_replacing) { None } else { self.renewal_after(schedule, schedule.last) }
     }
