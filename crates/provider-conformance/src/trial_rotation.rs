@@ -115,8 +115,20 @@ impl<'a> TrialRotation<'a> {
     }
 
     async fn verify(&mut self, candidate: OpenedVersion) -> Result<String, CheckError> {
-        let verified = self.run_to_completion(Step::Verify, self.rotation(Some(&candidate), &[])).await?;
-        self.evidence.entry(candidate.number).or_default().accepted.insert(String::new(), now());
+        let outcome = self.run_rotation_step(Step::Verify, self.rotation(Some(&candidate), &[])).await?;
+        let (StepOutcome::Done { note: verified } | StepOutcome::Observed { note: verified, .. }) =
+            outcome.clone()
+        else {
+            return Err(CheckError::step(Step::Verify, outcome));
+        };
+        // The cluster remembers each place that has accepted a version, as the control of its later refusal.
+        let working = hostile::places_of(&outcome).filter(|place| place.found == PlaceStatus::Works);
+        let places = working.map(|place| place.place.clone()).chain([String::new()]);
+        self.evidence
+            .entry(candidate.number)
+            .or_default()
+            .accepted
+            .extend(places.map(|place| (place, now())));
         self.former_user = Some(candidate.login.principal.clone());
         self.versions.push(candidate);
         Ok(verified)
