@@ -28,6 +28,7 @@ CHANGED = {
     "extraConfig": "[limits]\nconcurrent_steps = 8\n",
     "networkPolicy": False,
     "serviceAccount": {"enabled": True, "annotations": {"owner": "platform"}},
+    "archive": {"url": "s3://logs/revolve", "region": "eu-central-1", "secret": "archive"},
     "backup": {"enabled": True, "keep": 3, "storage": {"className": "slow"}},
     "monitoring": {"enabled": True, "labels": {"release": "prometheus"}},
     "service": {"type": "NodePort", "nodePort": 30800},

@@ -19,6 +19,8 @@ pub struct HistoryConfig {
     /// The URL of S3-compatible storage other than AWS.
     pub s3_endpoint: Option<String>,
     pub s3_region: Option<String>,
+    /// How far back the continuous backup reaches. 0 turns it off.
+    pub backup_days: Option<f64>,
     /// Whether old segments are deleted without being archived.
     pub discard: bool,
     pub keep_days: f64,
@@ -33,6 +35,7 @@ impl Default for HistoryConfig {
             archive: None,
             s3_endpoint: None,
             s3_region: None,
+            backup_days: None,
             discard: false,
             keep_days: 90.0,
             keep_mib: 2_048.0,
@@ -58,6 +61,13 @@ impl HistoryConfig {
         require((0.0..=36_500.0).contains(&self.keep_days), "history.keep_days", "write 0 to 36500")?;
         require((0.0..=1e9).contains(&self.keep_mib), "history.keep_mib", "write 0 to 1000000000")?;
         require((0.01..=64.0).contains(&self.segment_mib), "history.segment_mib", "write 0.01 to 64")?;
+        let backup_days = self.backup_days.unwrap_or_default();
+        require((0.0..=3_650.0).contains(&backup_days), "history.backup_days", "write 0 to 3650")?;
+        require(
+            backup_days == 0.0 || self.archive.is_some(),
+            "history.backup_days",
+            "it needs `history.archive`",
+        )?;
         let is_location = |text: &str| match self.bucket_and_prefix() {
             Some((bucket, _)) => {
                 !bucket.is_empty() && bucket.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
@@ -110,9 +120,19 @@ impl HistoryConfig {
     }
 
     pub(crate) fn keep_for(&self) -> Span {
-        let duration = Duration::try_from_secs_f64(self.keep_days * SECONDS_PER_DAY).unwrap_or(Duration::MAX);
-        Span(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+        to_span(self.keep_days)
     }
+
+    /// `None` if the node has no such setting, and zero if it turns the continuous backup off.
+    #[must_use]
+    pub fn backup_window(&self) -> Option<Span> {
+        self.backup_days.map(to_span)
+    }
+}
+
+fn to_span(days: f64) -> Span {
+    let duration = Duration::try_from_secs_f64(days * SECONDS_PER_DAY).unwrap_or(Duration::MAX);
+    Span(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }
 
 fn to_bytes(mib: f64) -> u64 {

@@ -1,6 +1,7 @@
 //! Moves old segments of the audit log and the ledger to a directory or to S3-compatible storage, deletes them from the
-//! nodes, and reads a chain from both places.
+//! nodes, and reads a chain from both places. The module [`backup`] keeps the continuous backup in the same archive.
 
+pub mod backup;
 mod config;
 mod cursor;
 mod retention;
@@ -15,7 +16,7 @@ use std::{io, sync::Arc};
 pub use config::{HistoryConfig, HistoryConfigError};
 pub use cursor::HistoryCursor;
 use history::{ChainEntry, SegmentLog};
-use model::history::ChainKind;
+use model::{cluster::key::RootKeyId, command::DecodeError, history::ChainKind, table::LoadError};
 pub use retention::RetentionPolicy;
 pub use store::Archive;
 pub use verify::{AuditCheck, AuditVerdict};
@@ -40,6 +41,29 @@ pub enum HistoryError {
     Storage { archive: String, reason: String },
     #[error("`{name}` in the archive is damaged: {reason}")]
     Damaged { name: String, reason: io::Error },
+    #[error("the archive lacks the log after entry {after}")]
+    LogMissing { after: u64 },
+    #[error("the archive `{archive}` has no full backup{qualifier}")]
+    NoBackup { archive: String, qualifier: String },
+    #[error("`{name}` in the archive needs root key {id}")]
+    OtherRootKey { name: String, id: RootKeyId },
+    #[error("replaying the archive up to entry {index} gives another state than the cluster had")]
+    Diverged { index: u64 },
+    #[error("a full backup in the archive cannot be loaded: {0}")]
+    Load(#[from] LoadError),
+    #[error(transparent)]
+    NewerCommand(DecodeError),
+}
+
+impl HistoryError {
+    /// Whether the archive responds, but does not have what it should.
+    #[must_use]
+    pub const fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            Self::Damaged { .. } | Self::LogMissing { .. } | Self::NoBackup { .. } | Self::Diverged { .. }
+        )
+    }
 }
 
 /// Runs file operations on a node's chain outside the runtime's threads.

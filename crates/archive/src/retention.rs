@@ -1,5 +1,5 @@
 //! Decides which segments are archived, discarded and deleted. The leader archives a segment as soon as it is sealed.
-//! Every node deletes its own segments when they are old, but only those that it finds in the archive.
+//! Every node deletes its own segments when they are old, but only those that it has read back from the archive.
 
 use std::{ops::RangeInclusive, sync::Arc};
 
@@ -7,6 +7,8 @@ use history::{ArchivedSegment, ChainEntry, SegmentInfo, SegmentLog};
 use model::{State, history::ArchiveStep, time::Time};
 
 use crate::{Archive, HistoryConfig, HistoryError, with_log};
+
+const SCRUBBED_SEGMENTS: usize = 4;
 
 /// The retention rules of a node.
 pub struct RetentionPolicy {
@@ -60,10 +62,58 @@ impl RetentionPolicy {
                 if let Some(sequence) = first_unarchived(listing, sequence..=segment.last.sequence) {
                     return Err(archive.lacks(chain, sequence));
                 }
+                let copies =
+                    listing.iter().filter(|it| it.last() >= sequence && it.first() <= segment.last.sequence);
+                for copy in copies {
+                    verify_or_repair(archive, log, state, *copy).await?;
+                }
             }
             with_log(log, move |log| log.delete(&segment)).await?;
         }
         Ok(())
+    }
+
+    /// Reads a few archived segments, which `round` selects, and repairs them if this node still has their entries. Returns
+    /// a loss that has not been reported yet. Files before the first one may have been deleted on purpose.
+    pub async fn scrub<E: ChainEntry>(
+        &self,
+        log: &Arc<SegmentLog<E>>,
+        state: &State,
+        round: usize,
+    ) -> Result<Option<ArchiveStep>, HistoryError> {
+        let progress = state.archive_progress(E::KIND);
+        let Some(archive) = self.archive.as_ref().filter(|_| progress.head.sequence > progress.discarded)
+        else {
+            return Ok(None);
+        };
+        archive.check_mounted(state).await?;
+        store_lost_segments(archive, log, state).await?;
+        let listing = archive.list(state, E::KIND).await?;
+        let is_new = |first: u64, last: u64| {
+            let is_held = log.held().iter().any(|held| held.contains(&first) && held.contains(&last));
+            first <= last && last > progress.discarded && !is_held && !progress.has_reported_loss(first, last)
+        };
+        let starts = listing.iter().skip(1).map(ArchivedSegment::first).chain([progress.head.sequence + 1]);
+        let mut gaps = listing.iter().zip(starts).map(|(segment, next)| (segment.last() + 1, next - 1));
+        if let Some((first, last)) = gaps.find(|(first, last)| is_new(*first, *last)) {
+            return Ok(Some(ArchiveStep::Lost {
+                first,
+                last,
+                reason: "their file is missing from the archive".to_owned(),
+            }));
+        }
+        let skipped = round.wrapping_mul(SCRUBBED_SEGMENTS) % listing.len().max(1);
+        for segment in listing.iter().cycle().skip(skipped).take(SCRUBBED_SEGMENTS.min(listing.len())) {
+            match verify_or_repair(archive, log, state, *segment).await {
+                Err(error) if error.is_damage() && is_new(segment.first(), segment.last()) => {
+                    let (first, last) = (segment.first(), segment.last());
+                    return Ok(Some(ArchiveStep::Lost { first, last, reason: error.to_string() }));
+                }
+                Err(error) if !error.is_damage() => return Err(error),
+                Ok(()) | Err(_) => {}
+            }
+        }
+        Ok(None)
     }
 
     fn discard_expired<E: ChainEntry>(
@@ -115,6 +165,27 @@ async fn archive_next<E: ChainEntry>(
     let entries = with_log(log, move |log| log.read_range(done + 1..=last.sequence)).await?;
     archive.store(state, &entries).await?;
     Ok(entries.last().map(|entry| ArchiveStep::Archived(entry.link())))
+}
+
+/// Reads an archived segment, and replaces a damaged one if this node has all of its entries.
+async fn verify_or_repair<E: ChainEntry>(
+    archive: &Archive,
+    log: &Arc<SegmentLog<E>>,
+    state: &State,
+    segment: ArchivedSegment,
+) -> Result<(), HistoryError> {
+    let damage = match archive.fetch::<E>(state, segment).await {
+        // A restore that is only a drill must not write to the archive.
+        Err(damage) if damage.is_damage() && !state.is_observing() => damage,
+        fetched => return fetched.map(drop),
+    };
+    let entries = with_log(log, move |log| log.read_range(segment.first()..=segment.last())).await?;
+    let is_whole = entries.len() as u64 == segment.last() - segment.first() + 1;
+    if is_whole && ArchivedSegment::from_entries(&entries) == Some(segment) {
+        archive.store(state, &entries).await
+    } else {
+        Err(damage)
+    }
 }
 
 /// Archives again what the archive has lost and this node still has. No node could delete those segments otherwise.

@@ -2,7 +2,7 @@
 
 use std::{env, io, time::Duration};
 
-use futures::TryStreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use http_body_util::BodyExt as _;
 use object_store::{
     ClientOptions, ObjectStore as _, ObjectStoreExt as _, RetryConfig,
@@ -17,8 +17,10 @@ use crate::HistoryConfig;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// An object is fetched in parts, because the HTTP client limits the size of a response.
 const PART_BYTES: u64 = 2 * 1024 * 1024;
-/// Far more than a segment can have.
-const MAX_OBJECT_BYTES: u64 = 256 * 1024 * 1024;
+/// A larger object is uploaded in parts, so that each request stays within its timeout.
+const UPLOAD_PART_BYTES: usize = 16 * 1024 * 1024;
+/// Far more than a full backup can have.
+const MAX_OBJECT_BYTES: u64 = 16 * 1024 * 1024 * 1024;
 const METADATA_HOST: &str = "169.254.169.254";
 
 pub(crate) struct S3Bucket {
@@ -46,15 +48,29 @@ impl S3Bucket {
     }
 
     pub(crate) async fn put(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
-        self.client.put(&self.path(name), bytes.into()).await.map_err(root_cause)?;
-        Ok(())
+        let path = self.path(name);
+        if bytes.len() <= UPLOAD_PART_BYTES {
+            return self.client.put(&path, bytes.into()).await.map(drop).map_err(root_cause);
+        }
+        let mut upload = self.client.put_multipart(&path).await.map_err(root_cause)?;
+        for part in bytes.chunks(UPLOAD_PART_BYTES) {
+            if let Err(error) = upload.put_part(part.to_vec().into()).await {
+                let aborted = upload.abort().await.map_err(root_cause);
+                let cause = root_cause(error);
+                return Err(match aborted {
+                    Ok(()) => cause,
+                    Err(_) => io::Error::other(format!("{cause}; an incomplete upload remains")),
+                });
+            }
+        }
+        upload.complete().await.map(drop).map_err(root_cause)
     }
 
     pub(crate) async fn get(&self, name: &str) -> io::Result<Vec<u8>> {
         let (path, mut bytes) = (self.path(name), Vec::new());
         let size = self.client.head(&path).await.map_err(root_cause)?.size;
         if size > MAX_OBJECT_BYTES {
-            return Err(io::Error::other(format!("`{name}` is too large for a segment")));
+            return Err(io::Error::other(format!("`{name}` is too large for a file of the archive")));
         }
         for part in 0..size.div_ceil(PART_BYTES) {
             let range = part * PART_BYTES..size.min((part + 1) * PART_BYTES);
@@ -64,12 +80,16 @@ impl S3Bucket {
     }
 
     pub(crate) async fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        let objects = self.client.list(Some(&self.path(dir)));
-        objects
-            .map_ok(|object| object.location.filename().unwrap_or_default().to_owned())
-            .try_collect()
-            .await
-            .map_err(root_cause)
+        let listing = self.client.list_with_delimiter(Some(&self.path(dir))).await.map_err(root_cause)?;
+        let paths =
+            listing.common_prefixes.iter().chain(listing.objects.iter().map(|object| &object.location));
+        Ok(paths.filter_map(Path::filename).map(str::to_owned).collect())
+    }
+
+    pub(crate) async fn delete(&self, names: Vec<String>) -> io::Result<()> {
+        let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
+        let deleted = self.client.delete_stream(futures::stream::iter(paths).boxed());
+        deleted.try_for_each(async |_| Ok(())).await.map_err(root_cause)
     }
 
     fn path(&self, name: &str) -> Path {

@@ -1,13 +1,16 @@
-//! Stores, lists and fetches archived segments. They are named `CLUSTER/CHAIN/SEGMENT`, so clusters can share an archive.
+//! Stores, lists and fetches the files of an archive. They are named `CLUSTER/DIRECTORY/FILE`, so clusters can share one.
 
-use std::{fs, io, path::PathBuf};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 use history::{ArchivedSegment, ChainEntry, files, segment, select_chain};
 use model::{State, history::ChainKind};
 
 use crate::{HistoryConfig, HistoryError, run_blocking, s3::S3Bucket};
 
-/// The place to which old segments go.
+/// The place to which old segments and the continuous backup go.
 pub struct Archive {
     /// As configured.
     location: String,
@@ -42,32 +45,7 @@ impl Archive {
         entries: &[E],
     ) -> Result<(), HistoryError> {
         let Some(segment) = ArchivedSegment::from_entries(entries) else { return Ok(()) };
-        let (dir, name, bytes) =
-            (chain_dir(state, E::KIND), segment.file_name(E::KIND), segment::encode(entries));
-        let stored = match &self.storage {
-            Storage::S3(bucket) => bucket.put(&format!("{dir}/{name}"), bytes).await,
-            Storage::Directory(root) => {
-                let (root, cluster) = (root.clone(), state.cluster_name());
-                let was_used = [ChainKind::Audit, ChainKind::Ledger].into_iter().any(|chain| {
-                    let progress = state.archive_progress(chain);
-                    progress.head.sequence > progress.discarded
-                });
-                run_blocking(move || {
-                    // The directory itself is never created, and must still have what was stored in it, because it may
-                    // be a mount that is missing.
-                    fs::metadata(&root)?;
-                    if was_used && !root.join(&cluster).try_exists()? {
-                        return Err(io::Error::other(format!(
-                            "it no longer has the directory `{cluster}`: mount it, or copy its files back"
-                        )));
-                    }
-                    files::create_dir_durably(&root.join(&dir))?;
-                    files::write_durably(&root.join(dir).join(name), &bytes)
-                })
-                .await
-            }
-        };
-        stored.map_err(|error| self.storage_error(&error))?;
+        self.put(state, E::KIND.as_str(), &segment.file_name(E::KIND), segment::encode(entries)).await?;
         self.fetch::<E>(state, segment).await.map(drop)
     }
 
@@ -77,14 +55,7 @@ impl Archive {
         segment: ArchivedSegment,
     ) -> Result<Vec<E>, HistoryError> {
         let name = format!("{}/{}", chain_dir(state, E::KIND), segment.file_name(E::KIND));
-        let bytes = match &self.storage {
-            Storage::S3(bucket) => bucket.get(&name).await,
-            Storage::Directory(root) => {
-                let path = root.join(&name);
-                run_blocking(move || fs::read(path)).await
-            }
-        };
-        let bytes = bytes.map_err(|error| self.storage_error(&error))?;
+        let bytes = self.get(&name).await?;
         run_blocking(move || segment.decode(&bytes))
             .await
             .map_err(|reason| HistoryError::Damaged { name, reason })
@@ -96,31 +67,124 @@ impl Archive {
         state: &State,
         chain: ChainKind,
     ) -> Result<Vec<ArchivedSegment>, HistoryError> {
-        let dir = chain_dir(state, chain);
-        let names = match &self.storage {
-            Storage::S3(bucket) => bucket.list(&dir).await,
+        let names = self.list_names(&chain_dir(state, chain)).await?;
+        let segments: Vec<_> = names.iter().filter_map(|name| ArchivedSegment::parse(name, chain)).collect();
+        Ok(select_chain(&segments, state.archive_progress(chain).head))
+    }
+
+    /// Writes a file into one of the cluster's directories.
+    pub(crate) async fn put(
+        &self,
+        state: &State,
+        dir: &str,
+        name: &str,
+        bytes: Vec<u8>,
+    ) -> Result<(), HistoryError> {
+        let cluster = state.cluster_name();
+        let stored = match &self.storage {
+            Storage::S3(bucket) => bucket.put(&format!("{cluster}/{dir}/{name}"), bytes).await,
             Storage::Directory(root) => {
-                let path = root.join(dir);
-                run_blocking(
-                    move || if path.try_exists()? { files::list_names(&path) } else { Ok(Vec::new()) },
-                )
+                let (root, was_used, dir) =
+                    (root.clone(), has_used_archive(state), root.join(&cluster).join(dir));
+                let path = dir.join(name);
+                run_blocking(move || {
+                    check_mounted(&root, &cluster, was_used)?;
+                    if !dir.is_dir() {
+                        files::create_dir_durably(&dir)?;
+                    }
+                    files::write_durably(&path, &bytes)
+                })
                 .await
             }
         };
-        let names = names.map_err(|error| self.storage_error(&error))?;
-        let segments: Vec<_> = names.iter().filter_map(|name| ArchivedSegment::parse(name, chain)).collect();
-        Ok(select_chain(&segments, state.archive_progress(chain).head))
+        stored.map_err(|error| self.storage_error(&error))
+    }
+
+    /// Fails if the archive is a directory that has lost the cluster's files.
+    pub(crate) async fn check_mounted(&self, state: &State) -> Result<(), HistoryError> {
+        let Storage::Directory(root) = &self.storage else { return Ok(()) };
+        let (root, cluster, was_used) = (root.clone(), state.cluster_name(), has_used_archive(state));
+        run_blocking(move || check_mounted(&root, &cluster, was_used))
+            .await
+            .map_err(|error| self.storage_error(&error))
+    }
+
+    pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>, HistoryError> {
+        let bytes = match &self.storage {
+            Storage::S3(bucket) => bucket.get(name).await,
+            Storage::Directory(root) => {
+                let path = root.join(name);
+                run_blocking(move || fs::read(path)).await
+            }
+        };
+        bytes.map_err(|error| self.storage_error(&error))
+    }
+
+    /// The names of the files and directories in `dir`, which need not exist unless it is the archive itself.
+    pub(crate) async fn list_names(&self, dir: &str) -> Result<Vec<String>, HistoryError> {
+        let names = match &self.storage {
+            Storage::S3(bucket) => bucket.list(dir).await,
+            Storage::Directory(root) => {
+                let (path, is_root) = (root.join(dir), dir.is_empty());
+                run_blocking(move || {
+                    if is_root || path.try_exists()? { files::list_names(&path) } else { Ok(Vec::new()) }
+                })
+                .await
+            }
+        };
+        names.map_err(|error| self.storage_error(&error))
+    }
+
+    pub(crate) async fn delete(&self, names: Vec<String>) -> Result<(), HistoryError> {
+        let deleted = match &self.storage {
+            Storage::S3(bucket) => bucket.delete(names).await,
+            Storage::Directory(root) => {
+                let root = root.clone();
+                run_blocking(move || {
+                    names.iter().try_for_each(|name| files::remove_if_exists(&root.join(name)))
+                })
+                .await
+            }
+        };
+        deleted.map_err(|error| self.storage_error(&error))
+    }
+
+    /// As configured.
+    #[must_use]
+    pub fn location(&self) -> &str {
+        &self.location
     }
 
     pub(crate) fn lacks(&self, chain: ChainKind, sequence: u64) -> HistoryError {
         HistoryError::NotInArchive { archive: self.location.clone(), chain, sequence }
     }
 
-    fn storage_error(&self, error: &io::Error) -> HistoryError {
+    pub(crate) fn storage_error(&self, error: &io::Error) -> HistoryError {
         HistoryError::Storage { archive: self.location.clone(), reason: error.to_string() }
     }
 }
 
 fn chain_dir(state: &State, chain: ChainKind) -> String {
     format!("{}/{}", state.cluster_name(), chain.as_str())
+}
+
+fn has_used_archive(state: &State) -> bool {
+    let has_archived = |chain| {
+        let progress = state.archive_progress(chain);
+        progress.head.sequence > progress.discarded
+    };
+    [ChainKind::Audit, ChainKind::Ledger].into_iter().any(has_archived)
+        || state.backup_progress().is_some_and(|progress| progress.archived.index > 0)
+}
+
+/// The directory itself is never created, and must still have what was stored in it, because it may be a mount that is
+/// missing.
+fn check_mounted(root: &Path, cluster: &str, was_used: bool) -> io::Result<()> {
+    fs::metadata(root)?;
+    if was_used && !root.join(cluster).try_exists()? {
+        return Err(io::Error::other(format!(
+            "it no longer has the directory `{cluster}`: mount it, or copy its files back"
+        )));
+    }
+    Ok(())
 }

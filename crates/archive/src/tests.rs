@@ -142,6 +142,28 @@ async fn verification_finds_a_changed_or_removed_file_in_the_archive() {
 }
 
 #[tokio::test]
+async fn a_damaged_file_is_repaired_before_the_node_deletes_its_copy_and_reported_after_that() {
+    let mut node = Node::new(10, |config, dir| (config.archive, config.keep_days) = (Some(dir), 90.0));
+    node.settle().await.unwrap();
+    let files = node.archived_files();
+    fs::write(&files[1], "cut short").unwrap();
+    node.retention.config.keep_days = 3.0;
+    node.settle().await.unwrap();
+    assert_eq!((node.first_held(), node.verify(Time(0)).await.problem), (6 * 24 + 1, None));
+
+    node.apply(node.state.now(), RaiseLevel { to: Level::FIFTH }.into());
+    fs::write(&files[1], "cut short").unwrap();
+    fs::remove_file(&files[4]).unwrap();
+    let mut losses = Vec::new();
+    while let Some(step) = node.retention.scrub(&node.history.audit, &node.state, 0).await.unwrap() {
+        let ArchiveStep::Lost { first, last, .. } = step else { panic!("{step:?}") };
+        losses.push((first, last));
+        node.apply(node.state.now(), RecordArchiveProgress { chain: ChainKind::Audit, step }.into());
+    }
+    assert_eq!(losses, [(97, 120), (25, 48)]);
+}
+
+#[tokio::test]
 async fn nothing_is_deleted_while_the_archive_fails_or_is_not_shared() {
     let mut node = Node::with_archive(10);
     let (archive, moved) = (node.dir.path().join("archive"), node.dir.path().join("moved"));
@@ -218,6 +240,11 @@ fn settings_that_cannot_work_are_refused() {
         assert_eq!(refused(archive, |_| {}), Some("history.archive"), "{archive}");
     }
     assert_eq!(refused("/a", |it| it.discard = true), Some("history.discard"));
+    assert_eq!(refused("/a", |it| it.backup_days = Some(-1.0)), Some("history.backup_days"));
+    assert_eq!(
+        refused("/a", |it| (it.archive, it.backup_days) = (None, Some(14.0))),
+        Some("history.backup_days")
+    );
     assert_eq!(refused("/a", |it| it.keep_days = f64::NAN), Some("history.keep_days"));
     assert_eq!(refused("/a", |it| it.s3_region = Some("eu-west-1".into())), Some("history.s3_region"));
     assert_eq!(

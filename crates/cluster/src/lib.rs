@@ -28,8 +28,8 @@ pub mod trace;
 pub use error::{NodeOperationError, ProposeError, ReadError, StartError};
 pub use machine::RaftProgress;
 pub use node::{
-    Cluster, ClusterNodeStatus, ComponentReport, InspectError, RestoredNode, create_restored_node,
-    inspect_data_dir,
+    Cluster, ClusterNodeStatus, CommittedLog, ComponentReport, InspectError, LoggedCommand, RestoredNode,
+    SurvivingNode, create_restored_node, inspect_data_dir, read_surviving_node,
 };
 pub use peer::{AdmissionStatus, ExclusionReason, PeerStatus, RefusedPeer};
 pub use raft::MAX_COMMAND_BYTES;

@@ -45,6 +45,18 @@ pub(super) async fn cluster_page(request: PageRequest) -> PageResult {
                     None => (badge(Tone::Warn, "none yet")),
                 }
             }
+            @if let Some(backup) = &cluster.continuous_backup {
+                dt { "Continuous backup" } dd {
+                    @match (backup.complete_until_ms, backup.records_behind) {
+                        (0, _) => (badge(Tone::Warn, "no full backup yet")),
+                        (_, 0) => (badge(Tone::Good, "up to date")),
+                        (until_ms, behind) => { (behind) " audit records behind, complete until " (render_time(until_ms, request.now)) },
+                    }
+                }
+                dt { "Last verified" } dd {
+                    @match backup.verified_ms { 0 => "not yet", at_ms => (render_time(at_ms, request.now)) }
+                }
+            }
             @if cluster.client_certificate_expires_ms > 0 {
                 dt { "TLS certificate" } dd { "expires " (render_time(cluster.client_certificate_expires_ms, request.now)) }
             }

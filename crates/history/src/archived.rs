@@ -111,6 +111,11 @@ fn walk_back(segments: &[ArchivedSegment], mut wanted: ShortLink) -> Vec<Archive
     chain
 }
 
+/// Whether a directory holds the segments of an archive, which never has the newest entries.
+pub fn is_archive_dir(dir: &Path, chain: ChainKind) -> io::Result<bool> {
+    Ok(list_names(dir)?.iter().any(|name| ArchivedSegment::parse(name, chain).is_some()))
+}
+
 /// Reads the segments in a directory of a node or of an archive, without changing them. Of a forked archive, it reads
 /// the branch with the latest entry. The intact entries of a damaged segment are followed by an error.
 pub fn read_dir<E: ChainEntry>(dir: &Path) -> io::Result<impl Iterator<Item = io::Result<E>> + use<E>> {

@@ -14,7 +14,7 @@ mod writer;
 
 use std::{io, path::Path, sync::Arc};
 
-pub use archived::{ArchivedSegment, read_dir, select_chain};
+pub use archived::{ArchivedSegment, is_archive_dir, read_dir, select_chain};
 pub use entry::{ChainEntry, EntryFilter};
 pub use index::SegmentInfo;
 pub use log::{EntryPage, SegmentLog};

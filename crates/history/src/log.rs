@@ -95,6 +95,19 @@ impl<E: ChainEntry> SegmentLog<E> {
         self.catalog().mark_unavailable(sequences);
     }
 
+    /// Like [`Self::mark_unavailable`], for entries that exist nowhere any more.
+    pub fn mark_lost(&self, sequences: RangeInclusive<u64>) {
+        let mut catalog = self.catalog();
+        catalog.lost.push(sequences.clone());
+        catalog.mark_unavailable(sequences);
+    }
+
+    /// The entries that were found to be lost since the node started.
+    #[must_use]
+    pub fn lost(&self) -> Vec<RangeInclusive<u64>> {
+        self.catalog().lost.clone()
+    }
+
     /// Keeps the node from fetching again what it has deleted in an earlier run.
     pub(crate) fn skip_deleted(&self, archived: u64) {
         if let Some(first) = self.next_held(0).filter(|first| first - 1 <= archived) {

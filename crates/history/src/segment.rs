@@ -6,6 +6,8 @@ use std::{io, iter};
 use crate::ChainEntry;
 
 pub(crate) const MAGIC_BYTES: usize = 8;
+/// Far more than an entry has. It keeps the search for entries in a damaged segment short.
+const MAX_ENTRY_BYTES: usize = 2 * 1024 * 1024;
 
 /// Encodes consecutive entries as a segment.
 #[must_use]
@@ -41,11 +43,19 @@ pub(crate) fn decode_frames<E: ChainEntry>(bytes: &[u8]) -> io::Result<Vec<E>> {
     Ok(entries)
 }
 
-/// Returns the intact entries of a damaged segment, in order.
+/// Returns the intact entries of a damaged segment, in order. A length may be damaged too, so after anything that is
+/// not an intact entry, the next one is searched for byte by byte.
 pub(crate) fn salvage<E: ChainEntry>(bytes: &[u8]) -> Vec<E> {
-    let mut entries: Vec<E> = Vec::new();
-    let frames = frames(bytes.get(MAGIC_BYTES..).unwrap_or_default()).flatten();
-    for entry in frames.filter_map(E::decode).filter(E::is_intact) {
+    let (mut entries, mut rest) = (Vec::<E>::new(), bytes.get(MAGIC_BYTES..).unwrap_or_default());
+    while let Some(frame) = frames(rest).next() {
+        let frame = frame.filter(|frame| frame.len() <= MAX_ENTRY_BYTES);
+        let Some((entry, length)) =
+            frame.and_then(|it| Some((E::decode(it).filter(E::is_intact)?, it.len())))
+        else {
+            rest = &rest[1..];
+            continue;
+        };
+        rest = &rest[size_of::<u32>() + length..];
         let before = entry.predecessor();
         if entries.last().is_none_or(|last| last.link() == before || last.sequence() < before.sequence) {
             entries.push(entry);
@@ -76,4 +86,30 @@ pub(crate) fn frames(mut bytes: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
 
 pub(crate) fn damaged(reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use model::{
+        ledger::{LedgerEntry, LedgerFact, LedgerHead, LedgerStatement},
+        time::Time,
+    };
+
+    use super::*;
+
+    #[test]
+    fn any_damaged_byte_loses_at_most_one_entry() {
+        let (actor, action, reason) = ("ann".into(), "token.revoke".into(), "left".into());
+        let fact = LedgerFact::TokenRevoked("ci".parse().unwrap());
+        let statement = LedgerStatement { at: Time(1), actor, action, reason, fact };
+        let first = LedgerEntry::new_after(LedgerHead::default(), &statement);
+        let entries =
+            iter::successors(Some(first), |last| Some(LedgerEntry::new_after(last.head(), &statement)));
+        let bytes = encode(&Vec::from_iter(entries.take(4)));
+        for position in 0..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[position] ^= 0x55;
+            assert!(salvage::<LedgerEntry>(&damaged).len() >= 3, "byte {position}");
+        }
+    }
 }

@@ -252,7 +252,7 @@ crate::resource::commands_with_resources! {
     121 "node.remove" RemoveNode in cluster::membership;
     122 "join-token.create" CreateJoinToken in cluster::membership;
     123 "join-token.revoke" RevokeJoinToken in cluster::membership;
-    130 "cluster.restored" RecordRestore in restore;
+    130 (RecordRestore::ACTION) RecordRestore in restore;
     131 "cluster.restore.confirm" ConfirmRestore in restore;
     132 "cluster.snapshot.save" RecordBackupStarted in restore;
     133 "cluster.snapshot.taken" RecordBackupCompleted in restore;
@@ -282,6 +282,7 @@ crate::resource::commands_with_resources! {
     721 "resource.provenance" RecordProvenance in resource::provenance;
     722 "login.revived" RecordRevivedLogins in evidence;
     723 "access.expiry" RecordAccessExpiry in resource::access_expiry;
+    724 "history.backup" RecordBackupProgress in restore;
     540 "resource.source" RecordSources in resource::generation;
     182 "lease.issue" IssueLease in process::lease;
     183 "lease.renew" RenewLease in process::lease;

@@ -10,12 +10,16 @@ use crate::{
     apply::{Apply, put_if_changed, refuse, truncate_str},
     audit::AuditRecord,
     caps,
+    finding::Kind,
     level::Level,
     outcome::CommandOutcome,
     refusal::Code,
+    stored,
     table::Row,
     time::Time,
 };
+
+const MAX_LOSSES: usize = 64;
 
 /// One of the two hash chains that make up the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -75,6 +79,16 @@ pub struct ArchiveProgress {
     pub discarded_until: Time,
     /// Since when, and why, later entries cannot be archived.
     pub problem: Option<(Time, String)>,
+    /// The first and last sequence numbers of the most recent losses, which have been reported.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub losses: Vec<(u64, u64)>,
+}
+
+impl ArchiveProgress {
+    #[must_use]
+    pub fn has_reported_loss(&self, first: u64, last: u64) -> bool {
+        self.losses.iter().any(|(from, to)| *from <= first && last <= *to)
+    }
 }
 
 impl Row for ArchiveProgress {
@@ -101,10 +115,16 @@ pub enum ArchiveStep {
     Failed(String),
     /// Nothing is waiting to be archived any more.
     Recovered,
+    /// Neither a node nor the archive has these entries intact. Requires feature level 5.
+    Lost { first: u64, last: u64, reason: String },
 }
 
 impl Apply for RecordArchiveProgress {
     const SINCE: Level = Level::FOURTH;
+
+    fn level(&self) -> Level {
+        if matches!(self.step, ArchiveStep::Lost { .. }) { Level::FIFTH } else { Self::SINCE }
+    }
 
     fn object(&self) -> String {
         format!("history/{}", self.chain.as_str())
@@ -116,6 +136,13 @@ impl Apply for RecordArchiveProgress {
             ArchiveStep::Discarded { head, .. } => format!("discarded up to entry {}", head.sequence),
             ArchiveStep::Failed(reason) => format!("failed: {reason}"),
             ArchiveStep::Recovered => "no longer failing".to_owned(),
+            ArchiveStep::Lost { first, last, reason } => {
+                format!(
+                    "entries {first} to {last} of the {} are lost: {}",
+                    self.chain,
+                    truncate_str(reason, caps::AUDIT_TEXT_BYTES)
+                )
+            }
         }
     }
 
@@ -138,6 +165,18 @@ impl Apply for RecordArchiveProgress {
             ArchiveStep::Failed(reason) => {
                 let since = problem.map_or(state.now(), |(since, _)| since);
                 progress.problem = Some((since, truncate_str(reason, caps::AUDIT_TEXT_BYTES).to_owned()));
+            }
+            ArchiveStep::Lost { first, last, .. } => {
+                progress.problem = problem;
+                if !progress.has_reported_loss(*first, *last) {
+                    if progress.losses.len() >= MAX_LOSSES {
+                        // Joining the oldest two keeps both from being reported again.
+                        let (from, to) = progress.losses.remove(0);
+                        progress.losses[0] = (from.min(progress.losses[0].0), to.max(progress.losses[0].1));
+                    }
+                    progress.losses.push((*first, *last));
+                    state.record_finding(Kind::HistoryLost, self.object(), self.detail(), Vec::new());
+                }
             }
             ArchiveStep::Archived(_) | ArchiveStep::Recovered => {}
         }

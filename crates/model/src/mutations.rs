@@ -61,6 +61,8 @@ mutations! {
     PlaceBlocks = "place-blocks";
     /// A failed instance halts only the rollout in which it has failed.
     FailureForgotten = "failure-forgotten";
+    /// A step changes its target before its intent is in the archive.
+    ArchiveSkipped = "archive-skipped";
 }
 
 /// The environment variable that names the bug to activate when the process starts.

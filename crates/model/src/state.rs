@@ -187,6 +187,7 @@ crate::resource::tables_with_resources! {
     audit_origin: AuditOrigin;
     archives: crate::history::ArchiveProgress;
     backups: LastBackup;
+    backup_progress_rows: crate::restore::BackupProgress;
     /// Results of test logins, keyed by credential and version.
     pub login_checks: LoginCheck;
     zones: ZoneRules;
@@ -326,8 +327,8 @@ impl State {
 
     /// The digest that audit records store. It excludes bookkeeping that even a refused command may change: the audit
     /// log, the ledger head, the counters, idempotency records, findings and recorded requests. It also excludes the
-    /// positions of audit streams, fingerprints, leak incidents and the latest authorization, which change without an
-    /// audit record.
+    /// positions of audit streams, fingerprints, leak incidents, the progress of the continuous backup and the latest
+    /// authorization, which change without an audit record.
     pub(crate) fn content_digest(&self) -> [u8; 32] {
         let mut digest = StateDigest::default();
         let excluded = [
@@ -343,6 +344,7 @@ impl State {
             crate::fingerprint::SubjectFingerprints::TAG,
             crate::fingerprint::RemovedSubject::TAG,
             crate::incident::Leak::TAG,
+            crate::restore::BackupProgress::TAG,
             crate::resource::if_unchanged::AuthorizationBasis::TAG,
         ];
         each_table!(read self, table => if !excluded.iter().any(|tag| table.has_tag(*tag)) {
@@ -352,8 +354,9 @@ impl State {
     }
 
     pub(crate) fn load_record(&mut self, record: RowRecordRef<'_>) -> Result<(), LoadError> {
-        // A backup carries the audit records after the state's own rows.
-        if self.audit.has_tag(record.table) && self.level() >= Level::FOURTH {
+        // A backup carries its part of the history after the state's own rows.
+        let is_history = self.audit.has_tag(record.table) || record.table == LedgerEntry::BACKUP_TAG;
+        if is_history && self.level() >= Level::FOURTH {
             return Ok(());
         }
         each_table!(write self, table => if table.has_tag(record.table) {

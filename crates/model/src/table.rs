@@ -71,7 +71,8 @@ impl StateDigest {
     }
 
     /// The inverse of [`Self::to_bytes`].
-    pub(crate) fn from_bytes(bytes: [u8; 32]) -> Self {
+    #[must_use]
+    pub fn from_bytes(bytes: [u8; 32]) -> Self {
         let mut words = [0; 4];
         for (word, chunk) in words.iter_mut().zip(bytes.as_chunks::<8>().0) {
             *word = u64::from_le_bytes(*chunk);

@@ -40,6 +40,9 @@ pub enum CallError {
     /// A secret could not be sealed or opened.
     #[error("{0}")]
     Keys(String),
+    /// Applications may have a newer value than a restored cluster.
+    #[error("{0}")]
+    Withheld(String),
     /// The audit log or the ledger cannot be read.
     #[error("{0}")]
     History(String),
@@ -84,7 +87,7 @@ impl CallError {
             Self::Overloaded(_) => "overloaded",
             Self::ReaderTooSlow => "too_slow",
             Self::HistoryGone { .. } => "history_gone",
-            Self::Keys(_) => "key_unavailable",
+            Self::Keys(_) | Self::Withheld(_) => "key_unavailable",
             Self::History(_) | Self::Internal(_) => "internal",
         }
     }
@@ -112,6 +115,7 @@ impl CallError {
             Self::ReaderTooSlow => "watch again after the last revision that was received",
             Self::HistoryGone { .. } => "read the snapshot, and resume after its revision",
             Self::Keys(_) => "see the log of the node; `revolve server init` explains the root key",
+            Self::Withheld(_) => "see `revolve help restore`",
             Self::History(_) => "see `revolve help history`",
             Self::Internal(_) => "this is a bug; report it with the log of the node",
         }
@@ -122,6 +126,7 @@ impl CallError {
             Self::Refused(refusal) | Self::RefusedByModel(refusal) => grpc_code(refusal.code),
             Self::Consensus(ConsensusError::NoLeader | ConsensusError::Stopped)
             | Self::ShuttingDown
+            | Self::Withheld(_)
             | Self::Keys(_) => tonic::Code::Unavailable,
             Self::Consensus(ConsensusError::OutcomeUnknown) => tonic::Code::Unknown,
             Self::Consensus(ConsensusError::TooLarge(_)) => tonic::Code::InvalidArgument,

@@ -118,10 +118,18 @@ pub type LedgerEntryIter = Box<dyn Iterator<Item = io::Result<LedgerEntry>>>;
 /// Reads a JSON lines file, a node's data directory, a cluster's directory in an archive, or their `ledger` directory.
 pub fn read(path: &Path) -> io::Result<LedgerEntryIter> {
     if path.is_dir() {
-        let nested = path.join("ledger");
-        return Ok(Box::new(history::read_dir(if nested.is_dir() { &nested } else { path })?));
+        return Ok(Box::new(history::read_dir(&segment_dir(path))?));
     }
     Ok(Box::new(read_from(File::open(path)?)))
+}
+
+/// Whether [`read`] would read from an archive.
+pub fn is_archive(path: &Path) -> io::Result<bool> {
+    Ok(path.is_dir() && history::is_archive_dir(&segment_dir(path), model::history::ChainKind::Ledger)?)
+}
+
+fn segment_dir(path: &Path) -> std::path::PathBuf {
+    Some(path.join("ledger")).filter(|nested| nested.is_dir()).unwrap_or_else(|| path.to_owned())
 }
 
 /// Ignores a byte-order mark and empty lines.

@@ -1,12 +1,12 @@
 //! Applies the retention rules to the audit log and the ledger.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use archive::RetentionPolicy;
 use history::{ChainEntry, History, SegmentLog};
 use model::{
     command::RecordArchiveProgress,
-    history::ArchiveStep,
+    history::{ArchiveStep, ChainKind},
     level::Level,
     time::{Span, Time},
 };
@@ -19,6 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// A failure that goes on is recorded again after this long if its message has changed.
 const REPORT_INTERVAL: Span = Span::hours(1);
+const SCRUB_INTERVAL: Span = Span::hours(1);
 
 /// Runs until `shutdown`.
 pub async fn run(
@@ -33,6 +34,8 @@ pub async fn run(
             archive_segments(&context, &retention, &history.ledger),
             delete_segments(&context, &retention, &history.audit),
             delete_segments(&context, &retention, &history.ledger),
+            report_losses(&context, &retention, &history.audit),
+            report_losses(&context, &retention, &history.ledger),
         )
     };
     shutdown.run_until_cancelled(work).await;
@@ -86,6 +89,40 @@ async fn delete_segments<E: ChainEntry>(
                 longer_delay(delay)
             }
         };
+    }
+}
+
+/// The leader reports entries that no node has, and checks a part of the archive from time to time.
+async fn report_losses<E: ChainEntry>(
+    context: &ReconcileContext,
+    retention: &RetentionPolicy,
+    log: &Arc<SegmentLog<E>>,
+) {
+    let (changes, mut scrubbed) = (context.consensus.watch(), None);
+    loop {
+        context.runtime.sleep(POLL_INTERVAL).await;
+        let (state, round) = (context.consensus.local(), context.runtime.now().0 / SCRUB_INTERVAL.0);
+        if !changes.borrow().is_leader || state.level() < Level::FIFTH || state.is_observing() {
+            continue;
+        }
+        let progress = state.archive_progress(E::KIND);
+        // A restore without the older part of the ledger has said so itself.
+        let restored = state.restoration().get(&0).filter(|_| E::KIND == ChainKind::Ledger);
+        let restored = restored.map_or(0, |restore| restore.ledger.sequence);
+        let mut lost = log.lost().into_iter().map(RangeInclusive::into_inner);
+        let mut step = lost
+            .find(|(first, last)| *last > restored && !progress.has_reported_loss(*first, *last))
+            .map(|(first, last)| ArchiveStep::Lost { first, last, reason: "no node has them".to_owned() });
+        if step.is_none() && scrubbed.replace(round) != Some(round) {
+            match retention.scrub(log, &state, usize::try_from(round).unwrap_or_default()).await {
+                Ok(loss) => step = loss,
+                Err(error) => tracing::warn!(%error, "failed to check the archive of the {}", E::KIND),
+            }
+        }
+        if let Some(step) = step {
+            scrubbed = None;
+            propose(context, RecordArchiveProgress { chain: E::KIND, step }.into()).await;
+        }
     }
 }
 

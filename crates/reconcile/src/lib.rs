@@ -2,6 +2,7 @@
 //! on a change and on a timer.
 
 pub mod audit_streams;
+pub mod backup;
 pub mod data_keys;
 mod executor;
 pub mod fingerprints;

@@ -17,6 +17,7 @@ use model::{
     outcome::{CommandEffect, CommandOutcome},
     process::attempt::{Attempt, FailureClass, Job, Step, StepFailure, StepOutcome},
     resource::target::Target,
+    restore::ArchiveWait,
     time::{Span, Time},
     usage::UsageMeasurement,
 };
@@ -34,6 +35,8 @@ const RESERVED_SLOTS: usize = 4;
 const FEW_WAITING_JOBS: usize = 32;
 /// Pause before a failed proposal is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// How long an urgent step lets an archive that works catch up.
+const ARCHIVE_PATIENCE: Duration = Duration::from_secs(1);
 
 type RunningJobs = BTreeMap<Job, Option<TargetName>>;
 
@@ -287,6 +290,12 @@ async fn execute_step(
             Err(error) => return failed_outcome(FailureClass::Retryable, error.to_string()),
         };
     }
+    if !state.is_attempt_archived(fence) {
+        state = match wait_for_archive(context, job, fence).await {
+            Ok(state) => state,
+            Err(reason) => return failed_outcome(FailureClass::Unreachable, reason),
+        };
+    }
     let Some(work) = state.begun_work(job, fence) else {
         return failed_outcome(FailureClass::Retryable, "it was cancelled before it started".to_owned());
     };
@@ -299,6 +308,39 @@ async fn execute_step(
         );
     }
     context.executor.perform(&state, &work, fence, remaining).await.downgrade_to(state.level())
+}
+
+/// Waits as long as the step needs its intent to be in the continuous backup, and returns the state after that.
+async fn wait_for_archive(context: &ReconcileContext, job: Job, fence: u64) -> Result<Arc<State>, String> {
+    let (mut changes, started) = (context.consensus.watch(), context.runtime.uptime());
+    loop {
+        changes.borrow_and_update();
+        let state = context.consensus.local();
+        let Some(work) = state.begun_work(job, fence).filter(|_| !state.is_attempt_archived(fence)) else {
+            return Ok(state);
+        };
+        if let Some(problem) = state.archive_problem_blocking(job, work.step) {
+            return Err(format!("waiting for the continuous backup: {problem}"));
+        }
+        let (wait, half_timeout) =
+            (state.archive_wait(job, work.step), runtime::to_duration(work.timeout) / 2);
+        let limit = match wait {
+            ArchiveWait::Never => Duration::ZERO,
+            ArchiveWait::Briefly => ARCHIVE_PATIENCE.min(half_timeout),
+            ArchiveWait::UntilArchived => half_timeout,
+        };
+        let remaining = (started + limit).saturating_sub(context.runtime.uptime());
+        if remaining.is_zero() && wait == ArchiveWait::UntilArchived {
+            return Err("waiting for the continuous backup, which is behind".to_owned());
+        } else if remaining.is_zero() {
+            return Ok(state);
+        }
+        tokio::select! {
+            biased;
+            changed = changes.changed() => changed.map_err(|_| "this node is shutting down".to_owned())?,
+            () = context.runtime.sleep(remaining) => {}
+        }
+    }
 }
 
 /// Repeats the proposal until it is committed or refused. A second commit is refused as stale. Returns the fencing number

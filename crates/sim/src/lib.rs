@@ -2,6 +2,7 @@
 //! reconcilers against simulated disks, network, clocks, target, store and consumers, and injects faults drawn from a
 //! seed. The seed is the only source of ordering, so the same seed gives the same trace, byte for byte.
 
+mod backup;
 mod bootstrap;
 mod calendar;
 mod check;
@@ -32,4 +33,4 @@ pub use check::{Invariant, Violation};
 use providers as _;
 pub use simulation::{SimReport, run};
 pub use trace::TraceRecord;
-pub use world::{EXTENDED_FROM, KEY_RINGS_FROM, MISHAPS_FROM, SimStats};
+pub use world::{BACKUP_FROM, EXTENDED_FROM, KEY_RINGS_FROM, MISHAPS_FROM, SimStats};

@@ -13,7 +13,7 @@ use std::{
 };
 
 use clap::Parser;
-use sim::{EXTENDED_FROM, Invariant, KEY_RINGS_FROM, MISHAPS_FROM, SimReport, SimStats};
+use sim::{BACKUP_FROM, EXTENDED_FROM, Invariant, KEY_RINGS_FROM, MISHAPS_FROM, SimReport, SimStats};
 
 /// How often progress is printed.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 #[derive(Parser)]
 #[command(name = "sim", bin_name = "cargo xtask sim")]
 struct Options {
-    /// How many seeds; every ten add a world with key rings, and one with windows, freezes, jobs, remote workers and unadopted logins.
+    /// How many seeds; every ten add one world of each further kind, such as those with key rings.
     #[arg(long, default_value_t = 300)]
     seeds: u64,
     /// The first seed.
@@ -42,7 +42,7 @@ fn main() -> ExitCode {
         options.threads.or_else(|| thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
     let (started_at, next) = (Instant::now(), AtomicU64::new(0));
     let run_count =
-        options.seeds.saturating_add(if options.from < EXTENDED_FROM { options.seeds / 10 * 3 } else { 0 });
+        options.seeds.saturating_add(if options.from < EXTENDED_FROM { options.seeds / 10 * 4 } else { 0 });
     let total = Mutex::new(Totals::default());
     thread::scope(|scope| {
         let (reports, received) = mpsc::channel();
@@ -52,9 +52,9 @@ fn main() -> ExitCode {
                 loop {
                     let run_index = next.fetch_add(1, Ordering::Relaxed);
                     let extended = run_index.checked_sub(options.seeds).map(|index| {
-                        index / 3
-                            + [EXTENDED_FROM, KEY_RINGS_FROM, MISHAPS_FROM]
-                                [usize::try_from(index % 3).unwrap_or_default()]
+                        index / 4
+                            + [EXTENDED_FROM, KEY_RINGS_FROM, MISHAPS_FROM, BACKUP_FROM]
+                                [usize::try_from(index % 4).unwrap_or_default()]
                     });
                     let seed = options.from.saturating_add(extended.unwrap_or(run_index));
                     if run_index >= run_count || reports.send(sim::run(seed, options.trace)).is_err() {

@@ -27,6 +27,7 @@ use reconcile::ReconcileContext;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::backup::SimArchive;
 use crate::check::Checker;
 use crate::check::Invariant;
 use crate::clock::ClockSkew;
@@ -47,6 +48,8 @@ const TIMING: RaftTiming = RaftTiming {
 };
 /// Wait before a node that cannot announce itself tries again.
 const ANNOUNCE_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Long enough that no full backup is due while a world settles.
+const BACKUP_WINDOW: model::time::Span = model::time::Span::days(1);
 /// The maximum number of concurrent steps on one node.
 const CONCURRENT_STEPS: usize = 4;
 
@@ -57,6 +60,8 @@ pub(crate) struct SharedEnvironment {
     pub(crate) target: SimTarget,
     pub(crate) workers: Workers,
     pub(crate) checker: Checker,
+    /// Set if the world has a continuous backup.
+    pub(crate) archive_rng: Option<Arc<Mutex<SeededRng>>>,
     pub(crate) trace: Trace,
 }
 
@@ -106,7 +111,7 @@ impl SimHost {
             return;
         }
         self.has_run.store(true, Ordering::Relaxed);
-        let SharedEnvironment { network, target, workers, checker, trace } = &self.environment;
+        let SharedEnvironment { network, target, workers, checker, archive_rng, trace } = &self.environment;
         trace.line(format_args!("{} starts", self.id));
         checker.on_node_started(self.id);
         let skew = self.skew.clone();
@@ -131,6 +136,11 @@ impl SimHost {
             concurrent_steps: CONCURRENT_STEPS,
         };
         time::spawn(reconcile::leader::run(context.clone(), shutdown.clone()));
+        if let Some(rng) = archive_rng.clone() {
+            let archive = Arc::new(SimArchive { node: node.clone(), checker: checker.clone(), rng });
+            let setting = reconcile::backup::BackupSetting::On { archive, window: BACKUP_WINDOW };
+            time::spawn(reconcile::backup::run(context.clone(), setting, shutdown.clone()));
+        }
         time::spawn(reconcile::worker::run(context, shutdown));
         time::spawn(announce(node));
     }

@@ -34,7 +34,7 @@ use crate::trace::Trace;
 use crate::trace::TraceRecord;
 use crate::turnover;
 use crate::worker_faults;
-use crate::world::{EXTENDED_FROM, MISHAPS_FROM, POLL_INTERVAL, SimStats, World, leader};
+use crate::world::{BACKUP_FROM, EXTENDED_FROM, MISHAPS_FROM, POLL_INTERVAL, SimStats, World, leader};
 
 /// Timeout for settling after the faults.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -64,6 +64,9 @@ pub struct SimReport {
 /// Runs the world of a seed. All lines of its trace are kept if `full_trace` is set, and only the last ones otherwise.
 #[must_use]
 pub fn run(seed: u64, full_trace: bool) -> SimReport {
+    let (requested_seed, has_backup) = (seed, seed >= BACKUP_FROM);
+    // Every fourth basic world is at the newest level.
+    let seed = if has_backup { (seed - BACKUP_FROM + 1) * 4 } else { seed };
     time::run(seed, async move {
         let trace = Trace::new(full_trace);
         let mut rng = SeededRng::new(seed, 0);
@@ -73,7 +76,7 @@ pub fn run(seed: u64, full_trace: bool) -> SimReport {
         } else {
             StartState::choose(SeededRng::new(seed, 5))
         };
-        let world = Arc::new(World::new(seed, size, start_state.retention(), trace.clone()));
+        let world = Arc::new(World::new(seed, size, start_state.retention(), has_backup, trace.clone()));
         if simulate(&world, start_state, seed, &mut rng).await.is_none()
             && world.checker.violation().is_none()
         {
@@ -81,7 +84,13 @@ pub fn run(seed: u64, full_trace: bool) -> SimReport {
         }
         world.mark_over();
         let violation = world.checker.violation();
-        SimReport { seed, nodes: size, violation, trace: trace.record(), stats: world.stats() }
+        SimReport {
+            seed: requested_seed,
+            nodes: size,
+            violation,
+            trace: trace.record(),
+            stats: world.stats(),
+        }
     })
 }
 

@@ -33,6 +33,8 @@ pub const EXTENDED_FROM: u64 = 1_000_000_000;
 pub const KEY_RINGS_FROM: u64 = 2_000_000_000;
 /// Worlds from this seed on have values that expire, two hosts and two instances instead, and long mishaps.
 pub const MISHAPS_FROM: u64 = 3_000_000_000;
+/// Worlds from this seed on are basic ones at the newest feature level, with a continuous backup.
+pub const BACKUP_FROM: u64 = 4_000_000_000;
 
 /// Timeout for forming the cluster.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -82,7 +84,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn new(seed: u64, size: u64, retention: LogRetention, trace: Trace) -> Self {
+    pub(crate) fn new(seed: u64, size: u64, retention: LogRetention, has_backup: bool, trace: Trace) -> Self {
         let checker = Checker::new(trace.clone());
         let network = SimNetwork::new(derive(seed, 1));
         let target = SimTarget::new(SeededRng::new(seed, 2), checker.clone(), trace.clone());
@@ -95,6 +97,7 @@ impl World {
             target: target.clone(),
             workers: workers.clone(),
             checker: checker.clone(),
+            archive_rng: has_backup.then(|| Arc::new(Mutex::new(SeededRng::new(seed, 8)))),
             trace: trace.clone(),
         };
         let members = all_ids

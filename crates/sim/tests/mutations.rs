@@ -42,6 +42,7 @@ caught! {
     a_renewal_that_waits_for_a_dead_consumer_is_caught: RenewalWaits breaks ValuesAreRenewed from 3_000_000_000;
     a_replacement_that_waits_for_a_broken_host_is_caught: PlaceBlocks breaks HealthyPlacesAreServed from 3_000_000_000;
     a_restart_of_the_last_healthy_instance_is_caught: FailureForgotten breaks RolloutsKeepCapacity from 3_000_000_000;
+    a_value_that_is_installed_before_it_is_archived_is_caught: ArchiveSkipped breaks RestoresLoseNoValue from 4_000_000_000;
 }
 
 fn assert_caught(bug: Mutation, invariant: Invariant, first_seed: u64) {

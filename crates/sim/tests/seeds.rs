@@ -79,6 +79,12 @@ fn one_broken_party_does_not_take_the_healthy_ones_down() {
     assert_situations_occur(&reports, &MISHAP_SITUATIONS);
 }
 
+#[test]
+fn losing_every_disk_loses_no_value() {
+    let reports = assert_seeds_pass(sim::BACKUP_FROM..sim::BACKUP_FROM + u64::from(cases(3)));
+    assert_situations_occur(&reports, &["archive-fails", "restore-has-the-value"]);
+}
+
 fn assert_situations_occur(reports: &[sim::SimReport], expected: &[&str]) {
     let situations: Vec<_> = reports.iter().map(|report| &report.stats.situations).collect();
     for situation in expected {

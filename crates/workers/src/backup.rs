@@ -13,12 +13,12 @@
 
 use std::{
     fs::File,
-    io::{self, BufReader, Read, Seek as _, SeekFrom},
+    io::{self, BufReader, Read, Seek, SeekFrom},
     path::Path,
 };
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use model::{cluster::key::RootKeyId, ledger::LedgerHead, time::Time};
+use model::{State, cluster::key::RootKeyId, ledger::LedgerHead, table::RowRecord, time::Time};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
@@ -38,6 +38,8 @@ const KEY_ASSOCIATED_DATA: &[u8] = b"backup-key";
 const PREFIX_BYTES: usize = 7;
 const KEY_BYTES: usize = 32;
 const DIGEST_BYTES: usize = 32;
+/// A chunk ends when its rows have this many bytes.
+const CHUNK_BYTES: usize = 256 * 1024;
 /// A longer header or chunk is treated as corrupt.
 const HEADER_BYTES_MAX: usize = 64 * 1024;
 const CHUNK_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -59,6 +61,23 @@ pub struct BackupInfo {
     /// The digest of the state.
     pub digest: [u8; DIGEST_BYTES],
     pub records: u64,
+}
+
+impl BackupInfo {
+    /// Describes a file with `records` rows that leads to `state`, which includes the log up to `applied`.
+    #[must_use]
+    pub fn of(state: &State, applied: u64, records: u64) -> Self {
+        Self {
+            cluster: state.cluster_name(),
+            created_at: state.now(),
+            applied,
+            revision: state.revision(),
+            ledger: state.ledger_head(),
+            data_key: state.active_data_key().map(|key| key.id),
+            digest: state.digest().to_bytes(),
+            records,
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -152,8 +171,43 @@ impl BackupWriter {
     }
 }
 
+/// Encodes a whole backup in memory. `info.records` must be the number of rows.
+pub fn encode(
+    info: BackupInfo,
+    root_key: &RootKey,
+    rows: impl Iterator<Item = RowRecord>,
+) -> Result<Vec<u8>, BackupError> {
+    let (mut writer, mut bytes) = BackupWriter::begin(info, root_key)?;
+    let mut rows = rows.peekable();
+    loop {
+        let chunk = next_chunk(&mut rows).unwrap_or_default();
+        let plaintext = Zeroizing::new(postcard::to_stdvec(&chunk).map_err(io::Error::other)?);
+        let is_last = rows.peek().is_none();
+        bytes.extend(writer.encrypt_chunk(plaintext, is_last)?);
+        if is_last {
+            return Ok(bytes);
+        }
+    }
+}
+
+/// Takes the rows of the next chunk, if any are left.
+pub fn next_chunk(rows: &mut impl Iterator<Item = RowRecord>) -> Option<Vec<RowRecord>> {
+    let (mut chunk, mut bytes) = (Vec::new(), 0);
+    while bytes < CHUNK_BYTES
+        && let Some(row) = rows.next()
+    {
+        bytes += row.key.len() + row.value.as_ref().map_or(0, Vec::len);
+        chunk.push(row);
+    }
+    (!chunk.is_empty()).then_some(chunk)
+}
+
+trait BackupSource: Read + Seek + Send + Sync {}
+
+impl<T: Read + Seek + Send + Sync> BackupSource for T {}
+
 pub struct BackupReader {
-    file: BufReader<File>,
+    file: Box<dyn BackupSource>,
     header: BackupHeader,
     root_key: Option<RootKeyId>,
     header_digest: [u8; DIGEST_BYTES],
@@ -165,8 +219,17 @@ pub struct BackupReader {
 impl BackupReader {
     /// Opens a backup, reads its header and checks the checksum over the whole file.
     pub fn open(path: &Path) -> Result<Self, BackupError> {
-        let mut file = BufReader::new(File::open(path)?);
-        let size = file.get_ref().metadata()?.len();
+        let file = File::open(path)?;
+        let size = file.metadata()?.len();
+        Self::new(Box::new(BufReader::new(file)), size)
+    }
+
+    pub fn from_bytes(bytes: Vec<u8>) -> Result<Self, BackupError> {
+        let size = bytes.len() as u64;
+        Self::new(Box::new(io::Cursor::new(bytes)), size)
+    }
+
+    fn new(mut file: Box<dyn BackupSource>, size: u64) -> Result<Self, BackupError> {
         let mut start = [0; MAGIC.len() + 2 + 4];
         file.read_exact(&mut start).map_err(|_| BackupError::NotABackup)?;
         if !start.starts_with(MAGIC) {
@@ -219,6 +282,22 @@ impl BackupReader {
     #[must_use]
     pub const fn root_key(&self) -> Option<RootKeyId> {
         self.root_key
+    }
+
+    /// Decrypts the rows in order. Fails with the wrong root key.
+    pub fn rows(
+        self,
+        root: &RootKey,
+    ) -> Result<impl Iterator<Item = Result<RowRecord, BackupError>> + use<>, BackupError> {
+        Ok(self.chunks(root)?.zip(0..).flat_map(|(chunk, number)| {
+            let decode = |chunk: Zeroizing<Vec<u8>>| {
+                postcard::from_bytes::<Vec<RowRecord>>(&chunk).map_err(|_| BackupError::Chunk(number))
+            };
+            match chunk.and_then(decode) {
+                Ok(rows) => rows.into_iter().map(Ok).collect(),
+                Err(error) => vec![Err(error)],
+            }
+        }))
     }
 
     /// Returns an iterator that decrypts the chunks in order. Fails with the wrong root key.

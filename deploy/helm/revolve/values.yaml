@@ -91,6 +91,17 @@ serviceAccount:
   enabled: false
   annotations: {}
 
+# With a `url` such as `s3://BUCKET/PREFIX`, the nodes keep a continuous backup and their old history there.
+archive:
+  url: ""
+  # For S3-compatible storage other than AWS.
+  endpoint: ""
+  region: ""
+  # With `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Not needed if the service account has a role.
+  secret: ""
+  backupDays: 14
+
+# A nightly backup to a volume, for a cluster without an archive.
 backup:
   enabled: false
   # In UTC.

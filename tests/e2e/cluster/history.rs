@@ -61,6 +61,7 @@ async fn an_archive_serves_readers_new_nodes_and_restores() {
         fs::read_dir(archived.join("ledger")).unwrap().map(|entry| entry.unwrap().path()).min().unwrap();
     fs::copy(&first, start.join(first.file_name().unwrap())).unwrap();
     assert!(restore(&[&start, &kept]).unwrap_err().contains("shows that it went on"));
+    assert!(restore(&[&archived]).unwrap_err().contains("never has the newest revocations"));
     restore(&[&kept, &archived]).unwrap();
     for id in cluster.ids() {
         cluster.start_node(id);
@@ -76,6 +77,24 @@ async fn an_archive_serves_readers_new_nodes_and_restores() {
     wait_until_deleted(&cluster, "audit").await;
     assert_whole_history(&cluster).await;
     assert_eq!(json(&cluster, "audit list --object token/t-0"), Value::Array(Vec::new()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn history_that_the_only_node_has_lost_is_a_critical_finding() {
+    let mut cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+    revoke_tokens(&cluster, 0..3).await;
+    cluster.stop_node(1, WITHIN).await;
+    fs::remove_dir_all(data_dir(&cluster, 1).join("audit")).unwrap();
+    cluster.start_node(1);
+    let finding = eventually("the finding", WITHIN, async || {
+        let findings = json(&cluster, "finding list --kind history-lost");
+        if findings[0].is_null() { Err(findings) } else { Ok(findings[0].clone()) }
+    })
+    .await;
+    assert!(
+        finding["severity"] == "critical" && finding.to_string().contains("of the audit log"),
+        "{finding}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -212,57 +231,27 @@ fn json(cluster: &Cluster, line: &str) -> Value {
 }
 
 mod suite_stores {
-    use std::process::Command;
-
-    use harness::{port, process::Child, surroundings};
-
-    use super::*;
-
-    const SECRET_KEY: &str = "the-secret-key-of-the-archive";
+    use super::{
+        super::minio::{Minio, SECRET_KEY},
+        *,
+    };
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_bucket_that_is_missing_or_full_raises_a_finding_and_loses_nothing() {
-        let (storage, address) = (tempfile::tempdir().unwrap(), port::loopback(port::free()).to_string());
-        let credentials = [("AWS_ACCESS_KEY_ID", "revolve"), ("AWS_SECRET_ACCESS_KEY", SECRET_KEY)];
-        let environment = credentials.into_iter().chain([("AWS_EC2_METADATA_DISABLED", "true")]);
-        let mut cluster = Cluster::start_with(Setup {
-            configuration: format!(
-                "{SMALL_SEGMENTS}archive = \"s3://logs/revolve\"\ns3_endpoint = \"http://{address}\"\n"
-            ),
-            environment: environment.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
-            ..Setup::default()
-        })
-        .await;
+        let mut minio = Minio::new();
+        let mut cluster = Cluster::start_with(minio.cluster_setup(SMALL_SEGMENTS)).await;
         cluster.token("leaked", "leaked", "auditor").await;
         revoke_tokens(&cluster, 0..80).await;
         wait_for_finding(&cluster, Some("`s3://logs/revolve` cannot be used")).await;
         assert!(has_first_segment(&cluster, 1, "audit"));
 
-        let mut server = Command::new(surroundings::minio());
-        server.args(["server", "--address", &address]).arg(storage.path().join("data"));
-        server.env("MINIO_ROOT_USER", "revolve").env("MINIO_ROOT_PASSWORD", SECRET_KEY);
-        server.env("MINIO_BROWSER", "off").env("MINIO_UPDATE", "off").env("HOME", storage.path());
-        let _server = Child::spawn("minio", storage.path(), server);
-        let request = |path: &str, body: &str| {
-            let mut curl = Command::new("curl");
-            curl.args(["-sSf", "-X", "PUT", "--aws-sigv4", "aws:amz:us-east-1:s3", "--data-binary", body]);
-            curl.args([
-                "-H",
-                "x-amz-content-sha256: UNSIGNED-PAYLOAD",
-                "--user",
-                &format!("revolve:{SECRET_KEY}"),
-                &format!("http://{address}{path}"),
-            ]);
-            let output = curl.output().unwrap();
-            if output.status.success() { Ok(()) } else { Err(output) }
-        };
-        eventually("a bucket", WITHIN, async || request("/logs", "")).await;
+        minio.start().await;
         wait_for_finding(&cluster, None).await;
         wait_until_deleted(&cluster, "audit").await;
 
         let set_quota = |bytes: u64| {
             let quota = format!(r#"{{"quota":{bytes},"size":{bytes},"quotatype":"hard"}}"#);
-            request("/minio/admin/v3/set-bucket-quota?bucket=logs", &quota).unwrap();
+            minio.put("/minio/admin/v3/set-bucket-quota?bucket=logs", &quota).unwrap();
         };
         set_quota(1);
         revoke_tokens(&cluster, 80..160).await;

@@ -36,6 +36,7 @@ const PROSE_PAGES: &[&str] =
     &["alerts", "deploy", "expiry", "helm", "history", "sizes", "troubleshooting", "wrap-the-root-key"];
 /// Pages whose commands are run.
 const TESTED_PAGES: &[&str] = &[
+    "backup-files",
     "certificates",
     "do-not-panic",
     "first-cluster",
@@ -81,6 +82,11 @@ async fn a_node_is_replaced() {
 #[tokio::test]
 async fn a_backup_is_restored() {
     run_page("restore", Machines::with_cluster).await;
+}
+
+#[tokio::test]
+async fn a_backup_file_is_restored() {
+    run_page("backup-files", Machines::with_cluster).await;
 }
 
 #[tokio::test]

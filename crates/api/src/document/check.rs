@@ -114,6 +114,8 @@ pub struct Report {
     /// How many nodes were queried
     pub asked: usize,
     pub leader: Option<u64>,
+    #[serde(rename = "continuousBackup", skip_serializing_if = "Option::is_none")]
+    pub continuous_backup: Option<super::ContinuousBackup>,
     /// The checks that ran
     pub checks: Vec<&'static str>,
     pub findings: Vec<Diagnosis>,

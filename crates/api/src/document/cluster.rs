@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{Timestamp, field::document};
+use super::{ContinuousBackup, Timestamp, field::document};
 use crate::v1;
 
 /// The highest level that `featureLevel` reports.
@@ -36,6 +36,8 @@ document! {
         peer_certificate_expires: Timestamp = peer_certificate_expires_ms,
         client_certificate_expires: Timestamp = client_certificate_expires_ms,
         last_backup: Option<LastBackup>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        continuous_backup: Option<ContinuousBackup>,
         members: Vec<Member>,
     }
 }

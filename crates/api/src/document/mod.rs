@@ -50,7 +50,7 @@ pub mod usage;
 pub mod webhook;
 
 pub use audit::{AuditChain, AuditRecord};
-pub use backup::{Backup, RestoreSummary};
+pub use backup::{Backup, ContinuousBackup, RestoreDrill, RestoreSummary, continuous_backup};
 pub use certificate::{Authorities, Certificate, CertificateIssued, IssuedCertificate};
 pub use change::{Change, Changes};
 pub use check::{Diagnosis, ExistingLogin, Health, Obstacle, Place, Report, Severity};

@@ -162,6 +162,9 @@ pub fn to_wire(state: &State, rotation: &rotation::Rotation) -> v1::Rotation {
         RotationCause::Revoked => (CauseKind::Revoked.as_str(), String::new(), 0),
     };
     let last_failure = rotation.progress.retry.last_failure.as_ref();
+    let archive_problem = (rotation.stage.step())
+        .and_then(|step| state.archive_problem_blocking(model::process::Job::Rotation(rotation.id), step))
+        .map(|problem| format!("waiting for the continuous backup: {problem}"));
     v1::Rotation {
         id: rotation.id.to_string(),
         credential: rotation.credential.to_string(),
@@ -174,7 +177,9 @@ pub fn to_wire(state: &State, rotation: &rotation::Rotation) -> v1::Rotation {
         failed_attempts: rotation.progress.retry.count,
         not_before_ms: rotation.progress.retry.not_before.0,
         failure_class: last_failure.map(|failure| failure.class.as_str().to_owned()).unwrap_or_default(),
-        failure: last_failure.map(|failure| failure.message.clone()).unwrap_or_default(),
+        failure: archive_problem
+            .or_else(|| last_failure.map(|failure| failure.message.clone()))
+            .unwrap_or_default(),
         drain_until_ms: or_zero(rotation.drain_until),
         started_ms: rotation.started.0,
         ended_ms: or_zero(rotation.ended),

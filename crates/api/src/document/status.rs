@@ -2,7 +2,9 @@
 
 use model::{process::attempt::Liveness, resource::credential::VersionState};
 
-use super::{Finding, Grant, Resource, Rotation, Severity, Timestamp, field::document, names::names};
+use super::{
+    ContinuousBackup, Finding, Grant, Resource, Rotation, Severity, Timestamp, field::document, names::names,
+};
 use crate::v1;
 
 document! {
@@ -30,6 +32,8 @@ document! {
         awaiting_review: Vec<Grant>,
         overdue_reviews: Vec<String>,
         observing: Option<UnconfirmedRestore>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        continuous_backup: Option<ContinuousBackup>,
         /// Credentials whose current secret was not in the restored backup
         lost_secrets: Vec<String>,
         /// Versions in use whose last test login failed

@@ -1,6 +1,7 @@
 //! `revolve cluster snapshot`: backup and restore.
 
 mod backup_dir;
+mod restore;
 
 use std::{
     fs::File,
@@ -10,15 +11,14 @@ use std::{
 
 use anyhow::Context as _;
 use api::{
-    document::{Backup, Span},
-    v1::{ConfirmRestoreRequest, SaveSnapshotRequest},
+    document::{Backup, Span, Status},
+    v1::{ConfirmRestoreRequest, GetStatusRequest, SaveSnapshotRequest},
 };
 use clap::{Args, Subcommand};
-use model::name::{ConsumerName, NodeId};
+use restore::restore_error;
 use server::{
     backup::{BackupError, BackupReader, RootKey},
-    config::NodeConfig,
-    restore::{self, ConsumerRecord, RestoreError, RestorePlan, RestoreReport},
+    restore::{RestoreError, load_backup},
 };
 
 use super::non_empty;
@@ -36,8 +36,10 @@ pub enum SnapshotCommand {
     Save(SaveSnapshotArgs),
     /// Describe and verify a backup
     Inspect(InspectSnapshotArgs),
-    /// Restore the first node's data from a backup and the newest ledger
-    Restore(RestoreSnapshotArgs),
+    /// Restore the first node's data from the continuous backup, or from a backup file
+    Restore(restore::RestoreSnapshotArgs),
+    /// Replay the continuous backup and compare the result with the cluster
+    Drill(restore::DrillArgs),
     /// Resume normal operation after reviewing a restore
     Confirm(ConfirmRestoreArgs),
 }
@@ -67,33 +69,6 @@ pub struct InspectSnapshotArgs {
 }
 
 #[derive(Debug, Args)]
-pub struct RestoreSnapshotArgs {
-    /// The backup
-    file: PathBuf,
-    /// Configuration of the first node; its data directory must be empty
-    #[arg(long, value_name = "FILE")]
-    config: PathBuf,
-    /// An exported ledger, an old node's data directory or the cluster's directory in the archive; may be repeated
-    #[arg(long = "ledger", value_name = "PATH")]
-    ledgers: Vec<PathBuf>,
-    /// A consumer's events from `revolve feed watch -o json`; NAME= names the consumer
-    #[arg(long = "consumer", value_name = "[NAME=]FILE", value_parser = parse_consumer_record)]
-    consumers: Vec<ConsumerRecord>,
-    /// A revision that a consumer or other client is known to have seen
-    #[arg(long, value_name = "REVISION", default_value_t = 0)]
-    seen_revision: u64,
-    /// Restore without a recent ledger; revoked access may become valid again
-    #[arg(long, requires = "reason")]
-    accept_loss: bool,
-    /// Reason for accepting the loss, for the audit log
-    #[arg(long, value_parser = non_empty())]
-    reason: Option<String>,
-    /// Skip confirmation
-    #[arg(long)]
-    yes: bool,
-}
-
-#[derive(Debug, Args)]
 pub struct ConfirmRestoreArgs {
     /// Reason, for the audit log
     #[arg(long, value_parser = non_empty())]
@@ -107,15 +82,27 @@ pub async fn run(app: &App, verb: SnapshotCommand) -> CommandResult {
     match verb {
         SnapshotCommand::Save(args) => save_backup(app, args).await,
         SnapshotCommand::Inspect(args) => inspect_backup(app, &args).await,
-        SnapshotCommand::Restore(args) => restore_backup(app, args).await,
+        SnapshotCommand::Restore(args) => restore::restore(app, args).await,
+        SnapshotCommand::Drill(args) => restore::drill(app, &args).await,
         SnapshotCommand::Confirm(args) => {
             let action = "resuming the schedules, rotations and grants of the restored cluster";
+            if !args.yes {
+                print_unconfirmed_restore(app).await?;
+            }
             confirm(&app.output, args.yes, action, "confirm")?;
             app.client()?.confirm_restore(ConfirmRestoreRequest { reason: args.reason }).await?;
             app.output.print_note("everything fires again");
             Ok(ExitKind::Done)
         }
     }
+}
+
+/// Shows what may be missing before a person is asked to confirm.
+async fn print_unconfirmed_restore(app: &App) -> Result<(), CommandError> {
+    if crate::confirm::can_prompt(&app.output) {
+        app.output.print_view(&Status::from(&app.client()?.get_status(GetStatusRequest {}).await?))?;
+    }
+    Ok(())
 }
 
 async fn save_backup(app: &App, args: SaveSnapshotArgs) -> CommandResult {
@@ -190,7 +177,7 @@ async fn inspect_backup(app: &App, args: &InspectSnapshotArgs) -> CommandResult 
             .await
             .context("failed to load the root key")?;
         check_root_key(&backup, &root)?;
-        restore::load_backup(&file, &root).map_err(|error| restore_error(&error))?;
+        load_backup(&file, &root).map_err(|error| restore_error(&error))?;
     }
     print_backup(&app.output, &file, &backup, args.root_key_file.is_some())?;
     match args.max_age.filter(|max| app::now().since(backup.info().created_at).0 > max.0) {
@@ -221,113 +208,8 @@ fn print_backup(
         .print_view(&Backup { root_key, ..show::backup::describe_backup(file, backup.info(), opened) })?)
 }
 
-async fn restore_backup(app: &App, args: RestoreSnapshotArgs) -> CommandResult {
-    let config = NodeConfig::load(&args.config).context("failed to load the configuration")?;
-    let node = NodeId(config.node);
-    let peers = config.peer_addresses().context("failed to load the configuration")?;
-    let address = peers.get(&node).cloned().unwrap_or_default();
-    let root = server::node::read_root_key(&config).await.context("failed to load the root key")?;
-    check_root_key(&BackupReader::open(&args.file).map_err(backup_error)?, &root)?;
-    if args.accept_loss {
-        let action =
-            "accepting the loss (access revoked, rotated or ended since the backup may become valid again)";
-        confirm(&app.output, args.yes, action, "accept-loss")?;
-    }
-    app.output.print_note("reading the backup and the ledgers");
-    let plan = RestorePlan {
-        backup: &args.file,
-        ledgers: &args.ledgers,
-        consumers: &args.consumers,
-        seen_revision: args.seen_revision,
-        accept_loss: args.reason.filter(|_| args.accept_loss),
-        actor: "operator".to_owned(),
-        at: app::now(),
-        data: config.data.clone(),
-        node,
-        address,
-        root: &root,
-    };
-    let report = restore::restore(&plan).map_err(|error| restore_error(&error))?;
-    print_restore_report(app, &report, &config.data, &args.config)?;
-    let summary = &report.summary;
-    let needs_attention = report.loss_accepted
-        || summary.from_consumers > 0
-        || !summary.unproven.is_empty()
-        || !summary.lost.is_empty();
-    Ok(if needs_attention { ExitKind::Attention } else { ExitKind::Done })
-}
-
-fn print_restore_report(
-    app: &App,
-    report: &RestoreReport,
-    data: &Path,
-    config: &Path,
-) -> Result<(), CommandError> {
-    app.output.print_view(&show::backup::describe_restore(report, data))?;
-    app.output.print_note(&format!(
-        "next: revolve server --config {} and the other nodes with empty data folders; \
-         nothing fires until: revolve cluster snapshot confirm --reason …",
-        config.display()
-    ));
-    Ok(())
-}
-
 fn backup_error(error: BackupError) -> CommandError {
     restore_error(&RestoreError::from(error))
-}
-
-fn restore_error(error: &RestoreError) -> CommandError {
-    let mut message = error.to_string();
-    let mut source = std::error::Error::source(error);
-    while let Some(cause) = source {
-        message = format!("{message}: {cause}");
-        source = cause.source();
-    }
-    let next = match error {
-        RestoreError::NoLedger { .. } => {
-            "pass `--ledger` with an old node's data directory or an exported ledger, and with the archive if the backup is old; if there is none, use `--accept-loss --reason …`"
-        }
-        RestoreError::LedgerGap { .. } => {
-            "add `--ledger` with a source of the entries in between, such as the archive or another node's data directory; if there is none, use `--accept-loss --reason …`"
-        }
-        RestoreError::LedgerTooOld { .. } | RestoreError::DamagedLedgerEnd { .. } => {
-            "look for a newer ledger; if there is none, use `--accept-loss --reason …`"
-        }
-        RestoreError::MissingEvents { .. } => {
-            "look for a newer ledger, or for the event file of a consumer that receives all events; if there is none, use `--accept-loss --reason …`"
-        }
-        RestoreError::Contradiction { .. } => "omit the file that comes from another cluster or was modified",
-        RestoreError::InvalidRecord { .. } | RestoreError::IncompatibleRecords(_) => {
-            "pass the output of `revolve feed watch -o json`"
-        }
-        RestoreError::Forked(..) => {
-            "omit it if it comes from another cluster; otherwise find out which one is correct"
-        }
-        RestoreError::CreateDataDir { .. } => {
-            "use a configuration whose data directory is empty, or move its contents elsewhere"
-        }
-        RestoreError::DataKey => "use the root key that the cluster had when the backup was taken",
-        RestoreError::Backup(BackupError::WrongRootKey) => {
-            "use the root key that the cluster had when the backup was taken"
-        }
-        RestoreError::Backup(BackupError::Format(_)) | RestoreError::Load(_) => {
-            "use the version of revolve that created the backup"
-        }
-        RestoreError::Backup(_) | RestoreError::Io(_) | RestoreError::Ledger(_) => "use another copy",
-    };
-    CommandError::refused(message, next)
-}
-
-/// Parses `FILE` or `NAME=FILE`. A path that contains `=` needs a leading `./`.
-fn parse_consumer_record(text: &str) -> anyhow::Result<ConsumerRecord> {
-    let (consumer, path) = match text.split_once('=') {
-        Some((name, path)) if !name.contains('/') => (Some(name.parse::<ConsumerName>()?), path),
-        Some(_) | None => (None, text),
-    };
-    if path.is_empty() {
-        anyhow::bail!("the file name is missing");
-    }
-    Ok(ConsumerRecord { consumer, path: path.into() })
 }
 
 fn parent_dir(path: &Path) -> &Path {

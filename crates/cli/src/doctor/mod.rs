@@ -83,6 +83,11 @@ pub fn run_checks(observation: &ClusterObservation) -> Report {
         answered: observation.responses().count(),
         asked: observation.nodes.len(),
         leader: observation.leader(),
+        continuous_backup: observation
+            .status
+            .as_ref()
+            .and_then(|it| it.continuous_backup.as_ref())
+            .map(Into::into),
         checks: names.into_iter().collect(),
         findings,
     }

@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
-use api::document::{Backup, Hex, RestoreSummary, Timestamp};
+use api::document::{Backup, ContinuousBackup, Hex, RestoreDrill, RestoreSummary, Timestamp};
 use model::{name::CredentialName, time::Time};
 use server::{backup::BackupInfo, restore::RestoreReport};
 
 use crate::output::Output;
 use crate::output::TextView;
+use crate::output::escape_line;
 use crate::output::time_format;
 
 pub fn describe_backup(file: &Path, info: &BackupInfo, opened: bool) -> Backup {
@@ -43,6 +44,67 @@ pub fn describe_restore(report: &RestoreReport, data: &Path) -> RestoreSummary {
         to_retire: versions(&report.summary.to_retire),
         unproven: versions(&report.summary.unproven),
         temporary_users: report.summary.temporary_users.clone(),
+        archive: report.archive.clone(),
+        surviving_node: report.survivor.as_ref().map(|path| path.display().to_string()),
+        complete_until: Timestamp(report.complete_until.0),
+        may_be_missing: describe_unknown(report),
+        lost_declarations: report.summary.declarations.iter().cloned().collect(),
+        lost_incidents: report.summary.leaks.iter().cloned().collect(),
+        undone: report.undo.iter().flat_map(|undo| undo.undone.clone()).collect(),
+        not_undone: (report.undo.iter().flat_map(|undo| &undo.kept))
+            .map(|(resource, reason)| format!("{resource}: {reason}"))
+            .collect(),
+    }
+}
+
+/// No source can show that nothing has happened after its end.
+fn describe_unknown(report: &RestoreReport) -> Vec<String> {
+    let complete = time_format::format_utc(report.complete_until);
+    let mut missing = match report.summary.last_entry_at.filter(|at| *at > report.complete_until) {
+        Some(at) => vec![
+            format!("New values, tokens, declarations, leak incidents and audit records since {complete}."),
+            format!(
+                "Any change since {}, where the ledger ends, including revocations.",
+                time_format::format_utc(at)
+            ),
+        ],
+        None => vec![format!("Any change since {complete}, including revocations.")],
+    };
+    if !report.unchecked_pipelines.is_empty() {
+        let names = report.unchecked_pipelines.join(", ");
+        missing.push(format!(
+            "The withdrawal of access. These identities can manage the cluster, as in the backup: {names}."
+        ));
+    }
+    missing
+}
+
+pub fn describe_progress(backup: &ContinuousBackup, output: &Output) -> String {
+    let relative = |at: Timestamp| time_format::format_with_relative(at.0, output.now());
+    let position = match (backup.complete_until.0, backup.records_behind) {
+        (0, _) => "no full backup yet".to_owned(),
+        (_, 0) => "up to date".to_owned(),
+        (_, behind) => {
+            format!("{behind} audit records behind, complete until {}", relative(backup.complete_until))
+        }
+    };
+    match backup.verified.0 {
+        0 => format!("{position}; not verified yet"),
+        _ => format!("{position}; verified {}", relative(backup.verified)),
+    }
+}
+
+impl TextView for RestoreDrill {
+    fn render_text(&self, output: &Output) -> String {
+        format!(
+            "archive   {}\nreplayed  from the full backup of {} until {}\nresult    the same state as the cluster had then, \
+             with {} credentials\nbackup    {}\n",
+            self.archive,
+            time_format::format_utc(Time(self.backup_at.0)),
+            time_format::format_utc(Time(self.backup.complete_until.0)),
+            self.credentials,
+            describe_progress(&self.backup, output),
+        )
     }
 }
 
@@ -68,14 +130,21 @@ impl TextView for Backup {
 
 impl TextView for RestoreSummary {
     fn render_text(&self, _output: &Output) -> String {
-        let ledger = self.ledger.as_deref().unwrap_or("NONE: what was stated since the backup may be lost");
         let mut text = format!(
-            "data      {}\nbackup of {}\nledger    {ledger}\nentries   {} carried out\nrevision  {}\n",
+            "data      {}\nbackup of {}\n",
             self.data,
-            time_format::format_utc(Time(self.backup_at.0)),
-            self.entries,
-            self.revision,
+            time_format::format_utc(Time(self.backup_at.0))
         );
+        for (label, source) in [("archive ", &self.archive), ("node    ", &self.surviving_node)] {
+            text.extend(source.iter().map(|source| format!("{label}  {source}\n")));
+        }
+        text.push_str(&format!("complete  until {}\n", time_format::format_utc(Time(self.complete_until.0))));
+        if self.archive.is_none() || self.entries > 0 {
+            let ledger =
+                self.ledger.as_deref().unwrap_or("NONE: what was stated since the backup may be lost");
+            text.push_str(&format!("ledger    {ledger}\nentries   {} carried out\n", self.entries));
+        }
+        text.push_str(&format!("revision  {}\n", self.revision));
         if self.told_by_consumers > 0 {
             text.push_str(&format!(
                 "consumers {} events behind the ledger's end carried out; they know nothing of tokens and of what was removed\n",
@@ -87,11 +156,22 @@ impl TextView for RestoreSummary {
             ("retired again once confirmed", &self.to_retire),
             ("ended, never proven dead, and not in the backup", &self.unproven),
             ("temporary users that end by themselves", &self.temporary_users),
+            ("changed after the backup, to be applied again", &self.lost_declarations),
+            ("reported as leaked after the backup", &self.lost_incidents),
+            ("put back or removed", &self.undone),
         ];
         for (heading, list) in lists.into_iter().filter(|(_, list)| !list.is_empty()) {
             let shown = list.iter().take(20).cloned().collect::<Vec<_>>().join(", ");
             let more = if list.len() > 20 { ", …" } else { "" };
             text.push_str(&format!("\n{heading} ({}): {shown}{more}\n", list.len()));
+        }
+        for (heading, lines) in
+            [("still different", &self.not_undone), ("may be missing", &self.may_be_missing)]
+        {
+            if !lines.is_empty() {
+                text.push_str(&format!("\n{heading}:\n"));
+                text.extend(lines.iter().map(|line| format!("  {}\n", escape_line(line))));
+            }
         }
         text
     }

@@ -63,6 +63,12 @@ impl TextView for Report {
             self.asked,
             self.checks.len()
         );
+        if let Some(backup) = &self.continuous_backup {
+            text.push_str(&format!(
+                "continuous backup: {}\n",
+                super::backup::describe_progress(backup, output)
+            ));
+        }
         text.push_str(&render_findings_by_cause(&self.findings, output.now()));
         if !self.needs_attention() {
             text.push_str("\nnothing is wrong\n");

@@ -55,6 +55,9 @@ impl TextView for Cluster {
             },
         );
         text.push_str(&format!("backup   {backup}\n"));
+        if let Some(backup) = &self.continuous_backup {
+            text.push_str(&format!("archive  {}\n", super::backup::describe_progress(backup, output)));
+        }
         text.push_str(&format!("\n{}", output.render_table(&self.members)));
         let next = advice::next_steps(self);
         if !next.is_empty() {

@@ -26,6 +26,9 @@ impl TextView for Status {
             self.open_rotations,
             time_format::format_utc(Time(self.now.0)),
         );
+        if let Some(backup) = &self.continuous_backup {
+            text.push_str(&format!("backup      {}\n", super::backup::describe_progress(backup, output)));
+        }
         if self.leader.is_none() {
             text.push_str(
                 "\nNO LEADER: nothing is rotated, revoked or written, and what follows may be out of date.\n\
@@ -75,6 +78,7 @@ fn render_unconfirmed_restore(restore: &UnconfirmedRestore) -> String {
     };
     format!(
         "\nOBSERVING: put back at {} from a backup of {}, {entries}. NOTHING FIRES.{loss}\n\
+         Changes after that backup may be missing, and the findings name those that are known.\n\
          {}next: look at it, then: revolve cluster snapshot confirm --reason …\n",
         time_format::format_utc(Time(restore.at.0)),
         time_format::format_utc(Time(restore.backup_at.0)),

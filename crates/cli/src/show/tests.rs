@@ -217,8 +217,15 @@ fn add_backups(rendered: &mut GoldenText) {
         to_retire: version(),
         unproven: version(),
         temporary_users: vec!["bg_7".into()],
+        declarations: ["identity/deployer".to_owned()].into(),
+        ..Default::default()
     };
     let report = RestoreReport {
+        complete_until: backup_info.created_at,
+        archive: None,
+        survivor: None,
+        undo: None,
+        unchecked_pipelines: vec!["deployer".into()],
         backup_info,
         ledger: Some("ledger".into()),
         summary,

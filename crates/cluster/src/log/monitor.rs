@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{disk_log::OpenLog, flusher::WeakFlusher};
 use crate::{
-    raft::{EncodedPayload, LogPosition},
+    raft::{EncodedPayload, Entry, LogPosition, log_id, new_entry},
     sync::lock,
 };
 
@@ -60,6 +60,17 @@ impl LogMonitor {
         let chunks =
             chunks.filter_map(|chunk| Some(LogChunk { last: chunk.log_state.last()?.1, bytes: chunk.size }));
         chunks.filter(|chunk| Some(chunk.last) > purged).collect()
+    }
+
+    /// Returns the unpurged entries in `from..=to`.
+    pub(crate) fn entries(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
+        let Some(log) = self.log.upgrade() else { return Ok(Vec::new()) };
+        let log = log.lock();
+        let entry = |read: io::Result<((u64, u64), EncodedPayload)>| {
+            let ((term, index), payload) = read?;
+            Ok(new_entry(log_id(term, index), payload.into_payload()?))
+        };
+        log.read(from, to.saturating_add(1)).map(entry).collect()
     }
 
     /// Reads the whole log.

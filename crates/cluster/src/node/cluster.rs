@@ -19,7 +19,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{start, status::ClusterNodeStatus};
+use super::{CommittedLog, start, status::ClusterNodeStatus};
 use crate::{
     context::NodeContext,
     disk::DataDirLock,
@@ -169,6 +169,11 @@ impl Cluster {
     #[must_use]
     pub fn subscribe_refusals(&self) -> broadcast::Receiver<RefusedPeer> {
         self.context().tls.subscribe_refusals()
+    }
+
+    /// Returns the state that this node has applied, and its commands after the entry `after`. It may wait for the disk.
+    pub fn committed_log(&self, after: Option<u64>) -> io::Result<CommittedLog> {
+        CommittedLog::read(&self.context().view, after, |from, to| self.context().log.entries(from, to))
     }
 
     /// Returns the term and SHA-256 of each entry in this node's log, by index. Committed entries are the same on all

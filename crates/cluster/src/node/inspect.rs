@@ -130,8 +130,9 @@ fn inspect_snapshot(dir: &Path) -> Result<String, InspectError> {
 fn describe_applied(applied: Option<LogId>) -> String {
     applied.map_or_else(|| "empty".to_owned(), |id| format!("up to entry {}", id.index))
 }
+
 /// Copies a directory recursively, skipping files that were set aside.
-fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
+pub(super) fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let (path, target) = (entry.path(), to.join(entry.file_name()));

@@ -80,6 +80,17 @@ impl CommandBatch {
         &self.bytes
     }
 
+    /// The commands as they are encoded.
+    pub(crate) fn split(&self) -> Result<Vec<Bytes>, BatchError> {
+        let (mut commands, mut rest) = (Vec::new(), &self.bytes[..]);
+        while !rest.is_empty() {
+            let (command, after) = split_first_command(rest).ok_or(BatchError::Truncated)?;
+            commands.push(self.bytes.slice_ref(command));
+            rest = after;
+        }
+        Ok(commands)
+    }
+
     pub(crate) fn commands(&self) -> impl Iterator<Item = Result<StampedCommand, BatchError>> + '_ {
         let mut rest = &self.bytes[..];
         std::iter::from_fn(move || {

@@ -126,12 +126,13 @@ async fn fill_from_peers<E: ChainEntry>(
         }
         nearest = nearest.min(first);
     }
-    let is_archived = nearest - 1 <= context.view.state().archive_progress(E::KIND).head.sequence;
-    if !is_archived {
+    let archived = context.view.state().archive_progress(E::KIND).head.sequence;
+    if nearest - 1 > archived {
         if !all_responded {
             return Ok(false);
         }
         tracing::error!(from = gap.start(), to = nearest - 1, "no node has these {} entries", E::KIND);
+        log.mark_lost((archived + 1).max(*gap.start())..=nearest - 1);
     }
     log.mark_unavailable(*gap.start()..=nearest - 1);
     Ok(true)

@@ -196,6 +196,10 @@ impl SimDisk {
         unflushed - survivors
     }
 
+    pub(super) fn log(&self) -> MemoryLog<SimTypeConfig> {
+        self.lock().log.clone()
+    }
+
     pub(super) fn latency(&self) -> Duration {
         let mut content = self.lock();
         let (min, max) = content.latency;

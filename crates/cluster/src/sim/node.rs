@@ -38,6 +38,7 @@ use super::{
 use crate::{
     error::{ProposeError, ReadError, StartError},
     machine::{RaftProgress, StateMachine, StateView},
+    node::CommittedLog,
     peer::PeerAdmission,
     raft::CommandBatch,
     settings::ClusterSettings,
@@ -247,6 +248,11 @@ impl SimNode {
     #[must_use]
     pub fn local_state(&self) -> Arc<State> {
         self.inner.view.state()
+    }
+
+    /// Returns the state that this node has applied, and its commands after the entry `after`.
+    pub fn committed_log(&self, after: Option<u64>) -> std::io::Result<CommittedLog> {
+        CommittedLog::read(&self.inner.view, after, |from, to| self.disk.log().entries(from, to))
     }
 
     #[must_use]

@@ -81,6 +81,7 @@ impl<'a> FindingSearch<'a> {
             | Kind::LoginUnmanaged
             | Kind::FindingsDropped
             | Kind::AuditStreamGap
+            | Kind::HistoryLost
             | Kind::JobExpired
             | Kind::JobInterrupted
             | Kind::LegacyKeyUsed
@@ -135,7 +136,8 @@ impl<'a> FindingSearch<'a> {
             Kind::GrantStuck => Box::new(self.grants_stuck()),
             Kind::RestoreUnconfirmed => Box::new(self.restore_unconfirmed().into_iter()),
             Kind::ConsumerGone => Box::new(self.consumers_gone()),
-            Kind::SecretLost => Box::new(self.secrets_lost()),
+            Kind::SecretLost => Box::new(self.secrets_lost().chain(self.recorded_findings(kind))),
+            Kind::BackupFailing => Box::new(self.backup_failing().into_iter()),
             Kind::TokenUnending => Box::new(self.tokens_without_expiry()),
             Kind::SecretExposed => Box::new(self.secrets_exposed()),
             Kind::ExceptionUnbounded => Box::new(self.exceptions_unbounded()),

@@ -234,6 +234,10 @@ kinds! {
         "An operator may be able to read the secrets.";
     RightsChanged = "rights-changed", Critical, "new values have other rights than the old ones",
         "The application may be refused, or may be able to do more than before.";
+    BackupFailing = "backup-failing", Critical, "continuous backups are failing",
+        "Losing the disks would lose more than it should.";
+    HistoryLost = "history-lost", Critical, "parts of the history are lost",
+        "Reports and restores lack what happened in that period.";
 }
 
 impl Kind {
@@ -266,6 +270,7 @@ impl Kind {
             Self::NodeAway
                 | Self::WorkerMissing
                 | Self::AuditStreamFailing
+                | Self::BackupFailing
                 | Self::EndOutstanding
                 | Self::GrantStuck
                 | Self::ReceiptOverdue
@@ -296,6 +301,7 @@ impl Kind {
             self,
             Self::PrivilegeGrown
                 | Self::AuditStreamGap
+                | Self::HistoryLost
                 | Self::LeaseBurst
                 | Self::ControlBreached
                 | Self::LegacyKeyUsed

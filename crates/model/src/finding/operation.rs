@@ -1,7 +1,7 @@
 //! Findings about running the cluster: backups, restores, admin access, and work that is late or failing.
 
 use super::{
-    Finding, Kind,
+    Finding, Kind, Severity,
     alert::first_attempt_in,
     derive::{FindingSearch, format_to_second},
     sanitize_line,
@@ -50,6 +50,21 @@ impl<'a> FindingSearch<'a> {
         };
         self.cluster_finding(kind, since, text, "revolve cluster snapshot save FILE --reason REASON")
             .filter(|_| since <= self.now)
+    }
+
+    pub(super) fn backup_failing(self) -> Option<Finding> {
+        let progress = self.state.backup_progress()?;
+        let (effect, severity, (since, reason)) = match (&progress.problem, &progress.upkeep_problem) {
+            (Some(problem), _) => {
+                ("rotations wait, because nothing is backed up", Severity::Critical, problem)
+            }
+            (None, problem) => {
+                ("the continuous backup is not verified or pruned", Severity::Warning, problem.as_ref()?)
+            }
+        };
+        let text = format!("{effect}: {}", sanitize_line(reason));
+        let finding = self.cluster_finding(Kind::BackupFailing, *since, text, "revolve help restore")?;
+        Some(Finding { severity, ..finding })
     }
 
     /// One finding covers both chains, because they share the archive.

@@ -70,6 +70,7 @@ impl Row for Leak {
     type Key = LeakId;
     const TAG: u8 = 235;
     const SINCE: Level = Level::FOURTH;
+    const IN_LEDGER: bool = true;
 }
 
 impl Leak {

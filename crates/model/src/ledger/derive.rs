@@ -92,6 +92,7 @@ impl State {
             facts.extend(self.take_removals(kind).into_iter().map(|name| LedgerFact::Removed { kind, name }));
         }
         self.collect_consumer_facts(&mut facts);
+        self.collect_named_changes(&mut facts);
         for (key, old) in self.restoration.take_previous_rows() {
             if let Some(restore) =
                 self.restoration.get(&key).filter(|restore| old.is_none_or(|old| old.at != restore.at))
@@ -103,6 +104,19 @@ impl State {
             }
         }
         facts
+    }
+
+    fn collect_named_changes(&mut self, facts: &mut Vec<LedgerFact>) {
+        let (resources, leaks) = (self.generations.take_previous_rows(), self.leaks.take_previous_rows());
+        if self.level() < Level::FIFTH {
+            return;
+        }
+        let declared = resources.into_iter().filter(|(resource, old)| {
+            !resource.is_empty() && self.generation_of(resource) > old.as_ref().map_or(0, |old| old.number)
+        });
+        facts.extend(declared.map(|(resource, _)| LedgerFact::Declared(resource)));
+        let opened = leaks.iter().filter(|(_, old)| old.is_none()).filter_map(|(id, _)| self.leaks.get(id));
+        facts.extend(opened.map(|leak| LedgerFact::Leaked(leak.found.subject.clone())));
     }
 
     fn collect_token_facts(&mut self, facts: &mut Vec<LedgerFact>) {

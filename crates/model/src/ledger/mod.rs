@@ -73,6 +73,9 @@ pub enum LedgerChainError {
 }
 
 impl LedgerEntry {
+    /// The table number under which a full backup in the archive holds entries. Tables must not use it.
+    pub const BACKUP_TAG: u8 = 254;
+
     #[must_use]
     pub fn new_after(head: LedgerHead, statement: &LedgerStatement) -> Self {
         let body = stored::encode(statement, Level::FIRST);
@@ -180,6 +183,11 @@ pub enum LedgerFact {
         subject: LeakSubject,
         fingerprints: Vec<Fingerprint>,
     },
+    /// The declaration of this `kind/name` changed. A restore can only name it, and likewise the next variant. Both
+    /// require feature level 5.
+    Declared(String),
+    /// An incident was opened for this value.
+    Leaked(LeakSubject),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -214,7 +222,8 @@ impl LedgerFact {
             Self::DirectoryUser(user) => format!("directory-user/{}", user.id),
             Self::Certificate(certificate) => format!("certificate/{}", certificate.serial),
             Self::NodeRevoked(revoked) => format!("node/{}", revoked.node),
-            Self::Fingerprints { subject, .. } => subject.to_string(),
+            Self::Fingerprints { subject, .. } | Self::Leaked(subject) => subject.to_string(),
+            Self::Declared(resource) => resource.clone(),
         }
     }
 
@@ -240,6 +249,8 @@ impl LedgerFact {
             Self::DirectoryUser(user) if user.deleted.is_some() => "deleted".to_owned(),
             Self::DirectoryUser(user) => format!("named {}", user.name),
             Self::Fingerprints { .. } => "fingerprinted".to_owned(),
+            Self::Declared(_) => "declared".to_owned(),
+            Self::Leaked(_) => "leaked".to_owned(),
         }
     }
 
@@ -262,6 +273,8 @@ impl LedgerFact {
             | Self::Certificate(_)
             | Self::NodeRevoked(_)
             | Self::Fingerprints { .. }
+            | Self::Declared(_)
+            | Self::Leaked(_)
             | Self::Restored { .. } => None,
         }
     }
@@ -284,6 +297,8 @@ impl LedgerFact {
             | Self::Certificate(_)
             | Self::NodeRevoked(_)
             | Self::Fingerprints { .. }
+            | Self::Declared(_)
+            | Self::Leaked(_)
             | Self::Restored { .. } => None,
         }
     }

@@ -33,6 +33,7 @@ impl Row for Generation {
     type Key = String;
     const TAG: u8 = 182;
     const SINCE: Level = Level::FOURTH;
+    const IN_LEDGER: bool = true;
 }
 
 /// Records where resources were applied from. This does not change their declarations or generations.

@@ -47,7 +47,7 @@ macro_rules! kinds {
                 match self { $(Self::$kind => $noun,)* }
             }
 
-            fn named(noun: &str) -> Option<Self> {
+            pub(crate) fn named(noun: &str) -> Option<Self> {
                 Self::ALL.into_iter().find(|kind| kind.as_str() == noun)
             }
         }
@@ -65,7 +65,7 @@ macro_rules! kinds {
             }
 
             /// Every resource, as `kind/name`.
-            fn resource_ids(&self) -> Vec<String> {
+            pub(crate) fn resource_ids(&self) -> Vec<String> {
                 std::iter::empty()$(.chain(self.$table.keys().map(|name| format!("{}/{name}", $noun))))*.collect()
             }
 

@@ -31,14 +31,21 @@ use crate::{
 };
 
 mod consumer_record;
+mod continuous;
 mod login_check;
+mod losses;
+mod undo;
 
+pub use continuous::{ArchiveWait, BackupPoint, BackupProgress, BackupStep, RecordBackupProgress};
 pub use login_check::{
     LoginCheckResult, RecordBackupCompleted, RecordBackupStarted, RecordLoginChecks, StoreCheckResult,
 };
+pub use undo::{ResealRequest, UndoParams, UndoSummary};
 
 /// How many numbers a restore skips, so that those issued after the backup are not reused.
 const SKIPPED_NUMBERS: u64 = 1_000;
+/// The same for leases, of which there may be far more.
+const SKIPPED_LEASES: u64 = 1_000_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreParams {
@@ -67,6 +74,14 @@ pub struct ReplaySummary {
     pub unproven: Vec<(CredentialName, u32)>,
     /// Temporary users of grants whose secret is not in the backup. They expire by themselves at their target.
     pub temporary_users: Vec<String>,
+    /// The time of the last entry that was replayed.
+    pub last_entry_at: Option<Time>,
+    /// The resources whose declarations changed after the backup, as `kind/name`. Ledgers name them from level 5 on.
+    pub declarations: BTreeSet<String>,
+    /// Those of them whose lost change may have withdrawn access.
+    pub reopened: Vec<String>,
+    /// The values that were reported as leaked after the backup. Ledgers name them from level 5 on.
+    pub leaks: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +98,11 @@ pub struct RecordRestore {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfirmRestore {
     pub reason: String,
+}
+
+impl RecordRestore {
+    /// Its action in the audit log.
+    pub const ACTION: &str = "cluster.restored";
 }
 
 impl Apply for RecordRestore {
@@ -187,10 +207,12 @@ impl State {
             head = entry.head();
             now = now.max(statement.at);
             summary.entries += 1;
+            summary.last_entry_at = Some(statement.at);
             tail.push_statement(&statement);
-            self.replay_fact(statement.fact, &mut affected);
+            self.replay_fact(statement.fact, &mut affected, &mut summary);
         }
         self.counters.now = now;
+        self.backup_progress_rows.remove(&0);
         self.ledger.put(0, head);
         self.flush_and_rebuild_derived();
         // The changes so far are already in the ledger. Those that follow are not.
@@ -206,6 +228,7 @@ impl State {
         for id in affected.grants {
             self.reconcile_restored_grant(id, &mut summary);
         }
+        self.record_losses(&mut summary);
         self.flush_and_rebuild_derived();
         for credential in &affected.credentials {
             self.plan_early_run(credential);
@@ -228,7 +251,7 @@ impl State {
         self.restoration.get(&0).is_some_and(|restore| restore.confirmed.is_none())
     }
 
-    fn replay_fact(&mut self, fact: LedgerFact, affected: &mut AffectedRows) {
+    fn replay_fact(&mut self, fact: LedgerFact, affected: &mut AffectedRows, summary: &mut ReplaySummary) {
         match fact {
             LedgerFact::Event(event) => self.reinsert_event(event),
             LedgerFact::Version(version) => {
@@ -258,7 +281,12 @@ impl State {
                 self.tokens.update(&name, |token| token.revoked.get_or_insert(now).to_owned());
             }
             LedgerFact::TokenRefreshed(token) => token.replay(self),
-            LedgerFact::Removed { kind, name } => self.replay_removal(kind, &name, affected),
+            LedgerFact::Removed { kind, name } => {
+                summary.declarations.remove(&format!("{}/{name}", kind.as_str()));
+                self.replay_removal(kind, &name, affected);
+            }
+            LedgerFact::Declared(resource) => drop(summary.declarations.insert(resource)),
+            LedgerFact::Leaked(subject) => drop(summary.leaks.insert(subject.to_string())),
             LedgerFact::Cursors(cursors) => cursors.iter().for_each(|cursor| self.replay_cursor(cursor)),
             LedgerFact::Restored { next_revision, .. } => self.advance_revision_to(next_revision),
             LedgerFact::Departure(departure) => {
@@ -300,6 +328,12 @@ impl State {
         let numbers = entries.saturating_add(SKIPPED_NUMBERS);
         self.counters.fence = self.counters.fence.saturating_add(numbers);
         self.counters.rotations = self.counters.rotations.saturating_add(numbers);
+        // A lost lease or grant still has its user at the target, which is named after its number.
+        if revisions > 0 {
+            self.counters.leases = self.counters.leases.saturating_add(SKIPPED_LEASES);
+            self.counters.grants = self.counters.grants.saturating_add(SKIPPED_NUMBERS);
+            self.counters.revocations = self.counters.revocations.saturating_add(SKIPPED_NUMBERS);
+        }
         self.advance_revision_to(self.counters.revision.saturating_add(revisions).saturating_add(1));
     }
 

@@ -57,6 +57,9 @@ pub struct EvidenceReport {
     /// How many objects of each kind are known only from audit records.
     #[serde(skip)]
     unlisted: BTreeMap<&'static str, usize>,
+    /// The time of the last audit record that was offered.
+    #[serde(skip)]
+    offered_until: Option<Time>,
 }
 
 /// The inputs of an evidence report. `credentials` and `rotations` must belong to the identity. The other lists may
@@ -125,6 +128,7 @@ impl EvidenceReport {
             objects,
             omissions: Vec::new(),
             unlisted: BTreeMap::new(),
+            offered_until: None,
         }
     }
 
@@ -153,6 +157,7 @@ impl EvidenceReport {
     /// Adds an audit record if it belongs in the report. Offer the records in order: one that begins a rotation, a
     /// revocation or a lease extends the report to it, even if the cluster no longer lists it.
     pub fn offer_record(&mut self, record: &v1::AuditRecord) {
+        self.note_restore(record);
         let is_about = self.objects.contains(&record.object);
         if record.at_ms < self.from.0 || !(is_about || record.actor == self.identity.metadata.name) {
             return;

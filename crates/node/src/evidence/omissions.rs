@@ -1,9 +1,10 @@
-//! Finds what an evidence report lacks. The cluster lists only the latest rotations, revocations and leases, and an
-//! operator may have had old audit records discarded.
+//! Finds what an evidence report lacks. The cluster lists only the latest rotations, revocations and leases, an
+//! operator may have had old audit records discarded, and a restore loses the newest ones.
 
 use api::v1;
 use model::{
     caps,
+    command::RecordRestore,
     name::{GrantId, RevocationId, RotationId},
     time::Time,
 };
@@ -29,6 +30,17 @@ impl EvidenceReport {
         let until = Time(self.chain.discarded_until.0);
         if until.0 >= self.from.0.max(1) {
             self.omissions.push(format!("The audit records until {until} were discarded."));
+        }
+    }
+
+    /// A restored cluster continues the audit log of its backup, so the chain is intact although later records are gone.
+    pub(super) fn note_restore(&mut self, record: &v1::AuditRecord) {
+        let (at, previous) = (Time(record.at_ms), self.offered_until.replace(Time(record.at_ms)));
+        if record.action == RecordRestore::ACTION && record.refused.is_empty() && record.at_ms >= self.from.0
+        {
+            let since = previous.map_or_else(|| "the start of the period".to_owned(), |at| at.to_string());
+            self.omissions
+                .push(format!("The cluster was restored at {at}. Audit records since {since} may be lost."));
         }
     }
 

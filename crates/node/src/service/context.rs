@@ -245,6 +245,7 @@ impl ServiceContext {
             | CallError::Consensus(_)
             | CallError::Overloaded(_)
             | CallError::ReaderTooSlow
+            | CallError::Withheld(_)
             | CallError::HistoryGone { .. }
             | CallError::ShuttingDown => {}
         }

@@ -133,14 +133,12 @@ fn render_ring(
     credential: &Credential,
     is_signer: bool,
 ) -> Result<(KeyRing, RenderedRing), CallError> {
+    if let Some(reason) = state.reason_to_withhold(credential) {
+        return Err(CallError::Withheld(reason));
+    }
     let cannot_open = |error: TaskError| CallError::Keys(error.to_string_with_causes());
     let target = credential_target(state, credential).map_err(cannot_open)?;
     let ring = open_ring(state, &*context.keys, credential).map_err(cannot_open)?;
-    // Applications still use the lost key, and an empty ring would make them drop it.
-    if ring.keys.is_empty() && state.lost().contains(&credential.name) {
-        let name = &credential.name;
-        return Err(CallError::Keys(format!("a restore lost the key of `{name}`: rotate the credential")));
-    }
     let rendered = ring.render(&target, is_signer).map_err(|fault| CallError::Internal(fault.message))?;
     Ok((ring, rendered))
 }

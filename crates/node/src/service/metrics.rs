@@ -240,6 +240,17 @@ fn register_resources(metrics: &mut GaugeRegistry, state: &State, now: Time) {
         "When the last backup was taken; 0 before the first",
         backup,
     );
+    if let Some(backup) = api::document::continuous_backup(state) {
+        let help = "The time of the last command that the continuous backup can restore";
+        metrics.set("backup_complete_until_timestamp_seconds", help, backup.complete_until_ms / 1_000);
+        metrics.set(
+            "backup_records_behind",
+            "Audit records that the continuous backup lacks",
+            backup.records_behind,
+        );
+        let help = "When a replay of the continuous backup last reproduced the state; 0 before the first";
+        metrics.set("backup_verified_timestamp_seconds", help, backup.verified_ms / 1_000);
+    }
     let help = "Active versions whose last test login failed";
     metrics.set("logins_refused", help, to_u64(state.refused_logins().count()));
     let help = "Active versions that a store lacks or rejects";

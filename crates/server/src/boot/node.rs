@@ -18,7 +18,11 @@ use node::{
     },
 };
 use provider_sdk::http::guard::AddressGuard;
-use reconcile::{NewestTimeZones, NodeExecutor, runtime::TokioRuntime};
+use reconcile::{
+    NewestTimeZones, NodeExecutor,
+    backup::{BackupSetting, NodeArchive},
+    runtime::TokioRuntime,
+};
 use tokio::{
     sync::{broadcast::error::RecvError, watch},
     task::JoinHandle,
@@ -224,6 +228,16 @@ fn spawn_reconcilers(
         retention,
         shutdown.clone(),
     ));
+    let backup = match (node.config.history.backup_window(), node.archive.clone()) {
+        (None, _) => BackupSetting::Unset,
+        (Some(window), Some(archive)) if window.0 > 0 => {
+            let archive =
+                NodeArchive { cluster: node.cluster.clone(), archive, keys: Arc::clone(&node.keys) };
+            BackupSetting::On { archive: Arc::new(archive), window }
+        }
+        (Some(_), _) => BackupSetting::Off,
+    };
+    tasks.spawn(reconcile::backup::run(context.clone(), backup, shutdown.clone()));
     tasks.spawn(reconcile::login_checks::run(context.clone(), shutdown.clone()));
     tasks.spawn(reconcile::notifications::run(context.clone(), shutdown.clone()));
     tasks.spawn(reconcile::audit_streams::run(

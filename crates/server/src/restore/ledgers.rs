@@ -61,10 +61,9 @@ pub(super) fn newest_ledger(
     Ok(Some(newest))
 }
 
-/// Returns an error if a source has entries beyond the end of `newest`, whether they are intact or not. They show that
+/// Returns an error if a source has entries beyond the entry `end`, whether they are intact or not. They show that
 /// entries are missing, and those may include revocations.
-pub(super) fn find_gap(paths: &[PathBuf], newest: &LedgerSource) -> io::Result<Option<RestoreError>> {
-    let end = newest.last.sequence;
+pub(super) fn find_gap(paths: &[PathBuf], end: u64) -> io::Result<Option<RestoreError>> {
     for path in paths {
         // Each damaged part after the last intact entry stands for at least one entry.
         let mut reached = None;
@@ -82,6 +81,19 @@ pub(super) fn find_gap(paths: &[PathBuf], newest: &LedgerSource) -> io::Result<O
         }
     }
     Ok(None)
+}
+
+/// Returns an error if only the archive has the last entry of `newest`. Its segments are often a day behind.
+pub(super) fn ends_in_archive(
+    paths: &[PathBuf],
+    newest: &LedgerSource,
+) -> Result<Option<RestoreError>, RestoreError> {
+    for path in paths {
+        if !ledger_file::is_archive(path)? && last_continuing_entry(path, newest.last)?.is_some() {
+            return Ok(None);
+        }
+    }
+    Ok(Some(RestoreError::LedgerEndsInArchive { end: newest.last.sequence, path: newest.path.clone() }))
 }
 
 /// Returns the longest source that continues `head`. The shorter ones must agree with it.
@@ -157,6 +169,8 @@ pub(super) fn last_revision(newest: &LedgerSource, head: LedgerHead) -> Result<u
             | LedgerFact::Certificate(_)
             | LedgerFact::NodeRevoked(_)
             | LedgerFact::Fingerprints { .. }
+            | LedgerFact::Declared(_)
+            | LedgerFact::Leaked(_)
             | LedgerFact::Cursors(_) => {}
         }
     }

@@ -1,8 +1,9 @@
-//! Restores a cluster from a backup, offline. The newest ledger and the consumers' records show what was revoked,
-//! rotated, ended or removed since the backup, so that the restore revives none of it. The result is the data directory
-//! of the first node of a new cluster.
+//! Restores a cluster offline, from its continuous backup or from a backup file. The newest ledger and the consumers'
+//! records show what was revoked, rotated, ended or removed after that, so that the restore revives none of it. The result
+//! is the data directory of the first node of a new cluster.
 
 pub mod consumer_file;
+mod continuous;
 mod ledgers;
 mod records;
 
@@ -11,14 +12,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
+pub use archive::HistoryError;
 use cluster::RestoredNode;
-use ledgers::{LedgerSource, find_gap, last_revision, newest_ledger};
+pub use continuous::{ArchiveAccess, ArchiveSource};
+use ledgers::{LedgerSource, ends_in_archive, find_gap, last_revision, newest_ledger};
 use model::{
     ReplaySummary, RestoreParams, State,
     audit::AuditRecord,
     history::ChainKind,
     ledger::{FeedRecord, FeedRecordError, LedgerChainError, LedgerEntry},
+    level::Level,
     name::NodeId,
+    restore::UndoSummary,
     table::{LoadError, Row as _, RowRecord},
     time::Time,
 };
@@ -35,8 +40,17 @@ use crate::owner::create_for_owner;
 /// Revisions that are skipped after an accepted loss, so that no revision is given to two events.
 const REVISION_GAP: u64 = 1_000_000;
 
+pub enum RestoreSource {
+    File {
+        path: PathBuf,
+        root: RootKey,
+    },
+    /// Needs a blocking thread of the Tokio runtime.
+    Archive(ArchiveSource),
+}
+
 pub struct RestorePlan<'a> {
-    pub backup: &'a Path,
+    pub source: RestoreSource,
     /// Files and data directories that may hold a ledger. Together they must continue the backup.
     pub ledgers: &'a [PathBuf],
     /// Whatever these records show as invalidated stays invalid, even if the ledger ends earlier.
@@ -51,12 +65,21 @@ pub struct RestorePlan<'a> {
     pub data: PathBuf,
     pub node: NodeId,
     pub address: String,
-    pub root: &'a RootKey,
 }
 
 #[derive(Debug)]
 pub struct RestoreReport {
     pub backup_info: BackupInfo,
+    /// The state has every command from before this moment. Of later ones, a ledger supplies only some.
+    pub complete_until: Time,
+    /// The archive, if the state came from the continuous backup.
+    pub archive: Option<String>,
+    /// The data directory that had more than the archive.
+    pub survivor: Option<PathBuf>,
+    /// Set if the declarations of an earlier moment were put back.
+    pub undo: Option<UndoSummary>,
+    /// The identities that may manage the cluster, if nothing shows whether that was withdrawn after the backup.
+    pub unchecked_pipelines: Vec<String>,
     pub ledger: Option<PathBuf>,
     pub summary: ReplaySummary,
     pub loss_accepted: bool,
@@ -86,6 +109,18 @@ pub enum RestoreError {
     LedgerGap { end: u64, path: PathBuf, resumes: u64 },
     #[error("the ledger ends at entry {end}, but `{path}` has a damaged end that may hold later entries")]
     DamagedLedgerEnd { end: u64, path: PathBuf },
+    #[error("the ledger ends at entry {end} in the archive `{path}`, which never has the newest revocations")]
+    LedgerEndsInArchive { end: u64, path: PathBuf },
+    #[error(transparent)]
+    Archive(#[from] HistoryError),
+    #[error("the archive can be replayed only up to {until}, although it has later files")]
+    ArchiveGap { until: Time, source: HistoryError },
+    #[error("this root key decrypts the backups of several clusters: {0}")]
+    SeveralClusters(String),
+    #[error("the data directory `{path}` cannot be read")]
+    UnreadableNode { path: PathBuf, source: io::Error },
+    #[error("`{0}` is the data directory of another cluster, or from before an earlier restore")]
+    OtherCluster(PathBuf),
     /// A later revision was observed than the ledger contains.
     #[error("the newest ledger ends at revision {found}, and revision {seen} is known to have been seen")]
     LedgerTooOld { found: u64, seen: u64 },
@@ -120,17 +155,7 @@ fn read_rows(
     root: &RootKey,
 ) -> Result<(BackupInfo, impl Iterator<Item = Result<RowRecord, RestoreError>>), RestoreError> {
     let reader = BackupReader::open(backup)?;
-    let info = reader.info().clone();
-    let records = reader.chunks(root)?.enumerate().flat_map(|(number, chunk)| {
-        let damaged = || BackupError::Chunk(u32::try_from(number).unwrap_or(u32::MAX));
-        let records =
-            chunk.and_then(|chunk| postcard::from_bytes::<Vec<RowRecord>>(&chunk).map_err(|_| damaged()));
-        match records {
-            Ok(records) => records.into_iter().map(Ok).collect(),
-            Err(error) => vec![Err(RestoreError::Backup(error))],
-        }
-    });
-    Ok((info, records))
+    Ok((reader.info().clone(), reader.rows(root)?.map(|row| Ok(row?))))
 }
 
 /// Reads and checks a whole backup.
@@ -141,56 +166,113 @@ pub fn load_backup(backup: &Path, root: &RootKey) -> Result<(BackupInfo, State),
     if count != info.records || state.digest().to_bytes() != info.digest {
         return Err(BackupError::Content.into());
     }
-    if let Some(key) = state.active_data_key() {
-        DataKey::unwrap(key.id, &key.wrapped, root).map_err(|_| RestoreError::DataKey)?;
-    }
+    check_data_key(&state, root)?;
     Ok((info, state))
+}
+
+fn check_data_key(state: &State, root: &RootKey) -> Result<(), RestoreError> {
+    let unwrapped = state.active_data_key().map(|key| DataKey::unwrap(key.id, &key.wrapped, root));
+    unwrapped.transpose().map(drop).map_err(|_| RestoreError::DataKey)
 }
 
 /// Nothing is written before an error, except for [`RestoreError::CreateDataDir`].
 pub fn restore(plan: &RestorePlan<'_>) -> Result<RestoreReport, RestoreError> {
-    let (backup_info, mut state) = load_backup(plan.backup, plan.root)?;
-    let head = state.ledger_head();
+    match &plan.source {
+        RestoreSource::File { path, root } => restore_file(plan, path, root),
+        RestoreSource::Archive(source) => restore_archive(plan, source),
+    }
+}
+
+fn restore_file(plan: &RestorePlan<'_>, path: &Path, root: &RootKey) -> Result<RestoreReport, RestoreError> {
+    let (info, mut state) = load_backup(path, root)?;
+    let (head, audited, level) = (state.ledger_head(), state.audit_head().sequence, state.level());
     let newest = newest_ledger(plan.ledgers, head)?;
-    if newest.is_none() && plan.accept_loss.is_none() {
-        return Err(RestoreError::NoLedger {
+    let gap = match &newest {
+        None => Some(RestoreError::NoLedger {
             head: head.sequence,
             searched_paths: describe_searched_paths(plan.ledgers),
-        });
-    }
-    let records = ConsumerRecordSet::read(plan.consumers)?;
-    records.check_consistent(&state, newest.as_ref())?;
-    let last_known = match &newest {
-        Some(newest) => last_revision(newest, head)?.max(backup_info.revision),
-        None => backup_info.revision,
+        }),
+        Some(newest) => {
+            find_gap(plan.ledgers, newest.last.sequence)?.or(ends_in_archive(plan.ledgers, newest)?)
+        }
     };
-    let gap = newest.as_ref().map(|newest| find_gap(plan.ledgers, newest)).transpose()?.flatten();
-    let is_complete = newest.is_some() && gap.is_none();
-    let options = check_loss(plan, &backup_info, records.merged, last_known, is_complete)?;
+    let mut report = replay_ledger(plan, &mut state, (info.created_at, info), newest.as_ref(), gap)?;
+    if report.loss_accepted || level < Level::FIFTH {
+        let pipelines = state.identities().values().filter(|identity| identity.api_access.is_some());
+        report.unchecked_pipelines = pipelines.map(|identity| identity.name.to_string()).collect();
+    }
+    let audit = read_rows(path, root)?.1.filter_map(|row| match row {
+        Ok(row) => (row.table == AuditRecord::TAG).then(|| {
+            let record = row.value.as_deref().and_then(AuditRecord::from_bytes);
+            record.ok_or_else(|| io::Error::other(BackupError::Content))
+        }),
+        Err(error) => Some(Err(io::Error::other(error))),
+    });
+    // The ledger is copied from where the archive ends, so that the whole chain can still be verified.
+    let archived = state.archive_progress(ChainKind::Ledger).head.sequence;
+    let after = archived.min(state.needed_after(ChainKind::Ledger));
+    let ledger = newest.map(|newest| newest.entries_after(after)).transpose()?;
+    write_data_dir(plan, &mut state, audited, audit, ledger.into_iter().flatten())?;
+    Ok(report)
+}
+
+fn restore_archive(plan: &RestorePlan<'_>, source: &ArchiveSource) -> Result<RestoreReport, RestoreError> {
+    let continuous::Rebuilt { replay, damage, survivor, earlier } = source.rebuild(plan.ledgers)?;
+    let archive::backup::Replay { mut state, backup, audit, ledger, .. } = replay;
+    let roots = &source.access.roots;
+    roots.first().map_or(Err(RestoreError::DataKey), |root| check_data_key(&state, root))?;
+    let (head, audited, until) = (state.ledger_head(), state.audit_head().sequence, state.now());
+    let newest = newest_ledger(plan.ledgers, head)?;
+    let gap = match damage {
+        Some(source) => Some(RestoreError::ArchiveGap { until, source }),
+        None => find_gap(plan.ledgers, newest.as_ref().map_or(head, |newest| newest.last).sequence)?,
+    };
+    let report = replay_ledger(plan, &mut state, (until, backup), newest.as_ref(), gap)?;
+    let undo = earlier.map(|earlier| earlier.put_back(&mut state, roots, &plan.actor));
+    let later = newest.map(|newest| newest.entries_after(head.sequence)).transpose()?;
+    let ledger = ledger.into_iter().map(Ok).chain(later.into_iter().flatten());
+    write_data_dir(plan, &mut state, audited, audit.into_iter().map(Ok), ledger)?;
+    Ok(RestoreReport { archive: Some(source.access.archive.location().to_owned()), survivor, undo, ..report })
+}
+
+/// Applies what the ledgers and the consumers know about the time after `complete_until`. `gap` is a known loss.
+fn replay_ledger(
+    plan: &RestorePlan<'_>,
+    state: &mut State,
+    (complete_until, backup_info): (Time, BackupInfo),
+    newest: Option<&LedgerSource>,
+    gap: Option<RestoreError>,
+) -> Result<RestoreReport, RestoreError> {
+    let (head, is_complete) = (state.ledger_head(), gap.is_none());
     if let Some(gap) = gap.filter(|_| plan.accept_loss.is_none()) {
         return Err(gap);
     }
-    let entries: Box<dyn Iterator<Item = Result<LedgerEntry, RestoreError>>> = match &newest {
-        Some(newest) => {
-            Box::new(newest.entries_after(head.sequence)?.map(|entry| entry.map_err(RestoreError::from)))
-        }
-        None => Box::new(std::iter::empty()),
-    };
-    let audited = state.audit_head().sequence;
-    let summary = state.restore(entries, &options)?;
-    let create_error = |source| RestoreError::CreateDataDir { folder: plan.data.clone(), source };
-    create_for_owner(&plan.data, create_error, || {
-        write_data_dir(plan, &mut state, audited, newest.as_ref())
-    })?;
-    let ledger = newest.map(|newest| newest.path);
-    let loss_accepted = options.accepted_loss.is_some();
-    Ok(RestoreReport { backup_info, ledger, summary, loss_accepted, revision: state.revision() })
+    let records = ConsumerRecordSet::read(plan.consumers)?;
+    records.check_consistent(state, newest)?;
+    let last_known = newest.map(|newest| last_revision(newest, head)).transpose()?.unwrap_or_default();
+    let options =
+        check_loss(plan, complete_until, records.merged, last_known.max(state.revision()), is_complete)?;
+    let entries = newest.map(|newest| newest.entries_after(head.sequence)).transpose()?;
+    let summary =
+        state.restore(entries.into_iter().flatten().map(|entry| Ok::<_, RestoreError>(entry?)), &options)?;
+    Ok(RestoreReport {
+        backup_info,
+        complete_until,
+        archive: None,
+        survivor: None,
+        undo: None,
+        unchecked_pipelines: Vec::new(),
+        ledger: newest.map(|newest| newest.path.clone()),
+        summary,
+        loss_accepted: options.accepted_loss.is_some(),
+        revision: state.revision(),
+    })
 }
 
 /// Checks for lost events by comparing the last known revision with the last one that was seen.
 fn check_loss(
     plan: &RestorePlan<'_>,
-    info: &BackupInfo,
+    backup_at: Time,
     consumer_records: FeedRecord,
     last_known: u64,
     is_ledger_complete: bool,
@@ -216,9 +298,10 @@ fn check_loss(
     Ok(RestoreParams {
         at: plan.at,
         by: plan.actor.clone(),
-        backup_at: info.created_at,
+        backup_at,
         accepted_loss: plan.accept_loss.clone().filter(|_| is_lost),
-        skipped_revisions: if is_lost {
+        // Consumers may have received events in the last seconds, which the archive lacks.
+        skipped_revisions: if is_lost || matches!(plan.source, RestoreSource::Archive(_)) {
             REVISION_GAP.max(plan.seen_revision.saturating_sub(highest_known))
         } else {
             0
@@ -227,30 +310,22 @@ fn check_loss(
     })
 }
 
-/// `audited` is the last audit record in the backup.
+/// `audit` ends with the record `audited`, and `ledger` with the last entry that was replayed.
 fn write_data_dir(
     plan: &RestorePlan<'_>,
     state: &mut State,
     audited: u64,
-    newest: Option<&LedgerSource>,
+    audit: impl Iterator<Item = io::Result<AuditRecord>>,
+    ledger: impl Iterator<Item = io::Result<LedgerEntry>>,
 ) -> Result<(), RestoreError> {
     state.drain_changes();
-    let saved_records = read_rows(plan.backup, plan.root)?.1.filter_map(|row| match row {
-        Ok(row) => (row.table == AuditRecord::TAG).then(|| {
-            let record = row.value.as_deref().and_then(AuditRecord::from_bytes);
-            record.ok_or_else(|| io::Error::other(BackupError::Content))
-        }),
-        Err(error) => Some(Err(io::Error::other(error))),
-    });
-    let audit = saved_records.chain(state.drain_audit(audited).into_iter().map(Ok));
-    // The ledger is copied from where the archive ends, so that the whole chain can still be verified.
-    let archived = state.archive_progress(ChainKind::Ledger).head.sequence;
-    let after = archived.min(state.needed_after(ChainKind::Ledger));
-    let saved_entries = newest.map(|newest| newest.entries_after(after)).transpose()?;
-    let ledger = saved_entries.into_iter().flatten().chain(state.drain_ledger().into_iter().map(Ok));
+    let audit = audit.chain(state.drain_audit(audited).into_iter().map(Ok));
+    let ledger = ledger.chain(state.drain_ledger().into_iter().map(Ok));
     let first = RestoredNode { data_dir: plan.data.clone(), node: plan.node, address: plan.address.clone() };
-    cluster::create_restored_node(&first, state, audit, ledger)
-        .map_err(|source| RestoreError::CreateDataDir { folder: plan.data.clone(), source })
+    let create_error = |source| RestoreError::CreateDataDir { folder: plan.data.clone(), source };
+    create_for_owner(&plan.data, create_error, || {
+        cluster::create_restored_node(&first, state, audit, ledger).map_err(create_error)
+    })
 }
 
 fn describe_searched_paths(paths: &[PathBuf]) -> String {

@@ -118,7 +118,7 @@ impl RestoreFixture {
     ) -> Result<RestoreReport, RestoreError> {
         let data = tempfile::tempdir_in(self.dir.path()).unwrap().keep();
         restore(&RestorePlan {
-            backup: &self.backup,
+            source: RestoreSource::File { path: self.backup.clone(), root: self.root.clone() },
             ledgers,
             consumers,
             seen_revision: 0,
@@ -128,7 +128,6 @@ impl RestoreFixture {
             data,
             node: NodeId(1),
             address: "127.0.0.1:1".into(),
-            root: &self.root,
         })
     }
 }

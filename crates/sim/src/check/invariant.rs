@@ -105,6 +105,13 @@ invariants! {
     HealthyPlacesAreServed = "healthy-places-are-served";
     /// While an instance is down, the other restarts only if its login was revoked.
     RolloutsKeepCapacity = "rollouts-keep-capacity";
+    /// The archived log has no gap, and replaying it gives the state that the cluster had.
+    ArchiveReplays = "archive-replays";
+    /// Unless a revocation or an abort went ahead of the archive, a restore has every value that the target was given, and
+    /// one that logs in.
+    RestoresLoseNoValue = "restores-lose-no-value";
+    /// A restore has every revocation from before the moment that it reports.
+    RestoresKeepRevocations = "restores-keep-revocations";
     /// No step disables the administrative user or cuts its sessions.
     AdminStaysEnabled = "admin-stays-enabled";
     /// A published secret was first verified at the target.

@@ -2,6 +2,7 @@
 //! and every request to the target is compared with it.
 
 mod applications;
+mod backup;
 mod end;
 mod invariant;
 mod key_rings;
@@ -107,6 +108,7 @@ struct CheckerHistory {
     commands: u64,
     /// How often each situation that an invariant covers has occurred.
     situations: BTreeMap<&'static str, u64>,
+    restored: Option<backup::RestoredState>,
     violation: Option<Violation>,
 }
 
@@ -285,6 +287,7 @@ impl Checker {
     ) {
         self.0.run_check(|history| {
             target::check(history, job, fence, request, contents)?;
+            backup::check_target(history, job, request, contents)?;
             applications::check_target(history, request, contents)
         });
     }

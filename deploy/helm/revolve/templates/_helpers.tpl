@@ -108,6 +108,18 @@ names = ["revolve-client", "revolve-client.{{ .Release.Namespace }}.svc", "local
 servers = ["revolve-1.revolve:7800", "revolve-2.revolve:7800", "revolve-3.revolve:7800"]
 admit = "root-key"
 {{- end }}
+{{- with (.Values.archive).url }}
+
+[history]
+archive = {{ quote . }}
+backup_days = {{ hasKey $.Values.archive "backupDays" | ternary $.Values.archive.backupDays 14 }}
+{{- with $.Values.archive.endpoint }}
+s3_endpoint = {{ quote . }}
+{{- end }}
+{{- with $.Values.archive.region }}
+s3_region = {{ quote . }}
+{{- end }}
+{{- end }}
 
 {{ .Values.extraConfig }}
 {{- end }}

@@ -85,8 +85,12 @@ spec:
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
-          {{- if or .Values.wrappedRootKey.envSecret .Values.extraEnvFrom }}
+          {{- if or .Values.wrappedRootKey.envSecret (.Values.archive).secret .Values.extraEnvFrom }}
           envFrom:
+            {{- with (.Values.archive).secret }}
+            - secretRef:
+                name: {{ quote . }}
+            {{- end }}
             {{- with .Values.wrappedRootKey.envSecret }}
             - secretRef:
                 name: {{ quote . }}

@@ -18,3 +18,6 @@
 {{- if and .Values.trial (eq .Values.clientTls "mutual") }}
 {{- fail "a trial has no client certificates: for clientTls=mutual, create your own keys, and set replicas=1 and operator.enabled instead of trial" }}
 {{- end }}
+{{- if and (.Values.archive).url (contains "[history]" .Values.extraConfig) }}
+{{- fail "archive.url writes the section [history]: remove it from extraConfig, or add archive and backup_days there instead" }}
+{{- end }}

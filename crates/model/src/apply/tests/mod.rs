@@ -11,6 +11,7 @@ mod calls;
 mod certificate;
 mod conditions;
 mod consumer_identity;
+mod continuous_backup;
 mod declare;
 mod declared_task;
 mod departure;

@@ -12,7 +12,7 @@ use model::{
     history::ChainKind,
     table::RowRecord,
 };
-use workers::backup::{BackupError, BackupInfo, BackupWriter};
+use workers::backup::{BackupError, BackupInfo, BackupWriter, next_chunk};
 use zeroize::Zeroizing;
 
 use crate::{
@@ -24,9 +24,6 @@ use crate::{
         stream::{StreamEnd, StreamSender},
     },
 };
-
-/// A chunk ends when its records have this many bytes.
-const CHUNK_BYTES: usize = 256 * 1024;
 
 type SnapshotSender = StreamSender<v1::SaveSnapshotResponse>;
 
@@ -50,17 +47,9 @@ pub(super) async fn save_snapshot(
     let applied = call.context.consensus.view().applied;
     let state = call.current_state().await?;
     let audit = unarchived_records(&call.context.operations.history(), &state).map_err(CallError::from)?;
-    let info = BackupInfo {
-        cluster: state.cluster_name(),
-        created_at: call.now(),
-        applied,
-        revision: state.revision(),
-        ledger: state.ledger_head(),
-        data_key: state.active_data_key().map(|key| key.id),
-        digest: state.digest().to_bytes(),
-        records: state.count_records()
-            + audit.iter().map(|range| range.end() - range.start() + 1).sum::<u64>(),
-    };
+    let records =
+        state.count_records() + audit.iter().map(|range| range.end() - range.start() + 1).sum::<u64>();
+    let info = BackupInfo { created_at: call.now(), ..BackupInfo::of(&state, applied, records) };
     let total = info.records;
     let completion = RecordBackupCompleted {
         at: info.created_at,
@@ -106,17 +95,6 @@ pub(super) async fn save_snapshot(
     }
     record_backup(&call, completion).await;
     Ok(())
-}
-
-fn next_chunk(rows: &mut impl Iterator<Item = RowRecord>) -> Option<Vec<RowRecord>> {
-    let (mut chunk, mut bytes) = (Vec::new(), 0);
-    while bytes < CHUNK_BYTES
-        && let Some(row) = rows.next()
-    {
-        bytes += row.key.len() + row.value.as_ref().map_or(0, Vec::len);
-        chunk.push(row);
-    }
-    (!chunk.is_empty()).then_some(chunk)
 }
 
 /// The backup is complete even if this fails, but the previous backup is then reported as the latest.

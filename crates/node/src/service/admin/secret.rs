@@ -169,6 +169,9 @@ fn readable_version<'a>(state: &'a State, credential: &Credential) -> Result<&'a
     let Some(number) = credential.current else {
         return refuse(format!("credential `{name}` has no active version"));
     };
+    if let Some(reason) = state.reason_to_withhold(credential) {
+        return Err(CallError::Withheld(reason));
+    }
     if state.is_held(name, number) {
         return refuse(format!("version {number} of `{name}` is on hold"));
     }

@@ -102,6 +102,7 @@ fn status_summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
         schedules: to_u32(state.schedules().len()),
         open_rotations: to_u32(open_rotations.len()),
         observing: restoration_status(state),
+        continuous_backup: api::document::continuous_backup(state),
         refused_logins: state
             .refused_logins()
             .take(MAX_ROWS)

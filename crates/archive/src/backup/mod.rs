@@ -1,0 +1,136 @@
+//! The continuous backup: full backups, and the log of the commands in between. Both use the encrypted backup format.
+//!
+//! The header of each file has the digest of the state that it leads to, which includes the heads of the audit log and the
+//! ledger. A replay therefore notices a file that was changed, left out, or taken from another cluster. Files may overlap,
+//! because a new leader continues from the last upload that was recorded.
+
+mod names;
+mod replay;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use history::{ChainEntry, History, SegmentLog};
+use model::{State, audit::AuditRecord, ledger::LedgerEntry, table::RowRecord, time::Time};
+use names::{BackupFile, FULL_DIR, LOG_DIR};
+pub use replay::{BackupListing, Replay, find_clusters};
+use workers::{
+    RootKey,
+    backup::{self, BackupInfo},
+};
+
+use crate::{Archive, HistoryError, run_blocking, with_log};
+
+/// The table number of a command in a log file. Its key is the index of its entry.
+const COMMAND_TAG: u8 = 255;
+
+impl Archive {
+    /// Stores the commands of the entries after `after`, which lead to `state` at the entry `applied`. Returns the file's size.
+    pub async fn store_log(
+        &self,
+        state: &State,
+        (after, applied): (u64, u64),
+        commands: Vec<(u64, Bytes)>,
+        root: Arc<RootKey>,
+    ) -> Result<u64, HistoryError> {
+        let info = BackupInfo::of(state, applied, commands.len() as u64);
+        let file = BackupFile { timeline: state.timeline(), after, last: applied, at: state.now() };
+        let rows = commands.into_iter().map(|(index, command)| RowRecord {
+            table: COMMAND_TAG,
+            key: index.to_be_bytes().to_vec(),
+            value: Some(command.to_vec()),
+        });
+        let bytes = self.encode(move || backup::encode(info, &root, rows)).await?;
+        let size = bytes.len() as u64;
+        self.put(state, LOG_DIR, &file.name(), bytes).await.map(|()| size)
+    }
+
+    /// Stores the state, and those entries of its history that are not archived yet.
+    pub async fn store_full(
+        &self,
+        state: Arc<State>,
+        applied: u64,
+        history: &History,
+        root: Arc<RootKey>,
+    ) -> Result<(), HistoryError> {
+        let audit = unarchived(&history.audit, &state).await?;
+        let ledger = unarchived(&history.ledger, &state).await?;
+        let info =
+            BackupInfo::of(&state, applied, state.count_records() + (audit.len() + ledger.len()) as u64);
+        let source = Arc::clone(&state);
+        let encode = move || {
+            let ledger = ledger.iter().map(|entry| RowRecord {
+                table: LedgerEntry::BACKUP_TAG,
+                key: Vec::new(),
+                value: Some(entry.encode()),
+            });
+            backup::encode(
+                info,
+                &root,
+                source.records().chain(audit.iter().map(AuditRecord::to_row)).chain(ledger),
+            )
+        };
+        let name = BackupFile::full(state.timeline(), applied, state.now()).name();
+        self.put(&state, FULL_DIR, &name, self.encode(encode).await?).await
+    }
+
+    /// Fails if the full backup that `state` names is gone.
+    pub async fn check_full_backup(&self, state: &State) -> Result<(), HistoryError> {
+        let Some(full) = state.backup_progress().and_then(|progress| progress.full) else { return Ok(()) };
+        self.check_mounted(state).await?;
+        let name = BackupFile::full(state.timeline(), full.index, full.at).name();
+        let names = self.list_names(&format!("{}/{FULL_DIR}", state.cluster_name())).await?;
+        if names.contains(&name) { Ok(()) } else { Err(self.lacks_backup(format!(" named `{name}`"))) }
+    }
+
+    /// Deletes what no restore to `cutoff` or a later moment needs.
+    pub async fn prune_backups(&self, state: &State, cutoff: Time) -> Result<(), HistoryError> {
+        let (cluster, timeline) = (state.cluster_name(), state.timeline());
+        let files = self.list_backup_files(&cluster).await?;
+        let fulls = files.iter().filter(|file| file.is_full() && file.timeline == timeline);
+        let oldest_needed = fulls.filter(|file| file.at <= cutoff).map(|file| file.last).max();
+        let recent = files.iter().filter(|file| file.at > cutoff).map(|file| file.timeline);
+        let recent: std::collections::BTreeSet<u64> = recent.collect();
+        let is_obsolete = |file: &&BackupFile| match oldest_needed {
+            _ if file.timeline != timeline => !recent.contains(&file.timeline),
+            Some(index) => file.last < index || file.last == index && !file.is_full(),
+            None => false,
+        };
+        self.delete(files.iter().filter(is_obsolete).map(|file| file.path(&cluster)).collect()).await
+    }
+
+    /// The full backups and log files of a cluster, in order.
+    async fn list_backup_files(&self, cluster: &str) -> Result<Vec<BackupFile>, HistoryError> {
+        let mut files = Vec::new();
+        for dir in [FULL_DIR, LOG_DIR] {
+            files.extend(
+                self.list_names(&format!("{cluster}/{dir}"))
+                    .await?
+                    .iter()
+                    .filter_map(|name| BackupFile::parse(name)),
+            );
+        }
+        files.sort();
+        Ok(files)
+    }
+
+    async fn encode(
+        &self,
+        encode: impl FnOnce() -> Result<Vec<u8>, backup::BackupError> + Send + 'static,
+    ) -> Result<Vec<u8>, HistoryError> {
+        run_blocking(move || encode().map_err(std::io::Error::other))
+            .await
+            .map_err(|error| self.storage_error(&error))
+    }
+
+    fn lacks_backup(&self, qualifier: String) -> HistoryError {
+        HistoryError::NoBackup { archive: self.location().to_owned(), qualifier }
+    }
+}
+
+async fn unarchived<E: ChainEntry>(log: &Arc<SegmentLog<E>>, state: &State) -> Result<Vec<E>, HistoryError> {
+    let sequences = state.archive_progress(E::KIND).head.sequence + 1..=state.chain_head(E::KIND).sequence;
+    with_log(log, move |log| log.read_range(sequences)).await
+}

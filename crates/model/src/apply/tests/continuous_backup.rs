@@ -1,0 +1,92 @@
+//! Steps that wait for the continuous backup, and what a restore reports as lost.
+
+use super::{
+    findings::finding_objects,
+    machine::*,
+    workers::{backup, restored},
+};
+use crate::{
+    access::token::Role,
+    command::{PutIdentity, RaiseLevel, RecordBackupProgress},
+    feed::event::{ReasonCode, RevocationSubject},
+    finding::Kind,
+    level::Level,
+    process::attempt::{Job, Step},
+    resource::{credential::Strategy, identity::ApiAccess},
+    restore::{ArchiveWait, BackupStep, ConfirmRestore},
+    time::Span,
+};
+
+fn at_level_5(strategy: Strategy) -> Machine {
+    let mut machine = Machine::with_credential(strategy);
+    machine.ok(RaiseLevel { to: Level::FIFTH });
+    machine
+}
+
+fn report(machine: &mut Machine, step: BackupStep) {
+    machine.ok(RecordBackupProgress { step });
+}
+
+#[test]
+fn a_rotation_waits_for_the_archive_and_a_revocation_does_not() {
+    let mut machine = at_level_5(alternating());
+    report(&mut machine, BackupStep::Started);
+    let point = machine.state.backup_point(1);
+    report(&mut machine, BackupStep::FullStored { point, root_key: None, restarts_log: true });
+    let id = machine.trigger();
+    let job = Job::Rotation(id);
+    machine.perform(id, &[Step::Prepare]);
+    let fence = machine.begin(job, Step::Install);
+    assert!(machine.state.has_attempt_awaiting_archive() && !machine.state.is_attempt_archived(fence));
+    let point = machine.state.backup_point(2);
+    report(&mut machine, BackupStep::LogStored { point, bytes: 1 });
+    assert!(!machine.state.has_attempt_awaiting_archive() && machine.state.is_attempt_archived(fence));
+
+    report(&mut machine, BackupStep::Failed("it is full".into()));
+    assert_eq!(machine.state.archive_problem_blocking(job, Step::Publish), Some("it is full"));
+    assert_eq!(finding_objects(&machine, Kind::BackupFailing), ["cluster"]);
+    machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
+    for step in [Step::Retire, Step::Install, Step::Publish] {
+        assert_eq!(machine.state.archive_wait(job, step), ArchiveWait::Never);
+    }
+    report(&mut machine, BackupStep::Stopped);
+    assert_eq!(finding_objects(&machine, Kind::BackupFailing), [""; 0]);
+}
+
+#[test]
+fn a_lost_value_stays_a_finding_until_its_user_has_another() {
+    for (strategy, rotations) in [(single(), Some(1)), (alternating(), Some(2)), (overlapping(), None)] {
+        let mut machine = at_level_5(strategy);
+        let before = backup(&mut machine);
+        rotate(&mut machine);
+        machine.state = restored(before, &mut machine);
+        machine.ok(ConfirmRestore { reason: "checked".into() });
+        let needed = (1..=3).find(|_| {
+            rotate(&mut machine);
+            finding_objects(&machine, Kind::SecretLost).is_empty()
+        });
+        assert_eq!(needed, rotations);
+    }
+}
+
+fn rotate(machine: &mut Machine) {
+    let id = machine.trigger();
+    machine.run(id);
+    machine.wait(Span::days(1));
+    machine.run(id);
+}
+
+#[test]
+fn a_lost_change_of_a_declaration_is_a_finding() {
+    let mut machine = at_level_5(single());
+    let api_access =
+        Some(Box::new(ApiAccess { role: Role::Admin, environments: Vec::new(), owners: Vec::new() }));
+    let pipeline = PutIdentity { owner: "platform".into(), ..identity("deployer") };
+    machine.ok(pipeline.clone());
+    machine.state.identities.put(pipeline.name.clone(), PutIdentity { api_access, ..pipeline.clone() });
+    let before = backup(&mut machine);
+    machine.ok(pipeline);
+    machine.ok(identity("newer"));
+    machine.state = restored(before, &mut machine);
+    assert_eq!(finding_objects(&machine, Kind::PrivilegeGrown), ["identity/deployer"]);
+}

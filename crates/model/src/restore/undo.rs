@@ -1,0 +1,290 @@
+//! Returns the declarations of a restored state to those of an earlier moment.
+//!
+//! The newest state is changed with ordinary commands, so values, revocations, tokens and incidents stay as they are.
+//! Whatever lets somebody in is never put back, because a later change may have withdrawn it on purpose.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    State,
+    command::{
+        AdoptedSecret, Command, PutCredential, PutFreeze, PutNotification, PutSchedule, RemoveFreeze,
+        RemoveIdentity, RemoveLeaseTemplate, RemoveNotification, RemoveSchedule, RemoveSignIn, RemoveStore,
+        RemoveTarget, StampedCommand,
+    },
+    name::CredentialName,
+    resource::{
+        ResourceKind,
+        credential::{Credential, VersionState},
+        identity::Identity,
+        schedule::Schedule,
+        store::Store,
+        target::Target,
+    },
+    sealed::{Ciphertext, associated},
+};
+
+const DECIDES_ACCESS: &str = "it decides who has access";
+const PARTLY: &str = "it was put back without the access that has been changed since";
+const LABELS_KEPT: &str = "it was put back without its labels, which may decide who has access";
+
+/// Each kind comes after those that it refers to.
+const KINDS: [ResourceKind; ResourceKind::ALL.len()] = {
+    use ResourceKind as K;
+    [
+        K::Identity,
+        K::Target,
+        K::Store,
+        K::Credential,
+        K::Schedule,
+        K::Consumer,
+        K::Notification,
+        K::Template,
+        K::Policy,
+        K::SignIn,
+        K::Freeze,
+    ]
+};
+
+/// A secret of another state, with its associated data there and in the restored state.
+pub struct ResealRequest<'a> {
+    pub source: &'a State,
+    pub sealed: &'a Ciphertext,
+    pub from: Vec<u8>,
+    pub to: Vec<u8>,
+}
+
+pub struct UndoParams<'a> {
+    pub earlier: &'a State,
+    /// For each credential that was removed since, the state just before that.
+    pub before_removal: &'a BTreeMap<CredentialName, State>,
+    /// Seals a secret under the active data key of the given state.
+    pub reseal: &'a dyn Fn(&State, ResealRequest<'_>) -> Result<Ciphertext, String>,
+    pub by: &'a str,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UndoSummary {
+    /// The resources that were put back or removed, as `kind/name`.
+    pub undone: Vec<String>,
+    /// The resources that still differ from the earlier moment, each with the reason.
+    pub kept: Vec<(String, String)>,
+}
+
+/// A command, and why its result will still differ from the earlier declaration.
+type Undo = Result<(Command, Option<&'static str>), String>;
+
+impl State {
+    pub fn undo_declarations(&mut self, params: &UndoParams<'_>) -> UndoSummary {
+        let earlier = params.earlier;
+        let existed: BTreeSet<String> = earlier.resource_ids().into_iter().collect();
+        let mut changed: Vec<(usize, String)> = (existed.iter().cloned().chain(self.resource_ids()))
+            .filter(|resource| earlier.generation_of(resource) != self.generation_of(resource))
+            .filter_map(|resource| {
+                let kind = ResourceKind::named(resource.split_once('/')?.0)?;
+                Some((KINDS.iter().position(|it| *it == kind)?, resource))
+            })
+            .collect();
+        changed.sort();
+        changed.dedup();
+        let (old, new): (Vec<_>, Vec<_>) =
+            changed.into_iter().partition(|(_, resource)| existed.contains(resource));
+        // A new schedule must make room for the earlier one. Anything else is removed once nothing refers to it.
+        let (new_schedules, new): (Vec<_>, Vec<_>) =
+            new.into_iter().partition(|(kind, _)| KINDS[*kind] == ResourceKind::Schedule);
+        let mut summary = UndoSummary::default();
+        for (kind, resource) in new_schedules.into_iter().chain(old).chain(new.into_iter().rev()) {
+            let (kind, name) = (KINDS[kind], resource.split_once('/').map_or("", |(_, name)| name));
+            let is_old = existed.contains(&resource);
+            let undo = if is_old {
+                self.put_back(kind, name, params)
+            } else {
+                self.remove_newer(kind, name, earlier)
+            };
+            let result = undo.unwrap_or_else(|| Err("it cannot be read".to_owned())).and_then(
+                |(command, remainder)| {
+                    let stamped = StampedCommand { at: self.now(), actor: params.by.to_owned(), command };
+                    self.apply(&stamped).map(|_| remainder).map_err(|refusal| refusal.message)
+                },
+            );
+            if result.is_ok() && is_old {
+                self.copy_metadata(kind, &resource, earlier);
+            }
+            let has_other_labels = is_old && earlier.labels.get(&resource) != self.labels.get(&resource);
+            match result {
+                Ok(None) if has_other_labels => summary.kept.push((resource, LABELS_KEPT.to_owned())),
+                Ok(None) => summary.undone.push(resource),
+                Ok(Some(reason)) => summary.kept.push((resource, reason.to_owned())),
+                Err(reason) => summary.kept.push((resource, reason)),
+            }
+        }
+        summary
+    }
+
+    fn put_back(&self, kind: ResourceKind, name: &str, params: &UndoParams<'_>) -> Option<Undo> {
+        let earlier = params.earlier;
+        // A secret stays as it is while its resource still has the same address.
+        let secret = |current: Option<&Option<Ciphertext>>, old: &Option<Ciphertext>, place: Vec<u8>| match (
+            current, old,
+        ) {
+            (Some(Some(current)), _) => Ok(Some(current.clone())),
+            (_, Some(sealed)) => (params.reseal)(
+                self,
+                ResealRequest { source: earlier, sealed, from: place.clone(), to: place },
+            )
+            .map(Some),
+            (_, None) => Ok(None),
+        };
+        Some(match kind {
+            ResourceKind::Identity => {
+                Ok(self.identity_without_former_access(earlier.identities.get(&name.parse().ok()?)?))
+            }
+            ResourceKind::Target => {
+                let old = earlier.targets.get(&name.parse().ok()?)?;
+                let current = self.targets.get(&old.name);
+                let mut put = old.clone();
+                put.break_glass_roles
+                    .retain(|role| current.is_some_and(|it| it.break_glass_roles.contains(role)));
+                put.without_approver
+                    .take_if(|policy| current.is_none_or(|it| it.without_approver.as_ref() != Some(policy)));
+                let remainder = (put != *old).then_some(PARTLY);
+                let kept = current.filter(|it| it.params == old.params).map(|it| &it.admin);
+                secret(kept, &old.admin, associated::target(&old.name))
+                    .map(|admin| (Target { admin, ..put }.into(), remainder))
+            }
+            ResourceKind::Store => {
+                let old = earlier.stores.get(&name.parse().ok()?)?;
+                let kept =
+                    self.stores.get(&old.name).filter(|it| it.params == old.params).map(|it| &it.access);
+                secret(kept, &old.access, associated::store(&old.name))
+                    .map(|access| (Store { access, ..old.clone() }.into(), None))
+            }
+            ResourceKind::Credential => {
+                self.credential_with_current_value(earlier.credentials.get(&name.parse().ok()?)?, params)
+            }
+            ResourceKind::Schedule => {
+                Ok((declaration_of(earlier.schedules.get(&name.parse().ok()?)?).into(), None))
+            }
+            ResourceKind::Notification => {
+                let old = earlier.notifications.get(&name.parse().ok()?)?.clone();
+                let kept = self
+                    .notifications
+                    .get(&old.name)
+                    .filter(|it| it.params == old.params)
+                    .map(|it| &it.access);
+                secret(kept, &old.access, associated::notification(&old.name)).map(|access| {
+                    let (name, owner, settings, kind) = (old.name, old.owner, old.settings, old.kind);
+                    let (params, repeat_every) = (old.params, old.repeat_every);
+                    (
+                        PutNotification { name, owner, settings, kind, params, access, repeat_every }.into(),
+                        None,
+                    )
+                })
+            }
+            ResourceKind::Freeze => {
+                let old = earlier.freezes.get(&name.parse().ok()?)?.clone();
+                let (name, owner, reason, dates) = (old.name, old.owner, old.reason, old.dates);
+                let (zone, selector, labels) = (old.zone, old.selector, old.labels);
+                Ok((PutFreeze { name, owner, reason, dates, zone, selector, labels }.into(), None))
+            }
+            ResourceKind::Consumer | ResourceKind::Template | ResourceKind::Policy | ResourceKind::SignIn => {
+                Err(DECIDES_ACCESS.to_owned())
+            }
+        })
+    }
+
+    fn identity_without_former_access(&self, old: &Identity) -> (Command, Option<&'static str>) {
+        let put = match self.identities.get(&old.name).cloned() {
+            Some(Identity { authentication, keys_from, api_access, declared_tasks, .. }) => {
+                Identity { authentication, keys_from, api_access, declared_tasks, ..old.clone() }
+            }
+            None => Identity { authentication: None, keys_from: None, api_access: None, ..old.clone() },
+        };
+        let remainder = (put != *old).then_some(PARTLY);
+        (put.into(), remainder)
+    }
+
+    /// A credential that was released gets back the value that it had then. A store that was taken from it stays away.
+    fn credential_with_current_value(&self, old: &Credential, params: &UndoParams<'_>) -> Undo {
+        let name = &old.name;
+        let source = params.before_removal.get(name).filter(|_| !self.credentials.contains(name));
+        let latest = source.unwrap_or(self).credentials.get(name);
+        let mut stores = old.stores.clone();
+        stores.retain(|placement| latest.is_some_and(|it| it.stores.contains(placement)));
+        let value = source.and_then(|source| {
+            let version = source.versions.get(&(name.clone(), latest?.current?))?;
+            let is_usable = version.state == VersionState::Active && !source.is_held(name, version.number);
+            Some((source, version, version.sealed.as_ref().filter(|_| is_usable)?))
+        });
+        let adopt = value.map(|(source, version, sealed)| {
+            let number = self.next_version(name);
+            let (from, to) = (associated::version(name, version.number), associated::version(name, number));
+            let sealed = (params.reseal)(self, ResealRequest { source, sealed, from, to })?;
+            let (username, times) = (version.principal.clone(), version.times);
+            Ok::<_, String>(AdoptedSecret { username, version: number, sealed, times, rights: None })
+        });
+        let remainder = match latest {
+            None => Some("it was put back without a value and without stores"),
+            Some(_) => (stores != old.stores).then_some(PARTLY),
+        };
+        let put = PutCredential {
+            name: name.clone(),
+            identity: old.identity.clone(),
+            target: old.target.clone(),
+            strategy: old.strategy.clone(),
+            stores,
+            workloads: old.workloads.clone(),
+            shared: old.shared.as_deref().cloned(),
+            adopt: adopt.transpose()?,
+            unrotated: old.unrotated.as_deref().cloned(),
+            settings: old.settings.clone(),
+        };
+        Ok((put.into(), remainder))
+    }
+
+    fn remove_newer(&self, kind: ResourceKind, name: &str, earlier: &Self) -> Option<Undo> {
+        let command: Command = match kind {
+            ResourceKind::Identity => RemoveIdentity { name: name.parse().ok()? }.into(),
+            ResourceKind::Target => RemoveTarget { name: name.parse().ok()? }.into(),
+            ResourceKind::Store => RemoveStore { name: name.parse().ok()? }.into(),
+            ResourceKind::Notification => RemoveNotification { name: name.parse().ok()? }.into(),
+            ResourceKind::Template => RemoveLeaseTemplate { name: name.parse().ok()? }.into(),
+            ResourceKind::SignIn => RemoveSignIn { name: name.parse().ok()? }.into(),
+            ResourceKind::Freeze => RemoveFreeze { name: name.parse().ok()? }.into(),
+            ResourceKind::Schedule => {
+                let schedule = self.schedules.get(&name.parse().ok()?)?;
+                if !earlier.credentials.contains(&schedule.credential) {
+                    return Some(Err("it rotates a newer credential".to_owned()));
+                }
+                RemoveSchedule { name: schedule.name.clone() }.into()
+            }
+            ResourceKind::Credential => {
+                return Some(Err("it is newer, and current values are kept".to_owned()));
+            }
+            ResourceKind::Consumer | ResourceKind::Policy => return Some(Err(DECIDES_ACCESS.to_owned())),
+        };
+        Some(Ok((command, None)))
+    }
+
+    /// The restore must not count as an admin's approval of what an operator had declared. Consumers subscribe by the
+    /// labels of credentials and identities, and those of a store offer paths to operators, so these stay as they are.
+    fn copy_metadata(&mut self, kind: ResourceKind, resource: &str, earlier: &Self) {
+        let resource = resource.to_owned();
+        match earlier.provenances.get(&resource) {
+            Some(provenance) => self.provenances.put(resource.clone(), provenance.clone()),
+            None => drop(self.provenances.remove(&resource)),
+        }
+        if !matches!(kind, ResourceKind::Credential | ResourceKind::Store | ResourceKind::Identity) {
+            match earlier.labels.get(&resource) {
+                Some(labels) => self.labels.put(resource, labels.clone()),
+                None => drop(self.labels.remove(&resource)),
+            }
+        }
+    }
+}
+
+fn declaration_of(schedule: &Schedule) -> PutSchedule {
+    let Schedule { name, credential, timing, jitter, misfire, policy, settings, job_wait, .. } =
+        schedule.clone();
+    PutSchedule { name, credential, timing, jitter, misfire, policy, settings, job_wait }
+}

@@ -1,0 +1,271 @@
+//! Keeps the continuous backup current. One loop on the leader archives the log. Another takes full backups, verifies
+//! the archive and prunes it. Both take their position from the state, so a new leader simply continues.
+
+mod node_archive;
+
+use std::{sync::Arc, time::Duration};
+
+pub use archive::HistoryError;
+use cluster::{CommittedLog, LoggedCommand};
+use futures::future::BoxFuture;
+use model::{
+    State,
+    command::{Command, RecordBackupProgress, StampedCommand},
+    level::Level,
+    restore::{BackupProgress, BackupStep},
+    time::{Span, Time},
+};
+pub use node_archive::NodeArchive;
+use tokio_util::sync::CancellationToken;
+
+use crate::{ReconcileContext, data_keys::propose};
+
+/// The least time between two log files, unless a step is waiting for the next one.
+const LOG_INTERVAL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// An upload of the log that takes longer is reported as a failure, but may still finish.
+const SLOW_UPLOAD: Duration = Duration::from_secs(10);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
+const MAX_UPKEEP_RETRY_DELAY: Duration = Duration::from_secs(600);
+/// How often the leader makes sure that the log which it writes still has its full backup.
+const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// A full backup is taken at least this often, and when the log since the last one would take long to replay.
+const FULL_INTERVAL: Span = Span::days(1);
+const MAX_LOG_FILES: u64 = 8_192;
+const MAX_LOG_BYTES: u64 = 256 * 1024 * 1024;
+const VERIFY_INTERVAL: Span = Span::hours(6);
+/// A failure that goes on is recorded again after this long if its message has changed.
+const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+
+/// A node's log and its archive. The simulation has its own implementation.
+pub trait BackupArchive: Send + Sync + 'static {
+    fn read_log(&self, after: Option<u64>) -> BoxFuture<'_, Result<CommittedLog, HistoryError>>;
+
+    /// Stores the commands between two entries, and returns their size. `state` includes the last one.
+    fn store_log<'a>(
+        &'a self,
+        state: &'a State,
+        entries: (u64, u64),
+        commands: Vec<LoggedCommand>,
+    ) -> BoxFuture<'a, Result<u64, HistoryError>>;
+
+    fn store_full(&self, state: Arc<State>, applied: u64) -> BoxFuture<'_, Result<(), HistoryError>>;
+
+    /// Fails if the full backup that `state` names is gone.
+    fn check_full<'a>(&'a self, state: &'a State) -> BoxFuture<'a, Result<(), HistoryError>>;
+
+    /// Checks that the archive can restore what `state` says, and deletes what only moments before `cutoff` need.
+    fn verify_and_prune(&self, state: Arc<State>, cutoff: Time) -> BoxFuture<'_, Result<(), HistoryError>>;
+}
+
+/// What a node's configuration says about the continuous backup.
+pub enum BackupSetting {
+    /// As the leader of a cluster that has it on, the node reports a failure instead of silently turning it off.
+    Unset,
+    Off,
+    On {
+        archive: Arc<dyn BackupArchive>,
+        window: Span,
+    },
+}
+
+/// Runs until `shutdown`.
+pub async fn run(context: ReconcileContext, setting: BackupSetting, shutdown: CancellationToken) {
+    let work = async {
+        match &setting {
+            BackupSetting::On { archive, window } => {
+                let writer =
+                    LogWriter { context: &context, archive: &**archive, full_checked: None, reported: None };
+                tokio::join!(biased; writer.run(&shutdown), keep_up(&context, &**archive, *window));
+            }
+            BackupSetting::Unset | BackupSetting::Off => follow_setting(&context, &setting).await,
+        }
+    };
+    shutdown.run_until_cancelled(work).await;
+}
+
+async fn follow_setting(context: &ReconcileContext, setting: &BackupSetting) {
+    let changes = context.consensus.watch();
+    let reason = format!(
+        "the leader, {}, has no `history.backup_days`: set it on every node, or set it to 0 to turn the backup off",
+        context.node
+    );
+    loop {
+        context.runtime.sleep(POLL_INTERVAL).await;
+        let state = context.consensus.local();
+        let Some(progress) = state.backup_progress().filter(|_| changes.borrow().is_leader) else { continue };
+        if matches!(setting, BackupSetting::Off) {
+            record(context, BackupStep::Stopped).await;
+        } else if progress.problem.as_ref().is_none_or(|(_, recorded)| *recorded != reason) {
+            record(context, BackupStep::Failed(reason.clone())).await;
+        }
+    }
+}
+
+struct LogWriter<'a> {
+    context: &'a ReconcileContext,
+    archive: &'a dyn BackupArchive,
+    /// The uptimes at which the full backup was last seen, and a failure was last recorded.
+    full_checked: Option<Duration>,
+    reported: Option<Duration>,
+}
+
+impl LogWriter<'_> {
+    async fn run(mut self, shutdown: &CancellationToken) {
+        let ReconcileContext { consensus, runtime, .. } = self.context;
+        let (mut changes, mut next_upload, mut retry_delay) =
+            (consensus.watch(), Duration::ZERO, POLL_INTERVAL);
+        loop {
+            let is_leader = changes.borrow_and_update().is_leader;
+            let state = consensus.local();
+            let mut max_wait = POLL_INTERVAL;
+            if !is_leader || state.level() < Level::FIFTH || state.active_data_key().is_none() {
+                self.full_checked = None;
+                runtime.sleep(POLL_INTERVAL / 10).await;
+            } else if state.backup_progress().is_none() {
+                record(self.context, BackupStep::Started).await;
+            } else if state.is_observing() {
+                // A restore that is only a drill must not write to the archive.
+            } else if runtime.uptime() < next_upload && !state.has_attempt_awaiting_archive() {
+                max_wait = next_upload.saturating_sub(runtime.uptime());
+            } else {
+                match self.upload(&state).await {
+                    Ok(None) => {}
+                    Ok(Some(step)) => {
+                        (next_upload, retry_delay) = (runtime.uptime() + LOG_INTERVAL, POLL_INTERVAL);
+                        record(self.context, step).await;
+                    }
+                    Err(error) => {
+                        self.report_failure(error.to_string()).await;
+                        runtime.sleep(retry_delay).await;
+                        retry_delay = (retry_delay * 2).min(MAX_RETRY_DELAY);
+                        continue;
+                    }
+                }
+            }
+            drop(state);
+            if !self.context.wait_for_change(&mut changes, max_wait, shutdown).await {
+                return;
+            }
+        }
+    }
+
+    /// Archives what is new, and returns what to record.
+    async fn upload(&mut self, known: &State) -> Result<Option<BackupStep>, HistoryError> {
+        let (archive, runtime) = (self.archive, &self.context.runtime);
+        let Some(progress) = known.backup_progress() else { return Ok(None) };
+        let after = progress.full.map(|_| progress.archived.index);
+        let CommittedLog { state, applied, commands } = archive.read_log(after).await?;
+        let (point, root_key) =
+            (state.backup_point(applied), state.active_data_key().and_then(|key| key.root));
+        // A restore must need only one root key, so a new one begins with a full backup.
+        let Some((after, commands)) = after.zip(commands).filter(|_| root_key == progress.root_key) else {
+            archive.store_full(state, applied).await?;
+            return Ok(Some(BackupStep::FullStored { point, root_key, restarts_log: true }));
+        };
+        if commands.iter().all(is_own_report) && progress.problem.is_none() {
+            return Ok(None);
+        }
+        let must_check = self.full_checked.is_none_or(|at| runtime.uptime() >= at + FULL_CHECK_INTERVAL);
+        let mut stored = std::pin::pin!(async {
+            if must_check {
+                archive.check_full(&state).await?;
+            }
+            archive.store_log(&state, (after, applied), commands).await
+        });
+        let stored = tokio::select! {
+            biased;
+            stored = &mut stored => stored,
+            () = runtime.sleep(SLOW_UPLOAD) => {
+                self.report_failure(format!("the archive has not responded for {} seconds", SLOW_UPLOAD.as_secs())).await;
+                stored.await
+            }
+        };
+        match stored {
+            Ok(bytes) => {
+                self.full_checked =
+                    if must_check { Some(self.context.runtime.uptime()) } else { self.full_checked };
+                Ok(Some(BackupStep::LogStored { point, bytes }))
+            }
+            Err(error) if error.is_damage() => Ok(Some(BackupStep::Damaged(error.to_string()))),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn report_failure(&mut self, reason: String) {
+        let (state, now) = (self.context.consensus.local(), self.context.runtime.uptime());
+        let recorded = state.backup_progress().and_then(|progress| progress.problem.as_ref());
+        let is_recent = self.reported.is_some_and(|at| now < at + REPORT_INTERVAL);
+        if recorded.is_none_or(|(_, recorded)| !reason.starts_with(recorded) && !is_recent) {
+            tracing::error!(reason, "the continuous backup is failing");
+            self.reported = Some(now);
+            record(self.context, BackupStep::Failed(reason)).await;
+        }
+    }
+}
+
+/// Archiving the report of an upload would cause the next report. It is archived with the next command instead.
+fn is_own_report((_, command): &LoggedCommand) -> bool {
+    StampedCommand::decode(command).is_ok_and(|stamped| {
+        matches!(
+            stamped.command,
+            Command::RecordBackupProgress(RecordBackupProgress { step: BackupStep::LogStored { .. } })
+        )
+    })
+}
+
+async fn keep_up(context: &ReconcileContext, archive: &dyn BackupArchive, window: Span) {
+    let (changes, mut delay) = (context.consensus.watch(), POLL_INTERVAL);
+    loop {
+        context.runtime.sleep(delay).await;
+        let state = context.consensus.local();
+        let is_active = changes.borrow().is_leader && !state.is_observing();
+        let Some(progress) = state.backup_progress().filter(|it| is_active && it.problem.is_none()) else {
+            continue;
+        };
+        let step = match next_upkeep(archive, &state, progress, window, context.runtime.now()).await {
+            Ok(None) => continue,
+            Ok(Some(step)) => step,
+            Err(error) if error.is_damage() => BackupStep::Damaged(error.to_string()),
+            Err(error) => BackupStep::UpkeepFailed(error.to_string()),
+        };
+        let has_failed = matches!(step, BackupStep::Damaged(_) | BackupStep::UpkeepFailed(_));
+        delay = if has_failed { (delay * 2).min(MAX_UPKEEP_RETRY_DELAY) } else { POLL_INTERVAL };
+        if !matches!(step, BackupStep::UpkeepFailed(_)) || progress.upkeep_problem.is_none() {
+            record(context, step).await;
+        }
+    }
+}
+
+async fn next_upkeep(
+    archive: &dyn BackupArchive,
+    state: &Arc<State>,
+    progress: &BackupProgress,
+    window: Span,
+    now: Time,
+) -> Result<Option<BackupStep>, HistoryError> {
+    let Some(full) = progress.full.filter(|full| full.index <= progress.archived.index) else {
+        return Ok(None);
+    };
+    let is_full_due = now.since(full.at) >= FULL_INTERVAL.min(Span(window.0 / 2))
+        || progress.log_files >= MAX_LOG_FILES
+        || progress.log_bytes >= MAX_LOG_BYTES;
+    // A full backup is verified before the next one, unless that keeps failing.
+    let is_unverified = progress.verified.is_none_or(|at| at < full.at || now.since(at) >= VERIFY_INTERVAL);
+    if is_full_due && (!is_unverified || progress.upkeep_problem.is_some()) {
+        let CommittedLog { state, applied, .. } = archive.read_log(None).await?;
+        let (point, root_key) =
+            (state.backup_point(applied), state.active_data_key().and_then(|key| key.root));
+        archive.store_full(state, applied).await?;
+        return Ok(Some(BackupStep::FullStored { point, root_key, restarts_log: false }));
+    }
+    if !is_unverified && progress.upkeep_problem.is_none() {
+        return Ok(None);
+    }
+    archive.verify_and_prune(Arc::clone(state), Time(now.0.saturating_sub(window.0))).await?;
+    Ok(Some(BackupStep::Verified))
+}
+
+async fn record(context: &ReconcileContext, step: BackupStep) {
+    propose(context, RecordBackupProgress { step }.into()).await;
+}

@@ -1,0 +1,167 @@
+//! The continuous backup of one node in a directory: outages of the archive, drills, damage and earlier moments.
+
+use harness::{Child, stage::SingleNode};
+
+const IDENTITY: &str =
+    "owner: web, purpose: runs the shop, workload: shop, environment: test, reviewBy: 2099-12-31";
+const RESTORE: &str = "revolve cluster snapshot restore --config node-1.toml";
+const UP_TO_DATE: &str = "revolve status | grep -q '^backup .*up to date; verified'";
+
+struct BackedUpNode {
+    server: Option<Child>,
+    node: SingleNode,
+}
+
+impl BackedUpNode {
+    /// Has the credential `shop`, a signing key that was rotated once. `key_ring` has fields of its policy.
+    async fn start(key_ring: &str) -> Self {
+        let node = SingleNode::init();
+        node.run(
+            "mkdir archive; printf '[history]\\narchive = \"archive\"\\nbackup_days = 14\\n' >>node-1.toml",
+        );
+        let server = Some(node.start("").await);
+        node.run_until_success(UP_TO_DATE).await;
+        for (kind, spec) in [
+            ("Identity", IDENTITY.to_owned()),
+            ("Target", "provider: signing-key".to_owned()),
+            ("Credential", format!("identity: shop, target: shop, keyRing: {{{key_ring}}}")),
+            ("Schedule", "credential: shop, timing: {every: 365d}".to_owned()),
+        ] {
+            node.run(&SingleNode::apply(kind, "shop", &spec));
+        }
+        node.run("revolve rotate shop");
+        Self { server, node }
+    }
+
+    /// Kills the node, and moves its data directory to `lost`.
+    fn lose_disk(&mut self) {
+        self.server.take().unwrap().kill();
+        self.node.run("rm -rf lost; mv \"$(sed -n 's/^data = \"\\(.*\\)\"/\\1/p' node-1.toml)\" lost");
+    }
+
+    async fn start_restored(&mut self) {
+        self.server = Some(self.node.start("").await);
+    }
+
+    fn confirm(&self) {
+        self.node.run("revolve cluster snapshot confirm --reason checked --yes");
+    }
+
+    fn key(&self) -> String {
+        self.node.run("revolve secret get shop --field key")
+    }
+}
+
+#[tokio::test]
+async fn while_the_archive_is_down_rotations_wait_and_revocations_do_not() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    let (node, first) = (&site.node, site.key());
+    node.run("mv archive unmounted; mkdir archive; revolve schedule trigger shop");
+    node.run_until_success("revolve finding list --kind backup-failing | grep -q 'rotations wait'").await;
+    node.run_until_success(
+        "revolve rotation list --open -o json | grep -q 'waiting for the continuous backup'",
+    )
+    .await;
+    assert_eq!(site.key(), first);
+    node.run("revolve revocation create credential shop --reason-code key-compromise --reason leaked --yes");
+    node.run_until_success("revolve secret get shop -o json | jq -e '.version > 1'").await;
+    let replacement = site.key();
+
+    // The archive lacks the revocation, but the data directory has survived.
+    site.lose_disk();
+    site.node.run("rmdir archive; mv unmounted archive");
+    assert!(site.node.run(&format!("{RESTORE} --ledger lost")).contains("node      lost"));
+    site.start_restored().await;
+    assert_eq!(site.key(), replacement);
+    site.confirm();
+    site.node.run_until_success(UP_TO_DATE).await;
+    site.node.run("revolve audit verify; revolve ledger export all.ledger; revolve ledger verify all.ledger");
+    site.node.run("revolve cluster snapshot drill --config node-1.toml");
+}
+
+#[tokio::test]
+async fn a_drill_finds_damage_and_a_restore_past_it_must_be_accepted() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    site.node.run_until_success(UP_TO_DATE).await;
+    let drill = "revolve cluster snapshot drill --config node-1.toml";
+    assert!(site.node.run(drill).contains("the same state as the cluster had then, with 1 credentials"));
+    site.node.run("! grep -rqa 'runs the shop' archive");
+    site.node.run("truncate -s 100 $(ls archive/*/log/* | tail -2 | head -1)");
+    site.node.assert_refused(drill, "is damaged");
+    site.lose_disk();
+    site.node.assert_refused(RESTORE, "--accept-loss");
+    site.node.run(&format!("{RESTORE} --accept-loss --reason test --yes || [ $? = 2 ]"));
+}
+
+#[tokio::test]
+async fn an_emptied_archive_is_reported_and_filled_again() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    let key = site.key();
+    site.server.take().unwrap().kill();
+    site.node.run("rm -r archive/*/backups archive/*/log");
+    site.start_restored().await;
+    site.node.run_until_success("revolve finding list --kind history-lost | grep -q 'began again'").await;
+    site.node.run_until_success("revolve cluster snapshot drill --config node-1.toml").await;
+    site.lose_disk();
+    site.node.run(RESTORE);
+    site.start_restored().await;
+    assert_eq!(site.key(), key);
+}
+
+#[tokio::test]
+async fn an_earlier_moment_returns_declarations_but_no_access_and_no_old_value() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    let node = &site.node;
+    let pipeline = |more: &str| {
+        let authentication =
+            "authentication: {issuer: 'https://issuer.example', audience: revolve, claims: {sub: main}}";
+        node.run(&SingleNode::apply("Identity", "deployer", &format!("{IDENTITY}, {authentication}, {more}")))
+    };
+    pipeline("apiAccess: {role: admin}");
+    node.run("revolve token issue stolen --role admin --out stolen.token");
+    let until = node.run("date -u -d '+1 second' +%FT%TZ | tee until");
+    node.run_until_success("[ $(date +%s) -gt $(date -d $(cat until) +%s) ]").await;
+
+    pipeline("");
+    node.run("revolve token revoke stolen --reason leaked --yes; revolve rotate shop");
+    let current = site.key();
+    node.run_until_success("test -z \"$(revolve rotation list --open -o name)\"").await;
+    node.run("revolve credential release shop --reason mistake --yes; revolve target delete shop --yes");
+    node.run(&SingleNode::apply("Identity", "shop", &IDENTITY.replace("web", "wrong")));
+    node.run(&SingleNode::apply("Identity", "stray", IDENTITY));
+    node.run_until_success(UP_TO_DATE).await;
+    site.lose_disk();
+
+    site.node.assert_refused(&format!("{RESTORE} --until 2020-01-01"), "no full backup from before");
+    let report = site.node.run(&format!("{RESTORE} --until {} || [ $? = 2 ]", until.trim()));
+    assert!(report.contains("identity/deployer: it was put back without the access"), "{report}");
+    site.start_restored().await;
+    assert_eq!(site.key(), current);
+    site.node.run("revolve schedule get shop; revolve identity get shop -o yaml | grep -q 'owner: web'");
+    site.node.run("revolve identity get deployer -o yaml >deployer; ! grep -q apiAccess deployer");
+    site.node.assert_refused("revolve identity get stray", "stray");
+    site.node.assert_refused("revolve --token-file stolen.token identity list", "revoked");
+}
+
+#[tokio::test]
+async fn a_restore_from_a_file_names_its_losses_and_withholds_a_ring_that_lacks_a_data_key() {
+    let mut site = BackedUpNode::start("encryptsData: true").await;
+    site.node.run("revolve cluster snapshot save nightly --reason test; revolve rotate shop");
+    site.node.run("revolve secret get shop --field key >leaked");
+    site.node.run(
+        "curl -fsS --cacert ca.pem --cert admin.pem --key admin.key --oauth2-bearer $(cat admin.token) \
+         --data-binary @leaked $REVOLVE_ADDR/v1/leak-reports",
+    );
+    site.node.run("revolve ledger export all.ledger");
+    site.lose_disk();
+    let report = site.node.run(&format!("{RESTORE} nightly --ledger all.ledger || [ $? = 2 ]"));
+    assert!(
+        report.contains("reported as leaked after the backup") && report.contains("may be missing"),
+        "{report}"
+    );
+    site.start_restored().await;
+    site.confirm();
+    site.node.assert_refused("revolve secret get shop", "save it from an application");
+    site.node.run("revolve finding list --kind secret-leaked | grep -q 'lost the incident'");
+    site.node.run("revolve report evidence --identity shop -o json | jq -e '.omissions[] | select(contains(\"was restored\"))'");
+}
