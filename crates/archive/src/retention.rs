@@ -49,8 +49,9 @@ impl RetentionPolicy {
     ) -> Result<(), HistoryError> {
         let (chain, progress) = (E::KIND, state.archive_progress(E::KIND));
         let limit = progress.head.sequence.min(state.needed_after(chain));
-        let mut listing = None;
-        for segment in self.expired(log, now).into_iter().take_while(|segment| segment.last.sequence <= limit)
+        let (mut listing, mut first_damage) = (None, None);
+        'segments: for segment in
+            self.expired(log, now).into_iter().take_while(|segment| segment.last.sequence <= limit)
         {
             let sequence = segment.first().max(progress.discarded + 1);
             if sequence <= segment.last.sequence {
@@ -65,12 +66,19 @@ impl RetentionPolicy {
                 let copies =
                     listing.iter().filter(|it| it.last() >= sequence && it.first() <= segment.last.sequence);
                 for copy in copies {
-                    verify_or_repair(archive, log, state, *copy).await?;
+                    match verify_or_repair(archive, log, state, *copy).await {
+                        // This segment stays, but must not keep the later ones on the disk.
+                        Err(damage) if damage.is_damage() => {
+                            first_damage.get_or_insert(damage);
+                            continue 'segments;
+                        }
+                        verified => verified?,
+                    }
                 }
             }
             with_log(log, move |log| log.delete(&segment)).await?;
         }
-        Ok(())
+        first_damage.map_or(Ok(()), Err)
     }
 
     /// Reads a few archived segments, which `round` selects, and repairs them if this node still has their entries. Returns

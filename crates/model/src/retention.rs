@@ -171,7 +171,9 @@ impl State {
             // A grant is pruned only after it has finished.
             RevocationSubject::Grant(id) => self.grants.contains(id),
             // `was_revoked_entirely` reads the revocation of the last version.
-            RevocationSubject::Version(name, number) => number.saturating_add(1) == self.next_version(name),
+            RevocationSubject::Version(name, number) => {
+                self.versions_of(name).next_back().map_or(0, |last| last.number) == *number
+            }
             RevocationSubject::Credential(_)
             | RevocationSubject::Identity(_)
             | RevocationSubject::Credentials(_) => false,

@@ -321,6 +321,6 @@ impl State {
     /// declared again.
     #[must_use]
     pub fn next_version(&self, credential: &CredentialName) -> u32 {
-        self.versions_of(credential).next_back().map_or(1, |version| version.number + 1)
+        self.versions_of(credential).next_back().map_or(1, |last| self.version_after(last))
     }
 }

@@ -157,6 +157,8 @@ impl StepExecutor for NodeExecutor {
     ) -> BoxFuture<'a, StoreCheckReport> {
         Box::pin(async move {
             let row = state.credentials().get(credential).filter(|stored| !stored.stores.is_empty());
+            // A store may have the only copy of a key that a restore has lost.
+            let row = row.filter(|stored| state.reason_to_withhold(stored).is_none());
             match row.map(|stored| task::build_publication(state, &*self.keys, stored)) {
                 Some(Ok(publication)) => {
                     workers::check_stores(

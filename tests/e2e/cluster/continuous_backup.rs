@@ -43,6 +43,17 @@ impl BackedUpNode {
         self.server = Some(self.node.start("").await);
     }
 
+    /// Revokes the key, and returns its replacement.
+    async fn revoke(&self) -> String {
+        let revoked = self.node.run("revolve secret get shop -o json | jq .version");
+        self.node.run(
+            "revolve revocation create credential shop --reason-code key-compromise --reason leaked --yes",
+        );
+        let is_replaced = format!("revolve secret get shop -o json | jq -e '.version > {}'", revoked.trim());
+        self.node.run_until_success(&is_replaced).await;
+        self.key()
+    }
+
     fn confirm(&self) {
         self.node.run("revolve cluster snapshot confirm --reason checked --yes");
     }
@@ -63,20 +74,33 @@ async fn while_the_archive_is_down_rotations_wait_and_revocations_do_not() {
     )
     .await;
     assert_eq!(site.key(), first);
-    node.run("revolve revocation create credential shop --reason-code key-compromise --reason leaked --yes");
-    node.run_until_success("revolve secret get shop -o json | jq -e '.version > 1'").await;
-    let replacement = site.key();
+    let replacement = site.revoke().await;
 
     // The archive lacks the revocation, but the data directory has survived.
     site.lose_disk();
     site.node.run("rmdir archive; mv unmounted archive");
     assert!(site.node.run(&format!("{RESTORE} --ledger lost")).contains("node      lost"));
     site.start_restored().await;
-    assert_eq!(site.key(), replacement);
+    site.node.assert_refused("revolve secret get shop", "unconfirmed restore");
     site.confirm();
+    assert_eq!(site.key(), replacement);
     site.node.run_until_success(UP_TO_DATE).await;
     site.node.run("revolve audit verify; revolve ledger export all.ledger; revolve ledger verify all.ledger");
     site.node.run("revolve cluster snapshot drill --config node-1.toml");
+}
+
+#[tokio::test]
+async fn the_number_of_a_replacement_that_the_archive_lacks_is_not_used_again() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    site.node.run_until_success(UP_TO_DATE).await;
+    site.node.run("mv archive unmounted");
+    site.revoke().await;
+    site.lose_disk();
+    site.node.run(&format!("mv unmounted archive; {RESTORE}"));
+    site.start_restored().await;
+    site.confirm();
+    site.revoke().await;
+    site.node.run("revolve secret get shop -o json | jq -e '.version > 2'");
 }
 
 #[tokio::test]
@@ -105,6 +129,7 @@ async fn an_emptied_archive_is_reported_and_filled_again() {
     site.lose_disk();
     site.node.run(RESTORE);
     site.start_restored().await;
+    site.confirm();
     assert_eq!(site.key(), key);
 }
 
@@ -123,11 +148,11 @@ async fn an_earlier_moment_returns_declarations_but_no_access_and_no_old_value()
     node.run_until_success("[ $(date +%s) -gt $(date -d $(cat until) +%s) ]").await;
 
     pipeline("");
-    node.run("revolve token revoke stolen --reason leaked --yes; revolve rotate shop");
-    let current = site.key();
+    node.run("revolve token revoke stolen --reason leaked --yes");
+    let current = site.revoke().await;
     node.run_until_success("test -z \"$(revolve rotation list --open -o name)\"").await;
     node.run("revolve credential release shop --reason mistake --yes; revolve target delete shop --yes");
-    node.run(&SingleNode::apply("Identity", "shop", &IDENTITY.replace("web", "wrong")));
+    node.run(&SingleNode::apply("Identity", "shop", &IDENTITY.replace("runs", "ruins")));
     node.run(&SingleNode::apply("Identity", "stray", IDENTITY));
     node.run_until_success(UP_TO_DATE).await;
     site.lose_disk();
@@ -136,8 +161,9 @@ async fn an_earlier_moment_returns_declarations_but_no_access_and_no_old_value()
     let report = site.node.run(&format!("{RESTORE} --until {} || [ $? = 2 ]", until.trim()));
     assert!(report.contains("identity/deployer: it was put back without the access"), "{report}");
     site.start_restored().await;
+    site.confirm();
     assert_eq!(site.key(), current);
-    site.node.run("revolve schedule get shop; revolve identity get shop -o yaml | grep -q 'owner: web'");
+    site.node.run("revolve schedule get shop; revolve identity get shop -o yaml | grep -q 'runs the shop'");
     site.node.run("revolve identity get deployer -o yaml >deployer; ! grep -q apiAccess deployer");
     site.node.assert_refused("revolve identity get stray", "stray");
     site.node.assert_refused("revolve --token-file stolen.token identity list", "revoked");

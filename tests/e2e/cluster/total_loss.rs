@@ -34,11 +34,15 @@ const RESOURCES: &str = "
 {apiVersion: revolve/v1, kind: Consumer, metadata: {name: app}, spec: {owner: team-orders, subscription: {credentials: [orders-db, sessions]}, keys: [{credential: sessions, role: both}]}}
 ";
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_directory_and_the_root_key_restore_every_value() {
-    let archive = tempfile::tempdir().unwrap();
-    let configuration = format!("{HISTORY}archive = \"{}\"\n", archive.path().display());
-    lose_every_disk(Setup { configuration, ..Setup::default() }, 0..1).await;
+mod suite_postgres {
+    use super::{HISTORY, Setup, lose_every_disk};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_directory_and_the_root_key_restore_every_value() {
+        let archive = tempfile::tempdir().unwrap();
+        let configuration = format!("{HISTORY}archive = \"{}\"\n", archive.path().display());
+        lose_every_disk(Setup { configuration, ..Setup::default() }, 0..1).await;
+    }
 }
 
 mod suite_stores {

@@ -9,10 +9,10 @@ mod replay;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use history::{ChainEntry, History, SegmentLog};
+use history::{ArchivedSegment, ChainEntry, History, SegmentLog};
 use model::{State, audit::AuditRecord, ledger::LedgerEntry, table::RowRecord, time::Time};
 use names::{BackupFile, FULL_DIR, LOG_DIR};
 pub use replay::{BackupListing, Replay, find_clusters};
@@ -89,16 +89,41 @@ impl Archive {
     pub async fn prune_backups(&self, state: &State, cutoff: Time) -> Result<(), HistoryError> {
         let (cluster, timeline) = (state.cluster_name(), state.timeline());
         let files = self.list_backup_files(&cluster).await?;
-        let fulls = files.iter().filter(|file| file.is_full() && file.timeline == timeline);
-        let oldest_needed = fulls.filter(|file| file.at <= cutoff).map(|file| file.last).max();
+        // For each timeline that is still needed, the last full backup before the cutoff.
         let recent = files.iter().filter(|file| file.at > cutoff).map(|file| file.timeline);
-        let recent: std::collections::BTreeSet<u64> = recent.collect();
-        let is_obsolete = |file: &&BackupFile| match oldest_needed {
-            _ if file.timeline != timeline => !recent.contains(&file.timeline),
-            Some(index) => file.last < index || file.last == index && !file.is_full(),
-            None => false,
+        let mut needed: BTreeMap<u64, Option<u64>> = recent.chain([timeline]).map(|it| (it, None)).collect();
+        for full in files.iter().filter(|file| file.is_full() && file.at <= cutoff) {
+            needed.entry(full.timeline).and_modify(|oldest| *oldest = Some(full.last).max(*oldest));
+        }
+        let is_obsolete = |file: &&BackupFile| match needed.get(&file.timeline) {
+            Some(Some(index)) => file.last < *index || file.last == *index && !file.is_full(),
+            Some(None) => false,
+            None => true,
         };
         self.delete(files.iter().filter(is_obsolete).map(|file| file.path(&cluster)).collect()).await
+    }
+
+    /// The archived entries of the ledger that continue that of `state`.
+    pub async fn ledger_after(&self, state: &State) -> Result<Vec<LedgerEntry>, HistoryError> {
+        let (chain, mut head, mut entries) = (LedgerEntry::KIND, state.ledger_head(), Vec::new());
+        let names =
+            self.list_names(&format!("{}/{chain}", state.cluster_name(), chain = chain.as_str())).await?;
+        let mut segments: Vec<_> =
+            names.iter().filter_map(|name| ArchivedSegment::parse(name, chain)).collect();
+        segments.sort_by_key(ArchivedSegment::first);
+        for segment in segments {
+            if !(segment.first()..=segment.last()).contains(&(head.sequence + 1)) {
+                continue;
+            }
+            // A segment of a timeline that a restore has abandoned does not continue the chain.
+            for entry in self.fetch::<LedgerEntry>(state, segment).await? {
+                if entry.verify_after(head).is_ok() {
+                    head = entry.head();
+                    entries.push(entry);
+                }
+            }
+        }
+        Ok(entries)
     }
 
     /// The full backups and log files of a cluster, in order.

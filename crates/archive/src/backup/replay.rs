@@ -140,6 +140,13 @@ impl BackupListing {
         Err(first_damage.unwrap_or_else(|| self.archive.lacks_backup(qualifier)))
     }
 
+    /// Loads the first intact full backup after the entry `index`, if there is one.
+    pub fn begin_after(&self, index: u64) -> Result<Option<Replay>, HistoryError> {
+        let later = self.files.iter().filter(|file| file.is_full() && file.last > index);
+        let mut loaded = later.map(|file| self.load(file, false));
+        loaded.find(|result| !result.as_ref().is_err_and(HistoryError::is_damage)).transpose()
+    }
+
     /// Applies the log, or its entries `through` an index, and shows `observe` the state after each command. If the archive has later entries
     /// that cannot be reached, the replay ends before the damage, and returns it.
     pub fn advance(

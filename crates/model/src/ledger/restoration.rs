@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::LedgerHead;
-use crate::{name::CredentialName, process::attempt::Liveness, table::Row, time::Time};
+use crate::{name::CredentialName, process::attempt::Liveness, stored, table::Row, time::Time};
 
 /// Marks a restored state. The cluster only observes until an operator confirms the restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +19,9 @@ pub struct RestoreRecord {
     pub accepted_loss: Option<String>,
     /// When, by whom and why the restore was confirmed.
     pub confirmed: Option<(Time, String, String)>,
+    /// The continuous backup may lack its last moments, in which a revoked value may have been replaced.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub is_from_archive: bool,
 }
 
 impl Row for RestoreRecord {

@@ -58,6 +58,7 @@ impl State {
         let is_assigned = node::assign_node(job, work.failures, reachable) == Some(node)
             && (!self.is_observing() || work.step.is_check_only())
             && !(work.step.has_side_effects() && self.is_blocked_by_other_rotation(job))
+            && !(work.step.has_side_effects() && self.is_awaiting_key_recovery(job))
             && self.archive_problem_blocking(job, work.step).is_none()
             && self.pending_manual_step(job).is_none();
         is_assigned.then_some(work)

@@ -4,13 +4,20 @@ use super::ReplaySummary;
 use crate::{
     State,
     finding::Kind,
-    name::CredentialName,
-    process::rotation::RotationStage,
+    name::{CredentialName, FindingId},
+    process::{
+        JobProcess as _,
+        attempt::{Job, Liveness},
+        rotation::{Rotation, RotationOrder, RotationStage},
+    },
     resource::{
         ResourceKind,
-        credential::{Credential, Strategy},
+        credential::{Credential, Strategy, Version},
     },
 };
+
+/// How many version numbers of a credential are skipped if applications may have versions that a restore has lost.
+const SKIPPED_VERSIONS: u32 = 100;
 
 impl State {
     /// Records a finding for each loss that needs a person, and drops from the summary what no longer matters.
@@ -21,7 +28,7 @@ impl State {
                 self.versions.get(&(name.clone(), *number)).map_or("", |it| it.principal.as_str());
             let advice = match credential {
                 Some(credential) if credential.key_ring_policy().encrypts_data => {
-                    "Applications may have the only copy. They keep their keys until you close this finding"
+                    "Applications may have the only copy. They keep their keys, and rotations wait, until you close this finding"
                         .to_owned()
                 }
                 Some(credential) if self.has_key_ring(credential) => "Rotate the credential".to_owned(),
@@ -82,6 +89,62 @@ impl State {
         }
     }
 
+    /// A replacement does not wait for the archive, so a target that issues keys may have one that the restore lacks.
+    pub(super) fn record_possible_replacements(&mut self) {
+        let Some(restore) = self.restoration.get(&0).filter(|restore| restore.is_from_archive) else {
+            return;
+        };
+        let was_replacing = |rotation: &Rotation| {
+            rotation.started < restore.at
+                && (rotation.is_urgent() || rotation.order == RotationOrder::RevokeFirst)
+                && rotation.order != RotationOrder::RevokeOnly
+                && !rotation.completed_stages.contains(RotationStage::Install)
+        };
+        let may_be_replaced = |credential: &&Credential| {
+            matches!(credential.strategy, Strategy::Overlapping { .. })
+                && !self.has_key_ring(credential)
+                && (matches!(self.restore_check(credential), Some(Liveness::Refused | Liveness::Absent))
+                    || credential.rotation.and_then(|id| self.rotations.get(&id)).is_some_and(was_replacing))
+        };
+        for credential in self.credentials.values().filter(may_be_replaced).cloned().collect::<Vec<_>>() {
+            let Credential { name, target, identity, .. } = &credential;
+            let text = format!(
+                "a replacement of `{name}` may have been lost in a restore. Remove any key at `{target}` that Revolve does not know"
+            );
+            let owners = self.owners_of(Some(identity));
+            self.record_finding(Kind::SecretLost, format!("credential/{name}/replacement"), text, owners);
+        }
+    }
+
+    /// The result of a restored cluster's test login with the current version.
+    fn restore_check(&self, credential: &Credential) -> Option<Liveness> {
+        Some(self.login_checks.get(&(credential.name.clone(), credential.current?))?.found)
+    }
+
+    /// The number that follows a credential's last version. Applications must never see two values with one number.
+    pub(crate) fn version_after(&self, last: &Version) -> u32 {
+        let restore = self.restoration.get(&0);
+        let may_lack_later = restore.is_some_and(|it| it.is_from_archive && last.created <= it.at);
+        last.number.saturating_add(1 + if may_lack_later { SKIPPED_VERSIONS } else { 0 })
+    }
+
+    /// The open finding about a lost key of this ring that encrypts data.
+    fn lost_data_key(&self, credential: &Credential) -> Option<FindingId> {
+        if self.timeline() == 0 || !credential.key_ring_policy().encrypts_data {
+            return None;
+        }
+        let prefix = format!("version/{}@", credential.name);
+        let mut findings = self.findings.values();
+        findings.find(|it| it.kind == Kind::SecretLost && it.object.starts_with(&prefix)).map(|it| it.id)
+    }
+
+    /// Whether this job could remove the last copy of a lost key from a store.
+    pub(crate) fn is_awaiting_key_recovery(&self, job: Job) -> bool {
+        let Job::Rotation(id) = job else { return false };
+        let credential = self.rotations.get(&id).and_then(|it| self.credentials.get(&it.credential));
+        credential.is_some_and(|credential| self.lost_data_key(credential).is_some())
+    }
+
     /// Why a restored cluster does not serve a credential: applications may have a newer value, and would drop it.
     #[must_use]
     pub fn reason_to_withhold(&self, credential: &Credential) -> Option<String> {
@@ -90,18 +153,16 @@ impl State {
         let unconfirmed =
             || format!("applications may have a newer value of `{name}` than the unconfirmed restore");
         if !self.has_key_ring(credential) {
-            let may_be_replaced = !credential.strategy.has_overlap()
+            let is_being_replaced = !credential.strategy.has_overlap()
                 && rotation.is_some_and(|it| it.stage == RotationStage::Publish);
-            return (self.is_observing() && may_be_replaced).then(unconfirmed);
+            let is_doubtful = restore.is_from_archive
+                && credential.current.is_some()
+                && !matches!(self.restore_check(credential), Some(Liveness::Live | Liveness::Unknown));
+            return (self.is_observing() && (is_being_replaced || is_doubtful)).then(unconfirmed);
         }
-        let encrypts_data = credential.key_ring_policy().encrypts_data;
-        let prefix = format!("version/{name}@");
-        let mut losses =
-            self.findings.values().filter(|it| it.kind == Kind::SecretLost && it.object.starts_with(&prefix));
-        if encrypts_data && let Some(loss) = losses.next() {
+        if let Some(finding) = self.lost_data_key(credential) {
             return Some(format!(
-                "a restore lost a key of `{name}` that encrypts data: save it from an application, and close finding {}",
-                loss.id
+                "a restore lost a key of `{name}` that encrypts data: save it from an application, and close finding {finding}"
             ));
         }
         let is_replacing = !self.is_observing()
@@ -109,7 +170,9 @@ impl State {
         if self.lost.contains(name) && !is_replacing {
             return Some(format!("a restore lost the key of `{name}`: rotate the credential"));
         }
-        (self.is_observing() && (encrypts_data || restore.accepted_loss.is_some())).then(unconfirmed)
+        let may_lack_keys = restore.is_from_archive || restore.accepted_loss.is_some();
+        (self.is_observing() && (may_lack_keys || credential.key_ring_policy().encrypts_data))
+            .then(unconfirmed)
     }
 }
 

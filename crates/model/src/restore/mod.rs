@@ -27,6 +27,7 @@ use crate::{
         ResourceKind,
         credential::{Version, VersionState},
     },
+    stored,
     time::Time,
 };
 
@@ -56,6 +57,7 @@ pub struct RestoreParams {
     pub accepted_loss: Option<String>,
     /// Revisions to skip, because consumers may have seen them.
     pub skipped_revisions: u64,
+    pub is_from_archive: bool,
     /// Consumers' own records of the feed.
     pub consumer_records: FeedRecord,
 }
@@ -93,6 +95,8 @@ pub struct RecordRestore {
     pub ledger: LedgerHead,
     /// The operator's reason for accepting the loss of later changes.
     pub accepted_loss: Option<String>,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub is_from_archive: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,6 +138,7 @@ impl Apply for RecordRestore {
             ledger: self.ledger,
             accepted_loss: self.accepted_loss.clone(),
             confirmed: None,
+            is_from_archive: self.is_from_archive,
         };
         state.restoration.put(0, restoration);
         // Approvals may have been used since the backup.
@@ -165,6 +170,7 @@ impl Apply for ConfirmRestore {
         let now = state.now();
         let confirmed = Some((now, actor.to_owned(), self.reason.clone()));
         state.restoration.update(&0, |restore| restore.confirmed = confirmed);
+        state.record_possible_replacements();
         state.clear_login_checks();
         let missed: Vec<_> = state
             .schedules
@@ -238,6 +244,7 @@ impl State {
             backup,
             ledger: head,
             accepted_loss: options.accepted_loss.clone(),
+            is_from_archive: options.is_from_archive,
         };
         let outcome =
             self.apply(&StampedCommand { at: now, actor: options.by.clone(), command: command.into() });

@@ -26,6 +26,7 @@ use crate::{
 
 const DECIDES_ACCESS: &str = "it decides who has access";
 const PARTLY: &str = "it was put back without the access that has been changed since";
+const EARLIER_SECRET: &str = "it was put back with its earlier secret, which may have changed since";
 const LABELS_KEPT: &str = "it was put back without its labels, which may decide who has access";
 
 /// Each kind comes after those that it refers to.
@@ -147,8 +148,8 @@ impl State {
                     .retain(|role| current.is_some_and(|it| it.break_glass_roles.contains(role)));
                 put.without_approver
                     .take_if(|policy| current.is_none_or(|it| it.without_approver.as_ref() != Some(policy)));
-                let remainder = (put != *old).then_some(PARTLY);
-                let kept = current.filter(|it| it.params == old.params).map(|it| &it.admin);
+                let kept = current.filter(|it| it.server_key() == old.server_key()).map(|it| &it.admin);
+                let remainder = (put != *old).then_some(PARTLY).or(earlier_secret(kept, old.admin.as_ref()));
                 secret(kept, &old.admin, associated::target(&old.name))
                     .map(|admin| (Target { admin, ..put }.into(), remainder))
             }
@@ -156,8 +157,9 @@ impl State {
                 let old = earlier.stores.get(&name.parse().ok()?)?;
                 let kept =
                     self.stores.get(&old.name).filter(|it| it.params == old.params).map(|it| &it.access);
-                secret(kept, &old.access, associated::store(&old.name))
-                    .map(|access| (Store { access, ..old.clone() }.into(), None))
+                secret(kept, &old.access, associated::store(&old.name)).map(|access| {
+                    (Store { access, ..old.clone() }.into(), earlier_secret(kept, old.access.as_ref()))
+                })
             }
             ResourceKind::Credential => {
                 self.credential_with_current_value(earlier.credentials.get(&name.parse().ok()?)?, params)
@@ -172,12 +174,13 @@ impl State {
                     .get(&old.name)
                     .filter(|it| it.params == old.params)
                     .map(|it| &it.access);
+                let remainder = earlier_secret(kept, old.access.as_ref());
                 secret(kept, &old.access, associated::notification(&old.name)).map(|access| {
                     let (name, owner, settings, kind) = (old.name, old.owner, old.settings, old.kind);
                     let (params, repeat_every) = (old.params, old.repeat_every);
                     (
                         PutNotification { name, owner, settings, kind, params, access, repeat_every }.into(),
-                        None,
+                        remainder,
                     )
                 })
             }
@@ -194,9 +197,10 @@ impl State {
     }
 
     fn identity_without_former_access(&self, old: &Identity) -> (Command, Option<&'static str>) {
+        // Limited tokens and policies depend on the owner, the environment and most other fields.
         let put = match self.identities.get(&old.name).cloned() {
-            Some(Identity { authentication, keys_from, api_access, declared_tasks, .. }) => {
-                Identity { authentication, keys_from, api_access, declared_tasks, ..old.clone() }
+            Some(current) => {
+                Identity { purpose: old.purpose.clone(), workload: old.workload.clone(), ..current }
             }
             None => Identity { authentication: None, keys_from: None, api_access: None, ..old.clone() },
         };
@@ -223,9 +227,17 @@ impl State {
             let (username, times) = (version.principal.clone(), version.times);
             Ok::<_, String>(AdoptedSecret { username, version: number, sealed, times, rights: None })
         });
+        // Revolve's own login stays, and so does a key that stored data depends on.
+        let mut settings = old.settings.clone();
+        if let Some(latest) = latest {
+            settings.access_for.clone_from(&latest.settings.access_for);
+            if latest.key_ring_policy().encrypts_data {
+                settings.key_ring.clone_from(&latest.settings.key_ring);
+            }
+        }
         let remainder = match latest {
             None => Some("it was put back without a value and without stores"),
-            Some(_) => (stores != old.stores).then_some(PARTLY),
+            Some(_) => (stores != old.stores || settings != old.settings).then_some(PARTLY),
         };
         let put = PutCredential {
             name: name.clone(),
@@ -237,7 +249,7 @@ impl State {
             shared: old.shared.as_deref().cloned(),
             adopt: adopt.transpose()?,
             unrotated: old.unrotated.as_deref().cloned(),
-            settings: old.settings.clone(),
+            settings,
         };
         Ok((put.into(), remainder))
     }
@@ -281,6 +293,11 @@ impl State {
             }
         }
     }
+}
+
+/// Warns if a resource gets its `old` secret, because it has no `current` one for the same address.
+fn earlier_secret(current: Option<&Option<Ciphertext>>, old: Option<&Ciphertext>) -> Option<&'static str> {
+    (old.is_some() && current.is_none_or(Option::is_none)).then_some(EARLIER_SECRET)
 }
 
 fn declaration_of(schedule: &Schedule) -> PutSchedule {

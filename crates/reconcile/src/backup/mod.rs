@@ -25,6 +25,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An upload of the log that takes longer is reported as a failure, but may still finish.
 const SLOW_UPLOAD: Duration = Duration::from_secs(10);
+const SLOW_FULL_UPLOAD: Duration = Duration::from_secs(60);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 const MAX_UPKEEP_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// How often the leader makes sure that the log which it writes still has its full backup.
@@ -160,28 +161,20 @@ impl LogWriter<'_> {
             (state.backup_point(applied), state.active_data_key().and_then(|key| key.root));
         // A restore must need only one root key, so a new one begins with a full backup.
         let Some((after, commands)) = after.zip(commands).filter(|_| root_key == progress.root_key) else {
-            archive.store_full(state, applied).await?;
+            self.report_if_slow(SLOW_FULL_UPLOAD, archive.store_full(state, applied)).await?;
             return Ok(Some(BackupStep::FullStored { point, root_key, restarts_log: true }));
         };
         if commands.iter().all(is_own_report) && progress.problem.is_none() {
             return Ok(None);
         }
         let must_check = self.full_checked.is_none_or(|at| runtime.uptime() >= at + FULL_CHECK_INTERVAL);
-        let mut stored = std::pin::pin!(async {
+        let upload = async {
             if must_check {
                 archive.check_full(&state).await?;
             }
             archive.store_log(&state, (after, applied), commands).await
-        });
-        let stored = tokio::select! {
-            biased;
-            stored = &mut stored => stored,
-            () = runtime.sleep(SLOW_UPLOAD) => {
-                self.report_failure(format!("the archive has not responded for {} seconds", SLOW_UPLOAD.as_secs())).await;
-                stored.await
-            }
         };
-        match stored {
+        match self.report_if_slow(SLOW_UPLOAD, upload).await {
             Ok(bytes) => {
                 self.full_checked =
                     if must_check { Some(self.context.runtime.uptime()) } else { self.full_checked };
@@ -189,6 +182,18 @@ impl LogWriter<'_> {
             }
             Err(error) if error.is_damage() => Ok(Some(BackupStep::Damaged(error.to_string()))),
             Err(error) => Err(error),
+        }
+    }
+
+    async fn report_if_slow<T>(&mut self, limit: Duration, upload: impl Future<Output = T>) -> T {
+        let (mut upload, runtime) = (std::pin::pin!(upload), &self.context.runtime);
+        tokio::select! {
+            biased;
+            stored = &mut upload => stored,
+            () = runtime.sleep(limit) => {
+                self.report_failure(format!("the archive has not responded for {} seconds", limit.as_secs())).await;
+                upload.await
+            }
         }
     }
 

@@ -181,21 +181,32 @@ fn rebuild_earlier(listing: &BackupListing, until: Time) -> Result<EarlierMoment
     let mut replay = listing.begin(until)?;
     let (mut state, mut previous) = (replay.state.clone(), replay.state.clone());
     let (mut before_removal, mut has_passed) = (BTreeMap::new(), false);
-    let damage = listing.advance(&mut replay, None, |current| {
-        has_passed |= current.now() > until;
-        if has_passed {
-            let changed = current.credentials().changed_keys(previous.credentials());
-            for name in changed.filter(|name| !current.credentials().contains(name)) {
-                before_removal.insert(name.clone(), previous.clone());
+    loop {
+        let damage = listing.advance(&mut replay, None, |current| {
+            has_passed |= current.now() > until;
+            if has_passed {
+                for name in current.credentials().changed_keys(previous.credentials()) {
+                    if current.credentials().contains(name) {
+                        before_removal.remove(name);
+                    } else {
+                        before_removal.insert(name.clone(), previous.clone());
+                    }
+                }
+            } else {
+                state = current.clone();
             }
-        } else {
-            state = current.clone();
+            previous = current.clone();
+        })?;
+        let Some(damage) = damage else { break };
+        if !has_passed {
+            return Err(damage.into());
         }
-        previous = current.clone();
-    })?;
-    damage
-        .filter(|_| !has_passed)
-        .map_or(Ok(EarlierMoment { state, before_removal }), |damage| Err(damage.into()))
+        // What was removed before the gap may have come back and been revoked in it.
+        before_removal.clear();
+        let Some(later) = listing.begin_after(replay.index)? else { break };
+        (previous, replay) = (later.state.clone(), later);
+    }
+    Ok(EarlierMoment { state, before_removal })
 }
 
 impl EarlierMoment {

@@ -19,10 +19,29 @@ pub(super) struct LedgerSource {
     pub(super) last: LedgerHead,
     /// The source of the earlier entries, if `path` does not have them.
     earlier: Option<Box<Self>>,
+    /// The entries, if they were downloaded, so that `path` is only a name.
+    downloaded: Option<Vec<LedgerEntry>>,
 }
 
 impl LedgerSource {
+    /// Returns `None` if there are no entries.
+    pub(super) fn from_archive(location: &str, entries: Vec<LedgerEntry>) -> Option<Self> {
+        let last = entries.last()?.head();
+        Some(Self { path: location.into(), last, earlier: None, downloaded: Some(entries) })
+    }
+
+    /// Adds what the sources at `paths` have after its end.
+    pub(super) fn extend(mut self, paths: &[PathBuf]) -> Result<Self, RestoreError> {
+        while let Some(next) = longest_continuation(paths, self.last)?.filter(|next| next.last != self.last) {
+            self = Self { earlier: Some(Box::new(self)), ..next };
+        }
+        Ok(self)
+    }
+
     pub(super) fn entries_after(&self, after: u64) -> io::Result<LedgerEntryIter> {
+        if let Some(entries) = self.downloaded.clone() {
+            return Ok(Box::new(entries.into_iter().filter(move |entry| entry.sequence > after).map(Ok)));
+        }
         let (earlier, after): (LedgerEntryIter, _) = match &self.earlier {
             Some(earlier) => (earlier.entries_after(after)?, earlier.last.sequence.max(after)),
             None => (Box::new(iter::empty()), after),
@@ -54,11 +73,7 @@ pub(super) fn newest_ledger(
     paths: &[PathBuf],
     head: LedgerHead,
 ) -> Result<Option<LedgerSource>, RestoreError> {
-    let Some(mut newest) = longest_continuation(paths, head)? else { return Ok(None) };
-    while let Some(next) = longest_continuation(paths, newest.last)?.filter(|next| next.last != newest.last) {
-        newest = LedgerSource { earlier: Some(Box::new(newest)), ..next };
-    }
-    Ok(Some(newest))
+    longest_continuation(paths, head)?.map(|newest| newest.extend(paths)).transpose()
 }
 
 /// Returns an error if a source has entries beyond the entry `end`, whether they are intact or not. They show that
@@ -101,7 +116,7 @@ fn longest_continuation(paths: &[PathBuf], head: LedgerHead) -> Result<Option<Le
     let mut sources = Vec::new();
     for path in paths {
         if let Some(last) = last_continuing_entry(path, head)? {
-            sources.push(LedgerSource { path: path.clone(), last, earlier: None });
+            sources.push(LedgerSource { path: path.clone(), last, earlier: None, downloaded: None });
         }
     }
     sources.sort_by_key(|source| source.last.sequence);

@@ -185,7 +185,7 @@ pub fn restore(plan: &RestorePlan<'_>) -> Result<RestoreReport, RestoreError> {
 
 fn restore_file(plan: &RestorePlan<'_>, path: &Path, root: &RootKey) -> Result<RestoreReport, RestoreError> {
     let (info, mut state) = load_backup(path, root)?;
-    let (head, audited, level) = (state.ledger_head(), state.audit_head().sequence, state.level());
+    let (head, audited) = (state.ledger_head(), state.audit_head().sequence);
     let newest = newest_ledger(plan.ledgers, head)?;
     let gap = match &newest {
         None => Some(RestoreError::NoLedger {
@@ -196,11 +196,7 @@ fn restore_file(plan: &RestorePlan<'_>, path: &Path, root: &RootKey) -> Result<R
             find_gap(plan.ledgers, newest.last.sequence)?.or(ends_in_archive(plan.ledgers, newest)?)
         }
     };
-    let mut report = replay_ledger(plan, &mut state, (info.created_at, info), newest.as_ref(), gap)?;
-    if report.loss_accepted || level < Level::FIFTH {
-        let pipelines = state.identities().values().filter(|identity| identity.api_access.is_some());
-        report.unchecked_pipelines = pipelines.map(|identity| identity.name.to_string()).collect();
-    }
+    let report = replay_ledger(plan, &mut state, (info.created_at, info), newest.as_ref(), gap)?;
     let audit = read_rows(path, root)?.1.filter_map(|row| match row {
         Ok(row) => (row.table == AuditRecord::TAG).then(|| {
             let record = row.value.as_deref().and_then(AuditRecord::from_bytes);
@@ -218,11 +214,19 @@ fn restore_file(plan: &RestorePlan<'_>, path: &Path, root: &RootKey) -> Result<R
 
 fn restore_archive(plan: &RestorePlan<'_>, source: &ArchiveSource) -> Result<RestoreReport, RestoreError> {
     let continuous::Rebuilt { replay, damage, survivor, earlier } = source.rebuild(plan.ledgers)?;
-    let archive::backup::Replay { mut state, backup, audit, ledger, .. } = replay;
+    let archive::backup::Replay { mut state, index, backup, audit, ledger, .. } = replay;
     let roots = &source.access.roots;
     roots.first().map_or(Err(RestoreError::DataKey), |root| check_data_key(&state, root))?;
     let (head, audited, until) = (state.ledger_head(), state.audit_head().sequence, state.now());
-    let newest = newest_ledger(plan.ledgers, head)?;
+    let archive = &source.access.archive;
+    // The ledger's segments reach further than the log if that is damaged, or if the backup was turned off.
+    let archived = tokio::runtime::Handle::current().block_on(archive.ledger_after(&state))?;
+    let (newest, damage) = match LedgerSource::from_archive(archive.location(), archived) {
+        Some(archived) => {
+            (Some(archived.extend(plan.ledgers)?), damage.or(Some(HistoryError::LogMissing { after: index })))
+        }
+        None => (newest_ledger(plan.ledgers, head)?, damage),
+    };
     let gap = match damage {
         Some(source) => Some(RestoreError::ArchiveGap { until, source }),
         None => find_gap(plan.ledgers, newest.as_ref().map_or(head, |newest| newest.last).sequence)?,
@@ -232,7 +236,7 @@ fn restore_archive(plan: &RestorePlan<'_>, source: &ArchiveSource) -> Result<Res
     let later = newest.map(|newest| newest.entries_after(head.sequence)).transpose()?;
     let ledger = ledger.into_iter().map(Ok).chain(later.into_iter().flatten());
     write_data_dir(plan, &mut state, audited, audit.into_iter().map(Ok), ledger)?;
-    Ok(RestoreReport { archive: Some(source.access.archive.location().to_owned()), survivor, undo, ..report })
+    Ok(RestoreReport { archive: Some(archive.location().to_owned()), survivor, undo, ..report })
 }
 
 /// Applies what the ledgers and the consumers know about the time after `complete_until`. `gap` is a known loss.
@@ -255,13 +259,16 @@ fn replay_ledger(
     let entries = newest.map(|newest| newest.entries_after(head.sequence)).transpose()?;
     let summary =
         state.restore(entries.into_iter().flatten().map(|entry| Ok::<_, RestoreError>(entry?)), &options)?;
+    let is_unchecked = options.accepted_loss.is_some() || state.level() < Level::FIFTH;
+    let pipelines =
+        state.identities().values().filter(|identity| is_unchecked && identity.api_access.is_some());
     Ok(RestoreReport {
         backup_info,
         complete_until,
         archive: None,
         survivor: None,
         undo: None,
-        unchecked_pipelines: Vec::new(),
+        unchecked_pipelines: pipelines.map(|identity| identity.name.to_string()).collect(),
         ledger: newest.map(|newest| newest.path.clone()),
         summary,
         loss_accepted: options.accepted_loss.is_some(),
@@ -294,6 +301,7 @@ fn check_loss(
         Some(problem) if plan.accept_loss.is_none() => return Err(problem),
         Some(_) | None => {}
     }
+    let is_from_archive = matches!(plan.source, RestoreSource::Archive(_));
     let highest_known = last_known.max(consumer_records.revision());
     Ok(RestoreParams {
         at: plan.at,
@@ -301,11 +309,12 @@ fn check_loss(
         backup_at,
         accepted_loss: plan.accept_loss.clone().filter(|_| is_lost),
         // Consumers may have received events in the last seconds, which the archive lacks.
-        skipped_revisions: if is_lost || matches!(plan.source, RestoreSource::Archive(_)) {
+        skipped_revisions: if is_lost || is_from_archive {
             REVISION_GAP.max(plan.seen_revision.saturating_sub(highest_known))
         } else {
             0
         },
+        is_from_archive,
         consumer_records,
     })
 }

@@ -1776,6 +1776,8 @@ spec:
                   - revoked-key-trusted
                   - destination-unapproved
                   - rights-changed
+                  - backup-failing
+                  - history-lost
                   type: string
                 type: array
               kind:

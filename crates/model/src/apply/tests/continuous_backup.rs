@@ -11,9 +11,9 @@ use crate::{
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
-    process::attempt::{Job, Step},
+    process::attempt::{Job, Liveness, Step},
     resource::{credential::Strategy, identity::ApiAccess},
-    restore::{ArchiveWait, BackupStep, ConfirmRestore},
+    restore::{ArchiveWait, BackupStep, ConfirmRestore, LoginCheckResult, RecordLoginChecks, RecordRestore},
     time::Span,
 };
 
@@ -61,11 +61,40 @@ fn a_lost_value_stays_a_finding_until_its_user_has_another() {
         rotate(&mut machine);
         machine.state = restored(before, &mut machine);
         machine.ok(ConfirmRestore { reason: "checked".into() });
+        if let Some(retirement) = machine.credential().rotation {
+            machine.run(retirement);
+        }
         let needed = (1..=3).find(|_| {
             rotate(&mut machine);
             finding_objects(&machine, Kind::SecretLost).is_empty()
         });
         assert_eq!(needed, rotations);
+    }
+}
+
+#[test]
+fn a_login_that_the_target_refuses_after_a_restore_from_the_archive_may_have_been_replaced() {
+    for (found, is_lost) in [(Liveness::Live, false), (Liveness::Refused, true)] {
+        let mut machine = at_level_5(overlapping());
+        let (head, backup_at) = (machine.state.ledger_head(), machine.now);
+        let is_withheld =
+            |machine: &Machine| machine.state.reason_to_withhold(&machine.credential()).is_some();
+        machine.ok(RecordRestore {
+            backup_at,
+            backup: head,
+            ledger: head,
+            accepted_loss: None,
+            is_from_archive: true,
+        });
+        assert!(is_withheld(&machine));
+        let (credential, note, times) = (name("orders-db"), String::new(), Default::default());
+        let login_checks =
+            vec![LoginCheckResult { credential, version: 1, found, note, times, rights: None }];
+        machine.ok(RecordLoginChecks { login_checks, stores: Vec::new() });
+        assert_eq!(is_withheld(&machine), is_lost);
+        machine.ok(ConfirmRestore { reason: "checked".into() });
+        assert_eq!(finding_objects(&machine, Kind::SecretLost).len(), usize::from(is_lost));
+        assert_eq!(machine.state.next_version(&name("orders-db")), 102);
     }
 }
 

@@ -288,6 +288,7 @@ fn a_restore_keeps_departures_and_directory_users() {
         backup_at: at,
         accepted_loss: None,
         skipped_revisions: 0,
+        is_from_archive: false,
         consumer_records,
     };
     backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();

@@ -175,7 +175,13 @@ fn an_ended_session_stays_ended_after_the_caller_is_readmitted() {
     let revocation = revoke(RevocationSubject::Identity(name("chatbot")), ReasonCode::KeyCompromise);
     let by_identity = EndLeases { identity: Some(name("chatbot")), ..end_task("") };
     let ledger = LedgerHead::default();
-    let restore = RecordRestore { backup_at: Time(1), backup: ledger, ledger, accepted_loss: None };
+    let restore = RecordRestore {
+        is_from_archive: false,
+        backup_at: Time(1),
+        backup: ledger,
+        ledger,
+        accepted_loss: None,
+    };
     let cases: [(Command, Option<Command>, &str); 7] = [
         (lock.into(), Some(unlock.into()), "is locked"),
         (revocation.clone().into(), None, "was revoked"),

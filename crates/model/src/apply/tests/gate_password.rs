@@ -143,6 +143,7 @@ fn a_restore_invalidates_known_passwords_and_marks_others_unverified() {
         backup_at,
         accepted_loss: None,
         skipped_revisions: 0,
+        is_from_archive: false,
         consumer_records: Default::default(),
     };
     restored

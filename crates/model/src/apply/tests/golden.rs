@@ -456,7 +456,7 @@ fn rows_keep_their_fields_and_their_order() {
     machine.state.lost.put(lost.credential.clone(), lost);
     let accepted_loss = Some("why".to_owned());
     let (backup, ledger) = (LedgerHead::default(), LedgerHead { sequence: 2, hash: [2; 32] });
-    machine.ok(RecordRestore { backup_at: Time(2), backup, ledger, accepted_loss });
+    machine.ok(RecordRestore { is_from_archive: false, backup_at: Time(2), backup, ledger, accepted_loss });
     machine.ok(ConfirmRestore { reason: "seen".into() });
     machine.ok(backup_completed(7));
     machine.ok(notification());

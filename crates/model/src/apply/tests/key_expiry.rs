@@ -172,6 +172,7 @@ fn a_restore_cancels_the_early_run_of_a_key_that_was_replaced_after_the_backup()
         backup_at: START,
         accepted_loss: Default::default(),
         skipped_revisions: 0,
+        is_from_archive: false,
         consumer_records: Default::default(),
     };
     backup.restore(entries, &params).unwrap();

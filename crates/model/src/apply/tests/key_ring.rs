@@ -378,6 +378,7 @@ fn a_restore_keeps_the_old_key_until_its_tokens_expire() {
         backup_at: machine.now,
         accepted_loss: None,
         skipped_revisions: 0,
+        is_from_archive: false,
         consumer_records: Default::default(),
     };
     backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();

@@ -30,7 +30,13 @@ fn login_checks(found: Liveness, note: &str) -> RecordLoginChecks {
 fn observing() -> Machine {
     let mut machine = Machine::alternating();
     let (backup, ledger) = (LedgerHead::default(), LedgerHead::default());
-    machine.ok(RecordRestore { backup_at: Time(2), backup, ledger, accepted_loss: None });
+    machine.ok(RecordRestore {
+        is_from_archive: false,
+        backup_at: Time(2),
+        backup,
+        ledger,
+        accepted_loss: None,
+    });
     machine
 }
 

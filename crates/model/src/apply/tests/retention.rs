@@ -290,6 +290,7 @@ fn restore(
         backup_at: backup.now(),
         accepted_loss: None,
         skipped_revisions: 0,
+        is_from_archive: false,
         consumer_records,
     };
     backup.restore(entries.into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();

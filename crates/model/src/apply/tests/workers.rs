@@ -77,6 +77,7 @@ pub(super) fn restored(mut backup: State, machine: &mut Machine) -> State {
         backup_at: at,
         accepted_loss: None,
         skipped_revisions: 0,
+        is_from_archive: false,
         consumer_records,
     };
     backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();

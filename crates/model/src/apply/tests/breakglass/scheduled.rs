@@ -37,6 +37,7 @@ fn restored(accepted_loss: Option<&str>, since_backup: impl FnOnce(&mut Machine)
         backup_at: START,
         accepted_loss: accepted_loss.map(str::to_owned),
         skipped_revisions: 0,
+        is_from_archive: false,
         consumer_records: Default::default(),
     };
     machine.state = backup;

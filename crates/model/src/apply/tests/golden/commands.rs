@@ -163,6 +163,7 @@ fn operations() -> Vec<Command> {
         scan_login().into(),
         ChangeCluster { node: NodeId(2), change: ClusterChange::Rejoin, reason: reason() }.into(),
         RecordRestore {
+            is_from_archive: false,
             backup_at: Time(2),
             backup: LedgerHead { sequence: 1, hash: [1; 32] },
             ledger: LedgerHead { sequence: 2, hash: [2; 32] },

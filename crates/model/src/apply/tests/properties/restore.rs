@@ -23,6 +23,7 @@ pub(super) fn restore_params(at: Time) -> RestoreParams {
         backup_at: at,
         accepted_loss: None,
         skipped_revisions: 0,
+        is_from_archive: false,
         consumer_records,
     }
 }

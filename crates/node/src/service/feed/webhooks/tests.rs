@@ -292,7 +292,10 @@ fn replay(node: &TestNode, after: u64) {
 
 fn restore(node: &TestNode) {
     let (backup, ledger) = Default::default();
-    apply(node, RecordRestore { backup_at: Time(1), backup, ledger, accepted_loss: None });
+    apply(
+        node,
+        RecordRestore { is_from_archive: false, backup_at: Time(1), backup, ledger, accepted_loss: None },
+    );
     apply(node, ConfirmRestore { reason: "checked".into() });
 }
 
