@@ -9,6 +9,8 @@ use std::{
 use client::{Client, v1};
 use futures::{StreamExt as _, stream};
 use harness::{Postgres, eventually};
+use provider_demo::DemoService;
+use provider_sdk::Login;
 
 /// The password of the admin user `revolve` at every target.
 pub const ADMIN: &str = "the-administrator";
@@ -35,8 +37,18 @@ pub async fn declare_target(client: &Client, postgres: &Postgres) {
     declare_lease_target(client, target).await;
 }
 
-/// Like [`declare_target`], for any kind of target with the name `pg`.
-pub async fn declare_lease_target(client: &Client, target: v1::Resource) {
+/// Like [`declare_target`], with a `demo` target that runs in this process.
+pub async fn declare_demo_target(client: &Client) -> DemoService {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port().to_string();
+    let service =
+        DemoService::start(listener, &Login::new("admin", secrecy::SecretString::from(ADMIN))).unwrap();
+    let demo = target("pg", "demo", [("host", "127.0.0.1"), ("port", &port), ("admin_user", "admin")]);
+    declare_lease_target(client, demo).await;
+    service
+}
+
+async fn declare_lease_target(client: &Client, target: v1::Resource) {
     let template = v1::LeaseTemplate {
         name: "read".into(),
         target: "pg".into(),

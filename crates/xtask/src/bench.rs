@@ -85,6 +85,13 @@ pub enum BenchCommand {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
+    /// Compare durable writes with and without the continuous backup, and time the replay of 50,000 leases.
+    #[command(disable_help_flag = true)]
+    Backup {
+        /// Passed to the benchmark, such as `--leases 10000` or `--rounds 0`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<String>,
+    },
     /// Deliver events to many webhooks, compared with a plain loop that sends the same requests.
     #[command(disable_help_flag = true)]
     Webhooks {
@@ -106,6 +113,7 @@ pub fn run(bench: &BenchCommand, profile: &str) -> ExitCode {
         BenchCommand::Gate { args } => exit_code(run_cluster_bench("gate", &[POSTGRES, PGBOUNCER], args)),
         BenchCommand::Size { args } => exit_code(run_cluster_bench("size", &[], args)),
         BenchCommand::Age { args } => exit_code(run_cluster_bench("age", &[], args)),
+        BenchCommand::Backup { args } => exit_code(run_cluster_bench("backup", &[], args)),
         BenchCommand::Webhooks { args } => exit_code(run_cluster_bench("webhooks", &[], args)),
         BenchCommand::Lease { args } => exit_code(run_cluster_bench("lease", &[POSTGRES], args)),
         BenchCommand::Openbao { args } => exit_code(run_cluster_bench("openbao", &[POSTGRES, OPENBAO], args)),

@@ -28,6 +28,7 @@ use model::{
     time::Time,
 };
 pub use node::ledger_file;
+use node::service::feed::snapshot::REVISION_GAP;
 pub use records::ConsumerRecord;
 use records::ConsumerRecordSet;
 use workers::{
@@ -36,9 +37,6 @@ use workers::{
 };
 
 use crate::owner::create_for_owner;
-
-/// Revisions that are skipped after an accepted loss, so that no revision is given to two events.
-const REVISION_GAP: u64 = 1_000_000;
 
 pub enum RestoreSource {
     File {

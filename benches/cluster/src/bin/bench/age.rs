@@ -8,16 +8,14 @@ use std::{
 };
 
 use benches::{
-    ADMIN, TIMEOUT, declare, declare_lease_target, issue_and_end_lease, median, resident_mib, rotate_all,
-    scheduled_credential, target, wait_for_leases_to_end,
+    TIMEOUT, declare, declare_demo_target, issue_and_end_lease, median, resident_mib, rotate_all,
+    scheduled_credential, wait_for_leases_to_end,
 };
 use clap::Args;
 use client::{Client, v1};
 use futures::{StreamExt as _, stream};
 use harness::{Cluster, Setup};
-use provider_demo::DemoService;
-use provider_sdk::Login;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 
 const CALLERS: usize = 32;
 const READS_PER_LEASE: usize = 10;
@@ -46,15 +44,10 @@ pub struct AgeOptions {
 pub async fn run(options: AgeOptions) -> ExitCode {
     let AgeOptions { leases, first } = options;
     let first = first.unwrap_or(leases / 10);
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = listener.local_addr().unwrap().port().to_string();
-    let _service =
-        DemoService::start(listener, &Login::new("admin", secrecy::SecretString::from(ADMIN))).unwrap();
     let environment = vec![("REVOLVE_LOG".to_owned(), "warn".to_owned())];
     let mut cluster = Cluster::start_with(Setup { nodes: 1, environment, ..Setup::default() }).await;
     let client = cluster.admin();
-    let demo = target("pg", "demo", [("host", "127.0.0.1"), ("port", &port), ("admin_user", "admin")]);
-    declare_lease_target(&client, demo).await;
+    let _service = declare_demo_target(&client).await;
     let yearly = v1::Timing { every_ms: 365 * 24 * 3_600_000, ..Default::default() };
     declare(&client, scheduled_credential(0, "pg", "overlapping", "app".into(), yearly).into()).await;
     rotate_all(&client, 1).await;

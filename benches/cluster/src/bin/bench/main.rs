@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a benchmark aborts on any error")]
 
 mod age;
+mod backup;
 mod feed;
 mod gate;
 mod lease;
@@ -18,6 +19,7 @@ use clap::Parser;
 #[derive(Parser)]
 enum Benchmark {
     Age(age::AgeOptions),
+    Backup(backup::BackupOptions),
     Feed(feed::FeedOptions),
     Gate(gate::GateOptions),
     Lease(lease::LeaseOptions),
@@ -30,6 +32,7 @@ enum Benchmark {
 fn main() -> ExitCode {
     match Benchmark::parse() {
         Benchmark::Age(options) => return age::run(options),
+        Benchmark::Backup(options) => backup::run(options),
         Benchmark::Feed(options) => feed::run(options),
         Benchmark::Gate(options) => gate::run(options),
         Benchmark::Lease(options) => lease::run(options),

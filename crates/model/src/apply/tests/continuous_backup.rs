@@ -14,7 +14,6 @@ use crate::{
     process::attempt::{Job, Liveness, Step},
     resource::{credential::Strategy, identity::ApiAccess},
     restore::{ArchiveWait, BackupStep, ConfirmRestore, LoginCheckResult, RecordLoginChecks, RecordRestore},
-    time::Span,
 };
 
 fn at_level_5(strategy: Strategy) -> Machine {
@@ -61,9 +60,6 @@ fn a_lost_value_stays_a_finding_until_its_user_has_another() {
         rotate(&mut machine);
         machine.state = restored(before, &mut machine);
         machine.ok(ConfirmRestore { reason: "checked".into() });
-        if let Some(retirement) = machine.credential().rotation {
-            machine.run(retirement);
-        }
         let needed = (1..=3).find(|_| {
             rotate(&mut machine);
             finding_objects(&machine, Kind::SecretLost).is_empty()
@@ -101,8 +97,11 @@ fn a_login_that_the_target_refuses_after_a_restore_from_the_archive_may_have_bee
 fn rotate(machine: &mut Machine) {
     let id = machine.trigger();
     machine.run(id);
-    machine.wait(Span::days(1));
-    machine.run(id);
+    if let Some(until) = machine.rotation(id).drain_until.filter(|until| *until > machine.now) {
+        machine.wait_until(until);
+        machine.run(id);
+    }
+    assert_eq!(machine.credential().rotation, None, "{:?}", machine.rotation(id));
 }
 
 #[test]

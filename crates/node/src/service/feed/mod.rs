@@ -248,13 +248,19 @@ async fn acknowledge_events(
         let problem = format!("has {} bytes; the maximum is {}", request.detail.len(), caps::TEXT_BYTES);
         return Err(FieldError::new("detail", problem).with_code(Code::TooLong).into());
     }
-    let has_basis = request.stage() == v1::ReceiptStage::Enforced && call.local_state().keeps_evidence();
+    let (is_enforced, state) = (request.stage() == v1::ReceiptStage::Enforced, call.local_state());
+    let has_basis = is_enforced && state.keeps_evidence();
+    let ranges = request.ranges.iter().map(|range| {
+        let replaces_all = is_enforced && snapshot::spans_restore(&state, range.first, range.last);
+        (if replaces_all { 1 } else { range.first }, range.last)
+    });
     let acknowledgement = ConsumerAck {
         consumer,
         basis: if has_basis { AckBasis::from_detail(&request.detail) } else { AckBasis::Unstated },
         receipt: api::document::consumer::receipt(request.stage, request.detail)?,
-        ranges: request.ranges.iter().map(|range| (range.first, range.last)).collect(),
+        ranges: ranges.collect(),
     };
+    drop(state);
     super::key_ring::check_may_acknowledge(call, &acknowledgement).await?;
     // An acknowledgement without ranges goes to the model unchanged, which refuses it.
     let enforced_up_to = match followed.filter(|_| !acknowledgement.ranges.is_empty()) {

@@ -43,6 +43,16 @@ pub fn build_snapshot(state: &State, subscription: &Subscription) -> v1::Snapsho
     v1::Snapshot { revision: state.revision(), versions: versions.collect() }
 }
 
+/// Revisions that a restore skips if it may have lost events, so that no revision is given to two of them.
+pub const REVISION_GAP: u64 = 1_000_000;
+
+/// Whether a range includes the revisions that a restore has skipped, and therefore stands for a snapshot. It then covers
+/// the earlier events too: their acknowledgements may have been lost, and the consumer would not repeat them.
+pub(super) fn spans_restore(state: &State, first: u64, last: u64) -> bool {
+    let oldest_event = state.events().values().next().map_or(u64::MAX, |event| event.revision);
+    state.timeline() > 0 && first > 0 && oldest_event.min(last).saturating_sub(first) > REVISION_GAP / 2
+}
+
 pub(super) fn is_in_key_ring(state: &State, version: &Version) -> bool {
     let credential = state.credentials().get(&version.credential).filter(|row| state.has_key_ring(row));
     credential.is_some_and(|row| state.key_ring(row).iter().any(|key| key.number == version.number))
