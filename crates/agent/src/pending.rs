@@ -21,6 +21,8 @@ pub struct PendingWork {
     pub invalid_versions: BTreeSet<u32>,
     /// The invalid versions that a revocation has ended, as opposed to an ordinary rotation.
     pub revoked_keys: BTreeSet<u32>,
+    /// The installed version, if it is newer than all in the last snapshot. It was revoked, or a restore has lost it.
+    pub unlisted_version: Option<u32>,
     /// The `credential-staged` events among `revisions`.
     pub staged_revisions: BTreeSet<u64>,
     /// Whether the key ring was read and installed after the last event.
@@ -85,6 +87,8 @@ impl PendingWork {
         let is_valid =
             |installed: &u32| versions().any(|entry| entry.version == *installed && entry.state != "held");
         self.invalid_versions = installed.into_iter().filter(|installed| !is_valid(installed)).collect();
+        self.unlisted_version =
+            installed.filter(|installed| versions().all(|entry| entry.version < *installed));
     }
 
     /// A snapshot does not say why a key has left the installed `ring`. The ring counts as revoked if a key is on hold,

@@ -81,7 +81,7 @@ async fn while_the_archive_is_down_rotations_wait_and_revocations_do_not() {
     site.node.run("rmdir archive; mv unmounted archive");
     assert!(site.node.run(&format!("{RESTORE} --ledger lost")).contains("node      lost"));
     site.start_restored().await;
-    site.node.assert_refused("revolve secret get shop", "unconfirmed restore");
+    site.node.assert_refused("revolve secret get shop", "may have a newer value");
     site.confirm();
     assert_eq!(site.key(), replacement);
     site.node.run_until_success(UP_TO_DATE).await;
@@ -90,17 +90,41 @@ async fn while_the_archive_is_down_rotations_wait_and_revocations_do_not() {
 }
 
 #[tokio::test]
-async fn the_number_of_a_replacement_that_the_archive_lacks_is_not_used_again() {
+async fn an_agent_keeps_a_replacement_that_the_archive_lacks_and_its_number_is_not_used_again() {
     let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
-    site.node.run_until_success(UP_TO_DATE).await;
+    site.node.run(
+        "revolve consumer register app --owner web --credential shop
+         revolve token issue app --role consumer --consumer app --out app.token
+         echo \"{state: $PWD/state, credentials: [{name: shop, grace: 100ms, files: [{path: $PWD/ring, format: json}]}]}\" >agent.yaml",
+    );
+    let _agent = site
+        .node
+        .spawn("agent", "env REVOLVE_TOKEN_FILE=app.token revolve agent --config agent.yaml 2>agent.log");
+    site.node.run_until_success(&format!("test -s ring && {UP_TO_DATE}")).await;
     site.node.run("mv archive unmounted");
     site.revoke().await;
+    site.node.run_until_success("jq -e '.version == 2' ring").await;
     site.lose_disk();
-    site.node.run(&format!("mv unmounted archive; {RESTORE}"));
+    site.node.run(&format!(": >agent.log; mv unmounted archive; {RESTORE}"));
     site.start_restored().await;
+    site.node.run_until_success("grep -qa 'failed to fetch the newest value' agent.log").await;
+    site.node.run("jq -e '.version == 2' ring");
     site.confirm();
     site.revoke().await;
-    site.node.run("revolve secret get shop -o json | jq -e '.version > 2'");
+    site.node.run_until_success("jq -e '.version > 2' ring").await;
+}
+
+#[tokio::test]
+async fn a_restore_from_a_backup_that_was_turned_off_must_be_accepted() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    site.server.take().unwrap().kill();
+    site.node.run("sed -i 's/backup_days = 14/backup_days = 0/' node-1.toml; ls archive/*/log >before");
+    site.start_restored().await;
+    site.node
+        .run_until_success("! ls archive/*/log | cmp - before && ! ls -A archive/*/log | grep -v '[.]log$'")
+        .await;
+    site.lose_disk();
+    site.node.assert_refused(RESTORE, "was turned off");
 }
 
 #[tokio::test]
@@ -118,11 +142,12 @@ async fn a_drill_finds_damage_and_a_restore_past_it_must_be_accepted() {
 }
 
 #[tokio::test]
-async fn an_emptied_archive_is_reported_and_filled_again() {
+async fn an_archive_without_its_log_is_reported_and_filled_again() {
     let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
     let key = site.key();
+    site.node.run_until_success(UP_TO_DATE).await;
     site.server.take().unwrap().kill();
-    site.node.run("rm -r archive/*/backups archive/*/log");
+    site.node.run("rm -r archive/*/log");
     site.start_restored().await;
     site.node.run_until_success("revolve finding list --kind history-lost | grep -q 'began again'").await;
     site.node.run_until_success("revolve cluster snapshot drill --config node-1.toml").await;

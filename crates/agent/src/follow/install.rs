@@ -137,7 +137,12 @@ impl<H: ValueSink> FeedFollower<H> {
                 ))
             }
             FetchResult::Failed(error) => {
-                if is_revoked && let Err(cause) = self.sink.withdraw(name).await {
+                // A restored cluster withholds its value, so that this one is kept. It may be the only copy.
+                let may_be_lost = installed.is_some() && installed == pending.unlisted_version;
+                if is_revoked
+                    && !may_be_lost
+                    && let Err(cause) = self.sink.withdraw(name).await
+                {
                     tracing::error!(credential = name, "failed to withdraw the revoked value: {cause}");
                 }
                 if needs_new_client(&error) {

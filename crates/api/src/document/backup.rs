@@ -24,7 +24,7 @@ document! {
 /// Returns `None` unless the continuous backup is turned on.
 #[must_use]
 pub fn continuous_backup(state: &State) -> Option<v1::ContinuousBackup> {
-    let progress = state.backup_progress()?;
+    let progress = state.backup_progress().filter(|_| !state.is_observing())?;
     let archived = progress.full.map(|_| progress.archived).unwrap_or_default();
     Some(v1::ContinuousBackup {
         cluster: state.cluster_name(),

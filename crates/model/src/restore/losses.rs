@@ -4,6 +4,7 @@ use super::ReplaySummary;
 use crate::{
     State,
     finding::Kind,
+    ledger::LoginCheck,
     name::{CredentialName, FindingId},
     process::{
         JobProcess as _,
@@ -84,41 +85,60 @@ impl State {
             Strategy::SingleUser { .. } | Strategy::AlternatingUsers { .. } => Some(principal) == user,
         };
         let replaced = self.versions_of(name).filter(|it| it.is_destroyed() && is_replaced(&it.principal));
-        for object in replaced.map(|it| version_object(name, it.number)).collect::<Vec<_>>() {
+        let replacement = (!issues_keys(credential)).then(|| replacement_object(name));
+        for object in
+            replaced.map(|it| version_object(name, it.number)).chain(replacement).collect::<Vec<_>>()
+        {
             self.close_finding(Kind::SecretLost, &object);
         }
     }
 
-    /// A replacement does not wait for the archive, so a target that issues keys may have one that the restore lacks.
-    pub(super) fn record_possible_replacements(&mut self) {
-        let Some(restore) = self.restoration.get(&0).filter(|restore| restore.is_from_archive) else {
-            return;
-        };
+    /// Ends the test logins of a restore. A replacement does not wait for the archive, so a value that is refused after a
+    /// restore from there may have a lost one. So may a target that issues keys, if a replacement had begun.
+    pub(super) fn conclude_restore_checks(&mut self) {
+        let restored_at = self.restoration.get(&0).filter(|restore| restore.is_from_archive).map(|it| it.at);
         let was_replacing = |rotation: &Rotation| {
-            rotation.started < restore.at
+            Some(rotation.started) < restored_at
                 && (rotation.is_urgent() || rotation.order == RotationOrder::RevokeFirst)
                 && rotation.order != RotationOrder::RevokeOnly
                 && !rotation.completed_stages.contains(RotationStage::Install)
         };
         let may_be_replaced = |credential: &&Credential| {
-            matches!(credential.strategy, Strategy::Overlapping { .. })
+            let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
+            restored_at.is_some()
                 && !self.has_key_ring(credential)
-                && (matches!(self.restore_check(credential), Some(Liveness::Refused | Liveness::Absent))
-                    || credential.rotation.and_then(|id| self.rotations.get(&id)).is_some_and(was_replacing))
+                && (self.is_current_refused(credential)
+                    && rotation.is_none_or(|it| !it.completed_stages.contains(RotationStage::Install))
+                    || issues_keys(credential) && rotation.is_some_and(was_replacing))
         };
-        for credential in self.credentials.values().filter(may_be_replaced).cloned().collect::<Vec<_>>() {
+        let replaced: Vec<Credential> = self.credentials.values().filter(may_be_replaced).cloned().collect();
+        let refused = replaced.iter().filter(|credential| self.is_current_refused(credential));
+        let refusals: Vec<_> =
+            refused.filter_map(|credential| self.current_login_check(credential)).cloned().collect();
+        self.clear_login_checks();
+        for check in refusals {
+            self.login_checks.put((check.credential.clone(), check.version), check);
+        }
+        for credential in replaced {
             let Credential { name, target, identity, .. } = &credential;
-            let text = format!(
-                "a replacement of `{name}` may have been lost in a restore. Remove any key at `{target}` that Revolve does not know"
-            );
+            let advice = if issues_keys(&credential) {
+                format!("Rotate the credential, and remove any key at `{target}` that Revolve does not know")
+            } else {
+                "Applications keep what they have until you rotate the credential".to_owned()
+            };
+            let text = format!("a replacement of `{name}` may have been lost in a restore. {advice}");
             let owners = self.owners_of(Some(identity));
-            self.record_finding(Kind::SecretLost, format!("credential/{name}/replacement"), text, owners);
+            self.record_finding(Kind::SecretLost, replacement_object(name), text, owners);
         }
     }
 
-    /// The result of a restored cluster's test login with the current version.
-    fn restore_check(&self, credential: &Credential) -> Option<Liveness> {
-        Some(self.login_checks.get(&(credential.name.clone(), credential.current?))?.found)
+    fn current_login_check(&self, credential: &Credential) -> Option<&LoginCheck> {
+        self.login_checks.get(&(credential.name.clone(), credential.current?))
+    }
+
+    fn is_current_refused(&self, credential: &Credential) -> bool {
+        self.current_login_check(credential)
+            .is_some_and(|it| matches!(it.found, Liveness::Refused | Liveness::Absent))
     }
 
     /// The number that follows a credential's last version. Applications must never see two values with one number.
@@ -151,14 +171,24 @@ impl State {
         let (restore, name) = (self.restoration.get(&0)?, &credential.name);
         let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
         let unconfirmed =
-            || format!("applications may have a newer value of `{name}` than the unconfirmed restore");
+            || format!("applications may have a newer value of `{name}` than the restored cluster");
         if !self.has_key_ring(credential) {
+            let is_refused = restore.is_from_archive && self.is_current_refused(credential);
+            if is_refused && self.recorded_finding(Kind::SecretLost, &replacement_object(name)).is_some() {
+                return Some(format!(
+                    "a restore lost the value that has replaced that of `{name}`: rotate the credential"
+                ));
+            }
+            if credential.current.is_none() {
+                let was_replacing =
+                    restore.is_from_archive && rotation.is_some_and(|it| it.started < restore.at);
+                return (was_replacing || self.is_observing() && restore.is_from_archive).then(unconfirmed);
+            }
             let is_being_replaced = !credential.strategy.has_overlap()
                 && rotation.is_some_and(|it| it.stage == RotationStage::Publish);
-            let is_doubtful = restore.is_from_archive
-                && credential.current.is_some()
-                && !matches!(self.restore_check(credential), Some(Liveness::Live | Liveness::Unknown));
-            return (self.is_observing() && (is_being_replaced || is_doubtful)).then(unconfirmed);
+            let is_unchecked = restore.is_from_archive && self.current_login_check(credential).is_none();
+            return (self.is_observing() && (is_being_replaced || is_refused || is_unchecked))
+                .then(unconfirmed);
         }
         if let Some(finding) = self.lost_data_key(credential) {
             return Some(format!(
@@ -174,6 +204,15 @@ impl State {
         (self.is_observing() && (may_lack_keys || credential.key_ring_policy().encrypts_data))
             .then(unconfirmed)
     }
+}
+
+/// Whether a new value leaves the others at the target as they are.
+const fn issues_keys(credential: &Credential) -> bool {
+    matches!(credential.strategy, Strategy::Overlapping { .. })
+}
+
+fn replacement_object(name: &CredentialName) -> String {
+    format!("version/{name}@lost")
 }
 
 fn version_object(name: &CredentialName, number: u32) -> String {

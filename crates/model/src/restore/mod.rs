@@ -170,8 +170,7 @@ impl Apply for ConfirmRestore {
         let now = state.now();
         let confirmed = Some((now, actor.to_owned(), self.reason.clone()));
         state.restoration.update(&0, |restore| restore.confirmed = confirmed);
-        state.record_possible_replacements();
-        state.clear_login_checks();
+        state.conclude_restore_checks();
         let missed: Vec<_> = state
             .schedules
             .values()

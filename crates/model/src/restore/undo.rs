@@ -27,6 +27,8 @@ use crate::{
 const DECIDES_ACCESS: &str = "it decides who has access";
 const PARTLY: &str = "it was put back without the access that has been changed since";
 const EARLIER_SECRET: &str = "it was put back with its earlier secret, which may have changed since";
+const MOVED_BACK: &str = "it has its earlier address and admin secret again: check the secret, and run `revolve target \
+    forget-old-servers` if the other address was a mistake";
 const LABELS_KEPT: &str = "it was put back without its labels, which may decide who has access";
 
 /// Each kind comes after those that it refers to.
@@ -149,7 +151,9 @@ impl State {
                 put.without_approver
                     .take_if(|policy| current.is_none_or(|it| it.without_approver.as_ref() != Some(policy)));
                 let kept = current.filter(|it| it.server_key() == old.server_key()).map(|it| &it.admin);
-                let remainder = (put != *old).then_some(PARTLY).or(earlier_secret(kept, old.admin.as_ref()));
+                let has_moved = current.is_some() && kept.is_none();
+                let remainder = has_moved.then_some(MOVED_BACK).or((put != *old).then_some(PARTLY));
+                let remainder = remainder.or(earlier_secret(kept, old.admin.as_ref()));
                 secret(kept, &old.admin, associated::target(&old.name))
                     .map(|admin| (Target { admin, ..put }.into(), remainder))
             }

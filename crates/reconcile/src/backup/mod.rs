@@ -63,7 +63,8 @@ pub trait BackupArchive: Send + Sync + 'static {
 pub enum BackupSetting {
     /// As the leader of a cluster that has it on, the node reports a failure instead of silently turning it off.
     Unset,
-    Off,
+    /// With the archive, if the node still has one.
+    Off(Option<Arc<dyn BackupArchive>>),
     On {
         archive: Arc<dyn BackupArchive>,
         window: Span,
@@ -79,7 +80,7 @@ pub async fn run(context: ReconcileContext, setting: BackupSetting, shutdown: Ca
                     LogWriter { context: &context, archive: &**archive, full_checked: None, reported: None };
                 tokio::join!(biased; writer.run(&shutdown), keep_up(&context, &**archive, *window));
             }
-            BackupSetting::Unset | BackupSetting::Off => follow_setting(&context, &setting).await,
+            BackupSetting::Unset | BackupSetting::Off(_) => follow_setting(&context, &setting).await,
         }
     };
     shutdown.run_until_cancelled(work).await;
@@ -95,12 +96,24 @@ async fn follow_setting(context: &ReconcileContext, setting: &BackupSetting) {
         context.runtime.sleep(POLL_INTERVAL).await;
         let state = context.consensus.local();
         let Some(progress) = state.backup_progress().filter(|_| changes.borrow().is_leader) else { continue };
-        if matches!(setting, BackupSetting::Off) {
+        if let BackupSetting::Off(archive) = setting {
             record(context, BackupStep::Stopped).await;
+            if let Some(archive) = archive.as_deref().filter(|_| progress.full.is_some())
+                && let Err(error) = store_end(archive, progress.archived.index).await
+            {
+                tracing::warn!(%error, "failed to record in the archive that the continuous backup has ended");
+            }
         } else if progress.problem.as_ref().is_none_or(|(_, recorded)| *recorded != reason) {
             record(context, BackupStep::Failed(reason.clone())).await;
         }
     }
+}
+
+/// Archives the command that has turned the backup off, so that a restore knows that the cluster ran on.
+async fn store_end(archive: &dyn BackupArchive, after: u64) -> Result<(), HistoryError> {
+    let CommittedLog { state, applied, commands } = archive.read_log(Some(after)).await?;
+    let commands = commands.ok_or(HistoryError::LogMissing { after })?;
+    archive.store_log(&state, (after, applied), commands).await.map(drop)
 }
 
 struct LogWriter<'a> {
@@ -220,7 +233,7 @@ fn is_own_report((_, command): &LoggedCommand) -> bool {
 }
 
 async fn keep_up(context: &ReconcileContext, archive: &dyn BackupArchive, window: Span) {
-    let (changes, mut delay) = (context.consensus.watch(), POLL_INTERVAL);
+    let (changes, mut delay, mut has_verified) = (context.consensus.watch(), POLL_INTERVAL, false);
     loop {
         context.runtime.sleep(delay).await;
         let state = context.consensus.local();
@@ -228,12 +241,16 @@ async fn keep_up(context: &ReconcileContext, archive: &dyn BackupArchive, window
         let Some(progress) = state.backup_progress().filter(|it| is_active && it.problem.is_none()) else {
             continue;
         };
+        // The archive may have changed while the node was down.
+        let progress =
+            &BackupProgress { verified: progress.verified.filter(|_| has_verified), ..progress.clone() };
         let step = match next_upkeep(archive, &state, progress, window, context.runtime.now()).await {
             Ok(None) => continue,
             Ok(Some(step)) => step,
             Err(error) if error.is_damage() => BackupStep::Damaged(error.to_string()),
             Err(error) => BackupStep::UpkeepFailed(error.to_string()),
         };
+        has_verified |= step == BackupStep::Verified;
         let has_failed = matches!(step, BackupStep::Damaged(_) | BackupStep::UpkeepFailed(_));
         delay = if has_failed { (delay * 2).min(MAX_UPKEEP_RETRY_DELAY) } else { POLL_INTERVAL };
         if !matches!(step, BackupStep::UpkeepFailed(_)) || progress.upkeep_problem.is_none() {

@@ -228,14 +228,13 @@ fn spawn_reconcilers(
         retention,
         shutdown.clone(),
     ));
-    let backup = match (node.config.history.backup_window(), node.archive.clone()) {
+    let archive = node.archive.clone().map(|archive| -> Arc<dyn reconcile::backup::BackupArchive> {
+        Arc::new(NodeArchive { cluster: node.cluster.clone(), archive, keys: Arc::clone(&node.keys) })
+    });
+    let backup = match (node.config.history.backup_window(), archive) {
         (None, _) => BackupSetting::Unset,
-        (Some(window), Some(archive)) if window.0 > 0 => {
-            let archive =
-                NodeArchive { cluster: node.cluster.clone(), archive, keys: Arc::clone(&node.keys) };
-            BackupSetting::On { archive: Arc::new(archive), window }
-        }
-        (Some(_), _) => BackupSetting::Off,
+        (Some(window), Some(archive)) if window.0 > 0 => BackupSetting::On { archive, window },
+        (Some(_), archive) => BackupSetting::Off(archive),
     };
     tasks.spawn(reconcile::backup::run(context.clone(), backup, shutdown.clone()));
     tasks.spawn(reconcile::login_checks::run(context.clone(), shutdown.clone()));

@@ -113,6 +113,8 @@ pub enum RestoreError {
     Archive(#[from] HistoryError),
     #[error("the archive can be replayed only up to {until}, although it has later files")]
     ArchiveGap { until: Time, source: HistoryError },
+    #[error("the continuous backup was turned off at {0}, and the cluster has run on without it")]
+    BackupTurnedOff(Time),
     #[error("this root key decrypts the backups of several clusters: {0}")]
     SeveralClusters(String),
     #[error("the data directory `{path}` cannot be read")]
@@ -227,6 +229,9 @@ fn restore_archive(plan: &RestorePlan<'_>, source: &ArchiveSource) -> Result<Res
     };
     let gap = match damage {
         Some(source) => Some(RestoreError::ArchiveGap { until, source }),
+        None if survivor.is_none() && state.backup_progress().is_none() => {
+            Some(RestoreError::BackupTurnedOff(until))
+        }
         None => find_gap(plan.ledgers, newest.as_ref().map_or(head, |newest| newest.last).sequence)?,
     };
     let report = replay_ledger(plan, &mut state, (until, backup), newest.as_ref(), gap)?;

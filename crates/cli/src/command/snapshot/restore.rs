@@ -72,6 +72,12 @@ pub struct DrillArgs {
 }
 
 pub(super) async fn restore(app: &App, args: RestoreSnapshotArgs) -> CommandResult {
+    if args.until.is_some_and(|until| until.0 > app::now().0) {
+        return Err(CommandError::usage(
+            "`--until` is in the future",
+            "name a moment before the change that you want to undo",
+        ));
+    }
     let config = NodeConfig::load(&args.config).context("failed to load the configuration")?;
     let node = NodeId(config.node);
     let peers = config.peer_addresses().context("failed to load the configuration")?;
@@ -162,7 +168,7 @@ pub(super) async fn drill(app: &App, args: &DrillArgs) -> CommandResult {
     let replay = replayed.map_err(|error| {
         CommandError::failed(
             format!("a restore would fail: {error}"),
-            "see `revolve status` and `revolve help restore`",
+            "check this host's archive and root key; if the archive is damaged, restart the leader, which then verifies it and begins a new backup",
         )
     })?;
     app.output.print_view(&RestoreDrill {
@@ -208,6 +214,12 @@ pub(super) fn restore_error(error: &RestoreError) -> CommandError {
         }
         RestoreError::ArchiveGap { .. } => {
             "put back the file from a copy, or add `--ledger` with an old node's data directory; if there is none, use `--accept-loss --reason …`"
+        }
+        RestoreError::BackupTurnedOff(_) => {
+            "restore a newer backup file, or add `--ledger` with an old node's data directory; if there is none, use `--accept-loss --reason …`"
+        }
+        RestoreError::Archive(HistoryError::NoBackup { qualifier, .. }) if !qualifier.is_empty() => {
+            "choose a later time: `--until` reaches back `history.backup_days`, and not beyond the last restore"
         }
         RestoreError::Archive(HistoryError::OtherRootKey { .. }) => {
             "use the cluster's root.key, and put a former key beside it as root.key.ID"

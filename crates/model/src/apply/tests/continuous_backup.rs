@@ -90,7 +90,10 @@ fn a_login_that_the_target_refuses_after_a_restore_from_the_archive_may_have_bee
         assert_eq!(is_withheld(&machine), is_lost);
         machine.ok(ConfirmRestore { reason: "checked".into() });
         assert_eq!(finding_objects(&machine, Kind::SecretLost).len(), usize::from(is_lost));
-        assert_eq!(machine.state.next_version(&name("orders-db")), 102);
+        assert_eq!(is_withheld(&machine), is_lost);
+        assert_eq!(machine.state.refused_logins().count(), usize::from(is_lost));
+        rotate(&mut machine);
+        assert_eq!((machine.credential().current, is_withheld(&machine)), (Some(102), false));
     }
 }
 

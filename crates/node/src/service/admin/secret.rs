@@ -166,12 +166,12 @@ pub(crate) fn find_readable_credential<'a>(
 fn readable_version<'a>(state: &'a State, credential: &Credential) -> Result<&'a Version, CallError> {
     let name = &credential.name;
     let refuse = |message: String| Err(CallError::refused(Code::NoSecret, message));
-    let Some(number) = credential.current else {
-        return refuse(format!("credential `{name}` has no active version"));
-    };
     if let Some(reason) = state.reason_to_withhold(credential) {
         return Err(CallError::Withheld(reason));
     }
+    let Some(number) = credential.current else {
+        return refuse(format!("credential `{name}` has no active version"));
+    };
     if state.is_held(name, number) {
         return refuse(format!("version {number} of `{name}` is on hold"));
     }
