@@ -127,16 +127,12 @@ impl State {
     fn put_back(&self, kind: ResourceKind, name: &str, params: &UndoParams<'_>) -> Option<Undo> {
         let earlier = params.earlier;
         // A secret stays as it is while its resource still has the same address.
-        let secret = |current: Option<&Option<Ciphertext>>, old: &Option<Ciphertext>, place: Vec<u8>| match (
-            current, old,
-        ) {
-            (Some(Some(current)), _) => Ok(Some(current.clone())),
-            (_, Some(sealed)) => (params.reseal)(
-                self,
-                ResealRequest { source: earlier, sealed, from: place.clone(), to: place },
-            )
-            .map(Some),
-            (_, None) => Ok(None),
+        let secret = |current: Option<&Option<Ciphertext>>, old: &Option<Ciphertext>, place: Vec<u8>| {
+            let request = |sealed| ResealRequest { source: earlier, sealed, from: place.clone(), to: place };
+            match current {
+                Some(Some(current)) => Ok(Some(current.clone())),
+                Some(None) | None => old.as_ref().map(|old| (params.reseal)(self, request(old))).transpose(),
+            }
         };
         Some(match kind {
             ResourceKind::Identity => {
