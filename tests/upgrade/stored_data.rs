@@ -39,8 +39,12 @@ pub async fn check_restore(release: &Release) {
     // The audit records written after the backup were lost with the nodes.
     let audit = expected.get_mut("audit list").unwrap().as_array_mut().unwrap();
     audit.truncate(audit.iter().position(|record| record["object"] == "token/leaked").unwrap());
+    // A key that encrypts data is served only after the confirmation, because applications may have a newer one.
+    let data_keys: Outputs = expected.remove_entry("secret get card-data").into_iter().collect();
     assert_state(cluster.cli(), &expected).await;
     assert_leaks_are_recognized(&cluster, &expected).await;
+    cluster.cli().run("cluster snapshot confirm --reason checked --yes").await;
+    assert_state(cluster.cli(), &data_keys).await;
     cluster.wait_until_states_match().await;
 }
 
