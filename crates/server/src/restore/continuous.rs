@@ -88,7 +88,7 @@ pub struct ArchiveSource {
     pub until: Option<Time>,
 }
 
-pub(super) struct Rebuilt {
+pub(super) struct RebuiltState {
     pub(super) replay: Replay,
     /// Why later entries of the archive could not be used.
     pub(super) damage: Option<HistoryError>,
@@ -103,7 +103,7 @@ pub(super) struct EarlierMoment {
 }
 
 impl ArchiveSource {
-    pub(super) fn rebuild(&self, directories: &[PathBuf]) -> Result<Rebuilt, RestoreError> {
+    pub(super) fn rebuild(&self, directories: &[PathBuf]) -> Result<RebuiltState, RestoreError> {
         let listing = self.access.list(self.cluster.clone())?;
         let mut replay = listing.begin(Time::MAX)?;
         let mut damage = listing.advance(&mut replay, None, |_| {})?;
@@ -122,7 +122,7 @@ impl ArchiveSource {
             }
         }
         let earlier = self.until.map(|until| rebuild_earlier(&listing, until)).transpose()?;
-        Ok(Rebuilt { replay, damage, survivor, earlier })
+        Ok(RebuiltState { replay, damage, survivor, earlier })
     }
 }
 

@@ -213,7 +213,7 @@ fn restore_file(plan: &RestorePlan<'_>, path: &Path, root: &RootKey) -> Result<R
 }
 
 fn restore_archive(plan: &RestorePlan<'_>, source: &ArchiveSource) -> Result<RestoreReport, RestoreError> {
-    let continuous::Rebuilt { replay, damage, survivor, earlier } = source.rebuild(plan.ledgers)?;
+    let continuous::RebuiltState { replay, damage, survivor, earlier } = source.rebuild(plan.ledgers)?;
     let archive::backup::Replay { mut state, index, backup, audit, ledger, .. } = replay;
     let roots = &source.access.roots;
     roots.first().map_or(Err(RestoreError::DataKey), |root| check_data_key(&state, root))?;
