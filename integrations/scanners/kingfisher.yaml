@@ -3,7 +3,7 @@
 rules:
   - id: revolve.value
     name: A password or key that Revolve generated
-    pattern: '\b(rv1s_?[A-Za-z0-9]{27,252})\b'
+    pattern: '(rv1s_?[A-Za-z0-9]{27,252})\b'
     confidence: high
   - id: revolve.token
     name: A Revolve API token

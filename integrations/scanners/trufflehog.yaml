@@ -4,7 +4,7 @@ detectors:
   - name: revolve-value
     keywords: [rv1s]
     regex:
-      value: '\b(rv1s_?[A-Za-z0-9]{27,252})\b'
+      value: '(rv1s_?[A-Za-z0-9]{27,252})\b'
   - name: revolve-token
     keywords: [rvlt_]
     regex:

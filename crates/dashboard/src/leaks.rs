@@ -148,6 +148,8 @@ fn render_secret(secret: &v1::LeakedSecret) -> Markup {
         span { @match secret.kind.as_str() {
             "version" => { (resource_link(Kind::Credential, &secret.name)) ", version " (secret.version) },
             kind @ ("lease" | "grant") => (link(&format!("/ui/{kind}s/{}", secret.name), &secret.name)),
+            "access" => { "access secret of " (object_link(&secret.name)) },
+            "cluster-key" => (secret.name),
             kind => { (kind) " " (secret.name) },
         } }
     }
@@ -159,7 +161,10 @@ fn render_status(secret: &v1::LeakedSecret) -> Markup {
         "refused" => (Tone::Good, "refused"),
         other => (Tone::Warn, other),
     };
-    html! { span { (badge(tone, text)) " " small { (render_message(&secret.status_detail)) } } }
+    html! { span { (badge(tone, text)) " " small {
+        (render_message(&secret.status_detail))
+        @if !secret.next_step.is_empty() { "; " (render_message(&secret.next_step)) }
+    } } }
 }
 
 fn render_objects(objects: &[String]) -> Markup {

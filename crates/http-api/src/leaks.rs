@@ -19,12 +19,12 @@ use axum::{
     routing::{get, post},
 };
 use github_keys::GitHubKeys;
-use leak::Report;
+use leak::{MAX_FINDINGS, Report, ReportError};
 pub use limits::REPORT_BODIES;
 use limits::ReportRate;
 pub use lookup::{CheckedReport, LeakLookup, MatchedValue};
 use node::{auth::permission::Action, service::context::ServiceContext};
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 
 use crate::{problem::ProblemResponse, response::json_response};
@@ -74,11 +74,12 @@ impl LeakEndpoints {
         body: Bytes,
     ) -> Result<StatusCode, ProblemResponse> {
         let lookup = LeakLookup::new(&self.context, head);
-        let checked = lookup.check(REASON.to_owned(), move || parse_tokens(&body)).await?;
-        for warning in &checked.warnings {
-            tracing::warn!(source, warning, "a leak report was not checked completely");
+        let checked = lookup.check(REASON.to_owned(), move |report| add_tokens(report, &body)).await?;
+        let checked = CheckedReport { source, ..checked };
+        let leaks = lookup.report(&checked, "").await?;
+        for warning in checked.warnings.iter().cloned().chain(checked.unreported(&leaks)) {
+            tracing::warn!(source, warning, "a leak report was not handled completely");
         }
-        lookup.report(&CheckedReport { source, ..checked }, "").await?;
         Ok(StatusCode::NO_CONTENT)
     }
 }
@@ -100,13 +101,21 @@ async fn receive_report(
         })?;
     let body = REPORT_BODIES.read(body).await?;
     let lookup = LeakLookup::new(&endpoints.context, &head);
-    let parse = move || Ok(Report::parse(name.as_deref().unwrap_or("request"), &body)?);
-    let checked = lookup.check(REASON.to_owned(), parse).await?;
-    let leaks: Vec<_> = lookup.report(&checked, "").await?.iter().map(Leak::from).collect();
-    Ok(json_response(StatusCode::OK, &json!({ "leaks": leaks, "warnings": checked.warnings })))
+    let read = move |report: &mut Report| Ok(report.add_input(name.as_deref().unwrap_or("request"), &body)?);
+    let checked = lookup.check(REASON.to_owned(), read).await?;
+    let leaks = lookup.report(&checked, "").await?;
+    let warnings: Vec<_> = checked.warnings.iter().cloned().chain(checked.unreported(&leaks)).collect();
+    let result = json!({
+        "leaks": leaks.iter().map(Leak::from).collect::<Vec<_>>(),
+        "complete": warnings.is_empty(),
+        "warnings": warnings,
+        "scoped": checked.is_scoped,
+        "searched": checked.searched,
+    });
+    Ok(json_response(StatusCode::OK, &result))
 }
 
-fn parse_tokens(body: &[u8]) -> Result<Report, ProblemResponse> {
+fn add_tokens(report: &mut Report, body: &[u8]) -> Result<(), ProblemResponse> {
     #[derive(Deserialize)]
     struct FoundToken {
         /// Required, but GitLab sends `null` for a finding without an extract.
@@ -114,6 +123,10 @@ fn parse_tokens(body: &[u8]) -> Result<Report, ProblemResponse> {
         token: Option<String>,
         #[serde(alias = "url")]
         location: Option<String>,
+    }
+    // Counting needs no memory, whereas each parsed token needs more than its text.
+    if serde_json::from_slice::<Vec<IgnoredAny>>(body).is_ok_and(|tokens| tokens.len() > MAX_FINDINGS) {
+        return Err(ReportError::TooManyFindings.into());
     }
     let tokens: Vec<FoundToken> = serde_json::from_slice(body).map_err(|error| {
         let position = format!("line {}, column {}", error.line(), error.column());
@@ -124,5 +137,5 @@ fn parse_tokens(body: &[u8]) -> Result<Report, ProblemResponse> {
     let values = tokens.iter().map(|found| {
         (found.token.as_deref().unwrap_or_default(), found.location.as_deref().unwrap_or_default())
     });
-    Ok(Report::from_values(values)?)
+    Ok(report.add_values(values)?)
 }

@@ -1,21 +1,39 @@
-//! Fuzz entry point for reports and text.
+//! Fuzz entry point for reports, text and all decoders.
 
-use crate::{Report, digest, token_digest};
+use crate::{KnownValues, Report, ValueShape, digest, key_digest, token_digest};
 
-/// Checks that any input is either refused, or gives candidates whose locations are safe to store.
+const PLANTED: &str = "k8Zq;T7m $w2\"é";
+
+/// Checks that any input is either refused, or gives candidates whose locations are safe to store. A value on a line
+/// after any text is found, or the result has a warning.
 ///
 /// # Panics
 ///
 /// If one of these checks fails.
 pub fn report(data: &[u8]) {
-    let Ok(report) = Report::parse("input", data) else { return };
-    let scrubber = report.scrubber(0..report.digests().len());
-    for (index, expected) in report.digests().iter().enumerate() {
-        let (value, location) = (report.value(index), scrubber.location(index));
-        assert!(digest(value) == *expected || token_digest(value) == Some(*expected));
-        assert!(report.findings_of(index).iter().all(|finding| *finding < report.finding_count()));
-        assert!(location.len() <= 200 && !location.contains(char::is_control));
-        let is_token = value.len() >= 8 && value.chars().all(char::is_alphanumeric);
-        assert!(!(is_token && location.contains(value)));
+    let shapes = [PLANTED, "hunter2", "0123456789abcdef"].map(ValueShape::of).into();
+    let known = KnownValues { shapes, ..KnownValues::default() };
+    let mut report = Report::new(&known);
+    if report.add_input("input", data).is_ok() {
+        let scrubber = report.scrubber(0..report.digests().len());
+        for (index, expected) in report.digests().iter().enumerate().take(100) {
+            let (value, location) = (report.value(index), scrubber.location(index));
+            assert!(
+                [Some(digest(value)), token_digest(value), Some(key_digest(value))]
+                    .contains(&Some(*expected))
+            );
+            assert!(report.findings_of(index).iter().all(|finding| *finding < report.finding_count()));
+            assert!(location.len() <= 200 && !location.contains(char::is_control));
+            let is_token = value.len() >= 8 && value.chars().all(char::is_alphanumeric);
+            assert!(!(is_token && location.contains(value)));
+        }
     }
+    let text = format!(
+        "log: {}\nx={}\n",
+        String::from_utf8_lossy(data).replace('\0', " "),
+        PLANTED.escape_default()
+    );
+    let mut report = Report::new(&known);
+    assert_eq!(report.add_input("input", text.as_bytes()), Ok(()));
+    assert!(report.digests().contains(&digest(PLANTED)) || !report.scrubber([]).warnings().is_empty());
 }

@@ -1,22 +1,38 @@
 //! Finds the values that may be secrets in text and in the reports of secret scanners.
 //!
-//! The crate does not know which values are secrets. It lists every *candidate*: each piece of the input that could be
-//! one, also after decoding. The cluster then looks up their digests. The crate does no I/O, and takes linear time.
+//! The crate never sees the cluster's values, only their shapes. It decodes the input, and lists as a *candidate* each
+//! piece that has a generated value's checksum, a private key's structure or one of those shapes. The cluster then looks
+//! up their digests. What cannot be read becomes a warning. The crate does no I/O, and takes linear time.
 
+mod base64_runs;
 mod candidates;
+mod coverage;
 mod decode;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod gap;
+mod guess;
+mod masked;
+mod private_key;
 mod report;
 mod scanner;
 mod scrub;
+mod search;
+mod shape;
 #[cfg(test)]
 mod tests;
+mod unescape;
+
+use std::ops::ControlFlow;
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+pub use coverage::LookupCoverage;
+use decode::{Decoded, Decoder, WorkBudget};
 pub use report::Report;
 pub use scrub::{Locations, Scrubber};
 use sha2::{Digest as _, Sha256};
+pub use shape::{MIN_SHAPE_BYTES, ValueShape};
+use zeroize::Zeroizing;
 
 /// Most bytes in all inputs of a report together.
 pub const MAX_INPUT_BYTES: usize = 256 << 20;
@@ -25,12 +41,25 @@ pub const MAX_FINDINGS: usize = 200_000;
 /// Most distinct candidates in one report.
 pub const MAX_CANDIDATES: usize = 1_000_000;
 
+/// Starts the digest of a private key, which the cluster has to look up in another way.
+const KEY_DIGEST_MARKER: &[u8] = b"privkey\0";
+
+/// What to search for, besides generated values, tokens and private keys.
+#[derive(Clone, Debug, Default)]
+pub struct KnownValues {
+    pub shapes: Vec<ValueShape>,
+    /// Whether a value that may work has no known shape.
+    pub has_unknown_shapes: bool,
+    /// Recognizes the keys of other systems.
+    pub is_foreign_key: Option<fn(&str) -> bool>,
+}
+
 /// Why an input cannot be checked. No message quotes the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReportError {
     #[error("the input is empty")]
     Empty,
-    #[error("the input is compressed")]
+    #[error("the input is a compressed archive or a key store")]
     Compressed,
     #[error("the report is cut off at line {line}")]
     Truncated { line: usize },
@@ -42,14 +71,12 @@ pub enum ReportError {
     TooManyBytes,
     #[error("the report has more than the limit of {MAX_FINDINGS} findings")]
     TooManyFindings,
-    #[error("the input has too many different strings to look up (the limit is {MAX_CANDIDATES})")]
-    TooManyCandidates,
 }
 
 impl ReportError {
     #[must_use]
     pub const fn is_too_large(&self) -> bool {
-        matches!(self, Self::TooManyBytes | Self::TooManyFindings | Self::TooManyCandidates)
+        matches!(self, Self::TooManyBytes | Self::TooManyFindings)
     }
 
     /// What the user can do about it.
@@ -62,9 +89,7 @@ impl ReportError {
                 "run the scanner again, and keep its log messages out of the report"
             }
             Self::Redacted => "run the scanner without --redact, or check the file that holds the value",
-            Self::TooManyBytes | Self::TooManyFindings | Self::TooManyCandidates => {
-                "split it, and check each part separately"
-            }
+            Self::TooManyBytes | Self::TooManyFindings => "split it, and check each part separately",
         }
     }
 }
@@ -79,5 +104,34 @@ pub fn digest(value: &str) -> [u8; 32] {
 fn token_digest(secret: &str) -> Option<[u8; 32]> {
     const ENCODED_BYTES: usize = 43;
     let bytes = (secret.len() == ENCODED_BYTES).then(|| URL_SAFE_NO_PAD.decode(secret).ok())??;
-    Some(Sha256::digest(&*zeroize::Zeroizing::new(bytes)).into())
+    Some(Sha256::digest(&*Zeroizing::new(bytes)).into())
+}
+
+/// Returns the digests of the private keys in a value. They are the same in every format of a key.
+#[must_use]
+pub fn private_key_digests(value: &str) -> Vec<[u8; 32]> {
+    let mut digests = Vec::new();
+    let mut visit = |decoded: Decoded<'_>| {
+        if let Decoded::PrivateKey(number, _) = decoded {
+            digests.push(key_digest(&Zeroizing::new(hex::encode(number))));
+        }
+        ControlFlow::Continue(())
+    };
+    // The budget covers far more than a key, so the keys that were found before it ended are all there are.
+    let _ = Decoder::for_short_text(&WorkBudget::for_input(value.len()), &mut visit).run(value);
+    digests.sort_unstable();
+    digests.dedup();
+    digests
+}
+
+#[must_use]
+pub fn is_private_key_digest(digest: &[u8; 32]) -> bool {
+    digest.starts_with(KEY_DIGEST_MARKER)
+}
+
+/// Formats differ in whether they keep the leading zeros of a number.
+fn key_digest(hex_number: &str) -> [u8; 32] {
+    let mut digest = digest(hex_number.trim_start_matches('0'));
+    digest[..KEY_DIGEST_MARKER.len()].copy_from_slice(KEY_DIGEST_MARKER);
+    digest
 }

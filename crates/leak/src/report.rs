@@ -1,67 +1,31 @@
 //! Collects the candidates of one or more inputs, with the places where they were found.
 
 use std::{
-    collections::{BTreeSet, HashMap, hash_map::Entry},
+    collections::{BTreeMap, BTreeSet},
     fmt,
 };
 
 use crate::{
-    MAX_CANDIDATES, MAX_FINDINGS, MAX_INPUT_BYTES, ReportError, Scrubber,
-    candidates::{MIN_EMBEDDED_BYTES, WorkBudget, find_candidates},
-    decode::{self, SecretText},
-    digest,
+    KnownValues, MAX_FINDINGS, MAX_INPUT_BYTES, MIN_SHAPE_BYTES, ReportError, Scrubber,
+    candidates::{CandidateKind, MAX_LOCATIONS, Place},
+    decode::{self, WorkBudget},
+    gap::SearchGap,
+    guess::MIN_EMBEDDED_BYTES,
+    masked::{self, is_masked, is_placeholder},
+    private_key, private_key_digests,
     scanner::{self, ReportFormat, ScannerFinding},
-    token_digest,
+    search::ValueSearch,
+    unescape::{self, SecretText},
 };
 
-/// How many locations are listed for one secret.
-const MAX_LOCATIONS: usize = 20;
-
 /// The candidates of some inputs. Methods that take an `index` expect a position in [`Self::digests`], and panic otherwise.
-#[derive(Default)]
 pub struct Report {
-    digests: Vec<[u8; 32]>,
-    candidates: Vec<Candidate>,
-    index_by_digest: HashMap<[u8; 32], usize>,
+    search: ValueSearch,
     findings: Vec<Finding>,
     text_names: Vec<SecretText>,
     format: Option<ReportFormat>,
-    redacted_count: usize,
-    is_truncated: bool,
+    has_short_values: bool,
     input_bytes: usize,
-    candidate_bytes: usize,
-}
-
-struct Candidate {
-    value: SecretText,
-    first_seen: Place,
-    last_seen: Place,
-    /// The places after the first. Beyond [`MAX_LOCATIONS`], they are only counted.
-    repeats: Vec<Place>,
-    unlisted_count: usize,
-    findings: Vec<usize>,
-}
-
-impl Candidate {
-    /// Returns whether the place is new.
-    fn add_place(&mut self, place: Place) -> bool {
-        if place == self.last_seen || place == self.first_seen || self.repeats.contains(&place) {
-            return false;
-        }
-        self.last_seen = place;
-        if self.repeats.len() + 1 < MAX_LOCATIONS {
-            self.repeats.push(place);
-        } else {
-            self.unlisted_count += 1;
-        }
-        true
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Place {
-    Finding(usize),
-    Text { input: usize, line: usize },
 }
 
 struct Finding {
@@ -71,48 +35,72 @@ struct Finding {
 }
 
 impl Report {
-    /// Reads a value, any text, or a scanner's report. `name` is used in the locations of plain text.
-    pub fn parse(name: &str, bytes: &[u8]) -> Result<Self, ReportError> {
-        let mut report = Self::default();
-        report.add_input(name, bytes)?;
-        Ok(report)
+    #[must_use]
+    pub fn new(known: &KnownValues) -> Self {
+        Self {
+            search: ValueSearch::new(known),
+            findings: Vec::new(),
+            text_names: Vec::new(),
+            format: None,
+            has_short_values: known.shapes.iter().any(|shape| (shape.length as usize) < MIN_SHAPE_BYTES),
+            input_bytes: 0,
+        }
     }
 
-    /// Builds a report with one finding for each pair of a value and its location.
-    pub fn from_values<'a>(
+    /// Adds one finding for each pair of a value and its location.
+    pub fn add_values<'a>(
+        &mut self,
         values: impl IntoIterator<Item = (&'a str, &'a str)>,
-    ) -> Result<Self, ReportError> {
+    ) -> Result<(), ReportError> {
         let values: Vec<_> = values.into_iter().take(MAX_FINDINGS + 1).collect();
-        let mut report = Self::default();
-        let mut budget = report.admit(values.iter().map(|(value, _)| value.len()).sum())?;
+        let bytes = values.iter().map(|(value, _)| value.len()).sum();
+        self.admit(bytes)?;
         let findings = values.iter().map(|(value, location)| ScannerFinding::new(value, location));
-        report.add_findings(findings.collect(), &mut budget)?;
-        Ok(report)
+        self.add_findings(findings.collect(), &WorkBudget::for_input(bytes))
     }
 
-    /// Adds another input, which may have another format.
+    /// Reads a value, any text, or a scanner's report. `name` is used in the locations of plain text.
     pub fn add_input(&mut self, name: &str, bytes: &[u8]) -> Result<(), ReportError> {
-        let mut budget = self.admit(bytes.len())?;
-        if decode::is_compressed(bytes) {
+        self.add_input_with_progress(name, bytes, &mut |_| {})
+    }
+
+    /// `progress` receives the percentage of a text that has been searched.
+    pub fn add_input_with_progress(
+        &mut self,
+        name: &str,
+        bytes: &[u8],
+        progress: &mut dyn FnMut(usize),
+    ) -> Result<(), ReportError> {
+        self.admit(bytes.len())?;
+        self.text_names.push(name.to_owned().into());
+        let unpacked =
+            decode::is_gzip(bytes).then(|| decode::gunzip(bytes, &mut self.search.expansion_bytes));
+        let (bytes, gap) = unpacked.as_ref().map_or((bytes, None), |(bytes, gap)| (bytes, *gap));
+        if let Some(gap) = gap {
+            self.search.candidates.add_gap(gap, self.line_of_last_input(1));
+        }
+        if decode::is_archive(bytes) || bytes.starts_with(b"\x1f\x8b") || (gap.is_some() && bytes.is_empty())
+        {
             return Err(ReportError::Compressed);
         }
-        let text = decode::file_text(bytes);
-        let text = text.trim_start_matches('\u{feff}');
-        if text.trim().is_empty() {
-            return Err(ReportError::Empty);
-        }
-        self.text_names.push(name.to_owned().into());
-        let Some(format) = ReportFormat::detect(text) else { return self.add_text(text, &mut budget) };
-        self.format.get_or_insert(format);
-        let report = scanner::read_report(text.trim_end())?;
-        self.add_findings(report.findings, &mut budget)?;
-        report.other_documents.iter().try_for_each(|document| self.add_text(document, &mut budget))
+        unescape::with_file_text(bytes, |text| {
+            if let Some((gap, position)) = decode::binary_gap(text) {
+                let place = self.line_of_last_input(1);
+                let mut keys = private_key::binary_keys(bytes).peekable();
+                // A key in DER is the one binary file that is read whole.
+                if keys.peek().is_none() || der_length(bytes) != Some(bytes.len()) {
+                    self.add_text_gap(gap, text, position);
+                }
+                keys.for_each(|(_, number)| self.search.add_private_key(number, place));
+            }
+            self.add_document(text, progress)
+        })
     }
 
     /// The digests of the distinct candidates.
     #[must_use]
     pub fn digests(&self) -> &[[u8; 32]] {
-        &self.digests
+        &self.search.candidates.digests
     }
 
     /// The format of the first scanner's report, or `text`.
@@ -130,13 +118,13 @@ impl Report {
     /// The positions of the findings that contain a candidate.
     #[must_use]
     pub fn findings_of(&self, index: usize) -> &[usize] {
-        &self.candidates[index].findings
+        &self.search.candidates.entries[index].findings
     }
 
     /// Exposes a candidate.
     #[must_use]
     pub fn value(&self, index: usize) -> &str {
-        &self.candidates[index].value
+        &self.search.candidates.entries[index].value
     }
 
     /// The time of the earliest commit that contains a candidate.
@@ -145,35 +133,79 @@ impl Report {
         self.earliest_finding(index)?.leaked_at_ms
     }
 
-    /// Explains why a part of the input could not be checked. With a warning, "no match" is not an all-clear.
+    /// The candidates that are words of the input, and not pieces that were cut to a shape or numbers of keys.
+    pub fn whole_values(&self) -> impl Iterator<Item = (usize, &str)> {
+        let entries = self.search.candidates.entries.iter().enumerate();
+        entries.filter(|(_, entry)| entry.is_whole).map(|(index, entry)| (index, entry.value.as_str()))
+    }
+
+    /// Says how much was searched, and within which limits. It completes "searched".
     #[must_use]
-    pub fn warning(&self) -> Option<String> {
-        match self.redacted_count {
-            0 => self.is_truncated.then(|| "the input is JSON that is cut off".to_owned()),
-            1 => Some("1 value in the input is redacted or shortened, and cannot be checked".to_owned()),
-            count => {
-                Some(format!("{count} values in the input are redacted or shortened, and cannot be checked"))
-            }
+    pub fn describe_search(&self) -> String {
+        let mut text = match self.input_bytes {
+            bytes @ ..0x1000 => format!("{bytes} bytes"),
+            bytes @ ..0x40_0000 => format!("{} KiB", bytes >> 10),
+            bytes => format!("{} MiB", bytes >> 20),
+        };
+        if self.format.is_some() {
+            text = format!("the findings in {text}");
         }
+        if !self.search.candidates.has_room_for(CandidateKind::Speculative) {
+            text += "; at this size, a value without Revolve's prefix is not found in the middle of a word";
+        }
+        if !self.search.candidates.has_room_for(CandidateKind::Guessed) {
+            text += "; values that no longer work may be missed";
+        }
+        if self.has_short_values {
+            text +=
+                &format!("; the cluster's values of fewer than {MIN_SHAPE_BYTES} bytes are found only alone");
+        }
+        text
     }
 
     /// Returns a scrubber for the `matched` candidates, and for all values that a scanner reported.
     pub fn scrubber(&self, matched: impl IntoIterator<Item = usize>) -> Scrubber<'_> {
+        let matched: Vec<_> = matched.into_iter().collect();
         let reported = self.findings.iter().flat_map(|finding| &finding.values).map(|value| value.trim());
         let reported = reported.filter(|value| value.len() >= MIN_EMBEDDED_BYTES);
-        Scrubber::new(self, reported.chain(matched.into_iter().map(|index| self.value(index))).collect())
+        let values = reported.chain(matched.iter().map(|index| self.value(*index))).collect();
+        Scrubber::new(self, matched, values)
+    }
+
+    /// The parts of the input that were not searched, each with its first location and whether it has more.
+    pub(crate) fn raw_gaps(&self, matched: &[usize]) -> Vec<(SearchGap, SecretText, bool)> {
+        let (search, mut gaps) = (&self.search, BTreeMap::<_, BTreeSet<_>>::new());
+        // A key that is erased in the cluster still matches by the text of its PEM block.
+        let blocks =
+            matched.iter().map(|index| self.value(*index)).filter(|value| value.contains("PRIVATE KEY"));
+        let known: BTreeSet<_> = blocks
+            .flat_map(private_key_digests)
+            .chain(matched.iter().map(|index| self.digests()[*index]))
+            .collect();
+        let unmatched = search.private_keys.iter().filter(|index| !known.contains(&self.digests()[**index]));
+        let unmatched =
+            unmatched.map(|index| (SearchGap::UnmatchedKey, search.candidates.entries[*index].first_seen));
+        let recorded =
+            search.candidates.gaps.iter().flat_map(|(gap, places)| places.iter().map(|place| (*gap, *place)));
+        for (gap, place) in recorded.chain(search.late_gaps()).chain(unmatched) {
+            gaps.entry(gap).or_default().insert(place);
+        }
+        let first_of = |(gap, places): (_, BTreeSet<_>)| {
+            Some((gap, self.describe_place(*places.first()?), places.len() > 1))
+        };
+        gaps.into_iter().filter_map(first_of).collect()
     }
 
     /// Where a candidate first appeared. The text may contain the value.
     pub(crate) fn raw_location(&self, index: usize) -> SecretText {
         let earliest = self.earliest_finding(index).map(|finding| finding.location.clone());
-        earliest.unwrap_or_else(|| self.describe_place(self.candidates[index].first_seen))
+        earliest.unwrap_or_else(|| self.describe_place(self.search.candidates.entries[index].first_seen))
     }
 
     /// Where any of the candidates appear, and how many more places there are. The texts may contain a value.
     pub(crate) fn raw_locations(&self, indexes: &[usize]) -> (Vec<SecretText>, usize) {
         let (mut places, mut total) = (BTreeSet::new(), 0);
-        for candidate in indexes.iter().map(|index| &self.candidates[*index]) {
+        for candidate in indexes.iter().map(|index| &self.search.candidates.entries[*index]) {
             places.insert(candidate.first_seen);
             places.extend(candidate.repeats.iter().copied());
             // The forms of one secret usually share their lines, so their counts are not added.
@@ -195,33 +227,55 @@ impl Report {
         findings.filter(|finding| finding.leaked_at_ms.is_some()).min_by_key(|finding| finding.leaked_at_ms)
     }
 
-    const fn admit(&mut self, bytes: usize) -> Result<WorkBudget, ReportError> {
+    const fn admit(&mut self, bytes: usize) -> Result<(), ReportError> {
         self.input_bytes += bytes;
-        if self.input_bytes > MAX_INPUT_BYTES {
-            return Err(ReportError::TooManyBytes);
-        }
-        Ok(WorkBudget::for_input(bytes))
+        if self.input_bytes > MAX_INPUT_BYTES { Err(ReportError::TooManyBytes) } else { Ok(()) }
     }
 
-    fn add_text(&mut self, text: &str, budget: &mut WorkBudget) -> Result<(), ReportError> {
+    fn line_of_last_input(&self, line: usize) -> Place {
+        Place::Text { input: self.text_names.len() - 1, line }
+    }
+
+    fn add_text_gap(&mut self, gap: SearchGap, text: &str, position: usize) {
+        let line = 1 + text.bytes().take(position).filter(|byte| *byte == b'\n').count();
+        self.search.candidates.add_gap(gap, self.line_of_last_input(line));
+    }
+
+    fn add_document(&mut self, text: &str, progress: &mut dyn FnMut(usize)) -> Result<(), ReportError> {
+        if text.trim().is_empty() {
+            return Err(ReportError::Empty);
+        }
+        let budget = WorkBudget::for_input(text.len());
+        let Some(format) = ReportFormat::detect(text) else { return self.add_text(text, &budget, progress) };
+        self.format.get_or_insert(format);
+        let report = scanner::read_report(text.trim_end())?;
+        self.add_findings(report.findings, &budget)?;
+        report.other_documents.iter().try_for_each(|document| self.add_text(document, &budget, &mut |_| {}))
+    }
+
+    fn add_text(
+        &mut self,
+        text: &str,
+        budget: &WorkBudget,
+        progress: &mut dyn FnMut(usize),
+    ) -> Result<(), ReportError> {
         if is_placeholder(text) {
             return Err(ReportError::Redacted);
         }
-        self.is_truncated |= scanner::is_truncated_json(text);
-        self.redacted_count += match text.trim().contains('\n') {
-            true => text.matches("REDACTED").count(),
-            false => usize::from(is_masked(text)),
-        };
+        let truncated = scanner::is_truncated_json(text).then_some((SearchGap::TruncatedJson, text.len()));
+        for (gap, position) in masked::gaps_of_text(text).into_iter().chain(truncated) {
+            self.add_text_gap(gap, text, position);
+        }
         let input = self.text_names.len() - 1;
-        find_candidates(text, budget, &mut |value, line| {
-            self.add_candidate(value, Place::Text { input, line })
-        })
+        let place_of = |line| Place::Text { input, line };
+        self.search.search(text, budget, &place_of, &mut |done| progress(100 * done / text.len()));
+        Ok(())
     }
 
     fn add_findings(
         &mut self,
         findings: Vec<ScannerFinding>,
-        budget: &mut WorkBudget,
+        budget: &WorkBudget,
     ) -> Result<(), ReportError> {
         if self.findings.len() + findings.len() > MAX_FINDINGS {
             return Err(ReportError::TooManyFindings);
@@ -234,79 +288,36 @@ impl Report {
             let place = Place::Finding(self.findings.len());
             let location = finding.location().into();
             let ScannerFinding { values, context, leaked_at_ms, .. } = finding;
-            self.redacted_count +=
-                usize::from(values.is_empty() || values.iter().any(|value| is_masked(value)));
+            if values.is_empty() || values.iter().any(|value| is_masked(value)) {
+                self.search.candidates.add_gap(SearchGap::RedactedValue, place);
+            }
+            for value in values.iter().map(|value| value.trim()).filter(|value| !value.is_empty()) {
+                self.search.add_value(CandidateKind::Recognized, value, place);
+            }
             // TruffleHog joins the two parts of a key, such as its id and its secret, without a separator.
             let first = values.first().map_or("", |value| value.as_str());
             let remainders = context.iter().filter_map(|text| text.strip_prefix(first));
-            let outcome = (values.iter().chain(&context).map(|text| text.as_str()).chain(remainders))
-                .try_for_each(|text| {
-                    find_candidates(text, budget, &mut |value, _| self.add_candidate(value, place))
-                });
+            for text in values.iter().chain(&context).map(|text| text.as_str()).chain(remainders) {
+                self.search.search(text, budget, &|_| place, &mut |_| {});
+            }
             self.findings.push(Finding { values, location, leaked_at_ms });
-            outcome?;
         }
         Ok(())
     }
+}
 
-    /// Returns whether the candidate is new to this line or finding.
-    fn add_candidate(&mut self, value: &str, place: Place) -> Result<bool, ReportError> {
-        if let Some(digest) = token_digest(value) {
-            self.add_digest(digest, value, place)?;
-        }
-        self.add_digest(digest(value), value, place)
-    }
-
-    fn add_digest(&mut self, digest: [u8; 32], value: &str, place: Place) -> Result<bool, ReportError> {
-        let next_index = self.candidates.len();
-        let index = match self.index_by_digest.entry(digest) {
-            Entry::Occupied(entry) => *entry.get(),
-            Entry::Vacant(entry) => {
-                self.candidate_bytes += value.len();
-                if next_index == MAX_CANDIDATES || self.candidate_bytes > 2 * MAX_INPUT_BYTES {
-                    return Err(ReportError::TooManyCandidates);
-                }
-                self.digests.push(digest);
-                self.candidates.push(Candidate {
-                    value: value.to_owned().into(),
-                    first_seen: place,
-                    last_seen: place,
-                    repeats: Vec::new(),
-                    unlisted_count: 0,
-                    findings: Vec::new(),
-                });
-                *entry.insert(next_index)
-            }
-        };
-        let candidate = &mut self.candidates[index];
-        let is_new = index == next_index || candidate.add_place(place);
-        if is_new && let Place::Finding(finding) = place {
-            candidate.findings.push(finding);
-        }
-        Ok(is_new)
+/// The length of the DER sequence that the bytes start with, including its header.
+fn der_length(bytes: &[u8]) -> Option<usize> {
+    match bytes {
+        [0x30, 0x82, high, low, ..] => Some(4 + usize::from(u16::from_be_bytes([*high, *low]))),
+        [0x30, 0x81, length, ..] => Some(3 + usize::from(*length)),
+        [0x30, length, ..] => Some(2 + usize::from(*length)),
+        _ => None,
     }
 }
 
 impl fmt::Debug for Report {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Report").field("candidates", &self.candidates.len()).finish_non_exhaustive()
+        formatter.debug_struct("Report").field("candidates", &self.digests().len()).finish_non_exhaustive()
     }
-}
-
-/// Whether nothing of the value is left, as in `REDACTED`, `[REDACTED:1f2e3d4c]` and `***`.
-fn is_placeholder(value: &str) -> bool {
-    let value = value.trim().trim_matches(['[', ']', '<', '>', '*', '•', '.', '…']);
-    let is_hash = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    value.is_empty()
-        || value.eq_ignore_ascii_case("redacted")
-        || value.strip_prefix("REDACTED:").is_some_and(is_hash)
-}
-
-/// Whether a part of the value seems to be hidden. It is looked up anyway, because a password may look like this.
-fn is_masked(value: &str) -> bool {
-    let value = value.trim();
-    is_placeholder(value)
-        || value.ends_with("...")
-        || value.ends_with("***")
-        || ["REDACTED", "****", ":***@", "…", "••"].iter().any(|mask| value.contains(mask))
 }

@@ -7,7 +7,7 @@ use std::fmt;
 use chrono::{DateTime, NaiveDate, NaiveTime};
 use serde::de::{self, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-use crate::{MAX_CANDIDATES, MAX_FINDINGS, ReportError, decode::SecretText};
+use crate::{MAX_CANDIDATES, MAX_FINDINGS, ReportError, unescape::SecretText};
 
 /// How much of the input is inspected to recognise its format.
 const SAMPLE_BYTES: usize = 1 << 20;
@@ -110,7 +110,9 @@ pub(crate) fn read_report(text: &str) -> Result<ScannerReport<'_>, ReportError> 
 
 /// Whether the text is JSON that ends too early. It may be the start of a report.
 pub(crate) fn is_truncated_json(text: &str) -> bool {
-    let mut documents = serde_json::Deserializer::from_str(text.trim_end()).into_iter::<IgnoredAny>();
+    // The parser calls a number that is cut off invalid.
+    let whole_numbers = text.trim_end().trim_end_matches(['.', '-']);
+    let mut documents = serde_json::Deserializer::from_str(whole_numbers).into_iter::<IgnoredAny>();
     text.trim_start().starts_with(['[', '{'])
         && documents.find_map(Result::err).is_some_and(|error| error.is_eof())
 }

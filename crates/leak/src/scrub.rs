@@ -1,8 +1,10 @@
 //! Removes leaked values from text that is shown or stored, such as a location or a reason.
 
+use std::ops::ControlFlow;
+
 use crate::{
     Report,
-    candidates::{WorkBudget, find_candidates},
+    decode::{Decoded, Decoder, WorkBudget},
 };
 
 const MASK: &str = "[secret]";
@@ -28,14 +30,28 @@ impl Locations {
 /// Created by [`Report::scrubber`].
 pub struct Scrubber<'a> {
     report: &'a Report,
+    matched: Vec<usize>,
     sorted_values: Vec<&'a [u8]>,
 }
 
 impl<'a> Scrubber<'a> {
-    pub(crate) fn new(report: &'a Report, values: Vec<&'a str>) -> Self {
+    pub(crate) fn new(report: &'a Report, matched: Vec<usize>, values: Vec<&'a str>) -> Self {
         let mut sorted_values: Vec<_> = values.into_iter().map(str::as_bytes).collect();
         sorted_values.sort_unstable();
-        Self { report, sorted_values }
+        Self { report, matched, sorted_values }
+    }
+
+    /// Names the parts of the input that could not be checked. With a warning, "no match" is not an all-clear.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let warnings = self.report.raw_gaps(&self.matched).into_iter().map(|(gap, location, has_more)| {
+            let place = match self.scrub_location(&location) {
+                location if location.is_empty() => "a finding".to_owned(),
+                location => format!("`{location}`"),
+            };
+            format!("{place}{} {}", if has_more { ", among other places," } else { "" }, gap.describe())
+        });
+        warnings.collect()
     }
 
     /// Masks each value, and each word that contains one in encoded form.
@@ -51,9 +67,8 @@ impl<'a> Scrubber<'a> {
             }
             masked_until = masked_until.max(position + length);
         }
-        let mut budget = WorkBudget::for_input(masked.len());
-        let words =
-            masked.split(' ').map(|word| if self.encodes_value(word, &mut budget) { MASK } else { word });
+        let budget = WorkBudget::for_input(masked.len());
+        let words = masked.split(' ').map(|word| if self.encodes_value(word, &budget) { MASK } else { word });
         words.collect::<Vec<_>>().join(" ")
     }
 
@@ -104,12 +119,18 @@ impl<'a> Scrubber<'a> {
         0
     }
 
-    fn encodes_value(&self, word: &str, budget: &mut WorkBudget) -> bool {
-        let mut is_found = false;
-        let search = find_candidates(word, budget, &mut |candidate, _| {
-            is_found |= self.longest_value_at(candidate.as_bytes()) > 0;
-            Ok(!is_found)
-        });
-        is_found || search.is_err()
+    /// A word that is too long to decode counts as a value.
+    fn encodes_value(&self, word: &str, budget: &WorkBudget) -> bool {
+        let mut visit = |decoded: Decoded<'_>| {
+            let is_secret = match decoded {
+                Decoded::Text(text, _) => {
+                    (0..text.len()).any(|start| self.longest_value_at(&text.as_bytes()[start..]) > 0)
+                }
+                Decoded::PrivateKey(..) => true,
+                Decoded::Gap(..) => false,
+            };
+            if is_secret { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        word != MASK && Decoder::for_short_text(budget, &mut visit).run(word).is_break()
     }
 }

@@ -4,18 +4,67 @@ use serde_json::json;
 
 use super::*;
 
+mod gaps;
+mod keys;
+mod serializers;
+
 const VALUE: &str = "example0Value1For2Tests3";
 const COMMIT: &str = "0123456789abcdef0123456789abcdef01234567";
 
-fn parse(input: impl AsRef<[u8]>) -> Result<Report, ReportError> {
-    Report::parse("input", input.as_ref())
+/// Searches for values with the same shapes as `known`.
+fn search(input: impl AsRef<[u8]>, known: &[&str]) -> Result<Report, ReportError> {
+    let shapes = known.iter().copied().map(ValueShape::of).collect();
+    let mut report = Report::new(&KnownValues { shapes, ..KnownValues::default() });
+    report.add_input("input", input.as_ref()).map(|()| report)
 }
 
+fn parse(input: impl AsRef<[u8]>) -> Result<Report, ReportError> {
+    search(input, &[])
+}
+
+fn position_of(report: &Report, value: &str) -> Option<usize> {
+    report.digests().iter().position(|found| *found == digest(value))
+}
+
+/// Finds a value whose shape is unknown.
 #[track_caller]
 fn find(input: impl AsRef<[u8]>, value: &str) -> (Report, usize) {
     let report = parse(&input).unwrap();
-    let index = report.digests().iter().position(|found| *found == digest(value));
+    let index = position_of(&report, value);
     (report, index.unwrap_or_else(|| panic!("{value} not in {}", String::from_utf8_lossy(input.as_ref()))))
+}
+
+fn warnings(report: &Report) -> String {
+    report.scrubber([]).warnings().join("\n")
+}
+
+fn gzip(bytes: impl AsRef<[u8]>) -> Vec<u8> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    std::io::Write::write_all(&mut encoder, bytes.as_ref()).unwrap();
+    encoder.finish().unwrap()
+}
+
+/// Base64 in lines of `columns` characters.
+fn wrapped(bytes: impl AsRef<[u8]>, columns: usize) -> String {
+    let encoded = STANDARD.encode(bytes);
+    encoded.as_bytes().chunks(columns).map(|line| str::from_utf8(line).unwrap().to_owned() + "\n").collect()
+}
+
+/// What logs, diffs and source code put around each line.
+const LINE_FRAMES: [fn(usize, &str) -> String; 9] = [
+    |_, line| format!("{line}\r\n"),
+    |_, line| format!("{line} "),
+    |_, line| format!("+{line}\n"),
+    |_, line| format!("\x1b[32m+\x1b[m\x1b[32m{line}\x1b[m\n"),
+    |number, line| format!("2026-12-01T10:00:0{number}.1234567Z {line}\n"),
+    |number, line| format!("web-7d9f8c6b54-x2x4z | I1201 {number} main.go:17] {line} caller=main\n"),
+    |_, line| json!({"log": format!("{line}\n"), "stream": "stdout"}).to_string().replace('/', r"\/") + "\n",
+    |_, line| format!("    \"{line}\\n\" +\n"),
+    |_, line| format!("> {line}<br>\n\n"),
+];
+
+fn framed(text: &str, frame: fn(usize, &str) -> String) -> String {
+    text.lines().enumerate().map(|(number, line)| frame(number, line)).collect()
 }
 
 fn percent_encode(text: &str) -> String {
@@ -103,6 +152,95 @@ fn any_password_is_found_where_it_is_quoted_or_encoded() {
 }
 
 #[test]
+fn generated_values_and_tokens_need_no_delimiters() {
+    let generated = "rv1sEn82fHYOxhMeDP717amUtbicuLMGfqAiSUd0";
+    let (report, index) = find(format!("app{generated}db"), generated);
+    assert_eq!(report.scrubber([index]).warnings(), [""; 0]);
+    assert!(
+        warnings(&parse(format!("{}\n{}\n", &generated[..25], &generated[25..])).unwrap())
+            .contains("cut off")
+    );
+    let secret = URL_SAFE_NO_PAD.encode([0xfb; 32]);
+    let report = parse(format!("xrvlt_ci.deploy-1.{secret}x")).unwrap();
+    assert!(report.digests().contains(&token_digest(&secret).unwrap()));
+}
+
+#[test]
+fn a_value_with_a_known_shape_is_found_wherever_it_is() {
+    for value in ["k8Zq;T7m$w2", "correct horse battery staple", "Grüße-aus-Köln1", "hunter2", "a\nb c\n\"d"]
+    {
+        for text in ["x§x", "sqlcmd -P§ -S db", "{User:app Password:§ Host:db}", "<![CDATA[§]]>", "app/§@db"]
+        {
+            let text = format!("first line\n{}\n", text.replace('§', value));
+            let report = search(&text, &[value]).unwrap();
+            let index = position_of(&report, value).unwrap_or_else(|| panic!("{text}"));
+            assert_eq!(report.scrubber([index]).locations(&[index]).listed, ["input:2"]);
+        }
+    }
+    let report = search("x1 \"a;b c\" 9", &["a"]).unwrap();
+    assert!(report.describe_search().contains("found only alone"));
+}
+
+#[test]
+fn the_search_for_shapes_equals_trying_every_piece() {
+    use rand::prelude::*;
+    let mut random = StdRng::seed_from_u64(1);
+    for _ in 0..200 {
+        let text: String =
+            (0..60).map(|_| *b"0aagAG -=(\"!\n".choose(&mut random).unwrap() as char).collect();
+        let shapes =
+            [0; 4].map(|_| ValueShape::of(&text[random.random_range(0..20)..random.random_range(26..=60)]));
+        let mut found = std::collections::BTreeSet::new();
+        let flow = shape::ShapeIndex::new(&shapes).search(text.as_bytes(), true, |piece| {
+            found.insert((piece.range.start, piece.range.end));
+            ControlFlow::Continue(())
+        });
+        let pieces = (0..60).flat_map(|start| (start..=60).map(move |end| (start, end)));
+        let expected = pieces.filter(|(start, end)| shapes.contains(&ValueShape::of(&text[*start..*end])));
+        assert!(flow.is_continue() && found == expected.collect(), "{text}");
+    }
+}
+
+#[test]
+fn wrapped_base64_is_joined_whatever_surrounds_its_lines() {
+    let value = "k8Zq;T7m $w2&for-tests";
+    for (frame, columns) in
+        LINE_FRAMES.into_iter().flat_map(|frame| [64, 70, 76].map(|columns| (frame, columns)))
+    {
+        for offset in (0..120).step_by(7) {
+            let plain = format!("{}\nPASSWORD={value}", "HOME=/home/runner ".repeat(8).split_at(offset).0);
+            for bytes in [plain.clone().into_bytes(), gzip(&plain)] {
+                let text = framed(&format!("env | base64\n{}done", wrapped(bytes, columns)), frame);
+                let report = search(&text, &[value]).unwrap();
+                assert!(position_of(&report, value).is_some() && warnings(&report).is_empty(), "{text}");
+            }
+        }
+    }
+}
+
+#[test]
+fn mail_hexadecimal_and_base64_of_other_character_sets_are_read() {
+    let value = "Grüße=aus-Köln1";
+    let latin1: Vec<_> = format!("password: {value}").chars().map(|c| u8::try_from(c).unwrap()).collect();
+    let utf16: Vec<_> = format!("-Password '{value}'").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for input in [
+        b"Content-Transfer-Encoding: quoted-printable\r\n\r\nit is Gr=C3=BC=C3=9Fe=3Daus=\r\n-K=C3=B6ln1."
+            .into(),
+        STANDARD.encode(latin1).into_bytes(),
+        STANDARD.encode(utf16).into(),
+        STANDARD.encode([b"\x01\x02\xff", value.as_bytes(), b"\x03"].concat()).into(),
+        format!("https://example.com/a/{}", STANDARD.encode(value)).into(),
+        format!("\\x{}", hex::encode(value)).into(),
+        br"$'Gr\303\274\303\237e=aus-K\303\266ln1'".into(),
+        br#""Gr\xFC\xDFe=aus-K\xF6ln1""#.into(),
+        [gzip("first member\n"), gzip(value)].concat(),
+    ] {
+        let report = search(&input, &[value]).unwrap();
+        assert!(position_of(&report, value).is_some(), "{}", String::from_utf8_lossy(&input));
+    }
+}
+
+#[test]
 fn a_pem_block_is_found_however_its_lines_were_changed() {
     let pem = "-----BEGIN EXAMPLE KEY-----\nZmlyc3QgbGluZQ\n+c2Vjb25k==\n-----END EXAMPLE KEY-----\n";
     let prefixed = |prefix: fn(usize) -> String| {
@@ -143,7 +281,7 @@ fn every_file_encoding_gives_the_same_result() {
 fn each_scanners_report_gives_the_value_its_place_and_its_time() {
     for (format, text) in reports(VALUE) {
         let (report, index) = find(format!("{text}\n{{\"level\": \"info\"}}\n{text}\n"), VALUE);
-        assert_eq!((report.source(), report.finding_count(), report.warning()), (format, 2, None));
+        assert_eq!((report.source(), report.finding_count(), warnings(&report)), (format, 2, String::new()));
         assert_eq!(report.findings_of(index), [0, 1]);
         assert_eq!(report.scrubber([]).location(index), "a.env:3 in commit 0123456789");
         assert_eq!(report.scrubber([]).locations(&[index]).listed, ["a.env:3 in commit 0123456789"]);
@@ -175,15 +313,15 @@ fn redacted_truncated_and_empty_input_is_never_clean() {
     for placeholder in ["REDACTED", "[REDACTED:1f2e3d4c]", "****", ""] {
         for ((_, redacted), (_, complete)) in reports(placeholder).into_iter().zip(reports(VALUE)) {
             assert_eq!(parse(&redacted).unwrap_err(), ReportError::Redacted);
-            assert!(find(redacted + &complete, VALUE).0.warning().unwrap().contains("redacted"));
+            assert!(warnings(&find(redacted + &complete, VALUE).0).contains("redacted"));
         }
     }
     for text in ["exam...", "exam****ple", "Finding: x\nSecret: REDACTED\n", &reports("exam...")[0].1] {
-        assert!(parse(text).unwrap().warning().is_some(), "{text}");
+        assert!(warnings(&parse(text).unwrap()).contains("redacted"), "{text}");
     }
     for (_, text) in reports(VALUE) {
         for prefix in (0..text.len()).map(|length| &text[..length]) {
-            assert!(!parse(prefix).is_ok_and(|report| report.warning().is_none()), "{prefix}");
+            assert!(!parse(prefix).is_ok_and(|report| warnings(&report).is_empty()), "{prefix}");
         }
     }
     assert_eq!(parse("\u{feff} \r\n").unwrap_err(), ReportError::Empty);
@@ -195,7 +333,8 @@ fn locations_and_reasons_lose_the_value_in_every_encoding() {
     let value = "example/pass word!";
     for form in [value.to_owned(), format!("x{value}x"), percent_encode(value), STANDARD.encode(value)] {
         let location = format!("see https://example.com/?q={form} today");
-        let report = Report::from_values([(value, location.as_str())]).unwrap();
+        let mut report = Report::new(&KnownValues::default());
+        report.add_values([(value, location.as_str())]).unwrap();
         let scrubbed = report.scrubber([]).location(0);
         assert!(scrubbed.contains("[secret]") && scrubbed.ends_with(" today") && !scrubbed.contains(&form));
     }
@@ -217,5 +356,6 @@ fn input_above_a_limit_is_refused() {
 fn mutated_input_is_survived() {
     let mut seeds = reports(VALUE).map(|(_, text)| text.into_bytes()).to_vec();
     seeds.push(r#"u="a://b:c%41é\ud83d\udd11@d" -----BEGIN A----- YTpiY2RlZmdo -----END A-----"#.into());
+    seeds.push(framed(&wrapped(gzip(wrapped(VALUE, 20)), 24), LINE_FRAMES[6]).into());
     fuzzing::survives(fuzzing::INPUTS / 5, seeds, fuzz::report);
 }

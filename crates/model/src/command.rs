@@ -270,6 +270,7 @@ crate::resource::commands_with_resources! {
     661 "key.fingerprint.backfill" AttachFingerprints in fingerprint;
     670 "leak.check" RecordLeakCheck in incident;
     671 "leak.report" ReportLeak in incident;
+    726 "leak.at-issuer" RecordIssuerRevocation in incident;
     620 "cluster.prune" PruneHistory in retention;
     650 "history.archive" RecordArchiveProgress in history;
     150 "cluster.level" RaiseLevel in level;

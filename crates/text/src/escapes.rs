@@ -50,12 +50,7 @@ impl DecodedLayer {
                 continue;
             };
             text.extend_from_slice(&source[copied_until..start]);
-            match code {
-                DecodedEscape::Byte(byte) => text.push(byte),
-                DecodedEscape::Char(letter) => {
-                    text.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes())
-                }
-            }
+            code.append_to(&mut text);
             copied_until = start + length;
             escape_ends.push((text.len(), copied_until));
         }
@@ -70,6 +65,22 @@ impl DecodedLayer {
 enum DecodedEscape {
     Byte(u8),
     Char(char),
+}
+
+impl DecodedEscape {
+    fn append_to(self, text: &mut Vec<u8>) {
+        match self {
+            Self::Byte(byte) => text.push(byte),
+            Self::Char(letter) => text.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes()),
+        }
+    }
+}
+
+/// If `text` starts with an escape, appends what it stands for to `decoded`, and returns the escape's length.
+pub fn append_unescaped(text: &[u8], decoded: &mut Vec<u8>) -> Option<usize> {
+    let (code, length) = decode_escape(text)?;
+    code.append_to(decoded);
+    Some(length)
 }
 
 /// Decodes the escape at the start of `text`, and returns it with its length.

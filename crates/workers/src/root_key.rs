@@ -14,7 +14,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 pub use file::{KeyWrapping, NewRootKeyFile, StoredRootKey, WrappedRootKey};
 use model::{cluster::key::RootKeyId, process::attempt::FailureClass};
 use provider_sdk::Fault;
-use secrecy::{ExposeSecret, ExposeSecretMut, SecretBox};
+use secrecy::{ExposeSecret, ExposeSecretMut, SecretBox, SecretString};
 use zeroize::Zeroizing;
 
 /// Length of a root key, in bytes.
@@ -27,6 +27,7 @@ pub struct RootKey {
     key: SecretBox<[u8; BYTES]>,
     /// Cached, because it is read often.
     id: RootKeyId,
+    was_read_as_hex: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -118,7 +119,15 @@ impl RootKey {
         }
         let mut key = SecretBox::new(Box::new([0; BYTES]));
         key.expose_secret_mut().copy_from_slice(&bytes);
-        Ok(Self::new(key))
+        Ok(Self { was_read_as_hex: text.len() == 2 * BYTES, ..Self::new(key) })
+    }
+
+    /// The texts that a leak check searches for. Logs are full of hashes, so hexadecimal counts only if it was used.
+    #[must_use]
+    pub fn texts(&self) -> Vec<SecretString> {
+        let key = self.key.expose_secret();
+        let hex = self.was_read_as_hex.then(|| [hex::encode(key), hex::encode_upper(key)]);
+        [STANDARD.encode(key)].into_iter().chain(hex.into_iter().flatten()).map(Into::into).collect()
     }
 
     /// The id is derived like a subkey and reveals nothing about the key.
@@ -137,7 +146,7 @@ impl RootKey {
     fn new(key: SecretBox<[u8; BYTES]>) -> Self {
         let derived = derive(&key, "root-key-id");
         let id = RootKeyId(*derived.first_chunk().expect("32 bytes begin with 8"));
-        Self { key, id }
+        Self { key, id, was_read_as_hex: false }
     }
 }
 
@@ -145,7 +154,7 @@ impl Clone for RootKey {
     fn clone(&self) -> Self {
         let key =
             SecretBox::init_with_mut(|key: &mut [u8; BYTES]| key.copy_from_slice(self.key.expose_secret()));
-        Self { key, id: self.id }
+        Self { key, ..*self }
     }
 }
 

@@ -8,9 +8,9 @@ use crate::{or_zero, v1};
 document! {
     /// What a leaked value belongs to
     struct LeakedSecret shows v1::LeakedSecret {
-        #[schemars(extend("enum" = ["version", "lease", "grant", "token", "gate-password"]))]
+        #[schemars(extend("enum" = ["version", "lease", "grant", "token", "gate-password", "access", "cluster-key"]))]
         kind: String,
-        /// The credential, the id of the lease or grant, or the token
+        /// The credential, the id of the lease or grant, the token, the resource that has the access secret, or the key
         name: String,
         /// 0 unless the kind is `version`
         version: u32,
@@ -25,6 +25,8 @@ document! {
         dependents: Vec<String>,
         /// What a report by policy causes: `revoke`, `replace-first` or `alert`
         on_leak: String,
+        /// What a person must do, if Revolve cannot revoke it
+        next_step: String,
     }
 }
 
@@ -91,6 +93,7 @@ impl From<incident::LeakedSecret> for v1::LeakedSecret {
             status_detail: secret.status_detail,
             dependents: secret.dependents,
             on_leak: secret.on_leak.as_str().to_owned(),
+            next_step: secret.next_step,
         }
     }
 }

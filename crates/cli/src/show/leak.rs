@@ -47,6 +47,7 @@ impl TextView for MatchView {
             ("owner", secret.owner.clone()),
             ("target", secret.target.clone()),
             ("used by", secret.dependents.join(", ")),
+            ("next", secret.next_step.clone()),
         ];
         render_fields(&secret_name(secret), found_at.chain(fields))
     }
@@ -156,6 +157,8 @@ pub fn secret_name(secret: &v1::LeakedSecret) -> String {
     match secret.kind.as_str() {
         "version" => format!("credential/{} version {}", secret.name, secret.version),
         "gate-password" => format!("the fixed password of a gate for credential/{}", secret.name),
+        "access" => format!("the access secret of {}", secret.name),
+        "cluster-key" => secret.name.clone(),
         kind => format!("{kind}/{}", secret.name),
     }
 }

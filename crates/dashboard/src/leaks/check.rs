@@ -15,7 +15,7 @@ use model::name::TokenName;
 use multer::Multipart;
 use node::auth::permission::Action;
 
-use super::{render_objects, render_secret, render_status};
+use super::{render_message, render_objects, render_secret, render_status};
 use crate::{
     components::table,
     error::PageResult,
@@ -47,12 +47,13 @@ pub(crate) async fn submit_check(request: PageRequest, head: Parts, body: Body) 
         Ok(checked) => checked,
         Err(error) => return respond(&request, TITLE, Some(error), &render_form()),
     };
-    if checked.is_scoped {
-        checked.warnings.push("your token is limited, so secrets outside its scope do not match".to_owned());
-    }
     if checked.matches.is_empty() {
         let body = html! {
-            div.callout role="status" { p { "No match among the secrets that Revolve manages. If the input has another secret, revoke it at its issuer." } }
+            @if checked.warnings.is_empty() {
+                div.callout role="status" { p { "No match among the secrets that Revolve manages. If the input has another secret, revoke it at its issuer." } }
+            } @else {
+                div.callout.warning role="status" { p { b { "The check is incomplete." } " Nothing matched in the part that could be checked." } }
+            }
             (render_warnings(&checked)) (render_form())
         };
         return respond(&request, TITLE, None, &body);
@@ -106,12 +107,10 @@ async fn check_upload(request: &PageRequest, head: &Parts, body: Body) -> Result
     if reason.chars().count() > MAX_REASON_CHARS {
         return Err(invalid(&format!("the reason is longer than {MAX_REASON_CHARS} characters")));
     }
-    let parse = move || {
-        let mut report = Report::default();
-        inputs.iter().try_for_each(|(name, bytes)| report.add_input(name, bytes))?;
-        Ok(report)
+    let read = move |report: &mut Report| {
+        Ok(inputs.iter().try_for_each(|(name, bytes)| report.add_input(name, bytes))?)
     };
-    LeakLookup::new(request.context(), head).check(reason, parse).await.map_err(FormError::from_problem)
+    LeakLookup::new(request.context(), head).check(reason, read).await.map_err(FormError::from_problem)
 }
 
 struct LeakForm {
@@ -224,7 +223,10 @@ fn render_match(index: usize, matched: &MatchedValue) -> Markup {
 }
 
 fn render_warnings(checked: &CheckedReport) -> Markup {
-    html! { @for warning in &checked.warnings { div.callout.warning { p { (capitalize(warning)) "." } } } }
+    html! {
+        @for warning in &checked.warnings { div.callout.warning { p { (render_message(&capitalize(warning))) "." } } }
+        p.hint { "Searched " (checked.searched) "." }
+    }
 }
 
 fn is_refused(matched: &MatchedValue) -> bool {

@@ -7,20 +7,22 @@ use std::{
 
 use api::v1::{self, admin_service_server::AdminService as _};
 use axum::http::request::Parts;
-use leak::{Report, ReportError};
+use leak::{KnownValues, LookupCoverage, Report, ReportError, ValueShape};
 use model::caps::{LEAK_CHECK_BATCH, LEAK_REPORT_BATCH};
 use node::{
     error::CallError,
     service::{admin::AdminHandler, context::ServiceContext},
 };
 use tokio::sync::Semaphore;
-use tonic::{Code, Request, metadata::MetadataMap};
+use tonic::{Code, Request, Status, metadata::MetadataMap};
 
 use super::limits::report_too_large;
 use crate::problem::ProblemResponse;
 
 /// A parsed report needs much more memory than its text, so few may exist at a time.
 static PARSED_REPORTS: Semaphore = Semaphore::const_new(2);
+
+const OUT_OF_BUDGET: &str = "your budget of lookups ended before the input did: send it again in 20 minutes";
 
 /// Checks and reports values with the permissions of an HTTP request.
 pub struct LeakLookup<'a> {
@@ -35,8 +37,26 @@ pub struct CheckedReport {
     pub reason: String,
     /// Why a managed value in the report may have been missed.
     pub warnings: Vec<String>,
-    /// Whether values outside the scope of the caller's token were ignored.
+    /// Whether values outside the scope of the caller's token were ignored. That is one of the warnings too.
     pub is_scoped: bool,
+    /// How much was searched, and within which limits.
+    pub searched: String,
+}
+
+impl CheckedReport {
+    /// A warning for each admin secret without an incident, which a cluster below feature level 5 cannot open.
+    pub fn unreported(&self, leaks: &[v1::Leak]) -> impl Iterator<Item = String> {
+        let secrets = self.matches.iter().flat_map(|matched| &matched.secrets);
+        let has_incident = |name: &str| leaks.iter().flat_map(|leak| &leak.secret).any(|it| it.name == name);
+        secrets.filter(move |secret| !secret.next_step.is_empty() && !has_incident(&secret.name)).map(
+            |secret| {
+                format!(
+                    "the secret of `{}` has leaked, and has no incident: {}",
+                    secret.name, secret.next_step
+                )
+            },
+        )
+    }
 }
 
 pub struct MatchedValue {
@@ -50,22 +70,35 @@ impl<'a> LeakLookup<'a> {
         Self { service: AdminHandler::new(Arc::clone(context)), head }
     }
 
-    /// Looks up the values of the report that `parse` returns, and removes them from `reason`.
+    /// Looks up the values that `read` adds to a report, and removes them from `reason`.
     pub async fn check(
         &self,
         reason: String,
-        parse: impl FnOnce() -> Result<Report, ProblemResponse> + Send + 'static,
+        read: impl FnOnce(&mut Report) -> Result<(), ProblemResponse> + Send + 'static,
     ) -> Result<CheckedReport, ProblemResponse> {
         let permit = PARSED_REPORTS.acquire().await.expect("the semaphore is never closed");
+        let mut coverage = LookupCoverage::default();
+        let known = self.check_batch(&[], &mut coverage).await?;
+        let shapes =
+            known.shapes.iter().map(|it| ValueShape { length: it.length, classes: it.classes }).collect();
+        let known =
+            KnownValues { shapes, has_unknown_shapes: known.has_unknown_shapes, is_foreign_key: None };
         // The blocking tasks own the permit, because they continue if the client disconnects.
-        let (report, permit) = run_blocking(move || parse().map(|report| (report, permit))).await??;
-        let mut matched = BTreeMap::<usize, Vec<_>>::new();
-        let (mut is_incomplete, mut is_scoped) = (false, false);
+        let (report, permit) = run_blocking(move || {
+            let mut report = Report::new(&known);
+            read(&mut report).map(|()| (report, permit))
+        })
+        .await??;
+        let (mut matched, mut out_of_budget) = (BTreeMap::<usize, Vec<_>>::new(), None);
         for (batch, digests) in report.digests().chunks(LEAK_CHECK_BATCH).enumerate() {
-            let message = v1::CheckLeaksRequest { digests: digests.iter().map(Vec::from).collect() };
-            let response = self.service.check_leaks(service_request(self.head, message)).await?.into_inner();
-            is_incomplete |= response.is_incomplete;
-            is_scoped |= response.is_scoped;
+            let response = match self.check_batch(digests, &mut coverage).await {
+                // What has matched so far must still be reported.
+                Err(status) if status.code() == Code::ResourceExhausted && !matched.is_empty() => {
+                    out_of_budget = Some(OUT_OF_BUDGET.to_owned());
+                    break;
+                }
+                response => response?,
+            };
             for found in response.matches {
                 matched
                     .entry(batch * LEAK_CHECK_BATCH + found.index as usize)
@@ -73,12 +106,11 @@ impl<'a> LeakLookup<'a> {
                     .extend(found.secret);
             }
         }
-        let incomplete = "some managed values have no fingerprint yet, so check again later";
-        let warnings =
-            report.warning().into_iter().chain(is_incomplete.then(|| incomplete.to_owned())).collect();
         run_blocking(move || {
             let _permit = permit;
             let scrubber = report.scrubber(matched.keys().copied());
+            let warnings =
+                scrubber.warnings().into_iter().chain(coverage.warnings()).chain(out_of_budget).collect();
             let matches = matched.into_iter().map(|(index, secrets)| {
                 let value = v1::ReportedValue {
                     digest: report.digests()[index].into(),
@@ -88,9 +120,22 @@ impl<'a> LeakLookup<'a> {
                 MatchedValue { value, locations: scrubber.locations(&[index]), secrets }
             });
             let (source, reason) = (report.source(), scrubber.scrub(&reason));
-            CheckedReport { matches: matches.collect(), source, reason, warnings, is_scoped }
+            let (is_scoped, searched) = (coverage.is_scoped, report.describe_search());
+            CheckedReport { matches: matches.collect(), source, reason, warnings, is_scoped, searched }
         })
         .await
+    }
+
+    /// Without digests, it requests the shapes to search for.
+    async fn check_batch(
+        &self,
+        digests: &[[u8; 32]],
+        coverage: &mut LookupCoverage,
+    ) -> Result<v1::CheckLeaksResponse, Status> {
+        let message = v1::CheckLeaksRequest { digests: digests.iter().map(Vec::from).collect() };
+        let response = self.service.check_leaks(service_request(self.head, message)).await?.into_inner();
+        coverage.add_response(response.is_incomplete, response.is_scoped, response.covers_all_kinds);
+        Ok(response)
     }
 
     /// Opens the incidents of the matches. An empty `action` applies each credential's policy.
@@ -106,7 +151,7 @@ impl<'a> LeakLookup<'a> {
                 action: action.to_owned(),
                 source: checked.source.to_owned(),
                 reason: checked.reason.clone(),
-                incident: None,
+                ..Default::default()
             };
             match self.service.report_leaks(service_request(self.head, message)).await {
                 Ok(response) => leaks.extend(response.into_inner().leaks),

@@ -78,7 +78,7 @@ impl State {
         let (credential, number) = match subject {
             LeakSubject::Version(credential, number) => (credential, *number),
             LeakSubject::Grant(id) => return Some(EndedValue::Retired(id.to_string())),
-            LeakSubject::Token { .. } | LeakSubject::GatePassword(..) => return None,
+            LeakSubject::Token { .. } | LeakSubject::GatePassword(..) | LeakSubject::Admin(_) => return None,
         };
         let name = || format!("{credential}@{number}");
         let Some(version) = self.versions.get(&(credential.clone(), number)) else {

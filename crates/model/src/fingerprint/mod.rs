@@ -17,6 +17,7 @@ pub(crate) use self::record::RemovedSubject;
 use crate::{
     State,
     access::token::Token,
+    incident::AdminSecret,
     level::Level,
     name::{CredentialName, GrantId, TokenName},
     sealed::{Ciphertext, SecretLocation},
@@ -56,6 +57,8 @@ pub enum LeakSubject {
     },
     /// A fixed password that a gate accepts in place of this credential. Requires feature level 5.
     GatePassword(CredentialName, Fingerprint),
+    /// It has no fingerprint, because a node compares it directly. Requires feature level 5.
+    Admin(AdminSecret),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,11 +135,14 @@ impl State {
     /// The versions and grants that have a secret with this keyed fingerprint.
     pub fn find_by_fingerprint(&self, fingerprint: Fingerprint) -> impl Iterator<Item = FingerprintMatch> {
         let subjects = self.index.subjects_with(fingerprint);
-        subjects.filter(|subject| !matches!(subject, LeakSubject::Token { .. })).map(|subject| {
-            let status =
-                if self.has_subject_row(subject) { ValueStatus::Stored } else { ValueStatus::Removed };
-            FingerprintMatch { subject: subject.clone(), status }
-        })
+        subjects
+            .filter(|subject| !matches!(subject, LeakSubject::Token { .. }))
+            .map(|subject| self.match_of(subject))
+    }
+
+    pub(crate) fn match_of(&self, subject: &LeakSubject) -> FingerprintMatch {
+        let status = if self.has_subject_row(subject) { ValueStatus::Stored } else { ValueStatus::Removed };
+        FingerprintMatch { subject: subject.clone(), status }
     }
 
     /// The tokens that have or had a secret with this SHA-256. Their secrets cannot be guessed, so they need no key.
@@ -158,6 +164,7 @@ impl State {
             LeakSubject::Grant(id) => self.grants.contains(id),
             LeakSubject::Token { name, created } => self.token_issued_at(name, *created).is_some(),
             LeakSubject::GatePassword(..) => !self.gate_passwords_of(subject).is_empty(),
+            LeakSubject::Admin(_) => true,
         }
     }
 

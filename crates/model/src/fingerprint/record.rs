@@ -45,7 +45,7 @@ impl State {
                 self.versions.get(&(name.clone(), *number)).map(Row::sealed_secret)
             }
             LeakSubject::Grant(id) => self.grants.get(id).map(Row::sealed_secret),
-            LeakSubject::Token { .. } | LeakSubject::GatePassword(..) => return None,
+            LeakSubject::Token { .. } | LeakSubject::GatePassword(..) | LeakSubject::Admin(_) => return None,
         };
         let Some(sealed) = sealed else {
             self.enqueue_removed_subject(subject);
@@ -99,7 +99,7 @@ impl State {
             LeakSubject::Grant(id) if id.is_lease() => (RemovalQueue::Leases, caps::MAX_PRUNED_FINGERPRINTS),
             LeakSubject::Grant(_) => (RemovalQueue::Grants, caps::MAX_PRUNED_FINGERPRINTS),
             LeakSubject::Token { .. } => (RemovalQueue::Tokens, caps::MAX_PRUNED_FINGERPRINTS),
-            LeakSubject::GatePassword(..) => return,
+            LeakSubject::GatePassword(..) | LeakSubject::Admin(_) => return,
         };
         let last = self.removed_subjects.range((queue, 0)..=(queue, u64::MAX)).next_back();
         let position = last.map_or(0, |((_, position), _)| position.saturating_add(1));

@@ -37,6 +37,33 @@ pub struct RecordLeakCheck {
     pub matches: Vec<LeakSubject>,
 }
 
+/// Writes the audit record of a caller who sends unmanaged values to their issuer to be revoked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordIssuerRevocation {
+    pub recipe: String,
+    pub detail: String,
+}
+
+impl Apply for RecordIssuerRevocation {
+    const SINCE: Level = Level::FIFTH;
+
+    fn object(&self) -> String {
+        format!("recipe/{}", to_line(&self.recipe))
+    }
+
+    fn detail(&self) -> String {
+        to_line(&self.detail)
+    }
+
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        vec![ChangeScope::Shared("an unmanaged value")]
+    }
+
+    fn apply(&self, _: &mut State, _: &str) -> CommandOutcome {
+        Ok(CommandEffect::Unchanged)
+    }
+}
+
 impl Apply for ReportLeak {
     const SINCE: Level = Level::FOURTH;
 
@@ -165,17 +192,21 @@ impl State {
         token.is_unlimited() || self.describe_if_out_of_scope(token, &self.scope_of_leak(found)).is_none()
     }
 
-    fn scope_of_leak(&self, found: &FingerprintMatch) -> ChangeScope<'_> {
-        match (self.leaked_identity(found), self.leaked_grant(found)) {
+    fn scope_of_leak<'a>(&'a self, found: &'a FingerprintMatch) -> ChangeScope<'a> {
+        match (self.leaked_identity(found), self.leaked_target(found)) {
             (Some(identity), _) => ChangeScope::Identity(&identity.name),
-            (None, Some(grant)) => ChangeScope::Target(&grant.target),
-            (None, None) => ChangeScope::Shared("a secret that belongs to no identity"),
+            (None, Some(target)) if self.leaked_credential(found).is_none() => ChangeScope::Target(target),
+            (None, _) => ChangeScope::Shared("a secret that belongs to no identity"),
         }
     }
 
     /// A token has several secrets, so a closed incident does not cover one that still works.
     fn leak_of(&self, found: &FingerprintMatch) -> Option<&Leak> {
         let newest = self.leaks.values().rfind(|leak| leak.found.subject == found.subject)?;
+        // An admin secret matches only while Revolve still holds it, so it is a new leak once the finding is closed.
+        if found.admin_secret().is_some() {
+            return self.recorded_leak_finding(newest.id).map(|_| newest);
+        }
         (newest.closed_at.is_none() || !self.secret_status(found, self.now()).0.is_accepted())
             .then_some(newest)
     }
@@ -197,7 +228,9 @@ impl State {
             (LeakSubject::GatePassword(..), _) => requested
                 .or(self.leaked_credential(found).map(|row| row.settings.on_leak))
                 .unwrap_or_default(),
-            (LeakSubject::Token { .. }, None) | (_, Some(LeakAction::Alert)) => LeakAction::Alert,
+            (LeakSubject::Admin(_), _) | (LeakSubject::Token { .. }, None) | (_, Some(LeakAction::Alert)) => {
+                LeakAction::Alert
+            }
             (LeakSubject::Grant(_) | LeakSubject::Token { .. }, _) => LeakAction::Revoke,
         }
     }

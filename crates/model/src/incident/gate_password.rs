@@ -55,7 +55,7 @@ impl State {
             LeakSubject::Version(..) | LeakSubject::Grant(_) => {
                 self.fingerprints.get(subject).map_or(&[][..], |row| &row.values)
             }
-            LeakSubject::Token { .. } => &[],
+            LeakSubject::Token { .. } | LeakSubject::Admin(_) => &[],
         };
         let is_same =
             |password: &FixedPassword| password.lookup.is_some_and(|lookup| values.contains(&lookup));

@@ -1,5 +1,6 @@
 //! Leak incidents: a secret was reported as leaked, and the cluster replaces it, revokes it or alerts its owner.
 
+mod admin_secret;
 mod commands;
 mod gate_password;
 mod respond;
@@ -11,7 +12,8 @@ use std::{fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    commands::{RecordLeakCheck, ReportLeak},
+    admin_secret::AdminSecret,
+    commands::{RecordIssuerRevocation, RecordLeakCheck, ReportLeak},
     status::{LeakProgress, LeakState, LeakedSecret, SecretStatus},
     subscribers::SubscriberIndex,
 };
@@ -117,6 +119,7 @@ impl fmt::Display for LeakSubject {
             Self::Grant(id) => write!(f, "grant/{id}"),
             Self::Token { name, .. } => write!(f, "token/{name}"),
             Self::GatePassword(credential, _) => write!(f, "credential/{credential}/gate-password"),
+            Self::Admin(secret) => secret.fmt(f),
         }
     }
 }

@@ -95,7 +95,7 @@ impl State {
             }
             LeakSubject::Grant(id) => revoke(RevocationSubject::Grant(*id), RotationPolicy::default()),
             LeakSubject::Token { name, .. } => RevokeToken { name: name.clone(), reason }.into(),
-            LeakSubject::GatePassword(..) => return,
+            LeakSubject::GatePassword(..) | LeakSubject::Admin(_) => return,
         };
         match self.apply_follow_up(&StampedCommand { at: self.now(), actor, command }) {
             Ok(CommandEffect::Revoked { id, .. }) => {
@@ -194,10 +194,15 @@ impl State {
             && self.secret_status(found, now).0 == SecretStatus::Unknown
             && !self.was_retired_manually(found)
         {
-            let text = format!(
-                "`{}` has leaked, and Revolve can no longer test it: check the target",
-                found.subject
-            );
+            let text = match found.admin_secret() {
+                Some(secret) => {
+                    format!("`{secret}` has leaked, and Revolve cannot revoke it: {}", secret.next_step())
+                }
+                None => format!(
+                    "`{}` has leaked, and Revolve can no longer test it: check the target",
+                    found.subject
+                ),
+            };
             let owners = self.owners_of(self.leaked_identity(found).map(|identity| &identity.name));
             self.record_finding(Kind::SecretLeaked, format!("leak/{id}"), text, owners);
         }

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use super::{Leak, LeakAction, SubscriberIndex};
+use super::{AdminSecret, Leak, LeakAction, SubscriberIndex};
 use crate::{
     State,
     access::token::Token,
@@ -21,6 +21,7 @@ use crate::{
         identity::Identity,
         target::Target,
     },
+    table::Row,
     time::Time,
 };
 
@@ -29,7 +30,7 @@ const REFUSED_SO_FAR: &str = "it is refused so far, and is tested again until th
 /// What a leaked value belongs to. Fields are empty if they do not apply or their row is gone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeakedSecret {
-    /// `version`, `lease`, `grant`, `token` or `gate-password`.
+    /// `version`, `lease`, `grant`, `token`, `gate-password`, `access` or `cluster-key`.
     pub kind: &'static str,
     pub name: String,
     pub version: u32,
@@ -42,6 +43,8 @@ pub struct LeakedSecret {
     pub dependents: Vec<String>,
     /// What a report by policy causes.
     pub on_leak: LeakAction,
+    /// What a person must do, if Revolve cannot revoke it.
+    pub next_step: String,
 }
 
 /// Sorts the most dangerous first.
@@ -108,6 +111,10 @@ impl State {
             LeakSubject::Grant(id) => (if id.is_lease() { "lease" } else { "grant" }, id.to_string(), 0),
             LeakSubject::Token { name, .. } => ("token", name.to_string(), 0),
             LeakSubject::GatePassword(name, _) => ("gate-password", name.to_string(), 0),
+            LeakSubject::Admin(secret) => {
+                let (kind, name) = secret.kind_and_name();
+                (kind, name, 0)
+            }
         };
         let (status, refused_at) = self.secret_status(found, self.now());
         LeakedSecret {
@@ -124,7 +131,38 @@ impl State {
                 Vec::new()
             },
             on_leak: self.leak_action(found, None),
+            next_step: found.admin_secret().map(AdminSecret::next_step).unwrap_or_default(),
         }
+    }
+
+    /// Describes what a lookup has just found. Only then is it known that Revolve still holds an admin secret.
+    #[must_use]
+    pub fn matched_secret(
+        &self,
+        found: &FingerprintMatch,
+        subscribers: Option<&SubscriberIndex<'_>>,
+    ) -> LeakedSecret {
+        let secret = self.leaked_secret(found, subscribers);
+        if found.admin_secret().is_none_or(|admin| self.is_rotated_access(admin)) {
+            return secret;
+        }
+        let status_detail = "Revolve itself uses it, and cannot revoke it".to_owned();
+        LeakedSecret { status: SecretStatus::Works, status_detail, ..secret }
+    }
+
+    /// The values that may still work, but of which only a fingerprint is left.
+    pub fn erased_values_that_may_work(&self) -> impl Iterator<Item = FingerprintMatch> {
+        let known = self.fingerprints.keys().map(|subject| self.match_of(subject));
+        let erased = known.filter(|found| {
+            let sealed = self.leaked_version(found).map(Row::sealed_secret);
+            sealed.or(self.leaked_grant(found).map(Row::sealed_secret)).flatten().is_none()
+                && !matches!(found.subject, LeakSubject::Token { .. })
+                && self.status_at_issuer(found, self.now()).0 != SecretStatus::Refused
+                && !self.was_retired_manually(found)
+                && !self.leaked_credential(found).is_some_and(|row| self.has_key_ring(row))
+        });
+        let at_gates = self.gate_password_matches().into_values().flatten();
+        at_gates.filter(|found| self.open_listener_of(&found.subject).is_some()).chain(erased)
     }
 
     #[must_use]
@@ -140,12 +178,12 @@ impl State {
             return LeakProgress { secret, state, detail, awaited_consumers, is_refused_so_far };
         }
         let (state, detail) = match self.recorded_leak_finding(leak.id) {
-            Some(id) => (
-                LeakState::Open,
-                format!(
-                    "Revolve cannot revoke it: disable it at the target, then run `revolve finding close {id} --reason REASON`"
-                ),
-            ),
+            Some(id) => {
+                let step =
+                    leak.found.admin_secret().map_or("disable it at the target", |_| &secret.next_step);
+                let close = format!("then run `revolve finding close {id} --reason REASON`");
+                (LeakState::Open, format!("Revolve cannot revoke it: {step}, {close}"))
+            }
             None => (LeakState::Closed, String::new()),
         };
         LeakProgress { secret, state, detail, awaited_consumers: Vec::new(), is_refused_so_far: false }
@@ -253,6 +291,7 @@ impl State {
                 }
             }
             LeakSubject::GatePassword(..) => (Refused, None),
+            LeakSubject::Admin(_) => (Unknown, None),
         }
     }
 
@@ -279,6 +318,10 @@ impl State {
                 "the token no longer accepts this secret".to_owned()
             }
             (SecretStatus::Refused, None) => "it was disabled, and its record has been pruned".to_owned(),
+            (SecretStatus::Unknown, _) if found.admin_secret().is_some() => {
+                "it was given to Revolve for its own use, and Revolve cannot test whether it still works"
+                    .to_owned()
+            }
             (SecretStatus::Unknown, _) if self.was_retired_manually(found) => {
                 "a person confirmed that it was disabled; Revolve cannot test this target".to_owned()
             }
@@ -390,10 +433,11 @@ impl State {
             .or_else(|| Some(&self.leaked_token(found)?.principal))
     }
 
-    pub(crate) fn leaked_target(&self, found: &FingerprintMatch) -> Option<&TargetName> {
+    pub(crate) fn leaked_target<'a>(&'a self, found: &'a FingerprintMatch) -> Option<&'a TargetName> {
         self.leaked_credential(found)
             .map(|row| &row.target)
             .or_else(|| Some(&self.leaked_grant(found)?.target))
+            .or_else(|| found.admin_secret()?.target())
     }
 
     pub(crate) fn leaked_identity(&self, found: &FingerprintMatch) -> Option<&Identity> {

@@ -1,4 +1,4 @@
-//! Computes the keyed fingerprints of values, and finds what a reported value belongs to.
+//! Computes the keyed fingerprints of values.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use aws_lc_rs::hmac;
 use model::{
     State,
     command::AddFingerprintKey,
-    fingerprint::{Fingerprint, FingerprintMatch, FingerprintedValue, LeakSubject},
+    fingerprint::{Fingerprint, FingerprintedValue},
     sealed::{Ciphertext, SecretLocation, associated},
 };
 use provider_sdk::Material;
@@ -62,27 +62,6 @@ impl Seal for SealingKey {
 }
 
 impl Keyring {
-    /// Finds the subjects of reported values, and returns each with the index of its digest. A digest is the SHA-256 of
-    /// a value's text, or of the decoded secret of a token. The result is complete if [`State::has_all_fingerprints`].
-    pub fn find_by_digest(
-        &self,
-        state: &State,
-        digests: &[[u8; 32]],
-    ) -> Result<Vec<(usize, FingerprintMatch)>, KeyError> {
-        let Some(key) = self.fingerprint_key(state)? else { return Ok(Vec::new()) };
-        let gate_passwords = state.gate_password_matches();
-        let matches = digests.iter().enumerate().flat_map(|(index, digest)| {
-            let fingerprint = keyed_fingerprint(&key, digest);
-            let mut found: Vec<_> = state.find_by_fingerprint(fingerprint).collect();
-            // A version's status covers the gates that accept the same value.
-            if !found.iter().any(|found| matches!(found.subject, LeakSubject::Version(..))) {
-                found.extend(gate_passwords.get(&fingerprint).into_iter().flatten().cloned());
-            }
-            found.into_iter().chain(state.find_by_token_hash(digest)).map(move |found| (index, found))
-        });
-        Ok(matches.collect())
-    }
-
     /// Returns `None` if the cluster has no fingerprint key yet.
     pub(crate) fn fingerprint_of_digest(
         &self,
@@ -142,7 +121,7 @@ impl Keyring {
     }
 }
 
-fn keyed_fingerprint(key: &hmac::Key, digest: &[u8; 32]) -> Fingerprint {
+pub(super) fn keyed_fingerprint(key: &hmac::Key, digest: &[u8; 32]) -> Fingerprint {
     Fingerprint::from_hash(hmac::sign(key, digest).as_ref().try_into().expect("SHA-256 has 32 bytes"))
 }
 
@@ -153,31 +132,36 @@ fn private_key_block(text: &str) -> Option<Zeroizing<String>> {
     Some(Zeroizing::new(lines[markers.next()?..=markers.next()?].join("\n")))
 }
 
-/// The fingerprints of each secret field, with and without the white space around it.
 fn fingerprints_of(key: &hmac::Key, plaintext: &SecretString) -> Vec<Fingerprint> {
+    let texts = secret_texts(&Material::from_text(plaintext.clone()));
+    let digests = texts.iter().map(|text| leak::digest(text.expose_secret()));
+    let mut fingerprints: Vec<_> = digests.map(|digest| keyed_fingerprint(key, &digest)).collect();
+    fingerprints.dedup();
+    fingerprints
+}
+
+/// Each secret field, without and with the white space around it.
+pub(super) fn secret_texts(material: &Material) -> Vec<SecretString> {
     /// Scanners report the private key of a service account's key file, and not the whole file.
     #[derive(Deserialize)]
     struct KeyFile {
         private_key: SecretString,
     }
 
-    let material = Material::from_text(plaintext.clone());
     // One of the fields must be the secret, whatever their names suggest.
     let uses_all_fields = material.iter().all(|(name, _)| is_public_field(name));
-    let mut fingerprints = Vec::new();
+    let mut found = Vec::new();
     for (_, secret) in material.iter().filter(|(name, _)| uses_all_fields || !is_public_field(name)) {
         let file = serde_json::from_str::<KeyFile>(secret.expose_secret()).ok();
         let secrets = [secret].into_iter().chain(file.as_ref().map(|file| &file.private_key));
         let texts = secrets.flat_map(|secret| [secret.expose_secret().trim(), secret.expose_secret()]);
-        let texts = texts.filter(|text| !text.trim().is_empty());
-        fingerprints.extend(texts.map(|text| keyed_fingerprint(key, &Sha256::digest(text).into())));
+        found.extend(texts.filter(|text| !text.trim().is_empty()).map(SecretString::from));
     }
-    fingerprints.dedup();
-    fingerprints
+    found
 }
 
 /// The `secret_id` of a Vault AppRole is a secret in spite of its ending.
-fn is_public_field(name: &str) -> bool {
+pub(super) fn is_public_field(name: &str) -> bool {
     let name = name.to_ascii_lowercase().replace(['_', '-'], "");
     name != "secretid" && PUBLIC_FIELD_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
 }

@@ -1,6 +1,7 @@
 //! Seals and opens secrets, with the data keys that this node's root keys unwrap.
 
 mod fingerprint;
+mod lookup;
 mod rsa;
 mod signing;
 mod webhook;

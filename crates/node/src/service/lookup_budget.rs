@@ -10,6 +10,8 @@ use crate::error::CallError;
 
 /// The size of a full budget, in values. It is enough to check the largest input and then report its matches.
 const BURST: u32 = 1_200_000;
+/// How far a report may overdraw the budget, so that a check which has used it up does not delay the revocation.
+const REPORT_RESERVE: u32 = 200_000;
 /// How long the budget takes to regain one value.
 const REFILL_INTERVAL: Duration = Duration::from_millis(1);
 /// The least that a call costs, because each one writes an audit record.
@@ -20,11 +22,17 @@ const MIN_COST: u32 = 100;
 pub(crate) struct LookupBudget(Mutex<BTreeMap<String, Instant>>);
 
 impl LookupBudget {
-    pub(crate) fn spend(&self, principal: &str, values: u32, now: Instant) -> Result<(), CallError> {
+    pub(crate) fn spend(
+        &self,
+        principal: &str,
+        values: u32,
+        is_report: bool,
+        now: Instant,
+    ) -> Result<(), CallError> {
         let mut budgets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         budgets.retain(|_, full_at| *full_at > now);
         let full_at = *budgets.get(principal).unwrap_or(&now) + REFILL_INTERVAL * values.max(MIN_COST);
-        if full_at > now + REFILL_INTERVAL * BURST {
+        if full_at > now + REFILL_INTERVAL * (BURST + if is_report { REPORT_RESERVE } else { 0 }) {
             return Err(CallError::Overloaded(
                 "leak checks for this caller, who regains 1,000 values per second",
             ));
@@ -43,11 +51,12 @@ mod tests {
         let (budget, start) = (LookupBudget::default(), Instant::now());
         let admitted_calls = |principal, values, seconds| {
             let now = start + Duration::from_secs(seconds);
-            std::iter::from_fn(|| budget.spend(principal, values, now).ok()).count()
+            std::iter::from_fn(|| budget.spend(principal, values, false, now).ok()).count()
         };
         assert_eq!(admitted_calls("ci", 5_000, 0), 240);
+        assert!(budget.spend("ci", 100, true, start).is_ok() && budget.spend("ci", 0, false, start).is_err());
         assert_eq!(admitted_calls("ada", 0, 0), 12_000);
-        assert_eq!(admitted_calls("ci", 5_000, 10), 2);
+        assert_eq!(admitted_calls("ci", 5_000, 11), 2);
         assert_eq!(admitted_calls("ci", 5_000, 86_400), 240);
     }
 }

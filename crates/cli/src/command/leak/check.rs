@@ -6,9 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use api::v1::CheckLeaksRequest;
+use api::v1::{CheckLeaksRequest, CheckLeaksResponse, LeakedSecret};
 use client::Client;
-use leak::Report;
+use leak::{KnownValues, LookupCoverage, Report, ValueShape};
 use model::caps::LEAK_CHECK_BATCH;
 use serde::Serialize;
 
@@ -24,6 +24,9 @@ use crate::{
 };
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+const BUDGET_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How long one call waits, in case other processes of the same principal use the whole budget.
+const MAX_BUDGET_WAIT: Duration = Duration::from_mins(20);
 
 /// What the cluster knows about the values in the input.
 #[derive(Default, Serialize)]
@@ -38,8 +41,12 @@ pub struct LeakLookup {
     pub warnings: Vec<String>,
     /// Whether the token sees only a part of the cluster.
     pub scoped: bool,
+    /// Whether there is no warning.
+    pub complete: bool,
+    /// How much was searched, and within which limits.
+    searched: String,
     #[serde(skip)]
-    pub lacks_fingerprints: bool,
+    pub coverage: LookupCoverage,
     /// The positions in the report of the values that matched.
     #[serde(skip)]
     pub matched_indexes: BTreeSet<usize>,
@@ -55,11 +62,11 @@ struct FindingCounts {
 
 pub async fn run(app: &App, input: &InputArgs) -> CommandResult {
     let client = app.client()?;
-    let lookup = LeakLookup::fetch(&app.output, &client, &input.read(&app.output)?).await?;
+    let (_, lookup) = LeakLookup::fetch(&app.output, &client, input).await?;
     let text = lookup.render_matches(&app.output) + &lookup.render_unmanaged();
     print_result(&app.output, &lookup, &text)?;
     lookup.print_summary(&app.output);
-    if lookup.working_count() > 0 {
+    if lookup.has_revocable_match() {
         app.output.print_note("To revoke and replace, pass the same input to `revolve leak revoke`.");
     }
     Ok(lookup.exit_kind(lookup.working_count() > 0))
@@ -74,15 +81,56 @@ pub fn print_result(output: &Output, value: &impl Serialize, text: &str) -> io::
 }
 
 impl LeakLookup {
-    pub async fn fetch(output: &Output, client: &Client, report: &Report) -> Result<Self, CommandError> {
-        let mut lookup = Self::default();
-        let (mut secrets, total) = (Vec::new(), report.digests().len());
-        let mut progress = BatchProgress::new(output, "strings looked up", total);
+    /// Reads and searches the input, and looks up its candidates.
+    pub async fn fetch(
+        output: &Output,
+        client: &Client,
+        input: &InputArgs,
+    ) -> Result<(Report, Self), CommandError> {
+        let (inputs, mut lookup) = (input.read(output)?, Self::default());
+        let known = lookup.check_batch(output, client, &[]).await?;
+        let known = KnownValues {
+            shapes: known
+                .shapes
+                .iter()
+                .map(|it| ValueShape { length: it.length, classes: it.classes })
+                .collect(),
+            has_unknown_shapes: known.has_unknown_shapes || !known.covers_all_kinds,
+            is_foreign_key: Some(unmanaged::has_known_format),
+        };
+        let report = input.search(output, inputs, &known)?;
+        let secrets = lookup.find_secrets(output, client, &report).await?;
+        lookup.describe(&report, secrets);
+        let is_scoped = lookup.coverage.is_scoped && !input.allow_limited_token;
+        lookup.warnings.extend(LookupCoverage { is_scoped, ..lookup.coverage }.warnings());
+        (lookup.scoped, lookup.complete) = (lookup.coverage.is_scoped, lookup.warnings.is_empty());
+        Ok((report, lookup))
+    }
+
+    /// Without digests, it requests the shapes to search for.
+    async fn check_batch(
+        &mut self,
+        output: &Output,
+        client: &Client,
+        digests: &[[u8; 32]],
+    ) -> Result<CheckLeaksResponse, CommandError> {
+        let request = CheckLeaksRequest { digests: digests.iter().map(Vec::from).collect() };
+        let response = wait_for_budget(output, async || client.check_leaks(request.clone()).await).await?;
+        self.coverage.add_response(response.is_incomplete, response.is_scoped, response.covers_all_kinds);
+        Ok(response)
+    }
+
+    /// Returns each match with its position in the report.
+    async fn find_secrets(
+        &mut self,
+        output: &Output,
+        client: &Client,
+        report: &Report,
+    ) -> Result<Vec<(usize, LeakedSecret)>, CommandError> {
+        let mut secrets = Vec::new();
+        let mut progress = BatchProgress::new(output, "strings looked up", report.digests().len());
         for (number, batch) in report.digests().chunks(LEAK_CHECK_BATCH).enumerate() {
-            let digests = batch.iter().map(|digest| digest.to_vec()).collect();
-            let response = client.check_leaks(CheckLeaksRequest { digests }).await?;
-            lookup.lacks_fingerprints |= response.is_incomplete;
-            lookup.scoped |= response.is_scoped;
+            let response = self.check_batch(output, client, batch).await?;
             for found in response.matches {
                 let Some(secret) = found.secret.filter(|_| (found.index as usize) < batch.len()) else {
                     return Err(CommandError::failed(
@@ -94,36 +142,34 @@ impl LeakLookup {
             }
             progress.advance(batch.len());
         }
-        lookup.matched_indexes = secrets.iter().map(|(index, _)| *index).collect();
+        Ok(secrets)
+    }
+
+    fn describe(&mut self, report: &Report, secrets: Vec<(usize, LeakedSecret)>) {
+        self.matched_indexes = secrets.iter().map(|(index, _)| *index).collect();
         let matched_findings: BTreeSet<_> =
             secrets.iter().flat_map(|(index, _)| report.findings_of(*index)).collect();
         let findings = report.finding_count();
-        let is_plain_text = report.source() == "text" && total > 0;
-        lookup.counts = (!is_plain_text)
+        let is_plain_text = report.source() == "text" && !report.digests().is_empty();
+        self.counts = (!is_plain_text)
             .then_some(FindingCounts { findings, unmatched_findings: findings - matched_findings.len() });
-        lookup.unmanaged = identify_unmanaged(report, &lookup.matched_indexes);
+        self.unmanaged = identify_unmanaged(report, &self.matched_indexes);
 
-        let scrubber = report.scrubber(lookup.secret_indexes());
-        let key = |secret: &api::v1::LeakedSecret| (secret_name(secret), secret.status.clone());
+        let scrubber = report.scrubber(self.secret_indexes());
+        let key = |secret: &LeakedSecret| (secret_name(secret), secret.status.clone());
         let mut indexes_by_secret = BTreeMap::<_, Vec<_>>::new();
         for (index, secret) in &secrets {
             indexes_by_secret.entry(key(secret)).or_default().push(*index);
         }
         for (_, secret) in secrets {
             if let Some(indexes) = indexes_by_secret.remove(&key(&secret)) {
-                lookup.matches.push(MatchView { secret, locations: scrubber.locations(&indexes) });
+                self.matches.push(MatchView { secret, locations: scrubber.locations(&indexes) });
             }
         }
-        for value in &mut lookup.unmanaged {
+        for value in &mut self.unmanaged {
             value.location = escape_line(&scrubber.location(value.index)).into_owned();
         }
-        lookup.warnings.extend(report.warning());
-        if lookup.lacks_fingerprints {
-            lookup
-                .warnings
-                .push("the cluster is still fingerprinting its values; try again in a minute".into());
-        }
-        Ok(lookup)
+        (self.warnings, self.searched) = (scrubber.warnings(), report.describe_search());
     }
 
     /// The positions in the report of all values that are known to be secrets.
@@ -133,6 +179,10 @@ impl LeakLookup {
 
     pub fn working_count(&self) -> usize {
         self.matches.iter().filter(|found| found.may_work()).count()
+    }
+
+    pub fn has_revocable_match(&self) -> bool {
+        self.matches.iter().any(|found| found.may_work() && found.secret.next_step.is_empty())
     }
 
     pub fn render_matches(&self, output: &Output) -> String {
@@ -159,11 +209,11 @@ impl LeakLookup {
                 counts.unmatched_findings, counts.findings
             ));
         }
-        if self.scoped {
-            output.print_note("Your token is limited, so secrets outside its scope do not match.");
+        if !self.searched.is_empty() {
+            output.print_note(&format!("Searched {}.", self.searched));
         }
         for warning in &self.warnings {
-            output.print_note(&format!("warning: {warning}"));
+            output.print_note(&format!("warning: {}", escape_line(warning)));
         }
     }
 
@@ -181,8 +231,7 @@ impl LeakLookup {
 /// The candidates overlap, so a piece of a managed value, or one with a full stop after it, may have a known format too.
 fn identify_unmanaged(report: &Report, matched: &BTreeSet<usize>) -> Vec<Unmanaged> {
     let managed: BTreeSet<_> = matched.iter().map(|index| report.value(*index)).collect();
-    let unmatched = (0..report.digests().len()).filter(|index| !matched.contains(index));
-    let mut values = unmanaged::identify(unmatched.map(|index| (index, report.value(index))));
+    let mut values = unmanaged::identify(report.whole_values().filter(|(index, _)| !matched.contains(index)));
     let mut seen = BTreeSet::new();
     values.retain(|found| {
         let value = report.value(found.index);
@@ -193,6 +242,25 @@ fn identify_unmanaged(report: &Report, matched: &BTreeSet<usize>) -> Vec<Unmanag
         !is_piece && !is_extended && seen.insert(value)
     });
     values
+}
+
+/// Repeats a call while the caller's budget of lookups is used up. A full batch is regained in five seconds.
+pub async fn wait_for_budget<T>(
+    output: &Output,
+    call: impl AsyncFn() -> Result<T, client::Error>,
+) -> Result<T, CommandError> {
+    let started = Instant::now();
+    loop {
+        match call().await {
+            Err(client::Error::Refused(refused))
+                if refused.code == "overloaded" && started.elapsed() < MAX_BUDGET_WAIT =>
+            {
+                output.print_note(&format!("  waiting: {refused}"));
+                tokio::time::sleep(BUDGET_RETRY_INTERVAL).await;
+            }
+            outcome => return Ok(outcome?),
+        }
+    }
 }
 
 /// Reports how far a series of requests has come, if it takes long.
@@ -210,7 +278,11 @@ impl<'a> BatchProgress<'a> {
     }
 
     pub fn advance(&mut self, count: usize) {
-        self.done += count;
+        self.advance_to(self.done + count);
+    }
+
+    pub fn advance_to(&mut self, done: usize) {
+        self.done = done;
         if self.done < self.total && self.last_shown.elapsed() >= PROGRESS_INTERVAL {
             self.output.print_note(&format!("  {} of {} {}", self.done, self.total, self.label));
             self.last_shown = Instant::now();

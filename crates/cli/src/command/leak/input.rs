@@ -6,10 +6,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use leak::{MAX_INPUT_BYTES, Report, ReportError};
+use leak::{KnownValues, MAX_INPUT_BYTES, Report, ReportError};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 use zeroize::Zeroizing;
 
+use super::check::BatchProgress;
 use crate::{
     exit::{CommandError, ExitKind},
     output::Output,
@@ -38,23 +39,46 @@ pub struct InputArgs {
     /// Accept empty input, which is how TruffleHog reports that it found nothing
     #[arg(long)]
     allow_empty: bool,
+    /// Accept that a limited token finds only the secrets in its scope, instead of exiting with 1
+    #[arg(long)]
+    pub allow_limited_token: bool,
 }
 
+/// The name and the content of each input.
+pub struct LeakInputs(Vec<(String, InputBytes)>);
+
 impl InputArgs {
-    pub fn read(&self, output: &Output) -> Result<Report, CommandError> {
-        let mut report = Report::default();
+    /// Reads all inputs, so that their size is checked before any is searched.
+    pub fn read(&self, output: &Output) -> Result<LeakInputs, CommandError> {
+        let (mut inputs, mut room) = (Vec::new(), MAX_INPUT_BYTES);
         for (position, path) in self.files.iter().enumerate() {
             let (name, bytes) = if path != Path::new("-") {
-                (path.to_string_lossy(), read_file(path, position)?)
+                (path.to_string_lossy(), read_file(path, position, room)?)
             } else if io::stdin().is_terminal() {
                 ("terminal".into(), prompt_for_value(output)?)
             } else {
-                ("stdin".into(), read_up_to_limit(io::stdin()).map_err(|error| stdin_error(&error))?)
+                ("stdin".into(), read_up_to(io::stdin(), room, 0).map_err(|error| stdin_error(&error))?)
             };
-            if (LARGE_INPUT_BYTES..=MAX_INPUT_BYTES).contains(&bytes.len()) {
+            room =
+                room.checked_sub(bytes.len()).ok_or_else(|| input_error(&name, ReportError::TooManyBytes))?;
+            inputs.push((name.into_owned(), bytes));
+        }
+        Ok(LeakInputs(inputs))
+    }
+
+    pub fn search(
+        &self,
+        output: &Output,
+        inputs: LeakInputs,
+        known: &KnownValues,
+    ) -> Result<Report, CommandError> {
+        let mut report = Report::new(known);
+        for (name, bytes) in inputs.0 {
+            if bytes.len() >= LARGE_INPUT_BYTES {
                 output.print_note(&format!("Searching {} MiB of input", bytes.len() >> 20));
             }
-            match report.add_input(&name, &bytes) {
+            let mut progress = BatchProgress::new(output, "percent searched", 100);
+            match report.add_input_with_progress(&name, &bytes, &mut |percent| progress.advance_to(percent)) {
                 Err(ReportError::Empty) if self.allow_empty => {}
                 outcome => outcome.map_err(|error| input_error(&name, error))?,
             }
@@ -63,7 +87,7 @@ impl InputArgs {
     }
 }
 
-fn read_file(path: &Path, position: usize) -> Result<InputBytes, CommandError> {
+fn read_file(path: &Path, position: usize, limit: usize) -> Result<InputBytes, CommandError> {
     // The path is not quoted, because it may be the leaked value itself.
     let unreadable = |error| {
         let next = "check the file's name (not shown, in case it is a secret); pass a value itself on stdin";
@@ -75,16 +99,16 @@ fn read_file(path: &Path, position: usize) -> Result<InputBytes, CommandError> {
         let next = "name its files, or run a scanner on it; see `revolve help scanners`";
         return Err(CommandError::usage(format!("`{}` is a directory", path.display()), next));
     }
-    if metadata.len() > MAX_INPUT_BYTES as u64 {
+    if metadata.len() > limit as u64 {
         return Err(input_error(&path.to_string_lossy(), ReportError::TooManyBytes));
     }
-    read_up_to_limit(file).map_err(unreadable)
+    read_up_to(file, limit, metadata.len().try_into().unwrap_or(0)).map_err(unreadable)
 }
 
-/// Reads one byte more than the limit, so that the parser refuses a longer input.
-fn read_up_to_limit(reader: impl Read) -> io::Result<InputBytes> {
-    let mut bytes = InputBytes::default();
-    reader.take(MAX_INPUT_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+/// Reads one byte more than the limit, which shows that the input is too long.
+fn read_up_to(reader: impl Read, limit: usize, expected_bytes: usize) -> io::Result<InputBytes> {
+    let mut bytes = Zeroizing::new(Vec::with_capacity(expected_bytes));
+    reader.take(limit as u64 + 1).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 

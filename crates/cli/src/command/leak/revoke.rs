@@ -11,10 +11,10 @@ use model::caps::LEAK_REPORT_BATCH;
 use serde::Serialize;
 
 use super::{
-    check::{BatchProgress, LeakLookup, print_result},
+    check::{BatchProgress, LeakLookup, print_result, wait_for_budget},
     check_leak_id, fetch_leak,
     input::InputArgs,
-    unmanaged::{IssuerArgs, IssuerPlan},
+    unmanaged::{IssuerArgs, IssuerAudit, IssuerPlan},
 };
 use crate::{
     app::{self, App},
@@ -74,20 +74,21 @@ pub async fn run(app: &App, args: &RevokeLeaksArgs) -> CommandResult {
         let incident = ReportedIncident { id: id.clone(), leaked_at_ms: leaked_at_ms.unwrap_or(0) };
         return args.revoke_incident(output, &client, incident).await;
     }
-    let report = args.input.read(output)?;
-    let mut lookup = LeakLookup::fetch(output, &client, &report).await?;
-    let issuers = args.issuers.plan(&lookup.unmanaged, !lookup.lacks_fingerprints && !lookup.scoped)?;
+    let (report, mut lookup) = LeakLookup::fetch(output, &client, &args.input).await?;
+    let issuers = args.issuers.plan(&lookup.unmanaged, lookup.coverage.warnings().next().is_none())?;
     args.confirm(output, &lookup, &issuers)?;
 
     let mut leaks = args.report_leaks(output, &client, &report, &lookup, leaked_at_ms).await?;
-    issuers.run(&report, &mut lookup.unmanaged).await;
+    let reason = report.scrubber(lookup.secret_indexes()).scrub(args.reason.as_deref().unwrap_or_default());
+    issuers.run(&IssuerAudit { output, client: &client, reason }, &report, &mut lookup.unmanaged).await;
     let is_open = args.follow_and_print(output, &client, &mut leaks, &lookup).await?;
 
     // The caller has named something as leaked, so revoking nothing is not a success.
     let names_a_leak =
         report.finding_count() > 0 || (report.source() == "text" && !report.digests().is_empty());
     let is_unhandled = names_a_leak && leaks.is_empty() && lookup.unmanaged.is_empty();
-    Ok(lookup.exit_kind(is_unhandled || is_open))
+    let needs_person = lookup.matches.iter().any(|found| !found.secret.next_step.is_empty());
+    Ok(lookup.exit_kind(is_unhandled || is_open || needs_person))
 }
 
 impl RevokeLeaksArgs {
@@ -112,6 +113,7 @@ impl RevokeLeaksArgs {
         check_leak_id(&incident.id)?;
         let leak = fetch_leak(client, incident.id.clone()).await?.0;
         let mut lookup = LeakLookup::default();
+        lookup.complete = true;
         let locations = leak::Locations { listed: vec![leak.location], unlisted_count: 0 };
         lookup.matches.extend(leak.secret.map(|secret| MatchView { secret, locations }));
         if !output.is_machine_readable() {
@@ -172,7 +174,7 @@ impl RevokeLeaksArgs {
         }
         lookup.print_summary(output);
         let mut consequences = issuers.describe();
-        if lookup.working_count() > 0 {
+        if lookup.has_revocable_match() {
             consequences.push(self.action().1.to_owned());
         }
         if self.yes || consequences.is_empty() {
@@ -205,9 +207,9 @@ impl RevokeLeaksArgs {
                 action: self.action().0.to_owned(),
                 source: report.source().to_owned(),
                 reason: scrubber.scrub(self.reason.as_deref().unwrap_or_default()),
-                incident: None,
+                ..Default::default()
             };
-            let response = client.report_leaks(request).await;
+            let response = wait_for_budget(output, async || client.report_leaks(request.clone()).await).await;
             if response.is_err() && !leaks.is_empty() {
                 output.print_note(&format!(
                     "Only {} leaks were reported. It is safe to repeat the command.",

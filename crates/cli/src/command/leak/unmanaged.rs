@@ -1,17 +1,22 @@
 //! Values that the cluster does not know: names their issuer by their format, and revokes them there on request.
 
-use std::fmt;
+use std::{fmt, sync::LazyLock};
 
+use api::v1::{IssuerRevocation, ReportLeaksRequest};
+use client::Client;
 use futures::{StreamExt as _, stream};
 use provider_recipe::{KeyFormat, SelfRevocation, SelfRevoker};
 use provider_sdk::findable::is_findable_value;
 use serde::Serialize;
 
-use crate::exit::CommandError;
+use super::check::wait_for_budget;
+use crate::{exit::CommandError, output::Output};
 
 const MAX_CONCURRENT_REVOCATIONS: usize = 8;
 /// Services block a client that sends many invalid keys.
 const MAX_VALUES_PER_ISSUER: usize = 50;
+
+static KEY_FORMATS: LazyLock<Vec<KeyFormat>> = LazyLock::new(KeyFormat::all);
 
 #[derive(Debug, clap::Args)]
 pub struct IssuerArgs {
@@ -54,9 +59,12 @@ struct PlannedIssuer {
     count: usize,
 }
 
+pub fn has_known_format(value: &str) -> bool {
+    KEY_FORMATS.iter().any(|format| format.matches(value)) || server::join::JoinToken::parse(value).is_ok()
+}
+
 /// Returns the values that have a known format. Sends nothing.
 pub fn identify<'a>(values: impl Iterator<Item = (usize, &'a str)>) -> Vec<Unmanaged> {
-    let formats = KeyFormat::all();
     let identified = values.filter_map(|(index, value)| {
         let (format, about, detail) = if is_findable_value(value) {
             let next = "it may be very old, outside your token's scope, or from another cluster: check it there";
@@ -65,7 +73,7 @@ pub fn identify<'a>(values: impl Iterator<Item = (usize, &'a str)>) -> Vec<Unman
             let next = "if `revolve cluster invitations` lists it as unused, run `revolve cluster revoke-invitation`";
             ("revolve-join-token", "Lets a node join a cluster", next.to_owned())
         } else {
-            let format = formats.iter().find(|format| format.matches(value))?;
+            let format = KEY_FORMATS.iter().find(|format| format.matches(value))?;
             (format.recipe_name(), format.about(), next_step(*format))
         };
         Some(Unmanaged { index, location: String::new(), format, about, outcome: IssuerOutcome::NotSent, detail })
@@ -122,7 +130,7 @@ impl IssuerArgs {
         if !is_complete && !issuers.is_empty() {
             return Err(CommandError::refused(
                 "nothing was revoked: the lookup did not cover the whole cluster, so Revolve may manage these values",
-                "omit `--at-issuer`, use a token that is not limited, or wait until all values have fingerprints",
+                "omit `--at-issuer`, or resolve the warnings of `revolve leak check` about the token and the cluster",
             ));
         }
         Ok(IssuerPlan(issuers))
@@ -158,15 +166,49 @@ impl IssuerPlan {
         lines.collect()
     }
 
-    /// Sends each value to its issuer, and records the outcome in it.
-    pub async fn run(&self, report: &leak::Report, values: &mut [Unmanaged]) {
-        let mut revocations = Vec::new();
-        for value in values {
-            if let Some(issuer) = self.0.iter().find(|issuer| issuer.format == value.format) {
-                revocations.push(revoke(&issuer.revoker, report.value(value.index), value));
+    /// Sends each value to its issuer, and records the outcome in it. Nothing is sent before the cluster has audited it.
+    pub async fn run(&self, audit: &IssuerAudit<'_>, report: &leak::Report, values: &mut [Unmanaged]) {
+        for PlannedIssuer { format, revoker, count } in &self.0 {
+            let destination = revoker.destination();
+            let mut values: Vec<_> = values.iter_mut().filter(|value| value.format == *format).collect();
+            if let Err(error) = audit.record(format, format!("sending {count} to {destination}")).await {
+                for value in values {
+                    value.detail = format!("repeat the command, because the audit record failed: {error}");
+                }
+                continue;
+            }
+            let revocations =
+                values.iter_mut().map(|value| revoke(revoker, report.value(value.index), value));
+            stream::iter(revocations).buffer_unordered(MAX_CONCURRENT_REVOCATIONS).collect::<()>().await;
+            let refused = values.iter().filter(|value| value.is_refused()).count();
+            let summary = format!("{refused} of {count} revoked and refused at {destination}");
+            match audit.record(format, summary).await {
+                Ok(true) => {}
+                Ok(false) => {
+                    audit.output.print_note("warning: `--at-issuer` is audited only from feature level 5 on")
+                }
+                Err(error) => {
+                    audit.output.print_note(&format!("warning: failed to audit the outcome: {error}"))
+                }
             }
         }
-        stream::iter(revocations).buffer_unordered(MAX_CONCURRENT_REVOCATIONS).collect::<()>().await;
+    }
+}
+
+/// Writes the audit records of revocations that the cluster takes no other part in.
+pub struct IssuerAudit<'a> {
+    pub output: &'a Output,
+    pub client: &'a Client,
+    pub reason: String,
+}
+
+impl IssuerAudit<'_> {
+    /// Returns false if the cluster is too old to record it.
+    async fn record(&self, recipe: &str, summary: String) -> Result<bool, CommandError> {
+        let at_issuer = Some(IssuerRevocation { recipe: recipe.to_owned(), summary });
+        let request = ReportLeaksRequest { at_issuer, reason: self.reason.clone(), ..Default::default() };
+        let response = wait_for_budget(self.output, async || self.client.report_leaks(request.clone()).await);
+        Ok(response.await?.is_audited)
     }
 }
 

@@ -232,6 +232,23 @@ fn the_expiry_of_an_access_and_recorded_rights_keep_their_form() {
 }
 
 #[test]
+fn leaked_admin_secrets_and_revocations_at_an_issuer_keep_their_form() {
+    use crate::{
+        cluster::key::RootKeyId,
+        fingerprint::LeakSubject,
+        incident::{AdminSecret, RecordIssuerRevocation},
+        sealed::SecretLocation,
+    };
+    let stored = |secret| postcard::to_stdvec(&LeakSubject::Admin(secret)).unwrap();
+    assert_eq!(stored(AdminSecret::Sealed(SecretLocation::Store(name("s")))), b"\x04\x00\x01\x01s");
+    assert_eq!(stored(AdminSecret::RootKey(RootKeyId(*b"12345678"))), b"\x04\x0112345678");
+    let record = RecordIssuerRevocation { recipe: "r".into(), detail: "d".into() };
+    assert_eq!(postcard::to_stdvec(&record).unwrap(), b"\x01r\x01d");
+    let command = Command::from(record);
+    assert_eq!((command.tag(), command.level()), (726, Level::FIFTH));
+}
+
+#[test]
 fn delivery_reports_keep_their_form() {
     use crate::{command::ReportDelivery, feed::delivery::DeliveryReport, process::rotation::DeliveryCheck};
     let (consumer, credential) = (name("c"), name("d"));

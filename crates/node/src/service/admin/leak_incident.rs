@@ -1,6 +1,9 @@
 //! Looks up leaked values by their digests, and opens and shows their incidents.
 
-use std::{collections::BTreeSet, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
 
 use api::{FieldError, document::leak_incident as document, v1};
 use futures::future::join_all;
@@ -8,7 +11,7 @@ use model::{
     State,
     access::token::{Role, Token},
     caps,
-    command::{RecordLeakCheck, ReportLeak},
+    command::{RecordIssuerRevocation, RecordLeakCheck, ReportLeak},
     fingerprint::{FingerprintMatch, LeakSubject},
     incident::{Leak, LeakAction, SubscriberIndex},
     level::Level,
@@ -38,11 +41,11 @@ pub(super) async fn check_leaks(
 ) -> Result<v1::CheckLeaksResponse, CallError> {
     let digests = parse_digests("digests", request.digests.iter(), caps::LEAK_CHECK_BATCH)?;
     let state = call.current_state().await?;
-    let found = audited_lookup(call, &state, &digests).await?;
+    let found = audited_lookup(call, &state, &digests, false).await?;
     let (mut matches, mut bytes, mut timer) = (Vec::new(), 0, YieldTimer::new());
     let subscribers = (found.len() > 1).then(|| SubscriberIndex::new(&state));
     for (index, found) in found {
-        let secret = v1::LeakedSecret::from(state.leaked_secret(&found, subscribers.as_ref()));
+        let secret = v1::LeakedSecret::from(state.matched_secret(&found, subscribers.as_ref()));
         bytes += api::wire_size(&secret);
         if bytes > MAX_MATCH_BYTES {
             let message = "the matches do not fit into one response: check fewer values at a time";
@@ -51,11 +54,28 @@ pub(super) async fn check_leaks(
         matches.push(v1::LeakMatch { index: to_u32(index), secret: Some(secret) });
         timer.yield_if_due().await;
     }
-    Ok(v1::CheckLeaksResponse {
+    let mut response = v1::CheckLeaksResponse {
         matches,
         is_incomplete: !state.has_all_fingerprints(),
         is_scoped: limited_token(call, &state).is_some(),
-    })
+        covers_all_kinds: true,
+        ..Default::default()
+    };
+    if digests.is_empty() {
+        run_blocking(|| add_shapes(call, &state, &mut response))?;
+    }
+    Ok(response)
+}
+
+fn add_shapes(call: &ApiCall, state: &State, response: &mut v1::CheckLeaksResponse) -> Result<(), CallError> {
+    let token = limited_token(call, state);
+    let is_visible =
+        |found: &FingerprintMatch| token.is_none_or(|token| state.is_leak_in_scope(token, found));
+    let shapes = call.context.keys.value_shapes(state, is_visible)?.into_iter();
+    response.shapes =
+        shapes.map(|shape| v1::ValueShape { length: shape.length, classes: shape.classes }).collect();
+    response.has_unknown_shapes = state.erased_values_that_may_work().any(|found| is_visible(&found));
+    Ok(())
 }
 
 pub(super) async fn report_leaks(
@@ -69,6 +89,13 @@ pub(super) async fn report_leaks(
     let digests = request.values.iter().map(|value| &value.digest);
     let digests = parse_digests("values", digests, caps::LEAK_REPORT_BATCH)?;
     let state = call.current_state().await?;
+    if let Some(v1::IssuerRevocation { recipe, summary }) = &request.at_issuer {
+        if !digests.is_empty() || request.incident.is_some() {
+            return Err(FieldError::new("at_issuer", "needs no values and no incident").into());
+        }
+        return audit_issuer_revocation(call, &state, recipe, &format!("{summary}; {}", request.reason))
+            .await;
+    }
     let report = |found, location: &str, leaked_at_ms: u64| ReportLeak {
         found,
         action,
@@ -87,7 +114,8 @@ pub(super) async fn report_leaks(
             vec![report(leak.found.clone(), &leak.location, incident.leaked_at_ms)]
         }
         None => {
-            let matches = audited_lookup(call, &state, &digests).await?.into_iter();
+            let matches = audited_lookup(call, &state, &digests, true).await?.into_iter();
+            let matches = matches.filter(|(_, found)| can_be_stored(&state, found));
             let values = matches.map(|(index, found)| (found, &request.values[index]));
             values.map(|(found, value)| report(found, &value.location, value.leaked_at_ms)).collect()
         }
@@ -102,7 +130,22 @@ pub(super) async fn report_leaks(
     // The caller may have just revoked its own token, which `current_state` would refuse.
     let state = call.local_state();
     let leaks = ids.into_iter().map(|id| Ok(document::to_wire(&state, find_leak(&state, id)?)));
-    Ok(v1::ReportLeaksResponse { leaks: leaks.collect::<Result<_, CallError>>()? })
+    Ok(v1::ReportLeaksResponse { leaks: leaks.collect::<Result<_, CallError>>()?, is_audited: false })
+}
+
+async fn audit_issuer_revocation(
+    call: &ApiCall,
+    state: &State,
+    recipe: &str,
+    detail: &str,
+) -> Result<v1::ReportLeaksResponse, CallError> {
+    let is_audited = state.level() >= Level::FIFTH;
+    if is_audited {
+        spend_budget(call, state, 0, true)?;
+        let detail = shorten(detail.trim_end_matches("; "));
+        call.propose(RecordIssuerRevocation { recipe: shorten(recipe), detail }).await?;
+    }
+    Ok(v1::ReportLeaksResponse { leaks: Vec::new(), is_audited })
 }
 
 pub(super) async fn list_leaks(
@@ -132,6 +175,7 @@ async fn audited_lookup(
     call: &ApiCall,
     state: &State,
     digests: &[[u8; 32]],
+    is_report: bool,
 ) -> Result<Vec<(usize, FingerprintMatch)>, CallError> {
     if state.level() < Level::FOURTH {
         let message =
@@ -139,25 +183,34 @@ async fn audited_lookup(
         return Err(ConsensusError::Unsupported(message).into());
     }
     let checked = to_u32(digests.len());
-    call.context.lookup_budget.spend(&call.caller.principal, checked, Instant::now()).inspect_err(
-        |error| {
-            call.context.refusals.record(
-                &call.audit_actor(state),
-                Action::CheckLeaks.as_str(),
-                "",
-                error.reason(),
-            );
-        },
-    )?;
+    spend_budget(call, state, checked, is_report)?;
     let mut found = run_blocking(|| call.context.keys.find_by_digest(state, digests))?;
     if let Some(token) = limited_token(call, state) {
         found.retain(|(_, found)| state.is_leak_in_scope(token, found));
     }
-    let subjects: BTreeSet<_> = found.iter().map(|(_, found)| &found.subject).collect();
-    let total = to_u32(subjects.len());
-    let matches = subjects.into_iter().take(MAX_AUDITED_MATCHES).cloned().collect();
-    call.propose(RecordLeakCheck { checked, matched: total, matches }).await?;
+    let subjects: BTreeMap<_, _> =
+        found.iter().map(|(_, it)| (&it.subject, can_be_stored(state, it))).collect();
+    let named = subjects.iter().filter(|(_, can_be_stored)| **can_be_stored).take(MAX_AUDITED_MATCHES);
+    let matches = named.map(|(subject, _)| (*subject).clone()).collect();
+    call.propose(RecordLeakCheck { checked, matched: to_u32(subjects.len()), matches }).await?;
     Ok(found)
+}
+
+fn spend_budget(call: &ApiCall, state: &State, values: u32, is_report: bool) -> Result<(), CallError> {
+    let outcome = call.context.lookup_budget.spend(&call.caller.principal, values, is_report, Instant::now());
+    outcome.inspect_err(|error| {
+        call.context.refusals.record(
+            &call.audit_actor(state),
+            Action::CheckLeaks.as_str(),
+            "",
+            error.reason(),
+        );
+    })
+}
+
+/// A node of an earlier release could not read a log entry that names an admin secret.
+fn can_be_stored(state: &State, found: &FingerprintMatch) -> bool {
+    found.admin_secret().is_none() || state.level() >= Level::FIFTH
 }
 
 fn limited_token<'a>(call: &ApiCall, state: &'a State) -> Option<&'a Token> {
@@ -185,6 +238,7 @@ fn check_may_revoke(role: Role, subject: &LeakSubject) -> Result<(), CallError> 
         LeakSubject::Grant(id) if id.is_lease() => Action::EndLease,
         LeakSubject::Grant(_) => Action::EndGrant,
         LeakSubject::Token { .. } => Action::ManageTokens,
+        LeakSubject::Admin(_) => Action::CheckLeaks,
     };
     check_role(role, action).map_err(|error| {
         CallError::refused(Code::PermissionDenied, format!("{subject} was not revoked: {error}"))

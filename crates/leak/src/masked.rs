@@ -1,0 +1,92 @@
+//! Recognizes input from which a scanner or a person has removed the values.
+
+use crate::gap::SearchGap;
+
+/// Scanners that print no whole values, each with the marks that together show a finding in its output.
+const REPORTS_WITHOUT_VALUES: [(&str, &[&str]); 8] = [
+    ("detect-secrets", &["\"hashed_secret\""]),
+    ("detect-secrets", &["Secret Type: ", "Location: "]),
+    ("ggshield", &["\"total_incidents\"", "\"occurrences\""]),
+    ("ggshield", &["Secret detected: "]),
+    ("Semgrep", &["\"check_id\""]),
+    ("Semgrep", &[" Code Finding"]),
+    ("Trivy", &[" (secrets)", "Total: ", "****"]),
+    ("TruffleHog", &["::warning file=", "verified ", " result"]),
+];
+/// A JSON report has a list of findings, each with a file and a line.
+const REPORT_KEYS: [&[&str]; 3] = [
+    &[
+        "findings",
+        "results",
+        "vulnerabilities",
+        "secrets",
+        "incidents",
+        "issues",
+        "leaks",
+        "rule",
+        "detector",
+    ],
+    &["file", "filename", "file_path", "filepath", "path"],
+    &["line", "line_number", "linenumber", "line_start", "start_line", "startline"],
+];
+/// How much of the input is inspected to recognize a report in an unknown format.
+const SAMPLE_BYTES: usize = 64 << 10;
+
+/// Returns the gaps of a text that is not a report in a known format, each with its position.
+pub(crate) fn gaps_of_text(text: &str) -> Vec<(SearchGap, usize)> {
+    let find = |mark: &str| text.contains(mark).then(|| text.find(mark)).flatten();
+    let has_all = |marks: &[&str]| marks.iter().all(|mark| text.contains(mark));
+    let report = REPORTS_WITHOUT_VALUES.iter().find(|(_, marks)| has_all(marks));
+    let report =
+        report.and_then(|(name, marks)| Some((SearchGap::ReportWithoutValues(name), find(marks[0])?)));
+    // The text and CSV of gitleaks have whole values, unless `--redact` ends each with dots or `--verbose` is missing.
+    let gitleaks = match find("RuleID") {
+        Some(start) => ["...,", "...\",", "...\n", "...\r", "...\x1b"]
+            .iter()
+            .any(|end| text.contains(end))
+            .then_some(start),
+        None => find("leaks found: "),
+    };
+    let gitleaks = gitleaks.map(|position| (SearchGap::ReportWithoutValues("gitleaks"), position));
+    let unknown = || is_unknown_report(text).then_some((SearchGap::UnknownReport, 0));
+    let redacted = if text.trim().contains('\n') { find("REDACTED") } else { is_masked(text).then_some(0) };
+    let redacted = redacted.map(|position| (SearchGap::RedactedValue, position));
+    report.or(gitleaks).or_else(unknown).into_iter().chain(redacted).collect()
+}
+
+fn is_unknown_report(text: &str) -> bool {
+    let sample = zeroize::Zeroizing::new(text[..text.floor_char_boundary(SAMPLE_BYTES)].to_ascii_lowercase());
+    let has_key =
+        |key: &&str| sample.contains(&format!("\"{key}\":")) || sample.contains(&format!("\"{key}\" :"));
+    let is_about_secrets =
+        ["finding", "incident", "detector", "secret"].iter().any(|word| sample.contains(word));
+    let has_partial_mask = || {
+        let mut words =
+            sample.split(|c: char| !c.is_ascii_alphanumeric() && c != '*' && c != '_' && c != '-');
+        words.any(|word| {
+            word.len() >= 12
+                && word.contains("******")
+                && word.starts_with(char::is_alphanumeric)
+                && word.contains(char::is_alphabetic)
+        })
+    };
+    REPORT_KEYS.iter().all(|keys| keys.iter().any(has_key)) || (is_about_secrets && has_partial_mask())
+}
+
+/// Whether nothing of the value is left, as in `REDACTED`, `[REDACTED:1f2e3d4c]` and `***`.
+pub(crate) fn is_placeholder(value: &str) -> bool {
+    let value = value.trim().trim_matches(['[', ']', '<', '>', '*', '•', '.', '…']);
+    let is_hash = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    value.is_empty()
+        || value.eq_ignore_ascii_case("redacted")
+        || value.strip_prefix("REDACTED:").is_some_and(is_hash)
+}
+
+/// Whether a part of the value seems to be hidden. It is looked up anyway, because a password may look like this.
+pub(crate) fn is_masked(value: &str) -> bool {
+    let value = value.trim();
+    is_placeholder(value)
+        || value.ends_with("...")
+        || value.ends_with("***")
+        || ["REDACTED", "****", ":***@", "…", "••"].iter().any(|mask| value.contains(mask))
+}

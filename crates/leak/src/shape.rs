@@ -1,0 +1,170 @@
+//! Finds the pieces of a text that have the same length and the same kinds of characters as a value in the cluster.
+
+use std::ops::{ControlFlow, Range};
+
+/// Shortest value that is found inside other text, in bytes. A shorter one would match by chance.
+pub const MIN_SHAPE_BYTES: usize = 6;
+
+// The classes are sent over the network, so their bits and their members must not change.
+const DIGIT: u16 = 1;
+const LOWER: u16 = 1 << 1;
+const UPPER: u16 = 1 << 2;
+/// Distinguishes passwords from the hexadecimal ids in logs.
+const NOT_HEX: u16 = 1 << 3;
+const SYMBOL_GROUPS: [&[u8]; 6] = [b" ", b"-_.:/,", b"=&?%+;", b"()[]{}<>", b"\"'`", b"!#$*@^~|\\"];
+const CLASS_SETS: usize = 1 << 12;
+
+/// The classes of each kind of byte: digits, a-f, g-z, A-F, G-Z, the symbol groups, control codes and the rest.
+const CLASSES_OF_KIND: [u16; 13] =
+    [DIGIT, LOWER, LOWER | NOT_HEX, UPPER, UPPER | NOT_HEX, 16, 32, 64, 128, 256, 512, 1024, 2048];
+
+/// All that a caller learns about a value before it looks the value up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ValueShape {
+    /// In bytes.
+    pub length: u32,
+    /// One bit for each class of characters that occurs in the value.
+    pub classes: u32,
+}
+
+impl ValueShape {
+    #[must_use]
+    pub fn of(value: &str) -> Self {
+        let classes =
+            value.bytes().fold(0, |classes, byte| classes | CLASSES_OF_KIND[usize::from(kind_of(byte))]);
+        Self { length: value.len().try_into().unwrap_or(u32::MAX), classes: classes.into() }
+    }
+}
+
+fn kind_of(byte: u8) -> u8 {
+    match byte {
+        b'0'..=b'9' => 0,
+        b'a'..=b'f' => 1,
+        b'g'..=b'z' => 2,
+        b'A'..=b'F' => 3,
+        b'G'..=b'Z' => 4,
+        0x80.. => 12,
+        _ => (5..).zip(SYMBOL_GROUPS).find(|(_, group)| group.contains(&byte)).map_or(11, |(kind, _)| kind),
+    }
+}
+
+/// A piece of a text that has a known shape.
+pub(crate) struct ShapeMatch {
+    pub range: Range<usize>,
+    pub shape: ValueShape,
+    /// False if the piece starts or ends in the middle of a word.
+    pub is_delimited: bool,
+}
+
+pub(crate) struct ShapeIndex {
+    kinds: [u8; 256],
+    /// For each set of classes, the lengths of its shapes in ascending order.
+    lengths: Vec<Vec<usize>>,
+    /// For each set of classes, the length of the longest shape that has at least these.
+    longest: Vec<usize>,
+}
+
+impl ShapeIndex {
+    pub(crate) fn new(shapes: &[ValueShape]) -> Self {
+        let mut lengths = vec![Vec::new(); CLASS_SETS];
+        for shape in shapes.iter().filter(|shape| shape.length as usize >= MIN_SHAPE_BYTES) {
+            if let Some(known) = lengths.get_mut(shape.classes as usize) {
+                known.push(shape.length as usize);
+            }
+        }
+        lengths.iter_mut().for_each(|known| known.sort_unstable());
+        let mut longest: Vec<_> = lengths.iter().map(|known| known.last().copied().unwrap_or(0)).collect();
+        for bit in 0..CLASS_SETS.ilog2() {
+            for classes in 0..CLASS_SETS {
+                longest[classes] = longest[classes].max(longest[classes | 1 << bit]);
+            }
+        }
+        let mut kinds = [0; 256];
+        kinds.iter_mut().zip(0..=u8::MAX).for_each(|(kind, byte)| *kind = kind_of(byte));
+        Self { kinds, lengths, longest }
+    }
+
+    pub(crate) fn longest_length(&self) -> usize {
+        self.longest[0]
+    }
+
+    /// Takes time in proportion to the text and the matches, however many shapes there are.
+    ///
+    /// A piece that ends at some position gains classes as its start moves back, in the order in which their kinds were
+    /// last seen. That order is all that the search has to remember.
+    pub(crate) fn search(
+        &self,
+        text: &[u8],
+        inside_words: bool,
+        mut found: impl FnMut(ShapeMatch) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        if self.longest_length() == 0 {
+            return ControlFlow::Continue(());
+        }
+        let (mut recent, mut seen_until) = (RecentKinds::new(), [0; 16]);
+        for (position, byte) in text.iter().enumerate() {
+            let (kind, end) = (self.kinds[usize::from(*byte)], position + 1);
+            recent.move_to_front(kind);
+            seen_until[usize::from(kind & 15)] = end;
+            let ends_word = is_word_boundary(text, end);
+            if !ends_word && !inside_words {
+                continue;
+            }
+            let length_to_reach = |rank| end + 1 - seen_until[recent.get(rank)];
+            let mut classes = 0;
+            for rank in 0..CLASSES_OF_KIND.len() {
+                classes |= CLASSES_OF_KIND[recent.get(rank)];
+                let (shortest, set) = (length_to_reach(rank), usize::from(classes));
+                if shortest > self.longest[set].min(end) {
+                    break;
+                }
+                let lengths = &self.lengths[set];
+                let lengths = lengths[lengths.partition_point(|length| *length < shortest)..].iter();
+                for &length in lengths.take_while(|length| **length < length_to_reach(rank + 1)) {
+                    let is_delimited = ends_word && starts_value(text, end - length);
+                    if is_delimited || inside_words {
+                        let shape = ValueShape { length: length as u32, classes: classes.into() };
+                        found(ShapeMatch { range: end - length..end, shape, is_delimited })?;
+                    }
+                }
+            }
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+pub(crate) fn is_word_boundary(text: &[u8], position: usize) -> bool {
+    let is_in_word = |index: usize| text.get(index).is_some_and(u8::is_ascii_alphanumeric);
+    !(is_in_word(position.wrapping_sub(1)) && is_in_word(position))
+}
+
+/// A value also starts directly after a short option, as in `mysql -pVALUE`.
+fn starts_value(text: &[u8], position: usize) -> bool {
+    is_word_boundary(text, position)
+        || match &text[..position] {
+            [.., before, b'-', _] => !before.is_ascii_alphanumeric(),
+            start => matches!(start, [b'-', _]),
+        }
+}
+
+/// The kinds of bytes in four bits each, with the most recent one in the lowest.
+struct RecentKinds(u64);
+
+impl RecentKinds {
+    const ONES: u64 = u64::MAX / 15;
+
+    const fn new() -> Self {
+        Self(0xfedc_ba98_7654_3210)
+    }
+
+    const fn get(&self, rank: usize) -> usize {
+        (self.0 >> (4 * rank) & 15) as usize
+    }
+
+    fn move_to_front(&mut self, kind: u8) {
+        let differences = self.0 ^ (Self::ONES * u64::from(kind));
+        let zeros = differences.wrapping_sub(Self::ONES) & !differences & Self::ONES << 3;
+        let up_to_kind = zeros ^ zeros.wrapping_sub(1);
+        self.0 = self.0 & !up_to_kind | self.0 << 4 & up_to_kind | u64::from(kind);
+    }
+}

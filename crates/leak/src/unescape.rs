@@ -1,0 +1,200 @@
+//! Undoes character encodings and escapes. Each decoder returns `None` if there is nothing to decode.
+//!
+//! A password may itself look like an escape, so each kind of escape is undone separately, in every order.
+
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
+use text::escapes::{append_unescaped, hex_bytes};
+use zeroize::Zeroizing;
+
+pub(crate) type SecretText = Zeroizing<String>;
+
+/// How many different texts one piece of a line may decode to.
+pub(crate) const MAX_READINGS: usize = 512;
+/// How much of a file is inspected to recognize UTF-16 without a byte order mark.
+const SAMPLE_BYTES: usize = 512;
+
+/// The escapes of forms, SQL, YAML, CSV, Compose, ODBC, INI files and XML that stand for one fixed text.
+const REPLACEMENTS: [(&str, &str); 7] =
+    [("+", " "), ("''", "'"), ("\"\"", "\""), ("$$", "$"), ("}}", "}"), ("%%", "%"), ("]]><![CDATA[", "")];
+
+/// The readings of a text. It stops when it has more than [`MAX_READINGS`].
+pub(crate) fn all_readings(text: &str) -> Vec<SecretText> {
+    let (mut readings, mut hashes) = (Vec::<SecretText>::new(), Vec::new());
+    let mut found = direct_readings(text);
+    for next in 0.. {
+        for reading in found {
+            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(reading.as_str());
+            if !hashes.iter().zip(&readings).any(|(known, other)| *known == hash && *other == reading) {
+                hashes.push(hash);
+                readings.push(reading);
+            }
+        }
+        match readings.get(next).filter(|_| readings.len() <= MAX_READINGS) {
+            Some(reading) => found = direct_readings(reading),
+            None => break,
+        }
+    }
+    readings
+}
+
+/// The result of each decoder that changes the text.
+pub(crate) fn direct_readings(text: &str) -> Vec<SecretText> {
+    let replaced = REPLACEMENTS.iter().filter(|(from, _)| text.contains(from));
+    let replaced = replaced.map(|(from, to)| Zeroizing::new(text.replace(from, to)));
+    let decoded = [
+        decode_escapes(text, '\\', append_backslash_escape),
+        decode_escapes(text, '%', append_unescaped),
+        decode_escapes(text, '&', append_unescaped),
+        decode_escapes(text, '`', append_powershell_escape),
+        decode_escapes(text, '\x1b', |code, _| colour_code_length(code)),
+        // UTF-16 that was appended to a file in another encoding.
+        decode_escapes(text, '\0', |_, _| Some(1)),
+    ];
+    decoded.into_iter().flatten().chain(replaced).chain(shell_readings(text)).collect()
+}
+
+/// Joins a shell's word that changes its kind of quotes in the middle. The line may start inside either kind.
+fn shell_readings(text: &str) -> impl Iterator<Item = SecretText> {
+    let junctions = ["'\"", "\"'", "'\\", "\\'", "'^", "'$", "'!", "'*"];
+    let changes_quotes = text.contains('\'') && junctions.iter().any(|junction| text.contains(junction));
+    [None, Some('\''), Some('"')].into_iter().filter(move |_| changes_quotes).map(|mut open| {
+        let (mut word, mut chars) =
+            (Zeroizing::new(String::with_capacity(text.len())), text.chars().peekable());
+        while let Some(c) = chars.next() {
+            match (open, c) {
+                (None, '\'' | '"') => open = Some(c),
+                (Some(quote), _) if c == quote => open = None,
+                (None, '\\') => word.extend(chars.next()),
+                (Some('"'), '\\') => word.push(chars.next_if(|next| "\\\"$`".contains(*next)).unwrap_or(c)),
+                _ => word.push(c),
+            }
+        }
+        word
+    })
+}
+
+/// Joins two lines if the first ends with a backslash, or if YAML may have folded them at a space.
+pub(crate) fn unfolded(first: &str, second: &str) -> Option<SecretText> {
+    const MIN_FOLDED_COLUMNS: usize = 60;
+    const MAX_JOINED_BYTES: usize = 1024;
+    let (first, rest) = (first.trim_end_matches('\r'), second.trim_start_matches(' '));
+    let (first, space) = first.strip_suffix('\\').map_or((first, " "), |first| (first, ""));
+    let columns = || first.len() + rest.find(' ').unwrap_or(rest.len());
+    let is_folded = space.is_empty() || (rest.len() < second.len() && columns() >= MIN_FOLDED_COLUMNS);
+    is_folded.then(|| {
+        let first = &first[first.floor_char_boundary(first.len().saturating_sub(MAX_JOINED_BYTES))..];
+        Zeroizing::new([first, space, &rest[..rest.floor_char_boundary(MAX_JOINED_BYTES)]].concat())
+    })
+}
+
+/// Decodes the body of an e-mail. Other text has too many `=` that only look like escapes.
+pub(crate) fn quoted_printable(text: &str) -> Option<SecretText> {
+    if !["=3D", "quoted-printable", "Quoted-Printable", "QUOTED-PRINTABLE"]
+        .iter()
+        .any(|mark| text.contains(mark))
+    {
+        return None;
+    }
+    decode_escapes(text, '=', |escape, decoded| match escape {
+        [_, b'\n', ..] => Some(2),
+        [_, b'\r', b'\n', ..] => Some(3),
+        _ => {
+            decoded.extend(hex_bytes::<1>(&escape[1..])?);
+            Some(3)
+        }
+    })
+}
+
+/// Overwrites a terminal's colour codes with spaces, so that all other bytes keep their positions.
+pub(crate) fn blank_colour_codes(text: &mut [u8]) {
+    for start in 0..text.len() {
+        if let Some(length) = colour_code_length(&text[start..]) {
+            text[start..start + length].fill(b' ');
+        }
+    }
+}
+
+fn colour_code_length(text: &[u8]) -> Option<usize> {
+    let parameters = text.strip_prefix(b"\x1b[")?;
+    Some(3 + parameters.iter().take(64).position(u8::is_ascii_alphabetic)?)
+}
+
+/// `append` decodes the escape at the start of its input and returns the escape's length, if there is one.
+fn decode_escapes(
+    text: &str,
+    marker: char,
+    append: impl Fn(&[u8], &mut Vec<u8>) -> Option<usize>,
+) -> Option<SecretText> {
+    let first = text.find(marker)?;
+    let (mut decoded, mut rest) = (Zeroizing::new(Vec::with_capacity(text.len())), &text.as_bytes()[first..]);
+    decoded.extend(&text.as_bytes()[..first]);
+    while let Some(&byte) = rest.first() {
+        let length = if char::from(byte) == marker { append(rest, &mut decoded) } else { None };
+        decoded.extend(length.is_none().then_some(byte));
+        rest = &rest[length.unwrap_or(1)..];
+    }
+    (decoded.len() < text.len()).then(|| utf8_or_latin1(&decoded))
+}
+
+/// The escapes of JSON, shells, properties files and the string literals of common languages.
+fn append_backslash_escape(escape: &[u8], decoded: &mut Vec<u8>) -> Option<usize> {
+    let number = |digits: &[u8], radix| u32::from_str_radix(str::from_utf8(digits).ok()?, radix).ok();
+    let mut append_char = |digits: &[u8], other_bytes: usize| {
+        decoded.extend(char::from_u32(number(digits, 16)?)?.encode_utf8(&mut [0; 4]).bytes());
+        Some(digits.len() + other_bytes)
+    };
+    let length = match &escape[1..] {
+        [b'U', digits @ ..] => append_char(digits.get(..8).unwrap_or_default(), 2),
+        [b'u', b'{', digits @ ..] => {
+            append_char(&digits[..digits.iter().take(7).position(|byte| *byte == b'}').unwrap_or(0)], 4)
+        }
+        [b'0'..=b'3', b'0'..=b'7', b'0'..=b'7', ..] => {
+            decoded.push(number(&escape[1..4], 8)?.try_into().ok()?);
+            Some(4)
+        }
+        _ => append_unescaped(escape, decoded),
+    };
+    length.or_else(|| {
+        decoded.push(*escape.get(1)?);
+        Some(2)
+    })
+}
+
+fn append_powershell_escape(escape: &[u8], decoded: &mut Vec<u8>) -> Option<usize> {
+    decoded.push(*escape.get(1).filter(|byte| b"`$\"".contains(byte))?);
+    Some(2)
+}
+
+/// Calls `read` with the text of a file in UTF-8, UTF-16 or Latin-1.
+pub(crate) fn with_file_text<T>(bytes: &[u8], read: impl FnOnce(&str) -> T) -> T {
+    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| -> SecretText {
+        let units = bytes.as_chunks().0.iter().copied().map(unit);
+        Zeroizing::new(char::decode_utf16(units).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)).collect())
+    };
+    let sample = bytes[..bytes.len().min(SAMPLE_BYTES)].as_chunks::<2>().0;
+    let has_zeros_at = |high: usize| {
+        sample.iter().filter(|pair| pair[high] == 0 && pair[1 - high] != 0).count() * 2 > sample.len()
+    };
+    match (bytes, str::from_utf8(bytes)) {
+        ([0xff, 0xfe, rest @ ..], _) => read(&utf16(rest, u16::from_le_bytes)),
+        ([0xfe, 0xff, rest @ ..], _) => read(&utf16(rest, u16::from_be_bytes)),
+        _ if has_zeros_at(1) => read(&utf16(bytes, u16::from_le_bytes)),
+        _ if has_zeros_at(0) => read(&utf16(bytes, u16::from_be_bytes)),
+        (_, Ok(text)) => read(text.trim_start_matches('\u{feff}')),
+        (_, Err(_)) => read(utf8_or_latin1(bytes).trim_start_matches('\u{feff}')),
+    }
+}
+
+fn utf8_or_latin1(bytes: &[u8]) -> SecretText {
+    if let Ok(text) = str::from_utf8(bytes) {
+        return Zeroizing::new(text.to_owned());
+    }
+    let invalid_bytes: usize = bytes.utf8_chunks().map(|chunk| chunk.invalid().len()).sum();
+    let mut text = Zeroizing::new(String::with_capacity(bytes.len() + invalid_bytes));
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().iter().copied().map(char::from));
+    }
+    text
+}

@@ -1,0 +1,144 @@
+//! Finds what a reported value belongs to. Versions and grants have fingerprints. Admin secrets and private keys are
+//! decrypted for each lookup, so nothing more has to be stored for them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use leak::ValueShape;
+use model::{
+    State,
+    fingerprint::{FingerprintMatch, LeakSubject, ValueStatus},
+    incident::AdminSecret,
+    sealed::{Ciphertext, SecretLocation},
+};
+use provider_sdk::{Material, findable::is_findable_value};
+use secrecy::{ExposeSecret as _, SecretString};
+
+use super::{
+    KeyError, Keyring,
+    fingerprint::{is_public_field, keyed_fingerprint, secret_texts},
+};
+
+/// The size of the smallest private key in base64.
+const MIN_PRIVATE_KEY_BYTES: usize = 64;
+
+/// The secret texts of one stored value or root key.
+type OpenedSecret = Result<(FingerprintMatch, Vec<SecretString>), KeyError>;
+
+impl Keyring {
+    /// Returns each match with the index of its digest. The result is complete if [`State::has_all_fingerprints`].
+    pub fn find_by_digest(
+        &self,
+        state: &State,
+        digests: &[[u8; 32]],
+    ) -> Result<Vec<(usize, FingerprintMatch)>, KeyError> {
+        let Some(key) = self.fingerprint_key(state)?.filter(|_| !digests.is_empty()) else {
+            return Ok(Vec::new());
+        };
+        let gate_passwords = state.gate_password_matches();
+        let opened = self.opened_digests(state, digests.iter().any(leak::is_private_key_digest))?;
+        let matches = digests.iter().enumerate().flat_map(|(index, digest)| {
+            let fingerprint = keyed_fingerprint(&key, digest);
+            let mut found: Vec<_> = state.find_by_fingerprint(fingerprint).collect();
+            found.extend(opened.get(digest).into_iter().flatten().cloned());
+            // A version's status covers the gates that accept the same value, and the access that it has taken over.
+            if found.iter().any(|found| matches!(found.subject, LeakSubject::Version(..))) {
+                found.retain(|found| {
+                    !found.admin_secret().is_some_and(|admin| state.is_rotated_access(admin))
+                });
+            } else {
+                found.extend(gate_passwords.get(&fingerprint).into_iter().flatten().cloned());
+            }
+            found.into_iter().chain(state.find_by_token_hash(digest)).map(move |found| (index, found))
+        });
+        Ok(matches.collect())
+    }
+
+    /// The shapes of the visible values that have no form of their own to be recognized by.
+    pub fn value_shapes(
+        &self,
+        state: &State,
+        is_visible: impl Fn(&FingerprintMatch) -> bool,
+    ) -> Result<BTreeSet<ValueShape>, KeyError> {
+        let mut shapes = BTreeSet::new();
+        for secret in self.open_secrets(state, |found, _| is_visible(found)) {
+            let (_, texts) = secret?;
+            let texts = texts.iter().map(|text| text.expose_secret().trim());
+            let unrecognized = texts.filter(|text| !is_findable_value(text) && key_digests(text).is_empty());
+            shapes.extend(unrecognized.map(ValueShape::of));
+        }
+        Ok(shapes)
+    }
+
+    /// The digests of the admin secrets, and optionally those of all private keys.
+    fn opened_digests(
+        &self,
+        state: &State,
+        includes_keys: bool,
+    ) -> Result<BTreeMap<[u8; 32], Vec<FingerprintMatch>>, KeyError> {
+        let is_needed = |found: &FingerprintMatch, sealed: Option<&Ciphertext>| {
+            found.admin_secret().is_some()
+                || (includes_keys && sealed.is_some_and(|it| it.as_bytes().len() > MIN_PRIVATE_KEY_BYTES))
+        };
+        let mut matches = BTreeMap::<_, Vec<_>>::new();
+        for secret in self.open_secrets(state, is_needed) {
+            let (found, texts) = secret?;
+            let mut digests = BTreeSet::new();
+            for text in texts.iter().map(SecretString::expose_secret) {
+                digests.extend(found.admin_secret().map(|_| leak::digest(text)));
+                digests.extend(includes_keys.then(|| key_digests(text)).into_iter().flatten());
+            }
+            digests.into_iter().for_each(|digest| matches.entry(digest).or_default().push(found.clone()));
+        }
+        Ok(matches)
+    }
+
+    /// The fingerprint key and the data keys are left out, because they never leave a node.
+    fn open_secrets<'a>(
+        &'a self,
+        state: &'a State,
+        is_needed: impl Fn(&FingerprintMatch, Option<&Ciphertext>) -> bool + 'a,
+    ) -> impl Iterator<Item = OpenedSecret> + 'a {
+        let roots = self.lock_roots().clone().into_iter().filter_map(|root| {
+            let subject = LeakSubject::Admin(AdminSecret::RootKey(root.id()));
+            let found = FingerprintMatch { subject, status: ValueStatus::Stored };
+            is_needed(&found, None).then(|| Ok((found, root.texts())))
+        });
+        let roots: Vec<_> = roots.collect();
+        let stored = state.sealed_values_after(None).filter_map(move |(location, sealed)| {
+            let found = FingerprintMatch::stored_at(location.clone());
+            (location != SecretLocation::FingerprintKey && is_needed(&found, Some(sealed))).then(|| {
+                Ok((found, texts_at(&location, self.open(state, sealed, &location.associated_data())?)))
+            })
+        });
+        stored.chain(roots)
+    }
+}
+
+fn key_digests(text: &str) -> Vec<[u8; 32]> {
+    if text.len() < MIN_PRIVATE_KEY_BYTES { Vec::new() } else { leak::private_key_digests(text) }
+}
+
+fn texts_at(location: &SecretLocation, plaintext: SecretString) -> Vec<SecretString> {
+    let material = match location {
+        SecretLocation::Version(..) | SecretLocation::Grant(_) => {
+            return secret_texts(&Material::from_text(plaintext));
+        }
+        SecretLocation::Store(_) | SecretLocation::Notification(_) => {
+            serde_json::from_str::<BTreeMap<String, SecretString>>(plaintext.expose_secret())
+                .map_or_else(|_| Material::from_text(plaintext), Material::new)
+        }
+        SecretLocation::Target(_)
+        | SecretLocation::Stream(_)
+        | SecretLocation::SigningKey(_)
+        | SecretLocation::SignIn(_)
+        | SecretLocation::FingerprintKey => Material::from_text(plaintext),
+    };
+    // A header's value leaks without its scheme too.
+    let without_scheme = |text: &str| {
+        ["Bearer ", "Basic ", "Splunk "].iter().find_map(|it| text.strip_prefix(it)).map(Into::into)
+    };
+    let fields = material.iter().filter(|(name, _)| !is_public_field(name)).map(|(name, text)| {
+        (name.to_owned(), without_scheme(text.expose_secret()).unwrap_or_else(|| text.clone()))
+    });
+    secret_texts(&Material::new(fields))
+}
