@@ -34,6 +34,8 @@ inputs:
     description: A label selector. With it, plan and apply remove matching resources that are not in the files.
   allow-empty:
     description: If true, leak check accepts empty files.
+  allow-limited-token:
+    description: If true, leak check accepts that a limited token finds only the secrets in its scope.
   token:
     description: A Revolve token that the command uses instead of the OIDC token.
 outputs:
@@ -59,6 +61,8 @@ outputs:
     description: JDBC URL, including the login.
   changes:
     description: Whether plan found changes, as true or false.
+  complete:
+    description: Whether leak check could search everything, as true or false.
   stdout:
     description: Standard output of the command.
 runs:

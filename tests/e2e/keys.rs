@@ -104,6 +104,15 @@ async fn pyjwt_reads_the_keys_of_every_asymmetric_algorithm() {
             "identity: login, target: {name}, keyRing: {{tokenLifetime: 1h}}, adoptPassword: {{file: wrapped}}"
         );
         node.run(&SingleNode::apply("Credential", &name, &credential));
+        // A leaked key matches in whichever format OpenSSL or OpenSSH converts it to.
+        let conversions = [
+            "openssl pkey -in key -outform DER",
+            "openssl pkey -in key -traditional",
+            "install -m 600 key copy && ssh-keygen -q -p -N '' -f copy >&2 && cat copy",
+        ];
+        for convert in conversions.iter().take(if algorithm == "EdDSA" { 1 } else { 3 }) {
+            node.run(&format!("({convert}) | revolve leak check | grep 'credential/{name} '"));
+        }
         let python = surroundings::keys_python();
         node.run(&format!(
             "revolve secret get {name} --field jwks | {} -c '{verify}' {algorithm}",

@@ -198,6 +198,9 @@ def check_self_revocation(trial: Trial, port: int) -> None:
             return
         expect("refused so far", *revoke, "--yes", issuer, must_fail=False)
         assert not key.is_active
+        audit = trial.run_revolve("audit", "list", "-o", "json")
+        assert all(text in audit for text in ("leak.at-issuer", "sending 1 to", "1 of 1 revoked"))
+        assert key.secret not in audit
         expect("does not accept it", *revoke, "--yes", issuer)
 
 

@@ -111,6 +111,7 @@ async fn receive_report(
         "warnings": warnings,
         "scoped": checked.is_scoped,
         "searched": checked.searched,
+        "limits": checked.limits,
     });
     Ok(json_response(StatusCode::OK, &result))
 }

@@ -51,9 +51,13 @@ pub(crate) fn decode_into(run: &[u8], decoded: &mut Vec<u8>) {
 
 /// Whether a run may be one line of longer base64. Ids and paths rarely have letters of both cases.
 pub(crate) fn may_be_wrapped(run: &[u8]) -> bool {
-    run.len() >= MIN_WRAP_COLUMNS
-        && run.iter().any(u8::is_ascii_uppercase)
-        && run.iter().any(u8::is_ascii_lowercase)
+    let has_both_cases = || run.iter().any(u8::is_ascii_uppercase) && run.iter().any(u8::is_ascii_lowercase);
+    run.len() >= MIN_WRAP_COLUMNS && has_both_cases() || is_hex_line(run)
+}
+
+/// `xxd -p` wraps hexadecimal digits at a width that no hash has.
+fn is_hex_line(run: &[u8]) -> bool {
+    run.len() == 60 && run.iter().all(u8::is_ascii_hexdigit)
 }
 
 /// The lines of the base64 that starts with `first`, without their prefixes. A wrong last line does no harm, because it
@@ -71,7 +75,11 @@ pub(crate) fn wrapped_lines(text: &[u8], first: Range<usize>) -> Vec<Range<usize
             return lines;
         }
         let is_full = |run: &Range<usize>| padded_length(text, run) - glued_prefix(text, run) == width;
-        let Some(next) = next_line(text, &previous, is_full) else { return lines };
+        let is_hex =
+            |run: &Range<usize>| run.len() % 2 == 0 && text[run.clone()].iter().all(u8::is_ascii_hexdigit);
+        let next = next_line(text, &previous, is_full)
+            .filter(|next| !is_hex_line(&text[lines[0].clone()]) || is_hex(next));
+        let Some(next) = next else { return lines };
         prefix = match padded_length(text, &next) {
             length if length == width => 0,
             length if length > width => glued_prefix(text, &next),

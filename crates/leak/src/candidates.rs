@@ -9,6 +9,7 @@ use crate::{MAX_CANDIDATES, MAX_INPUT_BYTES, ValueShape, gap::SearchGap, unescap
 pub(crate) const MAX_LOCATIONS: usize = 20;
 /// Beyond this many candidates, a shape that is common in the input gets no more, so that the others still can.
 const CROWDED_CANDIDATES: usize = MAX_CANDIDATES / 10 * 9;
+const CROWDED_BYTES: usize = MAX_INPUT_BYTES / 2;
 const COMMON_SHAPE_CANDIDATES: usize = 1_000;
 /// The limit of each kind of candidate that a complete result does not depend on.
 const MAX_OPTIONAL_CANDIDATES: usize = 100_000;
@@ -74,7 +75,7 @@ impl KindUsage {
 
 impl Candidates {
     pub(crate) fn has_room_for(&self, kind: CandidateKind) -> bool {
-        let is_crowded = self.entries.len() >= CROWDED_CANDIDATES;
+        let is_crowded = self.entries.len() >= CROWDED_CANDIDATES || self.value_bytes >= CROWDED_BYTES;
         let has_room = match kind {
             CandidateKind::Recognized => true,
             CandidateKind::Delimited(shape) => {

@@ -20,7 +20,7 @@ impl LookupCoverage {
         let warnings = [
             (
                 self.lacks_fingerprints,
-                "the cluster is still fingerprinting its values: try again in a minute",
+                "the cluster is still fingerprinting its values, or cannot decrypt one: try again in a minute",
             ),
             (self.is_scoped, "your token is limited, so secrets outside its scope were not searched for"),
             (

@@ -27,6 +27,8 @@ const PART_OVERLAP_BYTES: usize = 128 << 10;
 const MIN_PIECE_OVERLAP_BYTES: usize = 1 << 10;
 /// How much longer than a value its escaped form may be.
 const MAX_ESCAPE_GROWTH: usize = 12;
+/// How many layers of escapes are removed from base64.
+const MAX_ESCAPE_DEPTH: usize = 4;
 const MIN_RUN_BYTES: usize = 8;
 const MIN_HEX_BYTES: usize = 16;
 /// Other characters may be glued to the start of a run, which puts a header this far into the decoded bytes.
@@ -145,7 +147,7 @@ impl<'a> Decoder<'a> {
             }
             (start, previous) = (start + line.len() + 1, line);
         }
-        if let Some(mail) = unescape::quoted_printable(text).filter(|_| self.depth < MAX_DEPTH / 2) {
+        if let Some(mail) = unescape::quoted_printable(text) {
             self.decode_nested(&mail, &|position| line_of(position * text.len() / mail.len().max(1)))?;
         }
         // No escape looks like base64, so here all kinds are undone at once. That may damage the start of a run.
@@ -154,6 +156,11 @@ impl<'a> Decoder<'a> {
             layers.texts().enumerate().last().filter(|(depth, _)| *depth > 0 || text.contains('\x1b'));
         self.decode_runs(text.as_bytes(), unescaped.is_none(), line_of)?;
         let Some((depth, unescaped)) = unescaped else { return ControlFlow::Continue(()) };
+        if depth == MAX_ESCAPE_DEPTH
+            && let Some(position) = unescaped.windows(3).position(|it| matches!(it, b"%25" | b"%2B" | b"%2F"))
+        {
+            self.report_gap(SearchGap::TooManyEscapes, line_of(layers.original_offset(depth, position)))?;
+        }
         let mut unescaped = Zeroizing::new(unescaped.to_vec());
         unescape::blank_colour_codes(&mut unescaped);
         self.decode_runs(&unescaped, true, &|position| line_of(layers.original_offset(depth, position)))
@@ -243,7 +250,7 @@ impl<'a> Decoder<'a> {
         if digits.len() >= MIN_HEX_BYTES && digits.iter().all(u8::is_ascii_hexdigit) {
             bytes.resize(digits.len() / 2, 0);
             if hex::decode_to_slice(digits, bytes).is_ok() {
-                return self.decode_bytes(bytes, line_of);
+                return self.decode_bytes(bytes, &|position| line_of(2 * position));
             }
         } else if run.len() < MIN_HEX_BYTES || run.iter().any(u8::is_ascii_uppercase) {
             return self.decode_base64(run, bytes, line_of);
@@ -264,7 +271,7 @@ impl<'a> Decoder<'a> {
             ends.push(joined.len());
         }
         self.budget.spend(lines[lines.len() - 1].end - lines[0].start)?;
-        self.decode_base64(&joined, bytes, &|position| {
+        self.decode_run(&joined, bytes, &|position| {
             line_of(lines[ends.partition_point(|end| *end <= position).min(lines.len() - 1)].start)
         })
     }
@@ -315,8 +322,8 @@ impl<'a> Decoder<'a> {
         ControlFlow::Continue(())
     }
 
-    fn decode_gzip(&mut self, compressed: &[u8], line: usize) -> SearchFlow {
-        let (bytes, gap) = gunzip(compressed, &mut self.expansion_bytes);
+    fn decode_gzip(&mut self, mut compressed: &[u8], line: usize) -> SearchFlow {
+        let (bytes, gap) = gunzip(&mut compressed, &mut self.expansion_bytes);
         self.budget.add_input(bytes.len());
         let is_broken = gap == Some(SearchGap::BrokenGzip);
         if !is_broken || !self.is_in_fragment() {
@@ -336,12 +343,12 @@ impl<'a> Decoder<'a> {
     }
 }
 
-/// Returns what could be decompressed within `limit`, which it reduces, and why that is not everything.
-pub(crate) fn gunzip(mut compressed: &[u8], limit: &mut usize) -> (Zeroizing<Vec<u8>>, Option<SearchGap>) {
+/// Consumes the gzip data and some of `limit`. Returns what could be decompressed, and why that is not everything.
+pub(crate) fn gunzip(compressed: &mut &[u8], limit: &mut usize) -> (Zeroizing<Vec<u8>>, Option<SearchGap>) {
     let (mut bytes, mut gap) = (Zeroizing::new(Vec::new()), None);
     while gap.is_none() && is_gzip(compressed) {
         let allowed = (*limit + 1 - bytes.len()) as u64;
-        gap = match GzDecoder::new(&mut compressed).take(allowed).read_to_end(&mut bytes) {
+        gap = match GzDecoder::new(&mut *compressed).take(allowed).read_to_end(&mut bytes) {
             Err(_) => Some(SearchGap::BrokenGzip),
             Ok(_) => (bytes.len() > *limit).then_some(SearchGap::TooMuchExpansion),
         };

@@ -1,6 +1,6 @@
 //! The reasons why a part of the input was not searched. With any of them, "no match" is not an all-clear.
 
-use crate::{MAX_CANDIDATES, MAX_INPUT_BYTES, decode::MAX_DEPTH, unescape::MAX_READINGS};
+use crate::{MAX_CANDIDATES, decode::MAX_DEPTH};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SearchGap {
@@ -8,6 +8,7 @@ pub(crate) enum SearchGap {
     Archive,
     BrokenGzip,
     TooMuchExpansion,
+    HexDump,
     TooDeep,
     TooManyEscapes,
     TooMuchWork,
@@ -30,15 +31,11 @@ impl SearchGap {
             Self::Archive => ("has an encoded archive or key store, which was not searched", "unpack it"),
             Self::BrokenGzip => ("has gzip data that is damaged or cut off", "check the original"),
             Self::TooMuchExpansion => {
-                let limit = MAX_INPUT_BYTES >> 20;
-                return format!("expands beyond the limit of {limit} MiB: unpack it, and check it in parts");
+                ("expands beyond the limit on the input's size", "unpack it, and check it in parts")
             }
+            Self::HexDump => ("has a hex dump, which was not decoded", "convert it with `xxd -r`"),
             Self::TooDeep => return format!("is encoded more than {MAX_DEPTH} times: decode it first"),
-            Self::TooManyEscapes => {
-                return format!(
-                    "has escapes that can be read in more than {MAX_READINGS} ways: decode them first"
-                );
-            }
+            Self::TooManyEscapes => ("has escapes that are nested too deeply", "decode them first"),
             Self::TooMuchWork => {
                 ("has too many encoded parts, so the search ended early", "check it in parts")
             }

@@ -48,10 +48,13 @@ pub(crate) fn gaps_of_text(text: &str) -> Vec<(SearchGap, usize)> {
         None => find("leaks found: "),
     };
     let gitleaks = gitleaks.map(|position| (SearchGap::ReportWithoutValues("gitleaks"), position));
+    let dump =
+        [["00000000: ", "00000010: "], ["00000000  ", "00000010  "]].into_iter().find(|marks| has_all(marks));
+    let dump = dump.and_then(|marks| Some((SearchGap::HexDump, find(marks[0])?)));
     let unknown = || is_unknown_report(text).then_some((SearchGap::UnknownReport, 0));
     let redacted = if text.trim().contains('\n') { find("REDACTED") } else { is_masked(text).then_some(0) };
     let redacted = redacted.map(|position| (SearchGap::RedactedValue, position));
-    report.or(gitleaks).or_else(unknown).into_iter().chain(redacted).collect()
+    report.or(gitleaks).or_else(unknown).into_iter().chain(redacted).chain(dump).collect()
 }
 
 fn is_unknown_report(text: &str) -> bool {

@@ -73,8 +73,13 @@ impl Report {
     ) -> Result<(), ReportError> {
         self.admit(bytes.len())?;
         self.text_names.push(name.to_owned().into());
-        let unpacked =
-            decode::is_gzip(bytes).then(|| decode::gunzip(bytes, &mut self.search.expansion_bytes));
+        let unpacked = decode::is_gzip(bytes).then(|| {
+            let mut rest = bytes;
+            let (mut unpacked, gap) = decode::gunzip(&mut rest, &mut self.search.expansion_bytes);
+            // Text may have been appended to the compressed file.
+            unpacked.extend(if gap.is_none() { rest } else { &[] });
+            (unpacked, gap)
+        });
         let (bytes, gap) = unpacked.as_ref().map_or((bytes, None), |(bytes, gap)| (bytes, *gap));
         if let Some(gap) = gap {
             self.search.candidates.add_gap(gap, self.line_of_last_input(1));
@@ -139,28 +144,43 @@ impl Report {
         entries.filter(|(_, entry)| entry.is_whole).map(|(index, entry)| (index, entry.value.as_str()))
     }
 
-    /// Says how much was searched, and within which limits. It completes "searched".
+    /// Says how much was searched. It completes "searched".
     #[must_use]
     pub fn describe_search(&self) -> String {
-        let mut text = match self.input_bytes {
+        let size = match self.input_bytes {
             bytes @ ..0x1000 => format!("{bytes} bytes"),
             bytes @ ..0x40_0000 => format!("{} KiB", bytes >> 10),
             bytes => format!("{} MiB", bytes >> 20),
         };
-        if self.format.is_some() {
-            text = format!("the findings in {text}");
-        }
-        if !self.search.candidates.has_room_for(CandidateKind::Speculative) {
-            text += "; at this size, a value without Revolve's prefix is not found in the middle of a word";
-        }
-        if !self.search.candidates.has_room_for(CandidateKind::Guessed) {
-            text += "; values that no longer work may be missed";
-        }
-        if self.has_short_values {
-            text +=
-                &format!("; the cluster's values of fewer than {MIN_SHAPE_BYTES} bytes are found only alone");
-        }
-        text
+        if self.format.is_some() { format!("the findings of a report of {size}") } else { size }
+    }
+
+    /// The stated limits that applied to this search. Unlike a warning, they say nothing about this input's content.
+    #[must_use]
+    pub fn limits(&self) -> Vec<&'static str> {
+        let (candidates, has_room_for) =
+            (&self.search.candidates, |kind| self.search.candidates.has_room_for(kind));
+        let limits = [
+            (
+                !has_room_for(CandidateKind::Speculative),
+                "at this size, only generated values are found inside a word",
+            ),
+            (!has_room_for(CandidateKind::Guessed), "at this size, values that no longer work may be missed"),
+            (
+                candidates.needs_guesses && !self.search.tries_any_shape(),
+                "at this size, fixed passwords of gates and erased values are found only between usual delimiters",
+            ),
+            (
+                self.has_short_values,
+                "the cluster has a value of fewer than 6 bytes, which is found only alone",
+            ),
+        ];
+        limits.into_iter().filter(|(applies, _)| *applies).map(|(_, limit)| limit).collect()
+    }
+
+    /// Lowers the number of bytes that gzip data may expand to.
+    pub const fn limit_expansion(&mut self, bytes: usize) {
+        self.search.expansion_bytes = bytes;
     }
 
     /// Returns a scrubber for the `matched` candidates, and for all values that a scanner reported.

@@ -235,12 +235,15 @@ impl ValueSearch {
         })
     }
 
+    pub(crate) fn tries_any_shape(&self) -> bool {
+        self.candidates.digests.len() < MAX_UNKNOWN_SHAPE_CANDIDATES
+            && self.candidates.has_room_for(CandidateKind::Speculative)
+    }
+
     fn find_any_shape(&mut self, SearchedText { text, place_at, .. }: SearchedText<'_>) {
         let is_boundary = |position: &usize| is_word_boundary(text.as_bytes(), *position);
         for start in (0..text.len()).filter(is_boundary) {
-            if self.candidates.digests.len() >= MAX_UNKNOWN_SHAPE_CANDIDATES
-                || !self.candidates.has_room_for(CandidateKind::Speculative)
-            {
+            if !self.tries_any_shape() {
                 return;
             }
             let ends = UNKNOWN_SHAPE_BYTES.map(|length| start + length).filter(is_boundary);

@@ -11,8 +11,11 @@ const LOWER: u16 = 1 << 1;
 const UPPER: u16 = 1 << 2;
 /// Distinguishes passwords from the hexadecimal ids in logs.
 const NOT_HEX: u16 = 1 << 3;
-const SYMBOL_GROUPS: [&[u8]; 6] = [b" ", b"-_.:/,", b"=&?%+;", b"()[]{}<>", b"\"'`", b"!#$*@^~|\\"];
+const SYMBOL_GROUPS: [&[u8]; 6] = [b" ", b"-_.:/,", b"=&?%+;", b"()[]{}<>", b"\"'`\\|", b"!#$*@^~"];
 const CLASS_SETS: usize = 1 << 12;
+/// Set if the value has this many digits in a row. Most strings that differ between the lines of a log do.
+const HAS_NUMBER: u32 = 1 << 12;
+const NUMBER_DIGITS: usize = 4;
 
 /// The classes of each kind of byte: digits, a-f, g-z, A-F, G-Z, the symbol groups, control codes and the rest.
 const CLASSES_OF_KIND: [u16; 13] =
@@ -32,7 +35,10 @@ impl ValueShape {
     pub fn of(value: &str) -> Self {
         let classes =
             value.bytes().fold(0, |classes, byte| classes | CLASSES_OF_KIND[usize::from(kind_of(byte))]);
-        Self { length: value.len().try_into().unwrap_or(u32::MAX), classes: classes.into() }
+        let has_number =
+            value.as_bytes().windows(NUMBER_DIGITS).any(|bytes| bytes.iter().all(u8::is_ascii_digit));
+        let classes = u32::from(classes) | if has_number { HAS_NUMBER } else { 0 };
+        Self { length: value.len().try_into().unwrap_or(u32::MAX), classes }
     }
 }
 
@@ -58,22 +64,21 @@ pub(crate) struct ShapeMatch {
 
 pub(crate) struct ShapeIndex {
     kinds: [u8; 256],
-    /// For each set of classes, the lengths of its shapes in ascending order.
-    lengths: Vec<Vec<usize>>,
+    /// For each set of classes, its shapes from the shortest to the longest.
+    shapes: Vec<Vec<ValueShape>>,
     /// For each set of classes, the length of the longest shape that has at least these.
     longest: Vec<usize>,
 }
 
 impl ShapeIndex {
-    pub(crate) fn new(shapes: &[ValueShape]) -> Self {
-        let mut lengths = vec![Vec::new(); CLASS_SETS];
-        for shape in shapes.iter().filter(|shape| shape.length as usize >= MIN_SHAPE_BYTES) {
-            if let Some(known) = lengths.get_mut(shape.classes as usize) {
-                known.push(shape.length as usize);
-            }
+    pub(crate) fn new(known: &[ValueShape]) -> Self {
+        let mut shapes = vec![Vec::new(); CLASS_SETS];
+        for shape in known.iter().filter(|shape| shape.length as usize >= MIN_SHAPE_BYTES) {
+            shapes[shape.classes as usize % CLASS_SETS].push(*shape);
         }
-        lengths.iter_mut().for_each(|known| known.sort_unstable());
-        let mut longest: Vec<_> = lengths.iter().map(|known| known.last().copied().unwrap_or(0)).collect();
+        shapes.iter_mut().for_each(|shapes| shapes.sort_unstable());
+        let mut longest: Vec<_> =
+            shapes.iter().map(|it| it.last().map_or(0, |shape| shape.length as usize)).collect();
         for bit in 0..CLASS_SETS.ilog2() {
             for classes in 0..CLASS_SETS {
                 longest[classes] = longest[classes].max(longest[classes | 1 << bit]);
@@ -81,7 +86,7 @@ impl ShapeIndex {
         }
         let mut kinds = [0; 256];
         kinds.iter_mut().zip(0..=u8::MAX).for_each(|(kind, byte)| *kind = kind_of(byte));
-        Self { kinds, lengths, longest }
+        Self { kinds, shapes, longest }
     }
 
     pub(crate) fn longest_length(&self) -> usize {
@@ -102,10 +107,13 @@ impl ShapeIndex {
             return ControlFlow::Continue(());
         }
         let (mut recent, mut seen_until) = (RecentKinds::new(), [0; 16]);
+        let (mut digits, mut number_until) = (0, 0);
         for (position, byte) in text.iter().enumerate() {
             let (kind, end) = (self.kinds[usize::from(*byte)], position + 1);
             recent.move_to_front(kind);
             seen_until[usize::from(kind & 15)] = end;
+            digits = if byte.is_ascii_digit() { digits + 1 } else { 0 };
+            number_until = if digits >= NUMBER_DIGITS { end } else { number_until };
             let ends_word = is_word_boundary(text, end);
             if !ends_word && !inside_words {
                 continue;
@@ -118,13 +126,14 @@ impl ShapeIndex {
                 if shortest > self.longest[set].min(end) {
                     break;
                 }
-                let lengths = &self.lengths[set];
-                let lengths = lengths[lengths.partition_point(|length| *length < shortest)..].iter();
-                for &length in lengths.take_while(|length| **length < length_to_reach(rank + 1)) {
-                    let is_delimited = ends_word && starts_value(text, end - length);
-                    if is_delimited || inside_words {
-                        let shape = ValueShape { length: length as u32, classes: classes.into() };
-                        found(ShapeMatch { range: end - length..end, shape, is_delimited })?;
+                let shapes = &self.shapes[set];
+                let shapes = shapes[shapes.partition_point(|it| (it.length as usize) < shortest)..].iter();
+                for &shape in shapes.take_while(|it| (it.length as usize) < length_to_reach(rank + 1)) {
+                    let start = end - shape.length as usize;
+                    let is_delimited = ends_word && starts_value(text, start);
+                    let has_number = number_until >= start + NUMBER_DIGITS;
+                    if (is_delimited || inside_words) && has_number == (shape.classes & HAS_NUMBER != 0) {
+                        found(ShapeMatch { range: start..end, shape, is_delimited })?;
                     }
                 }
             }

@@ -157,9 +157,10 @@ fn generated_values_and_tokens_need_no_delimiters() {
     let (report, index) = find(format!("app{generated}db"), generated);
     assert_eq!(report.scrubber([index]).warnings(), [""; 0]);
     assert!(
-        warnings(&parse(format!("{}\n{}\n", &generated[..25], &generated[25..])).unwrap())
+        warnings(&parse(format!("{}\n{}\n", &generated[..25], &generated[26..])).unwrap())
             .contains("cut off")
     );
+    find(format!("login with {}\n{}\n", &generated[..9], &generated[9..]), generated);
     let secret = URL_SAFE_NO_PAD.encode([0xfb; 32]);
     let report = parse(format!("xrvlt_ci.deploy-1.{secret}x")).unwrap();
     assert!(report.digests().contains(&token_digest(&secret).unwrap()));
@@ -178,7 +179,7 @@ fn a_value_with_a_known_shape_is_found_wherever_it_is() {
         }
     }
     let report = search("x1 \"a;b c\" 9", &["a"]).unwrap();
-    assert!(report.describe_search().contains("found only alone"));
+    assert!(report.limits()[0].contains("found only alone"));
 }
 
 #[test]
@@ -187,7 +188,7 @@ fn the_search_for_shapes_equals_trying_every_piece() {
     let mut random = StdRng::seed_from_u64(1);
     for _ in 0..200 {
         let text: String =
-            (0..60).map(|_| *b"0aagAG -=(\"!\n".choose(&mut random).unwrap() as char).collect();
+            (0..60).map(|_| *b"00000aagAG -=(\"!\n".choose(&mut random).unwrap() as char).collect();
         let shapes =
             [0; 4].map(|_| ValueShape::of(&text[random.random_range(0..20)..random.random_range(26..=60)]));
         let mut found = std::collections::BTreeSet::new();
@@ -234,6 +235,10 @@ fn mail_hexadecimal_and_base64_of_other_character_sets_are_read() {
         br"$'Gr\303\274\303\237e=aus-K\303\266ln1'".into(),
         br#""Gr\xFC\xDFe=aus-K\xF6ln1""#.into(),
         [gzip("first member\n"), gzip(value)].concat(),
+        [&gzip("appended: "), value.as_bytes()].concat(),
+        format!("{}\n{}\n$ exit", hex::encode(format!("{:>30}", &value[..2])), hex::encode(&value[2..]))
+            .into(),
+        format!("{:>80}\n{}", &value[..2], &value[2..]).into(),
     ] {
         let report = search(&input, &[value]).unwrap();
         assert!(position_of(&report, value).is_some(), "{}", String::from_utf8_lossy(&input));
@@ -274,6 +279,7 @@ fn every_file_encoding_gives_the_same_result() {
         }
     }
     find([b"\xc3\xff", VALUE.as_bytes(), b"\xe9"].concat(), VALUE);
+    find([b"\xff\xfea\0b\0\n\0", VALUE.as_bytes()].concat(), VALUE);
     find(b"PASSWORD=caf\xe9-au-lait", "café-au-lait");
 }
 

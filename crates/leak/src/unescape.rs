@@ -13,6 +13,7 @@ pub(crate) type SecretText = Zeroizing<String>;
 pub(crate) const MAX_READINGS: usize = 512;
 /// How much of a file is inspected to recognize UTF-16 without a byte order mark.
 const SAMPLE_BYTES: usize = 512;
+const MIN_APPENDED_BYTES: usize = 12;
 
 /// The escapes of forms, SQL, YAML, CSV, Compose, ODBC, INI files and XML that stand for one fixed text.
 const REPLACEMENTS: [(&str, &str); 7] =
@@ -74,12 +75,21 @@ fn shell_readings(text: &str) -> impl Iterator<Item = SecretText> {
     })
 }
 
-/// Joins two lines if the first ends with a backslash, or if YAML may have folded them at a space.
+/// Joins two lines if the first ends with a backslash or at a terminal's edge, or if YAML may have folded them.
 pub(crate) fn unfolded(first: &str, second: &str) -> Option<SecretText> {
     const MIN_FOLDED_COLUMNS: usize = 60;
+    const TERMINAL_COLUMNS: [usize; 6] = [72, 79, 80, 100, 120, 132];
     const MAX_JOINED_BYTES: usize = 1024;
     let (first, rest) = (first.trim_end_matches('\r'), second.trim_start_matches(' '));
-    let (first, space) = first.strip_suffix('\\').map_or((first, " "), |first| (first, ""));
+    let last_word = first.rsplit(' ').next().unwrap_or_default();
+    let is_cut = || ["rv1s", "rvlt_"].iter().any(|prefix| last_word.contains(prefix));
+    let (first, space) = match first.strip_suffix('\\') {
+        Some(first) => (first, ""),
+        None if rest.len() == second.len() && (TERMINAL_COLUMNS.contains(&first.len()) || is_cut()) => {
+            (first, "")
+        }
+        None => (first, " "),
+    };
     let columns = || first.len() + rest.find(' ').unwrap_or(rest.len());
     let is_folded = space.is_empty() || (rest.len() < second.len() && columns() >= MIN_FOLDED_COLUMNS);
     is_folded.then(|| {
@@ -134,7 +144,10 @@ fn decode_escapes(
         decoded.extend(length.is_none().then_some(byte));
         rest = &rest[length.unwrap_or(1)..];
     }
-    (decoded.len() < text.len()).then(|| utf8_or_latin1(&decoded))
+    (decoded.len() < text.len()).then(|| match String::from_utf8(std::mem::take(&mut decoded)) {
+        Ok(decoded) => Zeroizing::new(decoded),
+        Err(error) => utf8_or_latin1(&Zeroizing::new(error.into_bytes())),
+    })
 }
 
 /// The escapes of JSON, shells, properties files and the string literals of common languages.
@@ -170,7 +183,13 @@ fn append_powershell_escape(escape: &[u8], decoded: &mut Vec<u8>) -> Option<usiz
 pub(crate) fn with_file_text<T>(bytes: &[u8], read: impl FnOnce(&str) -> T) -> T {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| -> SecretText {
         let units = bytes.as_chunks().0.iter().copied().map(unit);
-        Zeroizing::new(char::decode_utf16(units).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)).collect())
+        let chars = char::decode_utf16(units).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER));
+        // Another program may have appended ASCII, which has no zeros between its characters.
+        let ascii =
+            bytes.split(|byte| !matches!(byte, b' '..=b'~')).filter(|run| run.len() >= MIN_APPENDED_BYTES);
+        Zeroizing::new(
+            chars.chain(ascii.flat_map(|run| b"\n".iter().chain(run)).copied().map(char::from)).collect(),
+        )
     };
     let sample = bytes[..bytes.len().min(SAMPLE_BYTES)].as_chunks::<2>().0;
     let has_zeros_at = |high: usize| {
@@ -187,9 +206,6 @@ pub(crate) fn with_file_text<T>(bytes: &[u8], read: impl FnOnce(&str) -> T) -> T
 }
 
 fn utf8_or_latin1(bytes: &[u8]) -> SecretText {
-    if let Ok(text) = str::from_utf8(bytes) {
-        return Zeroizing::new(text.to_owned());
-    }
     let invalid_bytes: usize = bytes.utf8_chunks().map(|chunk| chunk.invalid().len()).sum();
     let mut text = Zeroizing::new(String::with_capacity(bytes.len() + invalid_bytes));
     for chunk in bytes.utf8_chunks() {

@@ -17,7 +17,7 @@ export async function runCommand(command) {
   // A resource file can name any variable as a secret, so the runner's own tokens are withheld.
   const inherited = Object.entries(process.env).filter(([name]) => !/^(ACTIONS|INPUT)_/.test(name));
   mask(readInput("token"));
-  const { status, stdout } = await runBinary(args, {
+  const { status, stdout, hasWarning } = await runBinary(args, {
     ...Object.fromEntries(inherited),
     REVOLVE_ADDR: client.nodes.origins.join(","),
     REVOLVE_CACERT: client.settings.caFile,
@@ -27,10 +27,14 @@ export async function runCommand(command) {
     REVOLVE_TOKEN: readInput("token") || (await client.signIn("revolve.manage")),
   });
   writeValue("GITHUB_OUTPUT", "stdout", stdout);
+  if (command === "leak check")
+    writeValue("GITHUB_OUTPUT", "complete", String(!hasWarning && (status === 0 || status === EXIT_FOUND)));
   if (command === "plan" && (status === 0 || status === EXIT_FOUND)) {
     writeValue("GITHUB_OUTPUT", "changes", String(status === EXIT_FOUND));
   } else if (command === "leak check" && status === EXIT_FOUND) {
     throw new Error("a leaked value may still work; revoke it with `revolve leak revoke`");
+  } else if (command === "leak check" && hasWarning) {
+    throw new Error("the check is incomplete, so a leak may have been missed; see the warnings above");
   } else if (status !== 0) {
     throw new Error(`\`revolve ${command}\` exited with ${status}; see its output above`);
   }
@@ -43,7 +47,8 @@ function commandArguments(command) {
     throw new Error(`set \`files\` to the paths that \`${command}\` reads`);
   const pattern = files.find((file) => file.includes("*") && !existsSync(file));
   if (pattern) throw new Error(`wildcards such as \`${pattern}\` are not expanded; list each path in \`files\``);
-  if (command === "leak check") return ["leak", "check", ...booleanFlag("allow-empty"), "--", ...files];
+  if (command === "leak check")
+    return ["leak", "check", ...["allow-empty", "allow-limited-token"].flatMap(booleanFlag), "--", ...files];
   const args = [command, ...booleanFlag("compare-only"), ...files.map((file) => `--file=${file}`)];
   const selector = readInput("prune");
   if (selector) args.push("--prune", `--selector=${selector}`);
@@ -66,7 +71,11 @@ async function runBinary(args, env) {
   const child = spawn("revolve", args, { env, stdio: ["ignore", "pipe", "pipe"] });
   /** @type {string[]} */
   const lines = [];
-  createInterface(child.stderr).on("line", log);
+  let hasWarning = false;
+  createInterface(child.stderr).on("line", (line) => {
+    log(line);
+    hasWarning ||= line.startsWith("warning: ");
+  });
   createInterface(child.stdout).on("line", (line) => {
     log(line);
     lines.push(line);
@@ -75,7 +84,7 @@ async function runBinary(args, env) {
   for (const signal of ["SIGINT", "SIGTERM"]) process.once(signal, () => child.kill());
   try {
     const [code, signal] = await once(child, "close");
-    return { status: code ?? signal, stdout: lines.join("\n") };
+    return { status: code ?? signal, stdout: lines.join("\n"), hasWarning };
   } catch (cause) {
     throw new Error("failed to start `revolve`; install it on the runner's PATH", { cause });
   }

@@ -8,7 +8,7 @@ const OPERATION_INPUTS = new Map([
   ["lease", ["lease", "ttl", "task", "step", "env"]],
   ["plan", ["files", "token", "prune", "compare-only"]],
   ["apply", ["files", "token", "prune"]],
-  ["leak check", ["files", "token", "allow-empty"]],
+  ["leak check", ["files", "token", "allow-empty", "allow-limited-token"]],
 ]);
 
 async function main() {

@@ -82,6 +82,16 @@ def test_leak_check_takes_a_stored_token_and_can_accept_an_empty_report(reposito
     repository.run(workflow(action(**inputs, allow_empty=True)))
 
 
+def test_leak_check_with_a_limited_token_is_incomplete_unless_that_is_accepted(repository, cluster, proxy):
+    token = cluster.post("tokens", name="ci-limited", role="scanner", environments=["staging"])["token"]
+    proxy.secrets.add(token)
+    (repository.root / ".secrets").write_text(f"REVOLVE_SCANNER_TOKEN={token}")
+    inputs = {"command": "leak check", "files": "build.log", "token": "${{ secrets.REVOLVE_SCANNER_TOKEN }}"}
+    (repository.root / "build.log").write_text("nothing to see\n")
+    assert "the check is incomplete" in repository.run(workflow(action(**inputs)), succeeds=False)
+    repository.run(workflow(action(**inputs, allow_limited_token=True)))
+
+
 def test_mutual_tls_verifies_the_node(repository, cluster):
     def restart(config_text):
         cluster.kill(3)

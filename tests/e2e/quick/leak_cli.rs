@@ -182,6 +182,101 @@ async fn a_leaked_lease_and_a_leaked_grant_are_named_revoked_and_refused() {
 }
 
 #[tokio::test]
+async fn revolves_own_secrets_are_named_and_leave_a_finding_for_a_person() {
+    const SECRETS: [(&str, &str); 3] = [
+        ("target/own", "k8Zq;T7m $w2"),
+        ("store/own", "hvs.Example0Token"),
+        ("notification/own", "Grüße & 'more'"),
+    ];
+    let stage = start_stage().await;
+    let folder = tempfile::tempdir().unwrap();
+    let documents = [
+        (
+            "Target",
+            "provider: postgres, params: {host: 127.0.0.1, port: '1', admin_user: revolve}, adminPassword: {file: '0'}",
+        ),
+        ("Store", "kind: vault, params: {address: 'https://127.0.0.1:1'}, access: {token: {file: '1'}}"),
+        (
+            "Notification",
+            "owner: team, kind: smtp, params: {host: 127.0.0.1, port: '1', from: a@example.com, to: b@example.com, \
+             user: mail-sender}, access: {password: {file: '2'}}",
+        ),
+    ];
+    let documents = documents.map(|(kind, spec)| {
+        format!("{{apiVersion: revolve/v1, kind: {kind}, metadata: {{name: own}}, spec: {{{spec}}}}}\n")
+    });
+    let files = [("0", SECRETS[0].1), ("1", SECRETS[1].1), ("2", SECRETS[2].1)];
+    for (name, text) in files.into_iter().chain([("own.yaml", documents.join("---\n").as_str())]) {
+        fs::write(folder.path().join(name), text).unwrap();
+    }
+    let applied = stage.cluster.cli(["apply", "-f", folder.path().join("own.yaml").to_str().unwrap()]);
+    assert!(applied.status.success(), "{applied:?}");
+
+    let root_key = fs::read_to_string(stage.cluster.root_key_file(1)).unwrap();
+    for (name, secret) in SECRETS.into_iter().chain([("root-key/", root_key.trim())]) {
+        let cli = LeakCli { cluster: &stage.cluster, token_file: &stage.cluster.token_file(), secret };
+        let log = json!({ "Env": ["USER=mail-sender", format!("SECRET={secret}")] }).to_string();
+        let checked = cli.json("check", &log, 2);
+        let [found] = &checked["matches"].as_array().unwrap()[..] else { panic!("{checked}") };
+        assert!(found["name"].as_str().unwrap().starts_with(name) && found["nextStep"] != "", "{found}");
+        let leak = cli.json("revoke --yes", &log, 2)["leaks"][0].clone();
+        assert!(
+            leak["state"] == "open" && leak["detail"].as_str().unwrap().contains("finding close"),
+            "{leak}"
+        );
+        assert_eq!(cli.json("revoke --yes", &log, 2)["leaks"][0]["id"], leak["id"]);
+    }
+}
+
+#[tokio::test]
+async fn a_limited_token_gets_no_all_clear_and_learns_no_shape_outside_its_scope() {
+    let stage = start_stage().await;
+    let request = api::v1::IssueTokenRequest {
+        name: "ci".into(),
+        principal: "ci".into(),
+        role: "scanner".into(),
+        environments: vec!["production".into()],
+        ..Default::default()
+    };
+    let (token, file) =
+        (stage.client.create_token(request).await.unwrap().token, tempfile::NamedTempFile::new().unwrap());
+    fs::write(&file, &token).unwrap();
+    let secret = &stage.secret().await.password;
+    let cli = LeakCli { cluster: &stage.cluster, token_file: file.path(), secret };
+    let checked = cli.json("check", secret, 1);
+    assert_eq!([&checked["complete"], &checked["scoped"]], [false, true]);
+    assert!(cli.run("check --allow-limited-token", secret, 0).contains("limited"));
+    let shapes = async |client: &client::Client| client.check_leaks(Default::default()).await.unwrap().shapes;
+    assert!(
+        shapes(&stage.cluster.client(token.into())).await.is_empty()
+            && !shapes(&stage.client).await.is_empty()
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_waits_for_the_budget_that_checks_have_used_up() {
+    let stage = start_stage().await;
+    let leaked = stage.secret().await;
+    let spend =
+        async || stage.client.check_leaks(v1::CheckLeaksRequest { digests: vec![vec![7; 32]; 5_000] }).await;
+    let is_used_up =
+        |result: &Result<_, _>| matches!(result, Err(client::Error::Refused(it)) if it.code == "overloaded");
+    let mut rounds = 0;
+    while !futures::future::join_all([(); 8].map(|()| spend())).await.iter().any(is_used_up) {
+        rounds += 1;
+        assert!(rounds < 60, "the budget never ends");
+    }
+    let cli = LeakCli {
+        cluster: &stage.cluster,
+        token_file: &stage.cluster.token_file(),
+        secret: &leaked.password,
+    };
+    let log: String = (0..8_000).map(|number| format!("request{number}\n")).collect();
+    cli.run("revoke --yes", &(log + &leaked.password), 0);
+    assert!(stage.log_in(&leaked).await.is_none());
+}
+
+#[tokio::test]
 async fn mistaken_input_gives_no_all_clear_and_is_not_echoed() {
     let stage = start_stage().await;
     let secret = "example0Value1For2Tests3";

@@ -102,7 +102,16 @@ async fn a_pipelines_report_follows_the_policy_of_the_credential() {
     assert_eq!(post(REPORTS, &report[..report.len() - 2]).await.status, 400);
     assert_eq!(post(&format!("{REPORTS}?action=revoke"), &report).await.status, 400);
     post(REPORTS, &gitleaks("REDACTED")).await.assert_shows(400, "redacted");
-    assert_eq!(post(REPORTS, "[]").await.json(), json!({ "leaks": [], "warnings": [] }));
+    let clean = post(REPORTS, "[]").await.json();
+    assert_eq!(
+        [&clean["leaks"], &clean["warnings"], &clean["complete"]],
+        [&json!([]), &json!([]), &json!(true)]
+    );
+    let binary = post(REPORTS, "\x01\x02\x03 some text").await.json();
+    assert!(
+        binary["complete"] == false && binary["warnings"][0].as_str().unwrap().contains("binary"),
+        "{binary}"
+    );
 
     let log = format!("starting\nDB_PASSWORD={value}\n");
     let alerted = post(&format!("{REPORTS}?name=build.log"), &log).await.json();
@@ -144,6 +153,9 @@ async fn the_dashboard_revokes_a_pasted_value_after_a_confirmation() {
     submit(CHECK, &operator, &form("")).await.assert_shows(400, "Paste a value");
     assert_eq!(submit(CHECK, &operator, form(value).trim_end_matches("--b--\r\n")).await.status, 400);
     submit(CHECK, &operator, &form("not-a-managed-value")).await.assert_shows(200, "No match");
+    submit(CHECK, &operator, &form("\x01\x02\x03 some text"))
+        .await
+        .assert_shows(200, "The check is incomplete");
     let expired = submit(CHECK, "", &form(value)).await;
     let signed_in_again = format!("{operator}; {}", expired.header("set-cookie").split(';').next().unwrap());
     scene.get(CHECK, &[("cookie", &signed_in_again)]).await.assert_shows(200, "could not be kept");

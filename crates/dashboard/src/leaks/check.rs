@@ -225,7 +225,7 @@ fn render_match(index: usize, matched: &MatchedValue) -> Markup {
 fn render_warnings(checked: &CheckedReport) -> Markup {
     html! {
         @for warning in &checked.warnings { div.callout.warning { p { (render_message(&capitalize(warning))) "." } } }
-        p.hint { "Searched " (checked.searched) "." }
+        p.hint { "Searched " (checked.searched) "." @for limit in &checked.limits { " " (capitalize(limit)) "." } }
     }
 }
 

@@ -18,8 +18,9 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::{operation::incomplete_body, problem::ProblemResponse};
 
+pub(super) const MAX_REPORT_BYTES: usize = 64 << 20;
 /// For the bodies of authenticated callers.
-pub static REPORT_BODIES: BodyLimit = BodyLimit::new(64 << 20, 256 << 20);
+pub static REPORT_BODIES: BodyLimit = BodyLimit::new(MAX_REPORT_BYTES, 256 << 20);
 /// A signature can only be verified after the body is read, so anyone can use up this limit.
 pub(super) static SIGNED_BODIES: BodyLimit = BodyLimit::new(4 << 20, 64 << 20);
 const MAX_REPORTS_PER_MINUTE: u32 = 600;

@@ -16,7 +16,7 @@ use node::{
 use tokio::sync::Semaphore;
 use tonic::{Code, Request, Status, metadata::MetadataMap};
 
-use super::limits::report_too_large;
+use super::limits::{MAX_REPORT_BYTES, report_too_large};
 use crate::problem::ProblemResponse;
 
 /// A parsed report needs much more memory than its text, so few may exist at a time.
@@ -39,8 +39,9 @@ pub struct CheckedReport {
     pub warnings: Vec<String>,
     /// Whether values outside the scope of the caller's token were ignored. That is one of the warnings too.
     pub is_scoped: bool,
-    /// How much was searched, and within which limits.
+    /// How much was searched.
     pub searched: String,
+    pub limits: Vec<&'static str>,
 }
 
 impl CheckedReport {
@@ -86,6 +87,7 @@ impl<'a> LeakLookup<'a> {
         // The blocking tasks own the permit, because they continue if the client disconnects.
         let (report, permit) = run_blocking(move || {
             let mut report = Report::new(&known);
+            report.limit_expansion(MAX_REPORT_BYTES);
             read(&mut report).map(|()| (report, permit))
         })
         .await??;
@@ -121,7 +123,15 @@ impl<'a> LeakLookup<'a> {
             });
             let (source, reason) = (report.source(), scrubber.scrub(&reason));
             let (is_scoped, searched) = (coverage.is_scoped, report.describe_search());
-            CheckedReport { matches: matches.collect(), source, reason, warnings, is_scoped, searched }
+            CheckedReport {
+                matches: matches.collect(),
+                source,
+                reason,
+                warnings,
+                is_scoped,
+                searched,
+                limits: report.limits(),
+            }
         })
         .await
     }

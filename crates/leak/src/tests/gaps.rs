@@ -20,13 +20,14 @@ fn binary_damaged_and_deeply_nested_parts_are_named() {
     let nested = |depth| (0..depth).fold(VALUE.to_owned(), |text, _| STANDARD.encode(text));
     find(nested(6), VALUE);
     assert_warns(nested(7), "more than 6 times");
-    assert_warns(r"\\\\\\\\n %252525 &amp;amp;amp; $$$$$$$$ ''", "more than 512 ways");
+    assert_warns(r"\\\\\\\\n %252525 &amp;amp;amp; $$$$$$$$ ''", "nested too deeply");
+    assert_warns("00000000: 5041 5353  PASS\n00000010: 574f  WO\n", "hex dump");
 }
 
 #[test]
 fn expansion_is_limited() {
     let mut limit = 1_000;
-    let (bytes, gap) = decode::gunzip(&gzip([b'a'; 5_000]), &mut limit);
+    let (bytes, gap) = decode::gunzip(&mut &gzip([b'a'; 5_000])[..], &mut limit);
     assert_eq!((bytes.len(), gap, limit), (1_001, Some(gap::SearchGap::TooMuchExpansion), 0));
 }
 

@@ -22,7 +22,8 @@ use super::{
 const MIN_PRIVATE_KEY_BYTES: usize = 64;
 
 /// The secret texts of one stored value or root key.
-type OpenedSecret = Result<(FingerprintMatch, Vec<SecretString>), KeyError>;
+/// It has none if it cannot be decrypted, which must not prevent the revocation of other values.
+type OpenedSecret = (FingerprintMatch, Option<Vec<SecretString>>);
 
 impl Keyring {
     /// Returns each match with the index of its digest. The result is complete if [`State::has_all_fingerprints`].
@@ -35,7 +36,7 @@ impl Keyring {
             return Ok(Vec::new());
         };
         let gate_passwords = state.gate_password_matches();
-        let opened = self.opened_digests(state, digests.iter().any(leak::is_private_key_digest))?;
+        let opened = self.opened_digests(state, digests.iter().any(leak::is_private_key_digest));
         let matches = digests.iter().enumerate().flat_map(|(index, digest)| {
             let fingerprint = keyed_fingerprint(&key, digest);
             let mut found: Vec<_> = state.find_by_fingerprint(fingerprint).collect();
@@ -53,20 +54,20 @@ impl Keyring {
         Ok(matches.collect())
     }
 
-    /// The shapes of the visible values that have no form of their own to be recognized by.
+    /// The shapes of the visible values that have no form of their own, and whether all values could be decrypted.
     pub fn value_shapes(
         &self,
         state: &State,
         is_visible: impl Fn(&FingerprintMatch) -> bool,
-    ) -> Result<BTreeSet<ValueShape>, KeyError> {
-        let mut shapes = BTreeSet::new();
-        for secret in self.open_secrets(state, |found, _| is_visible(found)) {
-            let (_, texts) = secret?;
-            let texts = texts.iter().map(|text| text.expose_secret().trim());
+    ) -> (BTreeSet<ValueShape>, bool) {
+        let (mut shapes, mut is_complete) = (BTreeSet::new(), true);
+        for (_, texts) in self.open_secrets(state, |found, _| is_visible(found)) {
+            is_complete &= texts.is_some();
+            let texts = texts.iter().flatten().map(|text| text.expose_secret().trim());
             let unrecognized = texts.filter(|text| !is_findable_value(text) && key_digests(text).is_empty());
             shapes.extend(unrecognized.map(ValueShape::of));
         }
-        Ok(shapes)
+        (shapes, is_complete)
     }
 
     /// The digests of the admin secrets, and optionally those of all private keys.
@@ -74,22 +75,21 @@ impl Keyring {
         &self,
         state: &State,
         includes_keys: bool,
-    ) -> Result<BTreeMap<[u8; 32], Vec<FingerprintMatch>>, KeyError> {
+    ) -> BTreeMap<[u8; 32], Vec<FingerprintMatch>> {
         let is_needed = |found: &FingerprintMatch, sealed: Option<&Ciphertext>| {
             found.admin_secret().is_some()
                 || (includes_keys && sealed.is_some_and(|it| it.as_bytes().len() > MIN_PRIVATE_KEY_BYTES))
         };
         let mut matches = BTreeMap::<_, Vec<_>>::new();
-        for secret in self.open_secrets(state, is_needed) {
-            let (found, texts) = secret?;
+        for (found, texts) in self.open_secrets(state, is_needed) {
             let mut digests = BTreeSet::new();
-            for text in texts.iter().map(SecretString::expose_secret) {
+            for text in texts.iter().flatten().map(SecretString::expose_secret) {
                 digests.extend(found.admin_secret().map(|_| leak::digest(text)));
                 digests.extend(includes_keys.then(|| key_digests(text)).into_iter().flatten());
             }
             digests.into_iter().for_each(|digest| matches.entry(digest).or_default().push(found.clone()));
         }
-        Ok(matches)
+        matches
     }
 
     /// The fingerprint key and the data keys are left out, because they never leave a node.
@@ -101,13 +101,16 @@ impl Keyring {
         let roots = self.lock_roots().clone().into_iter().filter_map(|root| {
             let subject = LeakSubject::Admin(AdminSecret::RootKey(root.id()));
             let found = FingerprintMatch { subject, status: ValueStatus::Stored };
-            is_needed(&found, None).then(|| Ok((found, root.texts())))
+            is_needed(&found, None).then(|| (found, Some(root.texts())))
         });
         let roots: Vec<_> = roots.collect();
         let stored = state.sealed_values_after(None).filter_map(move |(location, sealed)| {
             let found = FingerprintMatch::stored_at(location.clone());
             (location != SecretLocation::FingerprintKey && is_needed(&found, Some(sealed))).then(|| {
-                Ok((found, texts_at(&location, self.open(state, sealed, &location.associated_data())?)))
+                let opened = self.open(state, sealed, &location.associated_data());
+                let opened = opened
+                    .inspect_err(|error| tracing::warn!(%location, %error, "a leak check skips a value"));
+                (found, opened.ok().map(|plaintext| texts_at(&location, plaintext)))
             })
         });
         stored.chain(roots)

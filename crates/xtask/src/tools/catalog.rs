@@ -265,8 +265,12 @@ pub const WEBHOOK_LIBRARIES: Tools = &[
     Tool::Npm("REVOLVE_TEST_NODE_MODULES", npm!("webhooks")),
 ];
 /// Django, Flask, PyJWT, `jose` and Standard Webhooks.
-pub const SIGNING_LIBRARIES: Tools =
-    &[Tool::Python("REVOLVE_TEST_KEYS_PYTHON", venv!("keys"), "python"), NODE[0], WEBHOOK_LIBRARIES[1]];
+pub const SIGNING_LIBRARIES: Tools = &[
+    Tool::Python("REVOLVE_TEST_KEYS_PYTHON", venv!("keys"), "python"),
+    NODE[0],
+    WEBHOOK_LIBRARIES[1],
+    program("ssh-keygen", "openssh-client"),
+];
 pub const SCIM_TESTER: Tools = &[Tool::Python("REVOLVE_TEST_SCIM_PYTHON", venv!("scim"), "python")];
 pub const SCHEMATHESIS: Tools =
     &[Tool::Python("REVOLVE_TEST_SCHEMATHESIS", venv!("schemathesis"), "schemathesis")];

@@ -43,8 +43,10 @@ pub struct LeakLookup {
     pub scoped: bool,
     /// Whether there is no warning.
     pub complete: bool,
-    /// How much was searched, and within which limits.
+    /// How much was searched.
     searched: String,
+    /// The stated limits of the search that applied.
+    limits: Vec<&'static str>,
     #[serde(skip)]
     pub coverage: LookupCoverage,
     /// The positions in the report of the values that matched.
@@ -170,6 +172,7 @@ impl LeakLookup {
             value.location = escape_line(&scrubber.location(value.index)).into_owned();
         }
         (self.warnings, self.searched) = (scrubber.warnings(), report.describe_search());
+        self.limits = report.limits();
     }
 
     /// The positions in the report of all values that are known to be secrets.
@@ -211,6 +214,12 @@ impl LeakLookup {
         }
         if !self.searched.is_empty() {
             output.print_note(&format!("Searched {}.", self.searched));
+        }
+        for limit in &self.limits {
+            output.print_note(&format!("note: {limit}"));
+        }
+        if self.scoped && self.complete {
+            output.print_note("note: your token is limited, so secrets outside its scope do not match");
         }
         for warning in &self.warnings {
             output.print_note(&format!("warning: {}", escape_line(warning)));

@@ -32,6 +32,8 @@ use crate::{
 
 /// How many matches the audit record of one lookup names.
 const MAX_AUDITED_MATCHES: usize = 100;
+/// Decrypting this many stored values costs the caller as much as one lookup.
+const OPENED_VALUES_PER_LOOKUP: usize = 50;
 /// The size limit of the matches of one response. It leaves room for their framing.
 const MAX_MATCH_BYTES: usize = api::MESSAGE_BYTES / 4 * 3;
 
@@ -62,20 +64,21 @@ pub(super) async fn check_leaks(
         ..Default::default()
     };
     if digests.is_empty() {
-        run_blocking(|| add_shapes(call, &state, &mut response))?;
+        run_blocking(|| add_shapes(call, &state, &mut response));
     }
     Ok(response)
 }
 
-fn add_shapes(call: &ApiCall, state: &State, response: &mut v1::CheckLeaksResponse) -> Result<(), CallError> {
+fn add_shapes(call: &ApiCall, state: &State, response: &mut v1::CheckLeaksResponse) {
     let token = limited_token(call, state);
     let is_visible =
         |found: &FingerprintMatch| token.is_none_or(|token| state.is_leak_in_scope(token, found));
-    let shapes = call.context.keys.value_shapes(state, is_visible)?.into_iter();
+    let (shapes, is_complete) = call.context.keys.value_shapes(state, is_visible);
+    response.is_incomplete |= !is_complete;
+    let shapes = shapes.into_iter();
     response.shapes =
         shapes.map(|shape| v1::ValueShape { length: shape.length, classes: shape.classes }).collect();
     response.has_unknown_shapes = state.erased_values_that_may_work().any(|found| is_visible(&found));
-    Ok(())
 }
 
 pub(super) async fn report_leaks(
@@ -183,7 +186,9 @@ async fn audited_lookup(
         return Err(ConsensusError::Unsupported(message).into());
     }
     let checked = to_u32(digests.len());
-    spend_budget(call, state, checked, is_report)?;
+    let opens_all = (digests.is_empty() && !is_report) || digests.iter().any(leak::is_private_key_digest);
+    let opened = if opens_all { state.sealed_values_after(None).count() } else { 0 };
+    spend_budget(call, state, checked + to_u32(opened / OPENED_VALUES_PER_LOOKUP), is_report)?;
     let mut found = run_blocking(|| call.context.keys.find_by_digest(state, digests))?;
     if let Some(token) = limited_token(call, state) {
         found.retain(|(_, found)| state.is_leak_in_scope(token, found));
