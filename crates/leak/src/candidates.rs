@@ -34,6 +34,13 @@ pub(crate) enum Place {
     Text { input: usize, line: usize },
 }
 
+impl Place {
+    /// `None` for all findings of scanners.
+    pub(crate) const fn input(self) -> Option<usize> {
+        if let Self::Text { input, .. } = self { Some(input) } else { None }
+    }
+}
+
 pub(crate) struct Candidate {
     pub value: SecretText,
     /// False if it was only cut out of the text to fit a shape.
@@ -133,9 +140,11 @@ impl Candidates {
         }
     }
 
+    /// Two places in each input are enough to name the first, and to say that there are more.
     pub(crate) fn add_gap(&mut self, gap: SearchGap, place: Place) {
         let places = self.gaps.entry(gap).or_default();
-        if places.len() < MAX_LOCATIONS && !places.contains(&place) {
+        let mut in_same_input = places.iter().rev().take_while(|known| known.input() == place.input());
+        if in_same_input.clone().count() < 2 && !in_same_input.any(|known| *known == place) {
             places.push(place);
         }
     }

@@ -7,7 +7,7 @@ use std::{
     ops::{ControlFlow, Range},
 };
 
-use flate2::bufread::GzDecoder;
+use flate2::bufread::{GzDecoder, ZlibDecoder};
 use text::escapes::EscapeLayers;
 use zeroize::Zeroizing;
 
@@ -15,7 +15,7 @@ use crate::{
     MAX_INPUT_BYTES, base64_runs,
     gap::SearchGap,
     private_key::{self, MIN_NUMBER_BYTES},
-    unescape::{self, MAX_READINGS},
+    unescape,
 };
 
 /// How many times base64, hexadecimal, gzip and quoted-printable may be nested.
@@ -25,6 +25,9 @@ const PART_BYTES: usize = 4 << 20;
 const PART_OVERLAP_BYTES: usize = 128 << 10;
 /// A long line is unescaped in overlapping pieces, each of which has few kinds of escapes.
 const MIN_PIECE_OVERLAP_BYTES: usize = 1 << 10;
+const SMALL_PIECE_BYTES: usize = 512;
+/// How many different texts a small piece may decode to.
+const MAX_READINGS: usize = 2048;
 /// How much longer than a value its escaped form may be.
 const MAX_ESCAPE_GROWTH: usize = 12;
 /// How many layers of escapes are removed from base64.
@@ -166,20 +169,33 @@ impl<'a> Decoder<'a> {
         self.decode_runs(&unescaped, true, &|position| line_of(layers.original_offset(depth, position)))
     }
 
+    /// A piece with many kinds of escapes, as in minified code, is split further.
     fn unescape_line(&mut self, line: &str, line_of: LineOf<'_>) -> SearchFlow {
         for (start, piece) in overlapping_parts(line, 4 * self.piece_overlap_bytes, self.piece_overlap_bytes)
         {
-            let readings = unescape::all_readings(piece);
-            for reading in readings.iter().filter(|reading| !reading.is_empty()) {
-                self.visit_text(reading, &|position| {
-                    line_of(start + position + piece.len().saturating_sub(reading.len()))
-                })?;
+            if self.visit_readings(piece, MAX_READINGS / 64, &|position| line_of(start + position))? {
+                continue;
             }
-            if readings.len() > MAX_READINGS {
-                self.report_gap(SearchGap::TooManyEscapes, line_of(0))?;
+            for (offset, piece) in overlapping_parts(piece, SMALL_PIECE_BYTES, SMALL_PIECE_BYTES / 2) {
+                if !self
+                    .visit_readings(piece, MAX_READINGS, &|position| line_of(start + offset + position))?
+                {
+                    self.report_gap(SearchGap::TooManyEscapes, line_of(start + offset))?;
+                }
             }
         }
         ControlFlow::Continue(())
+    }
+
+    /// Returns false if there are more readings than `limit`.
+    fn visit_readings(&mut self, text: &str, limit: usize, line_of: LineOf<'_>) -> ControlFlow<(), bool> {
+        let readings = unescape::all_readings(text, limit);
+        for reading in &readings {
+            self.visit_text(reading, &|position| {
+                line_of(position + text.len().saturating_sub(reading.len()))
+            })?;
+        }
+        ControlFlow::Continue(readings.len() <= limit)
     }
 
     fn report_gap(&mut self, gap: SearchGap, line: usize) -> SearchFlow {
@@ -304,6 +320,13 @@ impl<'a> Decoder<'a> {
         if let Some(start) = (0..bytes.len().min(MAX_HEADER_OFFSET)).find(|start| is_gzip(&bytes[*start..])) {
             return self.decode_gzip(&bytes[start..], line_of(start));
         }
+        if let Some(inflated) = inflate(bytes, &mut self.expansion_bytes) {
+            self.budget.add_input(inflated.len());
+            if self.expansion_bytes == 0 {
+                self.report_gap(SearchGap::TooMuchExpansion, line_of(0))?;
+            }
+            return unescape::with_file_text(&inflated, |text| self.decode_nested(text, &|_| line_of(0)));
+        }
         if bytes.len() > MIN_NUMBER_BYTES {
             private_key::binary_keys(bytes)
                 .try_for_each(|(start, number)| (self.visit)(Decoded::PrivateKey(number, line_of(start))))?;
@@ -357,6 +380,15 @@ pub(crate) fn gunzip(compressed: &mut &[u8], limit: &mut usize) -> (Zeroizing<Ve
     (bytes, gap)
 }
 
+/// Noise often has zlib's short header, so data that cannot be decompressed is no gap.
+fn inflate(bytes: &[u8], limit: &mut usize) -> Option<Zeroizing<Vec<u8>>> {
+    let [0x78, 0x01 | 0x5e | 0x9c | 0xda, ..] = bytes else { return None };
+    let mut inflated = Zeroizing::new(Vec::new());
+    let outcome = ZlibDecoder::new(bytes).take(*limit as u64).read_to_end(&mut inflated);
+    *limit -= inflated.len();
+    outcome.ok().map(|_| inflated)
+}
+
 /// Checks the flags and the operating system too, because noise would have the three bytes of the signature too often.
 pub(crate) const fn is_gzip(bytes: &[u8]) -> bool {
     matches!(bytes, [0x1f, 0x8b, 8, ..32, _, _, _, _, _, ..20 | 255, ..])
@@ -398,8 +430,10 @@ fn overlapping_parts(text: &str, size: usize, overlap: usize) -> impl Iterator<I
         let start = next?;
         let mut end = text.floor_char_boundary(start + size);
         next = (end < text.len()).then(|| {
-            end =
-                text[start..end].rfind('\n').filter(|length| *length > size / 2).map_or(end, |it| start + it);
+            end = text[start..end]
+                .rfind('\n')
+                .filter(|length| *length > size / 4 * 3)
+                .map_or(end, |it| start + it);
             text.floor_char_boundary(end - overlap)
         });
         Some((start, &text[start..end]))

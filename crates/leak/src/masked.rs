@@ -51,6 +51,8 @@ pub(crate) fn gaps_of_text(text: &str) -> Vec<(SearchGap, usize)> {
     let dump =
         [["00000000: ", "00000010: "], ["00000000  ", "00000010  "]].into_iter().find(|marks| has_all(marks));
     let dump = dump.and_then(|marks| Some((SearchGap::HexDump, find(marks[0])?)));
+    let printed_key = find("Private-Key:").filter(|_| has_all(&["priv:"]) || has_all(&["privateExponent:"]));
+    let dump = dump.or(printed_key.map(|position| (SearchGap::UnreadableKey, position)));
     let unknown = || is_unknown_report(text).then_some((SearchGap::UnknownReport, 0));
     let redacted = if text.trim().contains('\n') { find("REDACTED") } else { is_masked(text).then_some(0) };
     let redacted = redacted.map(|position| (SearchGap::RedactedValue, position));

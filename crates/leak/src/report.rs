@@ -208,9 +208,9 @@ impl Report {
         let recorded =
             search.candidates.gaps.iter().flat_map(|(gap, places)| places.iter().map(|place| (*gap, *place)));
         for (gap, place) in recorded.chain(search.late_gaps()).chain(unmatched) {
-            gaps.entry(gap).or_default().insert(place);
+            gaps.entry((place.input(), gap)).or_default().insert(place);
         }
-        let first_of = |(gap, places): (_, BTreeSet<_>)| {
+        let first_of = |((_, gap), places): ((_, _), BTreeSet<_>)| {
             Some((gap, self.describe_place(*places.first()?), places.len() > 1))
         };
         gaps.into_iter().filter_map(first_of).collect()

@@ -49,7 +49,7 @@ impl<'a> Scrubber<'a> {
                 location if location.is_empty() => "a finding".to_owned(),
                 location => format!("`{location}`"),
             };
-            format!("{place}{} {}", if has_more { ", among other places," } else { "" }, gap.describe())
+            format!("{place}{} {}", if has_more { " (and further places)" } else { "" }, gap.describe())
         });
         warnings.collect()
     }

@@ -222,6 +222,8 @@ fn wrapped_base64_is_joined_whatever_surrounds_its_lines() {
 #[test]
 fn mail_hexadecimal_and_base64_of_other_character_sets_are_read() {
     let value = "Grüße=aus-Köln1";
+    let mut zlib = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::best());
+    std::io::Write::write_all(&mut zlib, value.repeat(3).as_bytes()).unwrap();
     let latin1: Vec<_> = format!("password: {value}").chars().map(|c| u8::try_from(c).unwrap()).collect();
     let utf16: Vec<_> = format!("-Password '{value}'").encode_utf16().flat_map(u16::to_le_bytes).collect();
     for input in [
@@ -239,6 +241,8 @@ fn mail_hexadecimal_and_base64_of_other_character_sets_are_read() {
         format!("{}\n{}\n$ exit", hex::encode(format!("{:>30}", &value[..2])), hex::encode(&value[2..]))
             .into(),
         format!("{:>80}\n{}", &value[..2], &value[2..]).into(),
+        format!("12:01 web | {:>80}\r\n12:02 web | {}", &value[..2], &value[2..]).into(),
+        STANDARD.encode(zlib.finish().unwrap()).into(),
     ] {
         let report = search(&input, &[value]).unwrap();
         assert!(position_of(&report, value).is_some(), "{}", String::from_utf8_lossy(&input));

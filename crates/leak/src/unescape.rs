@@ -9,8 +9,6 @@ use zeroize::Zeroizing;
 
 pub(crate) type SecretText = Zeroizing<String>;
 
-/// How many different texts one piece of a line may decode to.
-pub(crate) const MAX_READINGS: usize = 512;
 /// How much of a file is inspected to recognize UTF-16 without a byte order mark.
 const SAMPLE_BYTES: usize = 512;
 const MIN_APPENDED_BYTES: usize = 12;
@@ -19,8 +17,8 @@ const MIN_APPENDED_BYTES: usize = 12;
 const REPLACEMENTS: [(&str, &str); 7] =
     [("+", " "), ("''", "'"), ("\"\"", "\""), ("$$", "$"), ("}}", "}"), ("%%", "%"), ("]]><![CDATA[", "")];
 
-/// The readings of a text. It stops when it has more than [`MAX_READINGS`].
-pub(crate) fn all_readings(text: &str) -> Vec<SecretText> {
+/// The readings of a text. It stops when it has more than `limit`.
+pub(crate) fn all_readings(text: &str, limit: usize) -> Vec<SecretText> {
     let (mut readings, mut hashes) = (Vec::<SecretText>::new(), Vec::new());
     let mut found = direct_readings(text);
     for next in 0.. {
@@ -31,7 +29,7 @@ pub(crate) fn all_readings(text: &str) -> Vec<SecretText> {
                 readings.push(reading);
             }
         }
-        match readings.get(next).filter(|_| readings.len() <= MAX_READINGS) {
+        match readings.get(next).filter(|_| readings.len() <= limit) {
             Some(reading) => found = direct_readings(reading),
             None => break,
         }
@@ -78,24 +76,34 @@ fn shell_readings(text: &str) -> impl Iterator<Item = SecretText> {
 /// Joins two lines if the first ends with a backslash or at a terminal's edge, or if YAML may have folded them.
 pub(crate) fn unfolded(first: &str, second: &str) -> Option<SecretText> {
     const MIN_FOLDED_COLUMNS: usize = 60;
-    const TERMINAL_COLUMNS: [usize; 6] = [72, 79, 80, 100, 120, 132];
     const MAX_JOINED_BYTES: usize = 1024;
-    let (first, rest) = (first.trim_end_matches('\r'), second.trim_start_matches(' '));
-    let last_word = first.rsplit(' ').next().unwrap_or_default();
-    let is_cut = || ["rv1s", "rvlt_"].iter().any(|prefix| last_word.contains(prefix));
-    let (first, space) = match first.strip_suffix('\\') {
-        Some(first) => (first, ""),
-        None if rest.len() == second.len() && (TERMINAL_COLUMNS.contains(&first.len()) || is_cut()) => {
-            (first, "")
-        }
-        None => (first, " "),
+    let (first, unindented) = (first.trim_end_matches('\r'), second.trim_start_matches(' '));
+    let next_word = || unindented.find(' ').unwrap_or(unindented.len());
+    let (first, space, rest) = if let Some(first) = first.strip_suffix('\\') {
+        (first, "", unindented)
+    } else if let Some(rest) = continuation_of_cut_line(first, second) {
+        (first, "", rest)
+    } else if unindented.len() < second.len() && first.len() + next_word() >= MIN_FOLDED_COLUMNS {
+        (first, " ", unindented)
+    } else {
+        return None;
     };
-    let columns = || first.len() + rest.find(' ').unwrap_or(rest.len());
-    let is_folded = space.is_empty() || (rest.len() < second.len() && columns() >= MIN_FOLDED_COLUMNS);
-    is_folded.then(|| {
-        let first = &first[first.floor_char_boundary(first.len().saturating_sub(MAX_JOINED_BYTES))..];
-        Zeroizing::new([first, space, &rest[..rest.floor_char_boundary(MAX_JOINED_BYTES)]].concat())
-    })
+    let first = &first[first.floor_char_boundary(first.len().saturating_sub(MAX_JOINED_BYTES))..];
+    Some(Zeroizing::new([first, space, &rest[..rest.floor_char_boundary(MAX_JOINED_BYTES)]].concat()))
+}
+
+/// Returns `second` without the prefix of a log, if `first` ends at a usual width or within a generated value.
+fn continuation_of_cut_line<'a>(first: &str, second: &'a str) -> Option<&'a str> {
+    const TERMINAL_COLUMNS: [usize; 6] = [72, 79, 80, 100, 120, 132];
+    let is_alike = |(a, b): &(u8, u8)| a == b || (a.is_ascii_digit() && b.is_ascii_digit());
+    let alike_bytes = first.bytes().zip(second.bytes()).take_while(is_alike).count();
+    let mut prefixes = TERMINAL_COLUMNS.iter().filter_map(|columns| first.len().checked_sub(*columns));
+    let prefix = prefixes.find(|end| *end <= alike_bytes && (*end == 0 || first.as_bytes()[end - 1] == b' '));
+    let last_word = first.rsplit(' ').next().unwrap_or_default();
+    let is_in_value = ["rv1s", "rvlt_"].iter().any(|prefix| last_word.contains(prefix));
+    let shared_words =
+        || first.as_bytes()[..alike_bytes].iter().rposition(|byte| *byte == b' ').map_or(0, |it| it + 1);
+    second.get(prefix.or_else(|| is_in_value.then(shared_words))?..)
 }
 
 /// Decodes the body of an e-mail. Other text has too many `=` that only look like escapes.

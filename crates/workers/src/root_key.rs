@@ -10,7 +10,10 @@ use std::{
 };
 
 use aws_lc_rs::hkdf;
-use base64::{Engine, engine::general_purpose::STANDARD};
+use base64::{
+    Engine,
+    engine::general_purpose::{STANDARD, STANDARD_NO_PAD},
+};
 pub use file::{KeyWrapping, NewRootKeyFile, StoredRootKey, WrappedRootKey};
 use model::{cluster::key::RootKeyId, process::attempt::FailureClass};
 use provider_sdk::Fault;
@@ -127,7 +130,11 @@ impl RootKey {
     pub fn texts(&self) -> Vec<SecretString> {
         let key = self.key.expose_secret();
         let hex = self.was_read_as_hex.then(|| [hex::encode(key), hex::encode_upper(key)]);
-        [STANDARD.encode(key)].into_iter().chain(hex.into_iter().flatten()).map(Into::into).collect()
+        [STANDARD.encode(key), STANDARD_NO_PAD.encode(key)]
+            .into_iter()
+            .chain(hex.into_iter().flatten())
+            .map(Into::into)
+            .collect()
     }
 
     /// The id is derived like a subkey and reveals nothing about the key.

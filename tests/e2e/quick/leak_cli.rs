@@ -1,6 +1,6 @@
 //! `revolve leak`: from a value or a report to its credential, and to its revocation.
 
-use std::{fs, path::Path};
+use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
 use client::v1;
 use harness::stage::{
@@ -195,7 +195,10 @@ async fn revolves_own_secrets_are_named_and_leave_a_finding_for_a_person() {
             "Target",
             "provider: postgres, params: {host: 127.0.0.1, port: '1', admin_user: revolve}, adminPassword: {file: '0'}",
         ),
-        ("Store", "kind: vault, params: {address: 'https://127.0.0.1:1'}, access: {token: {file: '1'}}"),
+        (
+            "Store",
+            "kind: github-actions-secret, params: {owner: acme, repository: shop, url: 'https://127.0.0.1:1'}, access: {token: {file: '1'}}",
+        ),
         (
             "Notification",
             "owner: team, kind: smtp, params: {host: 127.0.0.1, port: '1', from: a@example.com, to: b@example.com, \
@@ -208,6 +211,7 @@ async fn revolves_own_secrets_are_named_and_leave_a_finding_for_a_person() {
     let files = [("0", SECRETS[0].1), ("1", SECRETS[1].1), ("2", SECRETS[2].1)];
     for (name, text) in files.into_iter().chain([("own.yaml", documents.join("---\n").as_str())]) {
         fs::write(folder.path().join(name), text).unwrap();
+        fs::set_permissions(folder.path().join(name), fs::Permissions::from_mode(0o600)).unwrap();
     }
     let applied = stage.cluster.cli(["apply", "-f", folder.path().join("own.yaml").to_str().unwrap()]);
     assert!(applied.status.success(), "{applied:?}");
@@ -243,9 +247,9 @@ async fn a_limited_token_gets_no_all_clear_and_learns_no_shape_outside_its_scope
     fs::write(&file, &token).unwrap();
     let secret = &stage.secret().await.password;
     let cli = LeakCli { cluster: &stage.cluster, token_file: file.path(), secret };
-    let checked = cli.json("check", secret, 1);
+    let checked = cli.json("check", "a clean log", 1);
     assert_eq!([&checked["complete"], &checked["scoped"]], [false, true]);
-    assert!(cli.run("check --allow-limited-token", secret, 0).contains("limited"));
+    assert!(cli.run("check --allow-limited-token", "a clean log", 0).contains("limited"));
     let shapes = async |client: &client::Client| client.check_leaks(Default::default()).await.unwrap().shapes;
     assert!(
         shapes(&stage.cluster.client(token.into())).await.is_empty()
@@ -296,6 +300,7 @@ async fn mistaken_input_gives_no_all_clear_and_is_not_echoed() {
     }
     assert!(cli.run("check /dev/zero", "", 5).contains("256 MiB"));
     assert!(cli.run("check missing.log", "", 64).contains("check the file's name"));
+    assert!(cli.run("check /dev/null -", secret, 1).contains("warning: cannot check `/dev/null`"));
     cli.run("check --allow-empty", "", 0);
     cli.run("check", secret, 0);
     cli.run("revoke --yes", secret, 2);

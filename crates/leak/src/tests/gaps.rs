@@ -20,8 +20,9 @@ fn binary_damaged_and_deeply_nested_parts_are_named() {
     let nested = |depth| (0..depth).fold(VALUE.to_owned(), |text, _| STANDARD.encode(text));
     find(nested(6), VALUE);
     assert_warns(nested(7), "more than 6 times");
-    assert_warns(r"\\\\\\\\n %252525 &amp;amp;amp; $$$$$$$$ ''", "nested too deeply");
+    assert_warns(r"\\\\\\\\n %252525 &amp;amp;amp; $$$$$$$$ '''''''' }}}}}}}}", "nested too deeply");
     assert_warns("00000000: 5041 5353  PASS\n00000010: 574f  WO\n", "hex dump");
+    assert_warns("Private-Key: (256 bit)\npriv:\n    0a:1b:2c\n", "private key");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
+    sync::Once,
     time::{Duration, Instant},
 };
 
@@ -100,9 +101,10 @@ impl LeakLookup {
             has_unknown_shapes: known.has_unknown_shapes || !known.covers_all_kinds,
             is_foreign_key: Some(unmanaged::has_known_format),
         };
-        let report = input.search(output, inputs, &known)?;
+        let (report, unread) = input.search(output, inputs, &known)?;
         let secrets = lookup.find_secrets(output, client, &report).await?;
         lookup.describe(&report, secrets);
+        lookup.warnings.extend(unread);
         let is_scoped = lookup.coverage.is_scoped && !input.allow_limited_token;
         lookup.warnings.extend(LookupCoverage { is_scoped, ..lookup.coverage }.warnings());
         (lookup.scoped, lookup.complete) = (lookup.coverage.is_scoped, lookup.warnings.is_empty());
@@ -258,13 +260,14 @@ pub async fn wait_for_budget<T>(
     output: &Output,
     call: impl AsyncFn() -> Result<T, client::Error>,
 ) -> Result<T, CommandError> {
+    static NOTICE: Once = Once::new();
     let started = Instant::now();
     loop {
         match call().await {
             Err(client::Error::Refused(refused))
                 if refused.code == "overloaded" && started.elapsed() < MAX_BUDGET_WAIT =>
             {
-                output.print_note(&format!("  waiting: {refused}"));
+                NOTICE.call_once(|| output.print_note(&format!("Waiting, because {refused}")));
                 tokio::time::sleep(BUDGET_RETRY_INTERVAL).await;
             }
             outcome => return Ok(outcome?),

@@ -66,13 +66,14 @@ impl InputArgs {
         Ok(LeakInputs(inputs))
     }
 
+    /// Returns a warning for each of several inputs that cannot be read, so that the others are still checked.
     pub fn search(
         &self,
         output: &Output,
         inputs: LeakInputs,
         known: &KnownValues,
-    ) -> Result<Report, CommandError> {
-        let mut report = Report::new(known);
+    ) -> Result<(Report, Vec<String>), CommandError> {
+        let (mut report, mut warnings) = (Report::new(known), Vec::new());
         for (name, bytes) in inputs.0 {
             if bytes.len() >= LARGE_INPUT_BYTES {
                 output.print_note(&format!("Searching {} MiB of input", bytes.len() >> 20));
@@ -80,10 +81,13 @@ impl InputArgs {
             let mut progress = BatchProgress::new(output, "percent searched", 100);
             match report.add_input_with_progress(&name, &bytes, &mut |percent| progress.advance_to(percent)) {
                 Err(ReportError::Empty) if self.allow_empty => {}
+                Err(error) if self.files.len() > 1 && !error.is_too_large() => {
+                    warnings.push(format!("cannot check `{name}`: {error}; {}", error.next_step()));
+                }
                 outcome => outcome.map_err(|error| input_error(&name, error))?,
             }
         }
-        Ok(report)
+        Ok((report, warnings))
     }
 }
 
