@@ -1,5 +1,5 @@
 #![no_main]
 
-use providers as _;
+use provider_registry as _;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| adopt::fuzz::connection_string(input));

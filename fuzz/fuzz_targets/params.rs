@@ -1,5 +1,5 @@
 #![no_main]
 
-use providers as _;
+use provider_registry as _;
 
 libfuzzer_sys::fuzz_target!(|input: &str| workers::fuzz::params(input));

@@ -22,4 +22,4 @@ mod redis;
 mod stores;
 mod topologies;
 
-use providers as _;
+use provider_registry as _;

@@ -8,11 +8,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use application::{Application, Delivery, Framework, Host};
-use client::v1;
 use futures::future::join_all;
 use harness::stage::revocation::{revoke, wait_for_revocation_state};
 use harness::stage::{CREDENTIAL, Setup, Stage, WITHIN, alternating_users, describe_rotation};
 use harness::{Child, eventually};
+use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 
 const CONSUMER: &str = "orders";

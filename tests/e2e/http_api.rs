@@ -2,11 +2,11 @@
 
 use std::{fs::File, path::Path, time::Duration};
 
-use client::v1;
 use harness::{
     Cluster, Setup, private_network::PrivateNetwork, refusal_code, retry_expecting_success,
     retry_until_response, surroundings,
 };
+use revolve_client::v1;
 use secrecy::{ExposeSecret as _, SecretString};
 use tokio::process::Command;
 

@@ -69,7 +69,8 @@ async fn stored_data_stays_readable_because_its_key_waits_for_reencryption() {
         let id = site.newest_rotation().await;
         site.run_guide_command("abort", &[("rot-7", &id)]).await;
         site.wait_for_ring("6,7").await;
-        let is_ready = |it: &client::v1::Rotation| it.awaits_reencryption && it.waiting_for.is_empty();
+        let is_ready =
+            |it: &revolve_client::v1::Rotation| it.awaits_reencryption && it.waiting_for.is_empty();
         site.stage.wait_for_rotation_state(&id, "only re-encryption is missing", is_ready).await;
         site.run_guide_command("reencrypt", &[]).await;
         site.wait_for_ring("6").await;

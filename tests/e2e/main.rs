@@ -33,4 +33,4 @@ mod ssh;
 mod stores;
 mod test_tools;
 
-use providers as _;
+use provider_registry as _;

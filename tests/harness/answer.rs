@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use client::Error;
+use revolve_client::Error;
 
 use crate::eventually;
 
@@ -43,7 +43,7 @@ pub async fn retry_expecting_success<T>(
 /// # Panics
 ///
 /// If the call succeeded, or failed for another reason.
-pub fn refusal_code<T: std::fmt::Debug>(result: Result<T, client::Error>) -> String {
+pub fn refusal_code<T: std::fmt::Debug>(result: Result<T, revolve_client::Error>) -> String {
     let error = result.expect_err("the call must be refused");
     error.refused().unwrap_or_else(|| panic!("not refused: {error:?}")).code.clone()
 }

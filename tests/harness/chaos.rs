@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use client::{Client, Options};
+use revolve_client::{Client, Options};
 
 use crate::cluster::QUICK;
 use crate::linear::Verdict;

@@ -13,8 +13,8 @@ use std::{
     time::Duration,
 };
 
-use client::{Client, Options, v1};
 use nix::sys::signal::Signal;
+use revolve_client::{Client, Options, v1};
 use secrecy::SecretString;
 use tempfile::TempDir;
 use tls::AuthorityKind;

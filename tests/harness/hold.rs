@@ -1,6 +1,6 @@
 //! Generates events on demand by placing and lifting holds on a version, which changes nothing at its target.
 
-use client::{Client, Error, v1};
+use revolve_client::{Client, Error, v1};
 
 /// Puts a version on hold and returns the id with which to lift the hold.
 ///

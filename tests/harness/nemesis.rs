@@ -6,11 +6,11 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
-use client::{Client, v1};
 use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
+use revolve_client::{Client, v1};
 
 use crate::{Cluster, eventually};
 

@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use client::Options;
+use revolve_client::Options;
 
 use crate::{Proxy, port};
 use namespaces::Namespaces;

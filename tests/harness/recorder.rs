@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use client::Client;
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use revolve_client::Client;
 use tokio::task::JoinHandle;
 
 use crate::linear::{self, Effect, Operation, Verdict};

@@ -18,8 +18,8 @@ use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use crate::{Cluster, Moto, Postgres, Proxy};
-use client::v1;
 use model::resource::credential::Strategy;
+use revolve_client::v1;
 
 pub use consumer::Consumer;
 pub use deployment::Deployment;

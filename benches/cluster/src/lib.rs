@@ -6,11 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use client::{Client, v1};
 use futures::{StreamExt as _, stream};
 use harness::{Postgres, eventually};
 use provider_demo::DemoService;
 use provider_sdk::Login;
+use revolve_client::{Client, v1};
 
 /// The password of the admin user `revolve` at every target.
 pub const ADMIN: &str = "the-administrator";

@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, fs, os::unix::fs::MetadataExt as _, path::Path, pin::pin, time::Duration};
 
-use client::{
+use revolve_client::{
     Error,
     v1::{RefreshTokenRequest, RefreshTokenResponse, RenewTokenRequest},
 };

@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, fs, io, os::unix::fs::PermissionsExt as _, path::Path, time::Duration};
 
-use client::{
+use rcgen::{CertificateParams, KeyPair};
+use revolve_client::{
     ClientCertificate,
     v1::{GetAuthoritiesRequest, IssueCertificateResponse, RenewCertificateRequest},
 };
-use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use secrecy::ExposeSecret as _;
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use client::{Client, ClientCertificate};
+use revolve_client::{Client, ClientCertificate};
 
 use crate::{AgentError, RenewedFiles};
 

@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use client::{
+use revolve_client::{
     Client, Error,
     proto::{ReportDeliveryRequest, WatchDeliveryChecksRequest},
 };

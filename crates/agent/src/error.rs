@@ -14,7 +14,7 @@ use crate::value::CredentialValue;
 pub enum AgentError {
     /// An error from the cluster or the connection to it.
     #[error(transparent)]
-    Client(#[from] client::Error),
+    Client(#[from] revolve_client::Error),
     /// The caller's [`crate::Connector`] failed, for example to read a token file.
     #[error(transparent)]
     Connector(Box<dyn std::error::Error + Send + Sync>),
@@ -36,7 +36,7 @@ pub enum AgentError {
     #[error("{error}")]
     LeaseMapping { error: Box<MappingError>, available: Vec<String> },
     #[error("the program was stopped: {error}")]
-    JobRevoked { error: client::Error },
+    JobRevoked { error: revolve_client::Error },
     #[error("failed to parse the client certificate")]
     InvalidCertificate,
     #[error("failed to create a signing request with the client key: {error}")]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Client, Error, v1::GetSecretRequest};
+use revolve_client::{Client, Error, v1::GetSecretRequest};
 use tokio::time::timeout;
 
 use super::value::CredentialValue;

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use client::{
+use revolve_client::{
     Client, Error, ReceiptStage, SubscribeOptions, Subscriber, Update,
     v1::{Event, EventKind, Snapshot},
 };

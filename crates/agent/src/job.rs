@@ -5,11 +5,11 @@ use std::{
     time::Duration,
 };
 
-use client::{
+use futures::future::select_all;
+use revolve_client::{
     Error,
     v1::{EndJobRequest, GetSecretRequest, RenewJobRequest, StartJobRequest},
 };
-use futures::future::select_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::value::CredentialValue;

@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
-use client::{
+use futures::future::join_all;
+use revolve_client::{
     Client,
     v1::{
         EndLeasesRequest, EnterStepRequest, GetSecretResponse, IssueLeaseRequest, IssueLeaseResponse,
         RenewLeaseRequest,
     },
 };
-use futures::future::join_all;
 use secrecy::SecretString;
 use tokio::sync::{mpsc, oneshot};
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use client::v1::{Event, EventKind, Snapshot};
+use revolve_client::v1::{Event, EventKind, Snapshot};
 use tokio::time::Instant;
 
 use super::value::CredentialValue;
@@ -156,7 +156,7 @@ pub fn to_ranges(revisions: &BTreeSet<u64>) -> Vec<(u64, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use client::v1::VersionStanding;
+    use revolve_client::v1::VersionStanding;
 
     use super::*;
 

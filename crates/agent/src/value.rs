@@ -1,6 +1,6 @@
 //! One version of a credential as an application sees it: a set of named fields.
 
-use client::v1::GetSecretResponse;
+use revolve_client::v1::GetSecretResponse;
 use secrecy::{ExposeSecret as _, SecretString};
 use text::placeholder::percent_encode;
 

@@ -7,8 +7,8 @@ use std::{
 };
 
 use agent::{AgentError, Connector, RenewedFiles};
-use client::{Client, ClientCertificate, Error, Options};
 use model::time::Time;
+use revolve_client::{Client, ClientCertificate, Error, Options};
 
 use crate::{exit::CommandError, output::Output, settings::Settings};
 

@@ -1,8 +1,8 @@
 //! Searches and verifies the audit log, also at nodes of earlier releases, which can only send or verify all of it.
 
 use api::v1;
-use client::{Client, Error};
 use model::time::Time;
+use revolve_client::{Client, Error};
 
 /// Passes the matching records to `visit`, oldest first, for as long as it returns true.
 pub async fn search(

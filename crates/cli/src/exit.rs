@@ -5,8 +5,8 @@ use std::{io, process::ExitCode};
 use agent::AgentError;
 use agent::secret_file::SecretFileError;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use client::{CertificateProblem, OptionsError};
 use model::refusal::Code;
+use revolve_client::{CertificateProblem, OptionsError};
 use server::{
     config::ConfigError,
     node::{ServerError, StartError},
@@ -53,7 +53,7 @@ pub type CommandResult = Result<ExitKind, CommandError>;
 pub enum CommandError {
     /// An error from the cluster or the connection to it.
     #[error(transparent)]
-    Client(#[from] client::Error),
+    Client(#[from] revolve_client::Error),
     /// An error raised by the command itself.
     #[error("{message}")]
     Local {
@@ -87,8 +87,9 @@ impl CommandError {
     }
 
     /// Wraps `error`, and replaces its remedy with `next` if it is a refusal with this code.
-    pub fn with_remedy(mut error: client::Error, code: Code, next: &str) -> Self {
-        if let client::Error::Refused(refused) | client::Error::PermissionDenied(refused) = &mut error
+    pub fn with_remedy(mut error: revolve_client::Error, code: Code, next: &str) -> Self {
+        if let revolve_client::Error::Refused(refused) | revolve_client::Error::PermissionDenied(refused) =
+            &mut error
             && refused.code == code.as_str()
         {
             next.clone_into(&mut refused.remedy);
@@ -117,7 +118,7 @@ impl CommandError {
     }
 
     pub fn exit_kind(&self) -> ExitKind {
-        use client::Error as E;
+        use revolve_client::Error as E;
         match self {
             Self::Local { exit, .. } => *exit,
             Self::Client(E::Refused(_) | E::Options(OptionsError::Plaintext { .. })) => ExitKind::Refused,
@@ -133,7 +134,7 @@ impl CommandError {
     }
 
     fn next_step(&self) -> String {
-        use client::Error as E;
+        use revolve_client::Error as E;
         match self {
             Self::Local { next, .. } => next.clone(),
             Self::Client(error) => match error {
@@ -338,7 +339,7 @@ pub fn report_clap_error(error: &clap::Error) -> ExitCode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use client::{Error, Refused};
+    use revolve_client::{Error, Refused};
 
     #[test]
     fn every_error_maps_to_its_documented_exit_code() {

@@ -35,7 +35,7 @@ mod worker;
 use std::process::ExitCode;
 
 use exit::ExitKind;
-use providers as _;
+use provider_registry as _;
 
 /// The release and the commit, such as `0.4.0+6c013b4`.
 const VERSION: &str = env!("REVOLVE_VERSION");

@@ -1,6 +1,6 @@
 //! Finds pages of the embedded manual, and renders them for a terminal.
 
-use ::manual::{ManualPage, PAGES};
+use help_pages::{ManualPage, PAGES};
 
 pub fn table_of_contents() -> String {
     let lines: String = PAGES.iter().map(|page| format!("  {:<28} {}\n", page.path, page.title)).collect();

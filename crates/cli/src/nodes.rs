@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use api::v1::{GetClusterRequest, GetClusterResponse};
-use client::{Client, Error};
+use revolve_client::{Client, Error};
 
 use crate::{app::App, exit::CommandError};
 

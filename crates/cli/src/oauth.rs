@@ -6,8 +6,8 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow};
-use client::Client;
 use provider_sdk::http::OutboundHttpClient;
+use revolve_client::Client;
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
 
@@ -46,8 +46,10 @@ pub async fn request_token(
 ) -> Result<SecretString, CommandError> {
     let addresses = &app.settings.addresses;
     // Rejects addresses that are unsafe for secrets.
-    let options =
-        client::Options { token: Some("checked".to_owned().into()), ..app.client_options(addresses)? };
+    let options = revolve_client::Options {
+        token: Some("checked".to_owned().into()),
+        ..app.client_options(addresses)?
+    };
     drop(Client::connect(options)?);
     let form = serde_urlencoded::to_string(form).context("failed to encode the request")?;
     request_token_with_retries(&http_client(app)?, addresses, &form, hint, RETRY_TIMEOUT).await

@@ -4,7 +4,7 @@ use api::{
     resource::Kind,
     v1::{self, ListResourcesRequest},
 };
-use client::{Client, Error, Refused};
+use revolve_client::{Client, Error, Refused};
 
 use crate::exit::CommandError;
 

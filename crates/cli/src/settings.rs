@@ -10,7 +10,7 @@ use std::{
 use agent::RenewedFiles;
 use api::document::Span;
 use clap::{ArgAction, ValueEnum};
-use client::{ClientCertificate, WorkloadLogin};
+use revolve_client::{ClientCertificate, WorkloadLogin};
 use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
 use server::{pem, text};

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Client, Options, WorkloadLogin, v1::RenewTokenRequest};
+use revolve_client::{Client, Options, WorkloadLogin, v1::RenewTokenRequest};
 use secrecy::{ExposeSecret as _, SecretString};
 use tokio::sync::Mutex;
 

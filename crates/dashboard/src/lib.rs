@@ -64,7 +64,7 @@ pub use layout::handle_unknown_path;
 use leaks::check::HeldChecks;
 use node::service::context::ServiceContext;
 #[cfg(test)]
-use providers as _;
+use provider_registry as _;
 use revocations::EnforcementTimes;
 use sign_in_links::PendingSignIns;
 use timeline::CalendarCache;

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use ::manual::{ManualPage, PAGES};
 use axum::extract::Path;
+use help_pages::{ManualPage, PAGES};
 use maud::{Markup, PreEscaped, html};
 use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag, TagEnd};
 

@@ -36,7 +36,7 @@ use node::{service::context::ServiceContext, transport::API_PREFIX};
 use operation::{HttpOperation, RawRequest};
 use problem::ProblemResponse;
 #[cfg(test)]
-use providers as _;
+use provider_registry as _;
 use response::json_response;
 const JWKS_PATH: &str = "/.well-known/jwks.json";
 const WEBHOOK_KEYS_PATH: &str = "/.well-known/webhook-keys";

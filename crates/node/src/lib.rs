@@ -27,4 +27,4 @@ pub mod transport;
 pub mod version;
 
 #[cfg(test)]
-use providers as _;
+use provider_registry as _;

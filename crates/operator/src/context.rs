@@ -5,15 +5,15 @@ use std::{
     sync::{PoisonError, RwLock},
 };
 
-use client::{
-    Client, WorkloadLogin,
-    proto::{GetResourceRequest, Resource, ResourceKind},
-};
 use futures::{Stream, stream};
 use k8s_openapi::NamespaceResourceScope;
 use kube::{
     Api,
     api::{ApiResource, DynamicObject},
+};
+use revolve_client::{
+    Client, WorkloadLogin,
+    proto::{GetResourceRequest, Resource, ResourceKind},
 };
 use tokio::sync::broadcast;
 
@@ -101,10 +101,10 @@ impl OperatorContext {
         &self,
         kind: ResourceKind,
         name: &str,
-    ) -> Result<Option<Resource>, client::Error> {
+    ) -> Result<Option<Resource>, revolve_client::Error> {
         match self.revolve().resource(GetResourceRequest { kind: kind.into(), name: name.to_owned() }).await {
             Ok(response) => Ok(response.resource),
-            Err(client::Error::Refused(refusal)) if refusal.code.starts_with("unknown_") => Ok(None),
+            Err(revolve_client::Error::Refused(refusal)) if refusal.code.starts_with("unknown_") => Ok(None),
             Err(error) => Err(error),
         }
     }

@@ -2,7 +2,6 @@
 
 use std::{convert::Infallible, fmt::Debug, pin::pin, sync::Arc, time::Duration};
 
-use client::{SubscribeOptions, Update, proto::WatchDeliveryChecksRequest};
 use futures::{Stream, StreamExt as _, future::join_all};
 use k8s_openapi::{
     api::core::v1::Secret, apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
@@ -15,6 +14,7 @@ use kube::{
         watcher::{self, Event},
     },
 };
+use revolve_client::{SubscribeOptions, Update, proto::WatchDeliveryChecksRequest};
 use serde::de::DeserializeOwned;
 
 use crate::{
@@ -94,7 +94,7 @@ async fn watch_secrets(context: &OperatorContext, api: Api<PartialObjectMeta<Sec
 async fn follow_delivery_checks(context: &OperatorContext) -> Infallible {
     let request =
         WatchDeliveryChecksRequest { identity: context.settings.identity.clone(), ..Default::default() };
-    let reconcile = async |_: &client::Client, credential| {
+    let reconcile = async |_: &revolve_client::Client, credential| {
         context.notify(ObservedChange::Credential(credential));
         Ok(())
     };
@@ -110,7 +110,7 @@ async fn follow_feed(context: &OperatorContext) {
     }
 }
 
-async fn forward_events(context: &OperatorContext) -> Result<Infallible, client::Error> {
+async fn forward_events(context: &OperatorContext) -> Result<Infallible, revolve_client::Error> {
     let options =
         SubscribeOptions { all: true, patience: Some(FEED_PATIENCE), ..SubscribeOptions::default() };
     let mut feed = context.revolve().subscribe(options);

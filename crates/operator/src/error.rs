@@ -7,7 +7,7 @@ pub enum ReconcileError {
     #[error("{message}")]
     Blocked { reason: &'static str, message: String },
     #[error("the request to Revolve failed: {0}")]
-    Revolve(#[from] client::Error),
+    Revolve(#[from] revolve_client::Error),
     #[error("the request to Kubernetes failed: {}", describe(.0))]
     Kubernetes(#[from] kube::Error),
 }

@@ -46,9 +46,9 @@ use model::{
     usage::{ObservedUsage, UsageMeasurement},
 };
 use node::consensus::Consensus;
-use provider_sdk::Fault;
 #[cfg(test)]
-use providers as _;
+use provider_registry as _;
+use provider_sdk::Fault;
 use runtime::ReconcileRuntime;
 pub use time_zones::NewestTimeZones;
 use tokio::sync::watch;

@@ -37,7 +37,7 @@ aliases! {
     list_grants(v1::ListGrantsRequest) -> v1::ListGrantsResponse = grants;
 }
 
-/// Existing programs name every field of these requests, so no field may be added. The tests of `crates/client` cover
+/// Existing programs name every field of these requests, so no field may be added. The tests of `crates/client-compat` cover
 /// the other requests.
 #[cfg(test)]
 mod tests {

@@ -15,7 +15,7 @@ pub use ::node::{
 pub use boot::{init, node, probe_certificates};
 pub use cluster::trace::TARGET as TRACE_TARGET;
 #[cfg(test)]
-use providers as _;
+use provider_registry as _;
 pub use restore::consumer_file;
 
 /// The backup file format.

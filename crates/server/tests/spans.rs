@@ -10,7 +10,7 @@ use std::{
 };
 
 use api::v1::{self, admin_service_client::AdminServiceClient};
-use providers as _;
+use provider_registry as _;
 use server::{
     config::NodeConfig,
     init::{ADMIN_TOKEN_FILE, InitPlan, NodeAddresses, init},

@@ -30,7 +30,7 @@ mod worker_faults;
 mod world;
 
 pub use check::{Invariant, Violation};
-use providers as _;
+use provider_registry as _;
 pub use simulation::{SimReport, run};
 pub use trace::TraceRecord;
 pub use world::{BACKUP_FROM, EXTENDED_FROM, KEY_RINGS_FROM, MISHAPS_FROM, SimStats};

@@ -23,7 +23,7 @@ pub mod task;
 mod thread_pool;
 
 #[cfg(test)]
-use providers as _;
+use provider_registry as _;
 pub use root_key::RootKey;
 pub use seal::{DataKey, Seal};
 pub use steps::{

@@ -1,11 +1,11 @@
 //! Secrets do not leak into logs, data files, audit records, statements sent to PostgreSQL, or any output other than the one-time
 //! reveal.
 
-use client::v1;
 use harness::{
     canary::{self, Canary, Sighting},
     eventually,
 };
+use revolve_client::v1;
 use secrecy::ExposeSecret;
 
 use harness::stage::{CREDENTIAL, GROUP, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHIN, alternating_users};

@@ -4,9 +4,9 @@
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use client::v1;
 use harness::eventually;
 use model::resource::credential::Strategy;
+use revolve_client::v1;
 use serde_json::Value;
 use tempfile::TempDir;
 

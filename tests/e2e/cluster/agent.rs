@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use client::v1;
 use harness::canary::{Canary, search};
 use harness::certificates::Authorities;
 use harness::cluster::revolve;
 use harness::{Child, eventually, retry_expecting_success};
 use nix::sys::signal::Signal;
+use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 use tempfile::TempDir;
 use tls::AuthorityKind;

@@ -1,8 +1,8 @@
 //! Runs the External Secrets Operator example the way the operator does: fill in the templates, send the request, and extract the
 //! value at the JSON path.
 
-use client::v1;
 use harness::{Cluster, Setup, http};
+use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 use serde_json::Value;
 

@@ -5,11 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use client::v1;
 use harness::{
     Cluster, Setup, eventually,
     stage::{WITHIN, demo::DemoStage},
 };
+use revolve_client::v1;
 use serde_json::Value;
 
 /// Seals a segment after a few dozen entries, and deletes it from the nodes as soon as it is archived.

@@ -3,8 +3,8 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
-use client::v1;
 use harness::{Cluster, eventually};
+use revolve_client::v1;
 
 use harness::stage::{WITHIN, describe_rotation, identity, no_overlap, schedule};
 

@@ -5,7 +5,6 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use client::{Client, v1};
 use harness::{
     Cluster, eventually,
     stage::{
@@ -13,6 +12,7 @@ use harness::{
     },
 };
 use model::resource::credential::Strategy;
+use revolve_client::{Client, v1};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},

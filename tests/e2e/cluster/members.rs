@@ -11,10 +11,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use api::v1::{self as wire, peer_client::PeerClient};
-use client::{Client, Error, v1};
 use futures::{StreamExt as _, stream};
 use harness::certificates::{Authorities, connector};
 use harness::{eventually, retry_until_response};
+use revolve_client::{Client, Error, v1};
 use tonic::Code;
 use tonic::transport::Endpoint;
 

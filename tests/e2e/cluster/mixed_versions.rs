@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use client::{Client, v1};
 use harness::{Cluster, eventually};
+use revolve_client::{Client, v1};
 
 const WITHIN: Duration = Duration::from_secs(120);
 /// The header of a record: its type, the entry's term and index, and the payload length.

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use client::v1;
 use harness::http::get;
 use harness::{Cluster, eventually};
+use revolve_client::v1;
 use secrecy::ExposeSecret;
 
 const WITHIN: Duration = Duration::from_secs(120);

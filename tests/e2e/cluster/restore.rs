@@ -8,11 +8,11 @@ use std::{
     process::{Command, Output},
 };
 
-use client::{Client, Error, ReceiptStage, SubscribeOptions, v1};
 use futures::{StreamExt as _, stream};
 use harness::{Cluster, Setup, eventually, retry_expecting_success, retry_until_response, stage::WITHIN};
 use provider_demo::DemoService;
 use provider_sdk::Login;
+use revolve_client::{Client, Error, ReceiptStage, SubscribeOptions, v1};
 use secrecy::SecretString;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},

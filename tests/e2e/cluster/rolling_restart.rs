@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use client::{Client, v1};
 use harness::{Cluster, eventually};
 use nix::sys::signal::Signal;
+use revolve_client::{Client, v1};
 use tokio::task::JoinHandle;
 
 use harness::stage::demo::{DemoStage, assert_none_missed_none_doubled, every};
@@ -82,7 +82,7 @@ async fn wait_for_rotations(stage: &DemoStage, names: &[String]) {
 async fn wait_until_ready(cluster: &Cluster, id: u64) {
     let client = cluster.client_of(id);
     eventually(format!("node-{id} to be ready"), WITHIN, async || {
-        match client.health(client::Probe::Ready).await {
+        match client.health(revolve_client::Probe::Ready).await {
             Ok(reasons) if reasons.is_empty() => Ok(()),
             other => Err(format!("{other:?}")),
         }

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use api::v1::{self, peer_client::PeerClient};
-use client::{CertificateProblem, Client, Error, SubscribeOptions};
 use harness::certificates::{Authorities, connector, now, send_plaintext};
 use harness::{Cluster, Setup, eventually, stage::SingleNode};
+use revolve_client::{CertificateProblem, Client, Error, SubscribeOptions};
 use tls::{AuthorityKind, CertificateInfo, parse_certificate};
 use tonic::Code;
 use tonic::transport::Endpoint;
@@ -102,7 +102,8 @@ async fn the_client_port_requires_a_valid_certificate() {
         "certificate",
     );
 
-    let bare = Client::connect(client::Options { certificate: None, ..cluster.options_of(1) }).unwrap();
+    let bare =
+        Client::connect(revolve_client::Options { certificate: None, ..cluster.options_of(1) }).unwrap();
     let error = bare.get_cluster(v1::GetClusterRequest {}).await.unwrap_err();
     assert!(matches!(error, Error::Certificate { problem: CertificateProblem::Wanted, .. }), "{error:?}");
     wait_for_audit(
@@ -131,8 +132,12 @@ async fn a_client_certificate_is_issued_used_and_revoked_from_the_command_line()
         client.watch_audit(v1::WatchAuditRequest { follow: true, ..Default::default() }).await.unwrap();
     assert!(feed.message().await.unwrap().is_some());
 
-    let listed =
-        cluster.admin().list_certificates(client::v1::ListCertificatesRequest {}).await.unwrap().certificates;
+    let listed = cluster
+        .admin()
+        .list_certificates(revolve_client::v1::ListCertificatesRequest {})
+        .await
+        .unwrap()
+        .certificates;
     let row = listed.iter().find(|row| row.name == "ci").unwrap();
     let revoke =
         ["certificate", "revoke", &row.serial, "--reason-code", "key-compromise", "--reason", "stolen"];

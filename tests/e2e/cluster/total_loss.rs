@@ -10,12 +10,12 @@ use std::{
     time::Duration,
 };
 
-use client::v1;
 use harness::{
     Child, Postgres, Setup, eventually,
     stage::{self, CREDENTIAL, Login, Stage, WITHIN, alternating_users, demo::now_ms},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
+use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
 

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use client::{Client, v1};
 use harness::power::Power;
 use harness::{Cluster, Setup, eventually};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use revolve_client::{Client, v1};
 use tokio::task::JoinSet;
 
 /// Power cuts per test. They are split over two concurrent clusters, because each spends most of its time on elections.

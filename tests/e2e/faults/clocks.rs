@@ -3,8 +3,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use client::v1;
 use harness::{eventually, false_clock};
+use revolve_client::v1;
 
 use harness::stage::break_glass::{People, SHORT_GRANT_MS, wait_for_grant_end};
 use harness::stage::demo::{Due, assert_none_missed_none_doubled};

@@ -1,8 +1,8 @@
 //! When the wall clocks of all nodes jump at once, as when their shared host's clock is set, no node has a correct clock to take
 //! over with. The jump neither triggers nor delays scheduled runs, and every node reports its clock offset.
 
-use client::v1;
 use harness::{eventually, false_clock};
+use revolve_client::v1;
 
 use harness::stage::WITHIN;
 use harness::stage::demo::{DemoStage, Due, assert_none_missed_none_doubled, every, now_ms};

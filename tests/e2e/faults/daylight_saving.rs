@@ -7,11 +7,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use chrono::Datelike as _;
-use client::v1;
 use futures::future::join_all;
 use harness::stage::WITHIN;
 use harness::stage::demo::{DemoStage, now_ms};
 use harness::{eventually, surroundings};
+use revolve_client::v1;
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use client::{Client, SubscribeOptions, Update, v1};
 use harness::bad_disk::{fault_rules, limit_free_space, set_disk_rules};
 use harness::http::get;
 use harness::{Cluster, Setup, eventually};
+use revolve_client::{Client, SubscribeOptions, Update, v1};
 use secrecy::ExposeSecret;
 use tokio::task::JoinSet;
 use volatile::orders::{Call, Fate, Orders};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use client::v1;
 use harness::stage::{CREDENTIAL, WITHIN, demo::DemoStage};
 use harness::{Setup, eventually, http};
+use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -20,7 +20,8 @@ async fn old_tokens_and_revocations_are_pruned_and_the_data_key_is_replaced() {
     let token = stage.cluster.token("nightly", "nightly", "backup").await;
     run(&stage, "token revoke nightly --reason replaced --yes");
     let revoked = run(&stage, &format!("revoke {CREDENTIAL} --reason leaked --yes"));
-    let listed = stage.client.revocations(client::proto::ListRevocationsRequest::default()).await.unwrap();
+    let listed =
+        stage.client.revocations(revolve_client::proto::ListRevocationsRequest::default()).await.unwrap();
     let id = &listed.revocations.first().expect(&revoked).id;
     eventually("a replacement", WITHIN, async || {
         let credential = stage.credential().await;

@@ -5,9 +5,9 @@ mod upstream;
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use client::v1;
 use harness::{cluster::revolve, eventually, tls_front::TlsFront};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
+use revolve_client::v1;
 use serde_json::{Value, json};
 
 use self::{

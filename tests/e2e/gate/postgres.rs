@@ -10,11 +10,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use client::v1;
 use futures::{SinkExt as _, TryStreamExt as _};
 use harness::{
     Child, PgBouncer, eventually, postgres::connect, surroundings::postgres_bin, tls_front::TlsFront,
 };
+use revolve_client::v1;
 use tokio_postgres::{Client, Error, NoTls, SimpleQueryMessage, error::DbError};
 
 use super::scene::{AGENT, CREDENTIAL, GateEnv, OLD_PASSWORD, SINGLE_USER, WITHIN};

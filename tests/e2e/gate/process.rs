@@ -7,9 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use client::v1;
 use harness::{Proxy, cluster::revolve, eventually, gate::Gate, postgres::connect};
 use nix::sys::signal::Signal;
+use revolve_client::v1;
 use tokio::net::TcpStream;
 use tokio_postgres::Client;
 

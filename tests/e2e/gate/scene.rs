@@ -2,8 +2,8 @@
 
 use std::{fs, net::SocketAddr, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Output};
 
-use client::v1;
 use harness::{Cluster, Postgres, eventually, gate::Gate, postgres::connect, retry_expecting_success};
+use revolve_client::v1;
 use serde_json::Value;
 use tokio_postgres::{Client, Error};
 
@@ -90,7 +90,7 @@ pub struct GateEnv {
     pub cluster: Cluster,
     pub postgres: Postgres,
     /// An admin client.
-    pub client: client::Client,
+    pub client: revolve_client::Client,
     /// The workload token of [`AGENT`].
     pub agent_token: String,
 }

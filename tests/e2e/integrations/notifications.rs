@@ -2,8 +2,8 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
-use client::v1;
 use harness::{Cluster, Hook, MailServer, Setup, eventually, port};
+use revolve_client::v1;
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
 
@@ -148,8 +148,12 @@ async fn a_flood_of_findings_is_sent_listed_counted_and_closed_by_filter() {
     let (admin, mut objects, mut page_token) = (cluster.admin(), Vec::new(), String::new());
     while objects.is_empty() || !page_token.is_empty() {
         let kind = "privilege-grown".to_owned();
-        let request =
-            client::proto::ListFindingsRequest { kind, page_size: 50, page_token, ..Default::default() };
+        let request = revolve_client::proto::ListFindingsRequest {
+            kind,
+            page_size: 50,
+            page_token,
+            ..Default::default()
+        };
         let page = admin.findings(request).await.unwrap();
         assert!(page.findings.len() <= 50);
         objects.extend(page.findings.into_iter().map(|finding| finding.object));

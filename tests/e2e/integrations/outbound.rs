@@ -2,7 +2,6 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Command};
 
-use client::v1;
 use harness::{
     Cluster, Hook, MailServer, Moto, Receiver, Setup, eventually, port,
     stage::WITHIN,
@@ -11,6 +10,7 @@ use harness::{
     tls_front::TlsFront,
 };
 use provider_sdk::http::{OutboundHttpClient, guard::AddressGuard, proxy::OutboundProxy};
+use revolve_client::v1;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

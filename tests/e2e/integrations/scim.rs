@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use client::v1;
 use harness::{Cluster, eventually, stage::WITHIN, surroundings};
+use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 use tokio::process::Command;
 

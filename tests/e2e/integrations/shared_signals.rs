@@ -5,10 +5,10 @@ mod two_clusters;
 
 use std::{fs, os::unix::fs::symlink, process::Command};
 
-use client::{Client, v1};
 use harness::{
     Child, Cluster, Receiver, Setup, console, eventually, http, port, retry_expecting_success, surroundings,
 };
+use revolve_client::{Client, v1};
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -9,11 +9,11 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use client::{Client, v1};
 use harness::receiver::Request;
 use harness::{
     Child, Cluster, Receiver, Setup, console, eventually, port, retry_expecting_success, surroundings,
 };
+use revolve_client::{Client, v1};
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -1,10 +1,10 @@
 //! What each example goes through: five rotations, an outage of its first service, two aborts and a revocation.
 
-use client::v1;
 use harness::{
     console, eventually,
     stage::{WITHIN, describe_rotation},
 };
+use revolve_client::v1;
 
 use super::{
     site::Site,

@@ -11,13 +11,13 @@ use std::{
     time::Duration,
 };
 
-use client::v1;
 use harness::{
     Child, Cluster, Setup, console, eventually, port,
     stage::{Deployment, LOOPBACK, WITHIN},
     surroundings,
 };
 use nix::sys::signal::Signal;
+use revolve_client::v1;
 use serde_json::Value;
 
 use super::traffic;

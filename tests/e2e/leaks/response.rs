@@ -6,10 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use client::v1;
 use harness::stage::{self, CREDENTIAL, Stage, WITHIN, alternating_users};
 use harness::{Child, Cluster, eventually};
 use model::resource::credential::Strategy;
+use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
 

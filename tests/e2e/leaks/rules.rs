@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use client::v1;
 use harness::stage::{
     CREDENTIAL, ROTATOR_PASSWORD, Setup, Stage, break_glass::People, no_overlap, single_user,
 };
 use model::resource::target::SecretPolicy;
 use provider_sdk::{Password, findable::is_findable_value};
+use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 
 use super::scanner::{Repository, Scanner};

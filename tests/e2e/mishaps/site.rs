@@ -2,11 +2,11 @@
 
 use std::{fs, time::Duration};
 
-use client::{Client, v1};
 use harness::{
     Child, eventually,
     stage::{LOOPBACK, SingleNode, WITHIN, describe_rotation},
 };
+use revolve_client::{Client, v1};
 use serde_json::json;
 
 pub const APPLICATIONS: [&str; 2] = ["web1", "web2"];

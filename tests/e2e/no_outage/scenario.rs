@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use client::v1;
 use harness::stage::{CREDENTIAL, Deployment, Login, ROTATOR_PASSWORD, WITHIN, describe_rotation};
 use harness::{Cluster, Proxy, Setup, eventually, retry_until_response};
+use revolve_client::v1;
 use tempfile::TempDir;
 
 use super::database::{Database, execute};

@@ -7,8 +7,8 @@ use std::{
     process::{Command, Output},
 };
 
-use client::Client;
 use harness::{cluster::revolve, eventually, hook::Hook};
+use revolve_client::Client;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -86,7 +86,7 @@ async fn an_envelope_opened_offline_by_two_holders_is_reported_and_replaced() {
     end_opened_envelope(&stage, &approver).await;
     assert!(!login.works(&stage.postgres).await && !stage.postgres.roles().await.contains(&login.username));
     assert!(expect_failure(&holders.offline(open)).contains("the target refused the login of bg-1"));
-    let review = client::v1::ReviewGrantRequest { id: "bg-1".into(), note: "as told".into() };
+    let review = revolve_client::v1::ReviewGrantRequest { id: "bg-1".into(), note: "as told".into() };
     approver.review_grant(review).await.unwrap();
 
     fs::write(holders.path("paper"), expect_success(&stage.cluster.cli(["breakglass", "print", "bg-2"])))
@@ -110,7 +110,7 @@ async fn a_holders_key_that_expires_before_the_envelope_is_reported() {
     assert!(String::from_utf8_lossy(&sealed.stderr).contains("warning: the key of `dan` expires at"));
 
     let approver = stage.cluster.client(stage.cluster.token("dora", "dora", "approver").await);
-    approver.approve_grant(client::v1::ApproveGrantRequest { id: "bg-1".into() }).await.unwrap();
+    approver.approve_grant(revolve_client::v1::ApproveGrantRequest { id: "bg-1".into() }).await.unwrap();
     eventually("a finding about the key", WITHIN, async || {
         let listed = stage.cluster.cli(["finding", "list", "--kind", "envelope-due", "-ojson"]);
         String::from_utf8_lossy(&listed.stdout).contains("grant/bg-1/key")
@@ -141,7 +141,7 @@ async fn an_envelope_opened_at_a_standby_is_detected_by_its_session() {
     assert!(!is_session_alive(&session).await);
 }
 
-async fn end_opened_envelope(stage: &Stage, approver: &Client) -> client::v1::Grant {
+async fn end_opened_envelope(stage: &Stage, approver: &Client) -> revolve_client::v1::Grant {
     for node in stage.cluster.ids() {
         stage.cluster.ready(node).await;
     }
@@ -180,7 +180,7 @@ impl HolderKeys {
         );
         assert!(expect_failure(&seal("--holder carol=carol.key")).contains("it is a secret key"));
         assert_eq!(expect_success(&seal("--holder bob=bob.pub --holder carol=carol.pub")), "bg-1\n");
-        approver.approve_grant(client::v1::ApproveGrantRequest { id: "bg-1".into() }).await.unwrap();
+        approver.approve_grant(revolve_client::v1::ApproveGrantRequest { id: "bg-1".into() }).await.unwrap();
         fs::write(self.path("paper"), expect_success(&stage.cluster.cli(["breakglass", "print", "bg-1"])))
             .unwrap();
         approver

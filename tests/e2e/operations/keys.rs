@@ -7,12 +7,12 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use client::{Client, v1};
 use harness::{
     Cluster,
     canary::{self, Canary},
     eventually, retry_until_response,
 };
+use revolve_client::{Client, v1};
 use tokio::task::JoinHandle;
 
 use harness::stage::{ROTATOR_PASSWORD, Setup, Stage, WITHIN, alternating_users, identity, no_overlap};

@@ -7,7 +7,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use client::v1;
 use harness::{
     Child, Cluster, Postgres,
     canary::{self, Canary},
@@ -15,6 +14,7 @@ use harness::{
     eventually,
     private_network::PrivateNetwork,
 };
+use revolve_client::v1;
 use serde_json::Value;
 
 use harness::{
@@ -56,7 +56,10 @@ async fn workers_rotate_an_unreachable_target_even_when_one_is_killed() {
         v1::InviteWorkerRequest { name: "idle".into(), network: "dmz".into(), ..Default::default() };
     let unused_invitation =
         stage.cluster.client(stage.client.invite_worker(unused_invitation).await.unwrap().token.into());
-    assert!(matches!(unused_invitation.attach_worker().await, Err(client::Error::PermissionDenied(_))));
+    assert!(matches!(
+        unused_invitation.attach_worker().await,
+        Err(revolve_client::Error::PermissionDenied(_))
+    ));
     assert!(stage.cluster.cli(["target", "check", TARGET]).status.success());
     stage.rotate().await;
     let first = stage.secret().await;

@@ -3,8 +3,8 @@
 
 use std::{fs, path::PathBuf, process::Output};
 
-use client::v1;
 use harness::{Proxy, eventually};
+use revolve_client::v1;
 use serde_json::Value;
 
 use harness::stage::{Login, Setup, Stage, TARGET, WITHIN, identity};

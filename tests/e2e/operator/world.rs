@@ -4,12 +4,12 @@ use std::{fmt::Display, fs, process::Command, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use chrono::{SecondsFormat, Utc};
-use client::{Client, proto};
 use harness::{
     CheckResult, Child, Postgres, eventually, port,
     stage::{SingleNode, WITHIN},
     surroundings,
 };
+use revolve_client::{Client, proto};
 use serde_json::{Value, json};
 
 use crate::recipe_servers::{

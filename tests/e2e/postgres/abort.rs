@@ -1,6 +1,5 @@
 //! An abort undoes only what its rotation did. A login that Revolve has never changed keeps working.
 
-use client::v1;
 use harness::eventually;
 use harness::stage::revocation::revoke;
 use harness::stage::{
@@ -8,6 +7,7 @@ use harness::stage::{
     no_overlap,
 };
 use model::resource::credential::Strategy;
+use revolve_client::v1;
 
 #[tokio::test]
 async fn early_abort_spares_an_unadopted_login_but_revocation_disables_it() {
@@ -114,7 +114,8 @@ async fn an_abort_does_not_unlock_a_user_that_somebody_else_has_locked() {
 async fn an_abort_waits_until_the_old_user_gets_a_session() {
     let policy = v1::RotationPolicy { overlap_max_ms: 3_600_000, ..v1::RotationPolicy::default() };
     let stage = Stage::start(Setup::default(), &alternating_users(), policy).await;
-    let mut feed = stage.consumer("edge").await.subscribe_as("a", client::SubscribeOptions::default());
+    let mut feed =
+        stage.consumer("edge").await.subscribe_as("a", revolve_client::SubscribeOptions::default());
     feed.next().await.unwrap();
     let id = stage.trigger().await;
     stage

@@ -1,12 +1,12 @@
 //! A break-glass grant expires on time, whatever happens to the leader and even while the whole cluster is down.
 
-use client::{Client, proto, v1};
 use harness::stage::break_glass::{People, SHORT_GRANT_MS, grant, wait_for_grant_end};
 use harness::stage::demo::now_ms;
 use harness::stage::{
     GROUP, Login, ROLES, Setup, Stage, TARGET, WITHIN, alternating_users, is_session_alive,
 };
 use harness::{Hook, eventually, refusal_code};
+use revolve_client::{Client, proto, v1};
 
 #[tokio::test]
 async fn grant_expires_although_the_leader_is_killed() {

@@ -4,9 +4,9 @@
 
 use std::path::PathBuf;
 
-use client::v1;
 use harness::eventually;
 use model::resource::credential::Strategy;
+use revolve_client::v1;
 use tempfile::TempDir;
 
 use harness::stage::{

@@ -1,8 +1,8 @@
 //! Consumers determine how long an old version stays valid alongside the new one, up to the maximum that the schedule sets.
 
-use client::v1::EventKind::{CredentialRestored, CredentialRevoked, CredentialRotated};
-use client::{Client, ReceiptStage, v1};
 use harness::eventually;
+use revolve_client::v1::EventKind::{CredentialRestored, CredentialRevoked, CredentialRotated};
+use revolve_client::{Client, ReceiptStage, v1};
 
 use harness::stage::{
     Consumer, Login, Setup, Stage, WITHIN, alternating_users, count_history_entries, describe_rotation,
@@ -113,7 +113,7 @@ async fn received_or_failed_receipt_does_not_end_the_overlap() {
     let id = stage.trigger().await;
     stage.wait_for_rotation_stage(&id, "drain").await;
     let revision = stage.events().await.last().unwrap().revision;
-    let mut feed = billing.subscribe(client::SubscribeOptions::default());
+    let mut feed = billing.subscribe(revolve_client::SubscribeOptions::default());
     while feed.progress().position() < revision {
         feed.next().await.unwrap();
     }

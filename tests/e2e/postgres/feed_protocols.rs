@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use client::v1;
 use harness::{Cluster, eventually, http};
+use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
 

@@ -2,8 +2,8 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Output};
 
-use client::v1;
 use harness::{Child, cluster::revolve, eventually, http};
+use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 use serde_json::json;
 use tempfile::TempDir;

@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use api::v1;
-use client::v1 as released;
 use harness::{
     eventually,
     http::json_request,
@@ -15,6 +14,7 @@ use harness::{
 };
 use jsonwebtoken::get_current_timestamp;
 use provider_sdk::http::OutboundHttpClient;
+use revolve_client::v1 as released;
 use serde_json::{Value, json};
 
 const IDENTITY: &str = "nightly-report";

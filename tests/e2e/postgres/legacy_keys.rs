@@ -5,9 +5,9 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use client::v1;
 use harness::{Hook, Setup as ClusterSetup, eventually};
 use model::time::{Span, Time};
+use revolve_client::v1;
 
 use harness::stage::{CREDENTIAL, Login, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHIN, identity};
 

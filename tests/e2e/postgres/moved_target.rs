@@ -1,12 +1,12 @@
 //! A target is moved to another address while its logins still work on the old server.
 
-use client::v1;
 use harness::stage::break_glass::{People, wait_for_grant_end};
 use harness::stage::revocation::revoke;
 use harness::stage::{
     GROUP, ROTATOR, ROTATOR_PASSWORD, Setup, Stage, TARGET, WITHIN, is_session_alive, no_overlap, single_user,
 };
 use harness::{Postgres, Proxy, eventually};
+use revolve_client::v1;
 
 async fn start_single_node() -> Stage {
     let cluster = harness::Setup { nodes: 1, ..harness::Setup::default() };

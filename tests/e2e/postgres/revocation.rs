@@ -1,7 +1,7 @@
 //! A revocation takes effect at once, is tracked until the last consumer acknowledges it, and survives the crash of any node.
 
-use client::v1;
 use harness::eventually;
+use revolve_client::v1;
 
 use harness::stage::revocation::{receipt, revoke, wait_for_revocation_state};
 use harness::stage::{Consumer, Setup, Stage, WITHIN, alternating_users};

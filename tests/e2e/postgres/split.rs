@@ -2,9 +2,9 @@
 
 use std::{fs, process::Command};
 
-use client::v1;
 use harness::{Child, cluster::revolve, eventually};
 use nix::sys::signal::Signal;
+use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 use tempfile::TempDir;
 

@@ -1,8 +1,8 @@
 //! An unreachable target is retried indefinitely. A target that rejects a change is not retried until an operator has fixed the
 //! cause. Neither affects the credential in use.
 
-use client::v1;
 use harness::eventually;
+use revolve_client::v1;
 
 use harness::stage::{
     PasswordMonitor, ROTATOR, ROTATOR_PASSWORD, Setup, Stage, WITHIN, alternating_users, describe_rotation,

@@ -1,9 +1,9 @@
 //! A break-glass grant needs a second person's approval, creates a dedicated login, and leaves nothing behind.
 
-use client::v1;
 use harness::stage::break_glass::{People, grant_request, wait_for_grant_end};
 use harness::stage::demo::DemoStage;
 use harness::{Setup, refusal_code};
+use revolve_client::v1;
 
 const HOUR_MS: u64 = 3_600_000;
 

@@ -2,11 +2,11 @@
 
 use std::{fs, process::Output};
 
-use client::v1;
 use harness::stage::break_glass::{People, wait_for_grant_end};
 use harness::stage::demo::DemoStage;
 use harness::stage::{CREDENTIAL, Consumer, WITHIN};
 use harness::{Cluster, Setup, eventually};
+use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 use serde_json::Value;
 

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use client::v1;
 use harness::{
     Child, Cluster, Setup, eventually,
     stage::{self, CREDENTIAL, Deployment, TARGET, WITHIN, revocation::revoke},
 };
+use revolve_client::v1;
 use secrecy::{ExposeSecret as _, SecretString};
 
 /// The hook stands for an application that cannot restart without its key.

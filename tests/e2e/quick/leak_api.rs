@@ -1,7 +1,6 @@
 //! Who may look up and report a leaked value, what each policy then does, and what the cluster records.
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use client::{Client, Error, v1};
 use harness::{
     Setup,
     canary::{self, Canary},
@@ -9,6 +8,7 @@ use harness::{
     stage::{CREDENTIAL, Login, TARGET, WITHIN, demo::DemoStage},
 };
 use model::caps::LEAK_CHECK_BATCH;
+use revolve_client::{Client, Error, v1};
 use secrecy::ExposeSecret as _;
 use sha2::{Digest as _, Sha256};
 

@@ -2,11 +2,11 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
-use client::v1;
 use harness::stage::{
     CREDENTIAL, Consumer, GROUP, Login, TARGET, break_glass::People, demo::DemoStage, identity,
 };
 use harness::{Cluster, Setup};
+use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
 
@@ -250,7 +250,8 @@ async fn a_limited_token_gets_no_all_clear_and_learns_no_shape_outside_its_scope
     let checked = cli.json("check", "a clean log", 1);
     assert_eq!([&checked["complete"], &checked["scoped"]], [false, true]);
     assert!(cli.run("check --allow-limited-token", "a clean log", 0).contains("limited"));
-    let shapes = async |client: &client::Client| client.check_leaks(Default::default()).await.unwrap().shapes;
+    let shapes =
+        async |client: &revolve_client::Client| client.check_leaks(Default::default()).await.unwrap().shapes;
     assert!(
         shapes(&stage.cluster.client(token.into())).await.is_empty()
             && !shapes(&stage.client).await.is_empty()
@@ -263,8 +264,7 @@ async fn a_revocation_waits_for_the_budget_that_checks_have_used_up() {
     let leaked = stage.secret().await;
     let spend =
         async || stage.client.check_leaks(v1::CheckLeaksRequest { digests: vec![vec![7; 32]; 5_000] }).await;
-    let is_used_up =
-        |result: &Result<_, _>| matches!(result, Err(client::Error::Refused(it)) if it.code == "overloaded");
+    let is_used_up = |result: &Result<_, _>| matches!(result, Err(revolve_client::Error::Refused(it)) if it.code == "overloaded");
     let mut rounds = 0;
     while !futures::future::join_all([(); 8].map(|()| spend())).await.iter().any(is_used_up) {
         rounds += 1;

@@ -2,7 +2,6 @@
 
 use axum::http::Method;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use client::v1;
 use harness::{
     Receiver, Setup,
     canary::{self, Canary},
@@ -11,6 +10,7 @@ use harness::{
 };
 use provider_sdk::http::OutboundHttpClient;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, SigningKey as _};
+use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
 

@@ -1,10 +1,10 @@
 //! A revoked value is refused and replaced at once, and the revocation stays open until every consumer acknowledges it.
 
-use client::{Client, ReceiptStage, v1};
 use harness::stage::demo::DemoStage;
 use harness::stage::revocation::{receipt, revoke, wait_for_revocation_state};
 use harness::stage::{CREDENTIAL, Consumer, WITHIN};
 use harness::{Setup, eventually, refusal_code};
+use revolve_client::{Client, ReceiptStage, v1};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -118,6 +118,8 @@ async fn acknowledgement_refusal(client: &Client, revision: u64) -> String {
 }
 
 /// Retries a request until the cluster responds, with either a success or a refusal.
-async fn await_response<T>(request: impl AsyncFn() -> Result<T, client::Error>) -> Result<T, client::Error> {
+async fn await_response<T>(
+    request: impl AsyncFn() -> Result<T, revolve_client::Error>,
+) -> Result<T, revolve_client::Error> {
     harness::retry_until_response("a response", WITHIN, request).await
 }

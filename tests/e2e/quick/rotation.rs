@@ -1,10 +1,10 @@
 //! A rotation keeps the old value working until its consumers have switched, and then proves that it is refused. It
 //! does so exactly once, even if the leader dies midway.
 
-use client::v1::EventKind::{CredentialRevoked, CredentialRotated};
 use harness::Setup;
 use harness::stage::demo::DemoStage;
 use harness::stage::{Consumer, describe_rotation};
+use revolve_client::v1::EventKind::{CredentialRevoked, CredentialRotated};
 
 #[tokio::test]
 async fn old_value_works_until_the_consumer_switches_then_is_refused() {

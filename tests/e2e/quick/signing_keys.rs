@@ -7,7 +7,6 @@ use std::{
 };
 
 use axum::http::{HeaderMap, StatusCode};
-use client::{Client, v1};
 use harness::{
     Cluster, Setup, eventually, http,
     process::Child,
@@ -15,6 +14,7 @@ use harness::{
 };
 use jsonwebtoken::{DecodingKey, Validation, jwk::JwkSet};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519};
+use revolve_client::{Client, v1};
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
 

@@ -3,12 +3,12 @@
 use std::{fs, path::PathBuf, process::Command};
 
 use api::v1;
-use client::{Error, SubscribeOptions, WorkloadLogin};
 use harness::{
     Child, Setup, eventually,
     stage::{CREDENTIAL, Issuer, WITHIN, demo::DemoStage, identity},
 };
 use provider_sdk::http::OutboundHttpClient;
+use revolve_client::{Error, SubscribeOptions, WorkloadLogin};
 use serde_json::Value;
 
 use crate::verbs::succeed;

@@ -4,9 +4,9 @@ mod process;
 
 use std::{fs, path::Path, process::Command};
 
-use client::v1;
 use harness::stage::{CREDENTIAL, Deployment, WITHIN, describe_rotation, schedule};
 use harness::{Child, Cluster, eventually, surroundings};
+use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
 

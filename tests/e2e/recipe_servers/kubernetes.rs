@@ -3,9 +3,9 @@
 use std::{fs, path::Path, process::Command};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use client::v1;
 use harness::certificates::{SERVER_CERTIFICATE_FILE, write_self_signed};
 use harness::{Child, eventually, port, stage::WITHIN, surroundings};
+use revolve_client::v1;
 use serde_json::json;
 
 use super::server::{Curl, text};

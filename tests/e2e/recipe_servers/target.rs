@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use client::v1;
 use harness::cluster::revolve;
 use harness::stage::revocation::{revoke, wait_for_revocation_state};
 use harness::stage::{CREDENTIAL, Deployment, TARGET, WITHIN, credential, identity, no_overlap, schedule};
 use harness::{Cluster, Setup, eventually};
 use model::resource::credential::Strategy;
+use revolve_client::v1;
 use serde_json::json;
 
 #[derive(Clone)]

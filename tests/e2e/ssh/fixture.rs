@@ -9,13 +9,13 @@ use std::{
     process::Command,
 };
 
-use client::v1;
 use harness::{
     Child, Cluster, Setup, eventually, port,
     stage::{self, CREDENTIAL, Deployment, TARGET, WITHIN},
     surroundings,
 };
 use model::resource::credential::Strategy;
+use revolve_client::v1;
 use tempfile::TempDir;
 
 pub const KEY_FILE: &str = "home/deploy/.ssh/authorized_keys";

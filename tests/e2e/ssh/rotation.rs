@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use client::v1;
 use harness::{
     Child, eventually,
     stage::{
@@ -16,6 +15,7 @@ use harness::{
         revocation::{revoke, wait_for_revocation_state},
     },
 };
+use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 
 use super::fixture::{KEY_FILE, SshStage, credential, log_in};

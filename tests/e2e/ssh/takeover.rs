@@ -1,10 +1,10 @@
 //! Taking over keys that already exist.
 
-use client::v1;
 use harness::{
     eventually,
     stage::{CREDENTIAL, TARGET, WITHIN, identity},
 };
+use revolve_client::v1;
 
 use super::fixture::{KEY_FILE, SshStage, credential, log_in};
 

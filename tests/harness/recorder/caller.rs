@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, Error, v1};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
+use revolve_client::{Client, Error, v1};
 use tokio::time::Instant;
 
 use super::Shared;

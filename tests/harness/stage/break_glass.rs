@@ -1,6 +1,6 @@
 //! The people who request, approve and review break-glass grants.
 
-use client::{Client, v1};
+use revolve_client::{Client, v1};
 use secrecy::SecretString;
 
 use super::{Deployment, GROUP, Login, TARGET, WITHIN};
@@ -73,7 +73,7 @@ pub fn grant_request(duration_ms: u64) -> v1::RequestGrantRequest {
 }
 
 /// Fetches a grant.
-pub async fn grant(client: &Client, id: &str) -> Result<v1::Grant, client::Error> {
+pub async fn grant(client: &Client, id: &str) -> Result<v1::Grant, revolve_client::Error> {
     let response = client.get_grant(v1::GetGrantRequest { id: id.into() }).await?;
     Ok(response.grant.expect("the response should contain the grant"))
 }
@@ -83,7 +83,7 @@ pub async fn grant(client: &Client, id: &str) -> Result<v1::Grant, client::Error
 /// # Panics
 ///
 /// Panics immediately if the cluster refuses the request.
-async fn send_with_retry<T>(what: &str, send: impl AsyncFn() -> Result<T, client::Error>) -> T {
+async fn send_with_retry<T>(what: &str, send: impl AsyncFn() -> Result<T, revolve_client::Error>) -> T {
     retry_expecting_success(what, WITHIN, send).await
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use client::{Client, Error, ReceiptStage, SubscribeOptions, Subscriber, Update, v1};
+use revolve_client::{Client, Error, ReceiptStage, SubscribeOptions, Subscriber, Update, v1};
 use secrecy::SecretString;
 use tokio::task::JoinHandle;
 

@@ -6,9 +6,9 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use client::v1;
 use provider_demo::DemoService;
 use provider_sdk::Login;
+use revolve_client::v1;
 use secrecy::SecretString;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},

@@ -1,6 +1,6 @@
 //! A cluster and an admin client, with the operations that do not depend on the kind of target.
 
-use client::{Client, Error, SubscribeOptions, Update, v1};
+use revolve_client::{Client, Error, SubscribeOptions, Update, v1};
 
 use super::{CREDENTIAL, Login, WITHIN, describe_rotation};
 use crate::{Cluster, eventually, retry_expecting_success};

@@ -1,6 +1,6 @@
 //! Revokes the stage's credential and tracks the progress of the revocation.
 
-use client::v1;
+use revolve_client::v1;
 
 use super::{CREDENTIAL, Deployment, WITHIN};
 use crate::eventually;

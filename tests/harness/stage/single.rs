@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::symlink, path::PathBuf, process::Command};
 
 use crate::{eventually, port, process::Child, surroundings};
-use client::{Client, Options};
+use revolve_client::{Client, Options};
 use tempfile::TempDir;
 
 use super::WITHIN;

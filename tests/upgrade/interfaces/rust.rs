@@ -25,7 +25,9 @@ use syn::{FnArg, ImplItem, Item, ItemImpl, Signature, UseTree, Visibility};
 use super::{Items, macro_rules, proto};
 
 /// The public crates, by library name and directory.
-const SDK_CRATES: [(&str, &str); 2] = [("client", "client"), ("revolve_client", "revolve-client")];
+/// The folder of `client` was renamed after 0.4.0.
+const SDK_CRATES: [(&str, &str); 3] =
+    [("client", "client"), ("client", "client-compat"), ("revolve_client", "revolve-client")];
 /// The modules of the crate `api` that the SDK re-exports.
 const API_MODULES: [&str; 2] = ["v1", "released"];
 const GENERATED: &str = "*";
@@ -299,7 +301,7 @@ fn a_removed_item_is_detected() {
     let files = [
         ("crates/revolve-client/src/lib.rs", sdk),
         ("crates/revolve-client/src/inner.rs", inner),
-        ("crates/client/src/lib.rs", wrapper),
+        ("crates/client-compat/src/lib.rs", wrapper),
     ];
     assert_eq!(
         super::lost_by_removing(

@@ -19,10 +19,10 @@ use benches::{
     TIMEOUT, declare_rotated_roles, declare_target, identity, issue_and_end_lease, prepare_postgres,
 };
 use clap::Parser;
-use client::{Client, v1};
 use harness::{Postgres, cluster::PATIENT, eventually, port};
 use model::level::Level;
-use providers as _;
+use provider_registry as _;
+use revolve_client::{Client, v1};
 use server::{
     config::NodeConfig,
     init::{ADMIN_TOKEN_FILE, InitPlan, NodeAddresses, init},
@@ -89,7 +89,7 @@ async fn start_cluster(dir: &Path) -> (Vec<Server>, Client) {
     let leader = eventually("a leader", TIMEOUT, async || servers.iter().position(leads)).await;
     let token = fs::read_to_string(dir.join(ADMIN_TOKEN_FILE)).unwrap();
     let token = secrecy::SecretString::from(token.trim());
-    let options = client::Options::new([format!("http://{}", nodes[leader].client)]).token(token);
+    let options = revolve_client::Options::new([format!("http://{}", nodes[leader].client)]).token(token);
     (servers, Client::connect(options).unwrap())
 }
 

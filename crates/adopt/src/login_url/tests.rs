@@ -1,4 +1,4 @@
-use providers as _;
+use provider_registry as _;
 
 use super::*;
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use client::{Client, Error, ReceiptStage, SubscribeOptions};
+use revolve_client::{Client, Error, ReceiptStage, SubscribeOptions};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{FeedFollower, ValueSink};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use client::{Client, Error};
+use revolve_client::{Client, Error};
 
 use super::{FeedFollower, FollowerOptions, ValueSink};
 use crate::{

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use client::{Client, ReceiptStage};
+use revolve_client::{Client, ReceiptStage};
 
 use super::{
     FeedFollower, ValueSink,

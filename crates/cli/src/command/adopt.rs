@@ -17,7 +17,7 @@ use api::{
     document::{Change, Span},
     v1::{ApplyRequest, ListTokensRequest, Resource},
 };
-use client::Client;
+use revolve_client::Client;
 use serde::Serialize;
 
 use super::{non_empty, store_scan::ScanOptions, token::create_token_file};

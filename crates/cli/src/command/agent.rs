@@ -128,8 +128,8 @@ fn load_config_and_app(
 #[cfg(test)]
 mod tests {
     use agent::{CredentialValue, FileFormat, limits, render};
-    use client::v1::GetSecretResponse;
     use model::{caps, resource::target::Alphabet};
+    use revolve_client::v1::GetSecretResponse;
     use secrecy::ExposeSecret as _;
 
     #[test]

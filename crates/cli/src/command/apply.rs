@@ -6,8 +6,8 @@ use api::{
     document::{self, Change},
     v1::{ApplyRequest, Resource, resource::Kind as Message},
 };
-use client::Client;
 use model::caps;
+use revolve_client::Client;
 
 use super::{breakglass::check_level_4, prune::PruneArgs};
 use crate::{
@@ -99,7 +99,7 @@ pub async fn run_plan(app: &App, args: PlanArgs) -> CommandResult {
     let mode =
         if args.compare_only || limitation.is_some() { SendMode::CompareOnly } else { SendMode::DryRun };
     let changes = match send_resources(app, &client, &declared, mode).await {
-        Err(CommandError::Client(client::Error::PermissionDenied(refused)))
+        Err(CommandError::Client(revolve_client::Error::PermissionDenied(refused)))
             if is_role_refusal(&refused) && mode == SendMode::DryRun =>
         {
             limitation = Some("this token may not apply".to_owned());
@@ -130,7 +130,7 @@ pub async fn run_plan(app: &App, args: PlanArgs) -> CommandResult {
 }
 
 /// Whether the caller's role may not apply at all, as opposed to a refusal of one resource.
-fn is_role_refusal(refused: &client::Refused) -> bool {
+fn is_role_refusal(refused: &revolve_client::Refused) -> bool {
     refused.message.contains("may not perform resource.apply")
 }
 
@@ -250,12 +250,12 @@ fn split_into_batches(
 
 /// Adds the file and line to a refusal, and the number of resources that earlier batches applied.
 fn locate_refusal(
-    error: client::Error,
+    error: revolve_client::Error,
     batch: &[LocatedResource],
     applied: usize,
     total: usize,
 ) -> CommandError {
-    let client::Error::Refused(mut refused) = error else { return error.into() };
+    let revolve_client::Error::Refused(mut refused) = error else { return error.into() };
     let culprit = refused.message.strip_prefix("resources[").and_then(|rest| {
         let (number, rest) = rest.split_once(']')?;
         Some((batch.get(number.parse::<usize>().ok()?)?, rest.trim_start().to_owned()))
@@ -269,7 +269,7 @@ fn locate_refusal(
             refused.message
         );
     }
-    client::Error::Refused(refused).into()
+    revolve_client::Error::Refused(refused).into()
 }
 
 /// Rewrites the field names in a message to their YAML form: `timing.every_ms` becomes `timing.every`.
@@ -320,8 +320,8 @@ mod tests {
     fn a_refusal_names_the_line_the_yaml_field_and_the_applied_count() {
         let message =
             "resources[1] (schedule `x`): `policy.on_overlap_end`: `every_ms` of `my_name` is 0".to_owned();
-        let error = client::Refused { code: "c".into(), message, remedy: String::new() };
-        let failure = locate_refusal(client::Error::Refused(error), &declared(3), 500, 900);
+        let error = revolve_client::Refused { code: "c".into(), message, remedy: String::new() };
+        let failure = locate_refusal(revolve_client::Error::Refused(error), &declared(3), 500, 900);
         assert_eq!(
             failure.to_string(),
             "f.yaml:1: (schedule `x`): `policy.onOverlapEnd`: `every` of `my_name` is 0; 500 of 900 resources were \

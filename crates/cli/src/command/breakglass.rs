@@ -5,14 +5,14 @@ use api::{
     v1::{GetClusterRequest, RequestGrantRequest},
 };
 use clap::{Args, Subcommand};
-use client::{
+use model::{level::Level, time::Time};
+use revolve_client::{
     Client,
     v1::{
         ApproveGrantRequest, DenyGrantRequest, EndGrantRequest, GetGrantRequest, RevealGrantRequest,
         ReviewGrantRequest,
     },
 };
-use model::{level::Level, time::Time};
 
 use super::{envelope, non_empty, note_if_truncated};
 use crate::{

@@ -11,11 +11,6 @@ use agent::certificates::{parse_certificate_info, renew_into};
 use anyhow::Context as _;
 use api::document::{self, Certificate, IssuedCertificate, Timestamp};
 use clap::{Subcommand, builder::PossibleValuesParser};
-use client::Client;
-use client::v1::{
-    IssueCertificateRequest, IssueCertificateResponse, RevokeCertificateRequest,
-    revoke_certificate_request::Party,
-};
 use model::{
     access::certificate::CertificateSerial,
     feed::event::ReasonCode,
@@ -23,6 +18,11 @@ use model::{
     time::{Span, Time},
 };
 use rcgen::{CertificateParams, KeyPair};
+use revolve_client::Client;
+use revolve_client::v1::{
+    IssueCertificateRequest, IssueCertificateResponse, RevokeCertificateRequest,
+    revoke_certificate_request::Party,
+};
 use zeroize::Zeroizing;
 
 use super::non_empty;

@@ -9,8 +9,8 @@ use api::{
     },
 };
 use clap::Subcommand;
-use client::{Client, Error};
 use model::{refusal::Code, resource::key_ring::KeyRole};
+use revolve_client::{Client, Error};
 
 use super::{non_empty, resource};
 use crate::{

@@ -9,8 +9,8 @@ use std::{
 
 use api::v1::CollectDebugRequest;
 use clap::Subcommand;
-use client::{Client, Error};
 use flate2::{Compression, write::GzEncoder};
+use revolve_client::{Client, Error};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 

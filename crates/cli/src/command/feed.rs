@@ -12,7 +12,7 @@ use std::{
 use anyhow::Context as _;
 use api::document::AcknowledgeResult;
 use clap::{Subcommand, ValueEnum};
-use client::{Error, ReceiptStage, SubscribeOptions, Subscriber, Update};
+use revolve_client::{Error, ReceiptStage, SubscribeOptions, Subscriber, Update};
 use server::consumer_file;
 
 use super::non_empty;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use api::document::Health;
-use client::{Client, Options, Probe};
+use revolve_client::{Client, Options, Probe};
 use server::{
     config::{ClientTls, NodeConfig},
     pki,

@@ -6,7 +6,7 @@ use api::{
     v1::{EndJobRequest, ListJobsRequest, RenewJobRequest, StartJobRequest},
 };
 use clap::Subcommand;
-use client::Client;
+use revolve_client::Client;
 
 use super::non_empty;
 use crate::{
@@ -89,7 +89,10 @@ pub async fn run(app: &App, verb: JobCommand) -> CommandResult {
     Ok(ExitKind::Done)
 }
 
-async fn fetch_jobs(client: &Client, credential: Option<String>) -> Result<Vec<ConsumerJob>, client::Error> {
+async fn fetch_jobs(
+    client: &Client,
+    credential: Option<String>,
+) -> Result<Vec<ConsumerJob>, revolve_client::Error> {
     let mut request = ListJobsRequest { credential: credential.unwrap_or_default(), ..Default::default() };
     let mut jobs = Vec::new();
     loop {

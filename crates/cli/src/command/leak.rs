@@ -11,7 +11,7 @@ use clap::{
     Subcommand,
     error::{ContextKind, ErrorKind},
 };
-use client::Client;
+use revolve_client::Client;
 
 use crate::{
     app::App,

@@ -2,7 +2,7 @@
 
 use api::document::{Lease, LeaseIssued, LeaseRenewed, Span};
 use clap::Subcommand;
-use client::v1::{EndLeasesRequest, IssueLeaseRequest, ListLeasesRequest, RenewLeaseRequest};
+use revolve_client::v1::{EndLeasesRequest, IssueLeaseRequest, ListLeasesRequest, RenewLeaseRequest};
 
 use super::{non_empty, note_if_truncated};
 use crate::{

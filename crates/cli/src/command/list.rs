@@ -8,7 +8,7 @@ use api::{
     resource::Kind,
     v1::{self, resource::Kind as Wire},
 };
-use client::Client;
+use revolve_client::Client;
 
 use super::non_empty;
 use crate::{

@@ -4,9 +4,9 @@ use std::{ops::RangeInclusive, path::PathBuf};
 
 use anyhow::Context as _;
 use api::document::WebhookBody;
-use client::{ReceiptStage, SubscribeOptions, Update};
 use model::feed::receipt::Receipt;
 use provider_sdk::http::{OutboundHttpClient, guard::AddressGuard};
+use revolve_client::{ReceiptStage, SubscribeOptions, Update};
 use secrecy::ExposeSecret as _;
 use workers::channel::{
     webhook,

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
 use api::document::sign_in::scope_for;
-use client::Client;
 use provider_sdk::http::{OutboundHttpClient, proxy::OutboundProxy};
+use revolve_client::Client;
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 use workers::{
@@ -135,8 +135,10 @@ async fn sign_in_through_nodes(
 ) -> Result<SecretString, CommandError> {
     let addresses = &app.settings.addresses;
     // Rejects addresses that are unsafe for secrets.
-    let options =
-        client::Options { token: Some("checked".to_owned().into()), ..app.client_options(addresses)? };
+    let options = revolve_client::Options {
+        token: Some("checked".to_owned().into()),
+        ..app.client_options(addresses)?
+    };
     drop(Client::connect(options)?);
     let post = async |step: &str, form: &[(&str, &str)]| {
         let mut response = Err(OpenIdError::Misconfigured("no address is set".to_owned()));

@@ -6,7 +6,7 @@ use api::{
     resource::Kind,
     v1::{RemoveResourceRequest, Resource, ResourceKind, resource::Kind as Wire},
 };
-use client::Client;
+use revolve_client::Client;
 
 use super::list::{self, SelectorArg};
 use crate::{app::App, confirm::confirm, exit::CommandError, query, resource::source::LocatedResource};
@@ -89,7 +89,9 @@ impl PruneArgs {
             let request = RemoveResourceRequest { kind: ResourceKind::from(kind).into(), name };
             match client.remove_resource(request).await {
                 Ok(_) => app.output.print_note(&format!("{display_name} is removed")),
-                Err(client::Error::Refused(refused)) => refusals.push(format!("{display_name}: {refused}")),
+                Err(revolve_client::Error::Refused(refused)) => {
+                    refusals.push(format!("{display_name}: {refused}"))
+                }
                 Err(error) => return Err(error.into()),
             }
         }

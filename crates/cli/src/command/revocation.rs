@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 
 use api::document::{Revocation, RevocationResult, RevocationStatus, Span};
 use clap::{Subcommand, ValueEnum, builder::PossibleValuesParser};
-use client::{
+use model::feed::event::ReasonCode;
+use revolve_client::{
     Client,
     v1::{
         CreateRevocationRequest, GetRevocationRequest, LiftRevocationRequest, RevocationSubject,
         RevokeCredentialsRequest, VersionRef, revocation_subject::Subject,
     },
 };
-use model::feed::event::ReasonCode;
 
 use super::{
     list::{self, ListFilter},

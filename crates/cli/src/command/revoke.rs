@@ -7,8 +7,8 @@ use api::{
     v1::{self, CreateRevocationRequest, GetRevocationRequest, ListRotationsRequest, RevocationSubject},
 };
 use clap::builder::PossibleValuesParser;
-use client::Client;
 use model::{feed::event::ReasonCode, process::attempt::PlaceStatus};
+use revolve_client::Client;
 
 use super::{
     non_empty,

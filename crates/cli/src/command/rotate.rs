@@ -5,11 +5,11 @@ use api::{
     resource::{Kind, ResourceMessage as _},
     v1::{self, GetRotationRequest, TriggerScheduleRequest, resource::Kind as Message},
 };
-use client::Client;
 use model::{
     process::{attempt::PlaceStatus, gate_password::PasswordEvidence},
     time::Time,
 };
+use revolve_client::Client;
 
 use super::non_empty;
 use crate::{

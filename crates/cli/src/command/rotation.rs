@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use api::document::{Rotation, Span};
 use clap::Subcommand;
-use client::{
+use model::name::RotationId;
+use revolve_client::{
     Client,
     v1::{self, AbortRotationRequest, ConfirmRotationRequest, GetRotationRequest, RetryRotationRequest},
 };
-use model::name::RotationId;
 use secrecy::ExposeSecret as _;
 
 use super::{non_empty, note_if_truncated, schedule};

@@ -6,11 +6,11 @@ use api::{
     v1::{self, GetRotationRequest, PauseScheduleRequest, ResumeScheduleRequest, TriggerScheduleRequest},
 };
 use clap::Subcommand;
-use client::Client;
 use model::{
     time::{Span, Time},
     timing::{self, CronRules, PERIOD_FLOOR, Timing},
 };
+use revolve_client::Client;
 use server::time_zones::BundledTimeZones;
 
 use super::{non_empty, resource};

@@ -12,8 +12,8 @@ use api::{
     resource::Kind,
     v1::{self, resource::Kind as Message},
 };
-use client::{Client, Error};
 use model::feed::event::ReasonCode;
+use revolve_client::{Client, Error};
 
 use self::plan::{ConsumerMove, SplitInputs, SplitPlan};
 use super::{non_empty, revocation};

@@ -124,7 +124,7 @@ pub struct ProofArgs {
 }
 
 impl ProofArgs {
-    async fn client(self, app: &App) -> Result<client::Client, CommandError> {
+    async fn client(self, app: &App) -> Result<revolve_client::Client, CommandError> {
         ClientFactory::new(app, self.proof, None).client().await
     }
 }

@@ -12,8 +12,8 @@ use api::{
     v1::{IssueTokenRequest, RenewTokenRequest},
 };
 use clap::{Subcommand, builder::PossibleValuesParser};
-use client::v1::RevokeTokenRequest;
 use model::{access::token::Role, caps, time::Time};
+use revolve_client::v1::RevokeTokenRequest;
 use secrecy::ExposeSecret;
 
 use super::non_empty;

@@ -1,6 +1,6 @@
 //! The demo consumer: follows the feed, logs in with each new version and acknowledges it.
 
-use client::{
+use revolve_client::{
     Client, ReceiptStage, SubscribeOptions, Update,
     v1::{Event, EventKind, GetSecretRequest},
 };

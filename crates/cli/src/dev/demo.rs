@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, anyhow, bail};
 use api::v1::{self, resource::Kind};
-use client::Client;
 use provider_sdk::http::OutboundHttpClient;
+use revolve_client::Client;
 use tokio::sync::mpsc;
 
 use super::consumer;
@@ -138,7 +138,7 @@ impl DemoScript {
         match admin.forget_old_servers(v1::ForgetOldServersRequest { name: "demo".into(), reason }).await {
             Ok(_) => {}
             // The cluster tracks a target's old servers only from feature level 4.
-            Err(client::Error::Refused(refused)) if refused.code == "unsupported" => {}
+            Err(revolve_client::Error::Refused(refused)) if refused.code == "unsupported" => {}
             Err(error) => return Err(error).context("failed to remove the previous run's demo target"),
         }
         self.print_event(
@@ -190,7 +190,7 @@ impl DemoScript {
         match admin.trigger_schedule(v1::TriggerScheduleRequest { name: CREDENTIAL.into() }).await {
             Ok(started) => Ok(started.rotation),
             // The schedule has just fired on its own, so use that rotation.
-            Err(client::Error::Refused(refused)) if refused.code == "rotation_in_flight" => {
+            Err(revolve_client::Error::Refused(refused)) if refused.code == "rotation_in_flight" => {
                 let open = v1::ListRotationsRequest {
                     credential: CREDENTIAL.into(),
                     open_only: true,

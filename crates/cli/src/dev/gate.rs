@@ -8,13 +8,13 @@ use std::{
 
 use anyhow::{Context as _, anyhow};
 use api::v1;
-use client::Client;
 use gate::{
     Gate, GateError,
     config::{
         CallerAuth, DEFAULT_RECORD_RETENTION, GateConfig, ListenerConfig, LoginSource, ProtocolSettings,
     },
 };
+use revolve_client::Client;
 use serde_json::json;
 use tokio::{net::TcpListener, task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;

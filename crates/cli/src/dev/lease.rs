@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use api::v1 as api_v1;
-use client::{Client, v1};
+use revolve_client::{Client, v1};
 
 use super::target::DemoSession;
 

@@ -23,8 +23,8 @@ use std::{
 use anyhow::Context;
 use api::{resource::Kind, v1::Resource};
 use clap::Args as ClapArgs;
-use client::Client;
 use provider_sdk::shell::shell_quote;
+use revolve_client::Client;
 use tokio::signal::unix::{SignalKind, signal};
 
 use demo::DemoScript;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use client::{Client, Options};
+use revolve_client::{Client, Options};
 use secrecy::SecretString;
 use server::root_key::{NewRootKeyFile, RootKey};
 use server::{
@@ -127,7 +127,7 @@ impl DevCluster {
     pub async fn wait_for_leader(&mut self, admin: &Client) -> anyhow::Result<u64> {
         let poll_leader = async {
             loop {
-                let response = admin.get_cluster(client::v1::GetClusterRequest {}).await;
+                let response = admin.get_cluster(revolve_client::v1::GetClusterRequest {}).await;
                 if let Ok(cluster) = response
                     && cluster.leader != 0
                 {

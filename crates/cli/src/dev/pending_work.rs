@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use api::v1;
-use client::Client;
 use futures::StreamExt as _;
 use model::{resource::target::SecretPolicy, time::Span};
 use provider_sdk::{Login, Password};
+use revolve_client::Client;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpStream},

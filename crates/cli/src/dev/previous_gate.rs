@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, bail};
 use api::v1;
-use client::Client;
+use revolve_client::Client;
 
 /// The consumer that the demo's gate runs as.
 pub const CONSUMER: &str = "demo-gate";
@@ -12,7 +12,7 @@ pub async fn remove_previous_gate(admin: &Client) -> anyhow::Result<()> {
     let kind = v1::ResourceKind::Consumer.into();
     match admin.resource(v1::GetResourceRequest { kind, name: CONSUMER.into() }).await {
         Ok(_) => {}
-        Err(client::Error::Refused(refused)) if refused.code == "unknown_consumer" => return Ok(()),
+        Err(revolve_client::Error::Refused(refused)) if refused.code == "unknown_consumer" => return Ok(()),
         Err(error) => bail!("failed to look up the previous run's gate: {error}"),
     }
     let tokens = admin.tokens(v1::ListTokensRequest::default()).await?.tokens;

@@ -29,7 +29,7 @@ pub struct ClusterObservation {
 pub struct ObservedNode {
     pub address: String,
     /// The node's view of the cluster.
-    pub response: Result<GetClusterResponse, client::Error>,
+    pub response: Result<GetClusterResponse, revolve_client::Error>,
 }
 
 impl From<NodeQuery> for ObservedNode {

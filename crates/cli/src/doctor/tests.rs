@@ -39,7 +39,7 @@ fn unreachable_node(id: u64) -> ObservedNode {
     let tried = vec![(format!("node-{id}"), "connection refused".to_owned())];
     ObservedNode {
         address: format!("http://node-{id}:7800"),
-        response: Err(client::Error::Unreachable { tried }),
+        response: Err(revolve_client::Error::Unreachable { tried }),
     }
 }
 

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::v1;
-use client::Client;
 use gate::{
     config::{CallerAuth, GateConfig, ListenerConfig, LoginSource, ProtocolSettings, TaskLimits},
     postgres::LoginVerifier,
     session::{FixedPasswords, UNTRACKED_PASSWORDS_WARNING, UpstreamLogin},
 };
+use revolve_client::Client;
 use serde_json::json;
 
 use crate::{

@@ -153,7 +153,7 @@ fn to_command_error(error: GateError) -> CommandError {
     }
 }
 
-pub(super) fn explain_cluster_error(error: client::Error) -> CommandError {
+pub(super) fn explain_cluster_error(error: revolve_client::Error) -> CommandError {
     let next = "a gate needs the token of a consumer with `gate: true`: \
                 `revolve token issue NAME --role consumer --consumer NAME`";
     CommandError::with_remedy(error, Code::PermissionDenied, next)

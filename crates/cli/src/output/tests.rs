@@ -145,7 +145,8 @@ fn a_revocation_shows_each_consumer_and_the_evidence() {
 
 #[test]
 fn a_feed_event_is_one_json_line_with_a_type() {
-    let event = client::Update::Event(v1::Event { revision: 4, grant: "bg-7".into(), ..Default::default() });
+    let event =
+        revolve_client::Update::Event(v1::Event { revision: 4, grant: "bg-7".into(), ..Default::default() });
     let line = to_json_line(&to_feed_message(&event)).unwrap();
     assert!(line.starts_with(r#"{"type":"event","revision":4,"previousRevision":0,"#), "{line}");
     assert_eq!(line.lines().count(), 1);
@@ -185,7 +186,7 @@ fn every_view_has_a_cell_for_every_header() {
     check(&schedule());
     check(&Grant::from(&v1::Grant::default()));
     check(&Receipt::from(&v1::ReceiptStanding::default()));
-    check(&to_feed_message(&client::Update::Event(v1::Event::default())));
+    check(&to_feed_message(&revolve_client::Update::Event(v1::Event::default())));
     check(&Token::from(&v1::Token::default()));
     check(&AuditRecord::from(&v1::AuditRecord::default()));
     check(&Change::from(&v1::ResourceChange::default()));

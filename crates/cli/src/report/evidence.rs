@@ -6,8 +6,8 @@ use api::{
     resource::Kind,
     v1,
 };
-use client::Client;
 use model::time::Time;
+use revolve_client::Client;
 use server::evidence::{EvidenceReport, EvidenceSources};
 
 use crate::audit_log;

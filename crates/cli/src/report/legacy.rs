@@ -6,7 +6,7 @@ use api::{
     resource::Kind,
     v1::{self, resource::Kind as Wire},
 };
-use client::Client;
+use revolve_client::Client;
 use server::evidence::legacy::{describe_key, is_legacy};
 
 use super::measures::ComplianceMeasure;

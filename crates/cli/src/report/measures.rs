@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::v1;
-use client::Client;
 use model::time::{Span, Time};
+use revolve_client::Client;
 use serde::Serialize;
 
 use super::legacy;

@@ -1,8 +1,8 @@
 //! Renders feed events.
 
 use api::document::{Event, FeedMessage, Heartbeat, Timestamp};
-use client::Update;
 use model::time::Time;
+use revolve_client::Update;
 
 use crate::output::TableCell;
 use crate::output::TableRow;

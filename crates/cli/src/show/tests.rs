@@ -159,10 +159,10 @@ fn add_keys(rendered: &mut GoldenText) {
 
 fn add_feed(rendered: &mut GoldenText) {
     for update in [
-        client::Update::Event(populated()),
-        client::Update::Event(v1::Event::default()),
-        client::Update::Snapshot(populated()),
-        client::Update::CaughtUp { revision: 4, at_ms: NOW },
+        revolve_client::Update::Event(populated()),
+        revolve_client::Update::Event(v1::Event::default()),
+        revolve_client::Update::Snapshot(populated()),
+        revolve_client::Update::CaughtUp { revision: 4, at_ms: NOW },
     ] {
         let message = event::to_feed_message(&update);
         let cells: Vec<_> = message.cells(Time(NOW)).iter().map(|cell| cell.text().to_owned()).collect();

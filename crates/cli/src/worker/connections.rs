@@ -9,8 +9,8 @@ use std::{
 };
 
 use api::v1::{self, node_message::Message as FromNode, worker_message::Message as FromWorker};
-use client::Client;
 use futures::stream::FuturesUnordered;
+use revolve_client::Client;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until, timeout},
@@ -35,7 +35,7 @@ struct NodeConnections<'a> {
 }
 
 /// Returns when the cluster refuses the worker's token, because it has expired or was revoked or replaced.
-pub(super) async fn maintain_connections(app: &App, tools: Arc<dyn StepTools>) -> client::Refused {
+pub(super) async fn maintain_connections(app: &App, tools: Arc<dyn StepTools>) -> revolve_client::Refused {
     let connections =
         NodeConnections { app, tools, nodes: RefCell::default(), connected: RefCell::default() };
     let (mut attempts, mut failures) = (FuturesUnordered::new(), BTreeMap::new());
@@ -57,7 +57,7 @@ pub(super) async fn maintain_connections(app: &App, tools: Arc<dyn StepTools>) -
             }
             Some((result, address)) = attempts.next() => {
                 let Err(error) = result else { continue };
-                if let CommandError::Client(client::Error::Unauthenticated(refusal)) = error {
+                if let CommandError::Client(revolve_client::Error::Unauthenticated(refusal)) = error {
                     return refusal;
                 }
                 let cause = error.to_string();

@@ -5,8 +5,8 @@ use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt as _, path::Path};
 use agent::secret_file;
 use anyhow::Context as _;
 use api::v1::EnrollWorkerRequest;
-use client::{CertificateProblem, Client, ClientCertificate, Options};
 use model::refusal::Code;
+use revolve_client::{CertificateProblem, Client, ClientCertificate, Options};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -116,14 +116,17 @@ impl Enrollment {
     }
 
     /// The error with which a worker exits when its token no longer works.
-    pub fn token_refused_error(&self, refusal: client::Refused) -> CommandError {
-        client::Error::Unauthenticated(client::Refused { remedy: self.new_invitation_hint(false), ..refusal })
-            .into()
+    pub fn token_refused_error(&self, refusal: revolve_client::Refused) -> CommandError {
+        revolve_client::Error::Unauthenticated(revolve_client::Refused {
+            remedy: self.new_invitation_hint(false),
+            ..refusal
+        })
+        .into()
     }
 
-    fn enrollment_error(&self, error: client::Error, reusable: bool) -> CommandError {
-        if let client::Error::Unauthenticated(_)
-        | client::Error::Certificate { problem: CertificateProblem::Expired, .. } = error
+    fn enrollment_error(&self, error: revolve_client::Error, reusable: bool) -> CommandError {
+        if let revolve_client::Error::Unauthenticated(_)
+        | revolve_client::Error::Certificate { problem: CertificateProblem::Expired, .. } = error
         {
             let verb = if reusable { "replaced" } else { "used" };
             let message = format!("the invitation of `{}` was {verb} or revoked, or has expired", self.name);
@@ -133,7 +136,7 @@ impl Enrollment {
                 next: self.new_invitation_hint(reusable),
             };
         }
-        if let client::Error::Unreachable { .. } = error {
+        if let revolve_client::Error::Unreachable { .. } = error {
             let next = "check the cluster's address (--addr) and the proxy (--proxy, HTTPS_PROXY, NO_PROXY)";
             return CommandError::Local {
                 exit: ExitKind::Unreachable,

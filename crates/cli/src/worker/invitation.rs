@@ -13,13 +13,13 @@ use api::{
     v1::{GetClusterRequest, InviteWorkerRequest, IssueCertificateRequest},
 };
 use clap::builder::NonEmptyStringValueParser;
-use client::Client;
 use model::{
     access::worker::{INVITATION_TTL, REUSABLE_INVITATION_TTL},
     level::Level,
     time::Time,
 };
 use rcgen::{CertificateParams, KeyPair};
+use revolve_client::Client;
 use secrecy::ExposeSecret as _;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};

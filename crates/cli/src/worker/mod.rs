@@ -140,7 +140,11 @@ pub async fn run(flags: &GlobalFlags, mut args: WorkerArgs) -> CommandResult {
 }
 
 /// Runs until the cluster refuses the worker's token, and returns that refusal.
-async fn serve(flags: GlobalFlags, args: &WorkerArgs, dir: &Path) -> Result<client::Refused, CommandError> {
+async fn serve(
+    flags: GlobalFlags,
+    args: &WorkerArgs,
+    dir: &Path,
+) -> Result<revolve_client::Refused, CommandError> {
     let mut app = build_app(&flags)?;
     app.settings.renewed_files = RenewedFiles::in_dir(dir.to_owned());
     args.proxy.check_addresses(&app.settings.addresses)?;

@@ -2,9 +2,9 @@
 
 use std::{io, path::PathBuf, sync::Arc};
 
-use client::Options;
 use futures::FutureExt as _;
 use provider_sdk::http::proxy::OutboundProxy;
+use revolve_client::Options;
 
 use crate::exit::CommandError;
 

@@ -6,7 +6,9 @@ use std::{
 };
 
 use agent::CredentialValue;
-use client::{
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt as _;
+use revolve_client::{
     Client, Error, ReceiptStage, SubscribeOptions, Update,
     proto::{
         ApplyRequest, Consumer, Credential, EndJobRequest, GetRotationRequest, GetSecretRequest,
@@ -14,8 +16,6 @@ use client::{
         ResourceKind, StartJobRequest, Subscription, resource::Kind,
     },
 };
-use k8s_openapi::jiff::Timestamp;
-use kube::ResourceExt as _;
 
 use super::spec::{CredentialBinding, MAX_NAME_BYTES, is_signing_role};
 use crate::{

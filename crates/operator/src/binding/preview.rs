@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use agent::CredentialValue;
-use client::proto::GetSecretRequest;
 use k8s_openapi::jiff::Timestamp;
+use revolve_client::proto::GetSecretRequest;
 
 use super::{
     consumer::{authorized_credential, no_version_error},

@@ -296,14 +296,14 @@ impl<'a> BindingPass<'a> {
         &mut self,
         bound: &BoundCredential,
         job: Option<(&str, u32)>,
-    ) -> Result<(), client::Error> {
+    ) -> Result<(), revolve_client::Error> {
         let consumer = &bound.consumer.name;
         let wanted = job.map(|(name, version)| (shorten_name(&format!("{name}.{consumer}")), version));
         self.status.awaited_job = None;
         match self.memory.session.sync_job(self.context, bound, wanted).await {
             Ok(()) => self.status.awaited_job = job.map(|(name, _)| name.to_owned()),
             // For example, a rotation is already changing the only password. That is no failure of the rollout.
-            Err(client::Error::Refused(refusal)) => {
+            Err(revolve_client::Error::Refused(refusal)) => {
                 tracing::warn!(consumer, "failed to register a job: {refusal}")
             }
             Err(error) => return Err(error),

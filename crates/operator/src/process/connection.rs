@@ -6,7 +6,7 @@ use std::{
 };
 
 use agent::{AgentError, Connector, RenewedFiles};
-use client::{Client, ClientCertificate, WorkloadLogin};
+use revolve_client::{Client, ClientCertificate, WorkloadLogin};
 
 /// The trusted CAs and the client certificate.
 type TlsFiles = (Option<String>, Option<String>);

@@ -25,7 +25,7 @@ pub enum ProcessError {
     #[error(transparent)]
     Access(#[from] agent::AgentError),
     #[error(transparent)]
-    Revolve(#[from] client::Error),
+    Revolve(#[from] revolve_client::Error),
 }
 
 pub(super) fn failed_to(action: impl Into<String>) -> impl FnOnce(kube::Error) -> ProcessError {

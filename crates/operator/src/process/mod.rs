@@ -9,11 +9,11 @@ mod probes;
 use std::{convert::Infallible, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
 use agent::{Connector, maintain_cluster_access};
-use client::{WorkloadLogin, v1::GetAuthoritiesRequest};
 use connection::SignedInConnector;
 use election::Election;
 pub use error::ProcessError;
 pub use namespace::{CERTIFICATE_KEY, OwnNamespace, SecretFiles};
+use revolve_client::{WorkloadLogin, v1::GetAuthoritiesRequest};
 use tokio::{sync::watch, time::sleep};
 
 use crate::{OperatorContext, OperatorSettings, definitions, run_controllers};
@@ -89,7 +89,7 @@ impl<C: Connector> Replica<'_, C> {
         loop {
             match self.connector.connect()?.get_authorities(GetAuthoritiesRequest {}).await {
                 Ok(_) => return Ok(()),
-                Err(error @ client::Error::Options(_)) => return Err(error.into()),
+                Err(error @ revolve_client::Error::Options(_)) => return Err(error.into()),
                 Err(error) => {
                     tracing::warn!("cannot sign in as identity `{}` yet: {error}", self.settings.identity)
                 }

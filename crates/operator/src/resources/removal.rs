@@ -92,7 +92,7 @@ async fn remove_unless_needed(
     context: &OperatorContext,
     kind: Kind,
     name: &str,
-) -> Result<Option<String>, client::Error> {
+) -> Result<Option<String>, revolve_client::Error> {
     if is_always_retained(kind) {
         return Ok(Some("applications may depend on it".to_owned()));
     }
@@ -101,7 +101,7 @@ async fn remove_unless_needed(
     match context.revolve().remove_resource(request).await {
         Ok(_) => Ok(None),
         Err(error) if error.is_transient() => Err(error),
-        Err(client::Error::Refused(refusal) | client::Error::PermissionDenied(refusal)) => {
+        Err(revolve_client::Error::Refused(refusal) | revolve_client::Error::PermissionDenied(refusal)) => {
             Ok((refusal.code != kind.unknown().as_str()).then_some(refusal.message))
         }
         Err(error) => Err(error),

@@ -38,7 +38,9 @@ impl RetryTimer {
         self.0 = error.map(|error| {
             let is_refusal = matches!(
                 error,
-                ReconcileError::Revolve(client::Error::Refused(_) | client::Error::PermissionDenied(_))
+                ReconcileError::Revolve(
+                    revolve_client::Error::Refused(_) | revolve_client::Error::PermissionDenied(_)
+                )
             );
             let max_delay =
                 if is_refusal && !error.is_transient() { MAX_DELAY_AFTER_REFUSAL } else { MAX_DELAY };

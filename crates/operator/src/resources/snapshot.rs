@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::{resource::Kind, v1};
-use client::Client;
+use revolve_client::Client;
 
 use super::isolation::SOURCE_LABEL;
 
@@ -41,7 +41,7 @@ impl From<&v1::Resource> for StoredResource {
 }
 
 impl RevolveSnapshot {
-    pub async fn load(revolve: &Client) -> Result<Self, client::Error> {
+    pub async fn load(revolve: &Client) -> Result<Self, revolve_client::Error> {
         let mut snapshot = Self::default();
         for kind in Kind::ALL {
             let mut request =

@@ -4,11 +4,11 @@ use std::sync::Mutex;
 
 use async_trait::async_trait;
 use model::resource::{credential::Strategy, target::SecretPolicy};
+use provider_registry as _;
 use provider_sdk::{
     Capabilities, ClosedSessions, Fault, InstallRequest, IssueRequest, IssuedKey, KeyInfo, KeyIssuer,
     KeyRules, Password, PreflightIssue, Provider, Requirements, RetireRequest, store::Store,
 };
-use providers as _;
 use workers::{StepTools, placement::StorePlacement};
 
 use super::*;

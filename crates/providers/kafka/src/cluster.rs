@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use provider_scram::{ClusterMember, Connector, ScramCluster, ScramMechanism};
 use provider_sdk::{Effect, Fault, Login, PreflightIssue, network::Endpoint, provider::merge_server_lists};
+use scram::{ClusterMember, Connector, ScramCluster, ScramMechanism};
 
 use crate::session::KafkaSession;
 

@@ -9,7 +9,6 @@ use model::resource::{
     credential::Strategy,
     target::{ProviderProfile, Target},
 };
-use provider_scram::{Connector, ScramMechanism, ScramProvider};
 use provider_sdk::{
     Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, RightsComparison, TargetAddress,
     Tested,
@@ -19,6 +18,7 @@ use provider_sdk::{
     target::{StrategyError, TargetKind, invalid_target_fault},
     tls::{CA_CERT, CA_FILE, TLS},
 };
+use scram::{Connector, ScramMechanism, ScramProvider};
 
 const DEFAULT_PORT: u16 = 9092;
 
@@ -71,11 +71,11 @@ impl TargetKind for Kafka {
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {
         KafkaSettings::parse(target)?;
-        provider_scram::reject_break_glass_roles(target)
+        scram::reject_break_glass_roles(target)
     }
 
     fn check_strategy(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
-        provider_scram::check_strategy(strategy, "a Kafka user")
+        scram::check_strategy(strategy, "a Kafka user")
     }
 
     fn profile(&self) -> ProviderProfile {
@@ -83,7 +83,7 @@ impl TargetKind for Kafka {
     }
 
     fn capabilities(&self, _: &Target) -> Capabilities {
-        provider_scram::CAPABILITIES
+        scram::CAPABILITIES
     }
 
     fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use provider_scram::{Connection, ScramExchange, ScramMechanism};
 use provider_sdk::{Fault, Login, network::Endpoint};
+use scram::{Connection, ScramExchange, ScramMechanism};
 
 use crate::wire::{Decoder, Encoder, malformed};
 

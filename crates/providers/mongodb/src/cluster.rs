@@ -2,11 +2,11 @@
 
 use async_trait::async_trait;
 use bson::{Document, RawDocument, RawDocumentBuf, Uuid, doc};
-use provider_scram::{ClusterMember, Connection, Connector, ScramCluster};
 use provider_sdk::{
     Fault, Login, PreflightIssue,
     network::{Endpoint, parse_endpoints},
 };
+use scram::{ClusterMember, Connection, Connector, ScramCluster};
 
 use crate::{
     DEFAULT_PORT,

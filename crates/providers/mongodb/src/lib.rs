@@ -9,7 +9,6 @@ use model::resource::{
     credential::Strategy,
     target::{ProviderProfile, Target},
 };
-use provider_scram::{Connector, ScramProvider};
 use provider_sdk::{
     Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, RightsComparison, TargetAddress,
     Tested,
@@ -19,6 +18,7 @@ use provider_sdk::{
     target::{StrategyError, TargetKind, invalid_target_fault},
     tls::{CA_CERT, CA_FILE, TLS},
 };
+use scram::{Connector, ScramProvider};
 
 const DEFAULT_PORT: u16 = 27_017;
 
@@ -76,11 +76,11 @@ impl TargetKind for MongoDb {
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {
         MongoSettings::parse(target)?;
-        provider_scram::reject_break_glass_roles(target)
+        scram::reject_break_glass_roles(target)
     }
 
     fn check_strategy(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
-        provider_scram::check_strategy(strategy, "a MongoDB user")
+        scram::check_strategy(strategy, "a MongoDB user")
     }
 
     fn profile(&self) -> ProviderProfile {
@@ -88,7 +88,7 @@ impl TargetKind for MongoDb {
     }
 
     fn capabilities(&self, _: &Target) -> Capabilities {
-        provider_scram::CAPABILITIES
+        scram::CAPABILITIES
     }
 
     fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {

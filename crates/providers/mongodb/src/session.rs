@@ -3,8 +3,8 @@
 use std::fmt::Display;
 
 use bson::{Binary, Document, RawBsonRef, RawDocument, RawDocumentBuf, doc, spec::BinarySubtype};
-use provider_scram::{Connection, ScramExchange, ScramMechanism};
 use provider_sdk::{Fault, Login};
+use scram::{Connection, ScramExchange, ScramMechanism};
 use zeroize::Zeroizing;
 
 pub const ADMIN_DATABASE: &str = "admin";

@@ -12,8 +12,8 @@ use model::{
     sealed::associated,
     time::{Span, Time},
 };
+use provider_registry as _;
 use provider_sdk::{Login, target};
-use providers as _;
 use secrecy::SecretString;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},

@@ -11,8 +11,8 @@ use model::{
     sealed::associated,
     time::Time,
 };
+use provider_registry as _;
 use provider_sdk::{Login, Material, NodeSettings};
-use providers as _;
 use tempfile::TempDir;
 use workers::{
     DataKey, RealTools, StepTask,

@@ -55,7 +55,7 @@ mod tests {
         let program = ["--edges", "no-build,no-proc-macro"];
         let (slim, workspace) =
             ([&SLIM_BUILD[..], &program].concat(), [&["--workspace"][..], &program].concat());
-        assert_reused(&slim, &workspace, &["revolve", "providers"], manifest);
+        assert_reused(&slim, &workspace, &["revolve", "provider-registry"], manifest);
     }
 
     #[test]

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use client::v1;
 use harness::stage::{CREDENTIAL, WITHIN};
 use harness::{Child, Setup, eventually};
+use revolve_client::v1;
 
 use super::{AgentEnv, CONSUMER, consumer, read};
 

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use client::{Client, Options, v1};
 use harness::cluster::{PATIENT, output_with_retries, revolve};
 use harness::{Child, eventually, port};
+use revolve_client::{Client, Options, v1};
 use tempfile::TempDir;
 
 use super::WITHIN;

@@ -1,8 +1,8 @@
 //! The leader dies in the middle of a membership change. The change must be atomic: the next leader completes it or rolls it
 //! back, no acknowledged write is lost, and the command can be repeated.
 
-use client::v1;
 use harness::eventually;
+use revolve_client::v1;
 
 use super::machines::{Hosts, expect_failure};
 use super::writers::Writers;

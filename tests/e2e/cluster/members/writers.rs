@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use client::{Client, v1};
 use harness::eventually;
+use revolve_client::{Client, v1};
 use tokio::task::JoinHandle;
 
 use super::WITHIN;

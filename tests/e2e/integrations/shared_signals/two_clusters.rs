@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, io, net::SocketAddr};
 
-use client::v1;
 use harness::{Child, eventually, port};
+use revolve_client::v1;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},

@@ -12,9 +12,9 @@ use benches::{
     scheduled_credential, wait_for_leases_to_end,
 };
 use clap::Args;
-use client::{Client, v1};
 use futures::{StreamExt as _, stream};
 use harness::{Cluster, Setup};
+use revolve_client::{Client, v1};
 use tokio::net::TcpStream;
 
 const CALLERS: usize = 32;

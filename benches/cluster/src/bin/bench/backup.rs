@@ -10,9 +10,9 @@ use benches::{
     TIMEOUT, cpu_seconds, declare, declare_demo_target, issue_and_end_lease, median, wait_for_leases_to_end,
 };
 use clap::Args;
-use client::v1;
 use futures::{StreamExt as _, future::join_all, stream};
 use harness::{Cluster, Setup, eventually};
+use revolve_client::v1;
 
 const CALLERS: usize = 32;
 /// Progress is printed after this many leases.

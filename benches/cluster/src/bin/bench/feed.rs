@@ -6,7 +6,6 @@ mod jetstream;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use client::{Client, ReceiptStage, SubscribeOptions, Subscriber, Update, v1};
 use futures::{StreamExt as _, stream};
 use harness::{
     Cluster,
@@ -14,6 +13,7 @@ use harness::{
     retry_expecting_success,
 };
 use jetstream::JetStream;
+use revolve_client::{Client, ReceiptStage, SubscribeOptions, Subscriber, Update, v1};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
 const TIMEOUT: Duration = Duration::from_secs(120);

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use benches::{ADMIN, declare_target, issue_and_end_lease, prepare_postgres, wait_for_leases_to_end};
 use clap::Args;
-use client::Client;
 use futures::{StreamExt as _, stream};
 use harness::{Cluster, Postgres};
 use model::{resource::target::SecretPolicy, time::Time};
 use policy::{Action, Kind, PolicyEngine, PolicyEntity, PolicyRequest};
 use provider_sdk::Password;
+use revolve_client::Client;
 
 #[derive(Args)]
 pub struct LeaseOptions {

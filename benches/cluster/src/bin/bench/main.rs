@@ -45,8 +45,8 @@ fn main() -> ExitCode {
 }
 
 /// The identity `app` and the target `by-hand`, for benchmarks that rotate nothing.
-fn manual_identity_and_target() -> (client::v1::Identity, client::v1::Target) {
-    let identity = client::v1::Identity {
+fn manual_identity_and_target() -> (revolve_client::v1::Identity, revolve_client::v1::Target) {
+    let identity = revolve_client::v1::Identity {
         name: "app".into(),
         owner: "team".into(),
         purpose: "is measured".into(),
@@ -55,5 +55,12 @@ fn manual_identity_and_target() -> (client::v1::Identity, client::v1::Target) {
         review_by_ms: 4_000_000_000_000,
         ..Default::default()
     };
-    (identity, client::v1::Target { name: "by-hand".into(), provider: "manual".into(), ..Default::default() })
+    (
+        identity,
+        revolve_client::v1::Target {
+            name: "by-hand".into(),
+            provider: "manual".into(),
+            ..Default::default()
+        },
+    )
 }

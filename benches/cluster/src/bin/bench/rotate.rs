@@ -12,11 +12,11 @@ use benches::{
     scheduled_credential, target,
 };
 use clap::Args;
-use client::{Client, v1};
 use futures::{StreamExt as _, stream};
 use harness::{Cluster, Postgres, eventually};
 use model::resource::target::SecretPolicy;
 use provider_sdk::{Login, Password};
+use revolve_client::{Client, v1};
 use secrecy::SecretString;
 use tokio::net::TcpListener;
 

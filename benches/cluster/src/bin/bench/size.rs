@@ -9,9 +9,9 @@ use std::{
 };
 
 use clap::Args;
-use client::{Client, SubscribeOptions, Update, v1};
 use futures::{StreamExt as _, stream};
 use harness::{Cluster, Setup, eventually, hold::hold, http, retry_expecting_success};
+use revolve_client::{Client, SubscribeOptions, Update, v1};
 use secrecy::ExposeSecret as _;
 use tokio::sync::mpsc;
 

@@ -11,7 +11,6 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use clap::Args;
-use client::{Client, v1};
 use futures::{StreamExt as _, stream};
 use harness::{
     Cluster, Receiver, Setup, eventually,
@@ -20,6 +19,7 @@ use harness::{
 };
 use model::time::Time;
 use provider_sdk::http::{OutboundHttpClient, guard::AddressGuard};
+use revolve_client::{Client, v1};
 use workers::channel::webhook::{REQUEST_TIMEOUT, SigningKey, WebhookMessage, post};
 
 const TIMEOUT: Duration = Duration::from_secs(300);

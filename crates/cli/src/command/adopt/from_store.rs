@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use adopt::{RotationTiming, StoredCredential};
 use api::{document::Span, v1};
-use client::Client;
 use model::time;
+use revolve_client::Client;
 
 use super::AdoptArgs;
 use crate::{

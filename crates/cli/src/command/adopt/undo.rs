@@ -9,9 +9,9 @@ use std::{
 
 use adopt::{UndoPlan, YAML_HEADER};
 use api::{document::Span, resource::Kind, v1};
-use client::Client;
 use model::time::Time;
 use provider_sdk::{Login, adoption::ServerTeardown};
+use revolve_client::Client;
 use secrecy::SecretString;
 use serde_json::json;
 

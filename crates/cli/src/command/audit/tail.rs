@@ -4,7 +4,7 @@ use api::{
     document::AuditRecord,
     v1::{self, WatchAuditRequest, WatchAuditResponse},
 };
-use client::{Client, Error};
+use revolve_client::{Client, Error};
 
 use super::stream_error;
 use crate::{

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use client::{Client, Options};
+use revolve_client::{Client, Options};
 use secrecy::{ExposeSecret as _, SecretString};
 use server::{
     init::{JoinedNodeLayout, ROOT_KEY_FILE, write_configuration},

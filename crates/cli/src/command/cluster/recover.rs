@@ -3,8 +3,8 @@
 use std::{fs, io::Write as _, os::unix::fs::DirBuilderExt as _, path::PathBuf};
 
 use anyhow::Context as _;
-use client::{Client, Error};
 use model::name::CertificateName;
+use revolve_client::{Client, Error};
 use secrecy::ExposeSecret as _;
 use serde_json::json;
 use server::join::{RootKey, recovery_request};

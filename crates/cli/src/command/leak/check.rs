@@ -8,9 +8,9 @@ use std::{
 };
 
 use api::v1::{CheckLeaksRequest, CheckLeaksResponse, LeakedSecret};
-use client::Client;
 use leak::{KnownValues, LookupCoverage, Report, ValueShape};
 use model::caps::LEAK_CHECK_BATCH;
+use revolve_client::Client;
 use serde::Serialize;
 
 use super::{
@@ -258,13 +258,13 @@ fn identify_unmanaged(report: &Report, matched: &BTreeSet<usize>) -> Vec<Unmanag
 /// Repeats a call while the caller's budget of lookups is used up. A full batch is regained in five seconds.
 pub async fn wait_for_budget<T>(
     output: &Output,
-    call: impl AsyncFn() -> Result<T, client::Error>,
+    call: impl AsyncFn() -> Result<T, revolve_client::Error>,
 ) -> Result<T, CommandError> {
     static NOTICE: Once = Once::new();
     let started = Instant::now();
     loop {
         match call().await {
-            Err(client::Error::Refused(refused))
+            Err(revolve_client::Error::Refused(refused))
                 if refused.code == "overloaded" && started.elapsed() < MAX_BUDGET_WAIT =>
             {
                 NOTICE.call_once(|| output.print_note(&format!("Waiting, because {refused}")));

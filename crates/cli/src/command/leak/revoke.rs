@@ -4,10 +4,10 @@ use api::{
     document::Span,
     v1::{ReportLeaksRequest, ReportedIncident, ReportedValue},
 };
-use client::Client;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use leak::Report;
 use model::caps::LEAK_REPORT_BATCH;
+use revolve_client::Client;
 use serde::Serialize;
 
 use super::{
@@ -246,7 +246,7 @@ async fn follow(
         Ok(PollStatus::Pending(format!("  {refused} of {total} refused; {name}: {detail}")))
     });
     match polling.await {
-        Err(CommandError::Client(client::Error::PermissionDenied(_))) => {
+        Err(CommandError::Client(revolve_client::Error::PermissionDenied(_))) => {
             output.print_note("The cluster is responding. Your token may report leaks, but not follow them.");
             Ok(())
         }

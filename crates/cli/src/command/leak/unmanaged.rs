@@ -3,10 +3,10 @@
 use std::{fmt, sync::LazyLock};
 
 use api::v1::{IssuerRevocation, ReportLeaksRequest};
-use client::Client;
 use futures::{StreamExt as _, stream};
 use provider_recipe::{KeyFormat, SelfRevocation, SelfRevoker};
 use provider_sdk::findable::is_findable_value;
+use revolve_client::Client;
 use serde::Serialize;
 
 use super::check::wait_for_budget;

@@ -5,9 +5,9 @@ use std::{fs, time::Duration};
 
 use anyhow::Context as _;
 use api::v1;
-use client::{Client, Error, Options};
 use model::refusal::Code;
 use operator::process::{CERTIFICATE_KEY, OwnNamespace, SecretFiles};
+use revolve_client::{Client, Error, Options};
 use secrecy::ExposeSecret as _;
 use server::{
     claims::JwtClaims,

@@ -4,7 +4,7 @@ use api::{
     resource::{Kind, ResourceMessage as _},
     v1::{self, resource::Kind as Message},
 };
-use client::Client;
+use revolve_client::Client;
 
 use crate::{app::App, confirm::can_prompt, exit::CommandError, query};
 

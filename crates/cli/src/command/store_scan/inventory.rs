@@ -9,8 +9,8 @@ use api::{
     resource::Kind,
     v1::{self, resource::Kind as Message},
 };
-use client::Client;
 use model::{command::PutTarget, resource::target::ServerKey};
+use revolve_client::Client;
 
 use super::{
     BATCH_SIZE, ProgressReporter, ScanRequest, next_message,

@@ -39,7 +39,9 @@ pub async fn run(app: &App, args: &StaticRolesArgs) -> CommandResult {
     let request = v1::ListStaticRolesRequest { store: args.store.clone(), mount: args.mount.clone() };
     let mut roles = client.list_static_roles(request).await?;
     let (mut documents, mut new_targets, mut exit) = (Vec::new(), BTreeMap::new(), ExitKind::Done);
-    while let Some(mut role) = roles.message().await.map_err(|status| client::Error::of_stream(&status))? {
+    while let Some(mut role) =
+        roles.message().await.map_err(|status| revolve_client::Error::of_stream(&status))?
+    {
         let note = |text: &str| app.output.print_note(&escape_line(&format!("role `{}`: {text}", role.name)));
         if !role.managed_by.is_empty() {
             note(&format!(

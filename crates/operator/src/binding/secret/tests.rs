@@ -1,4 +1,4 @@
-use client::proto::GetSecretResponse;
+use revolve_client::proto::GetSecretResponse;
 use serde_json::json;
 
 use super::*;

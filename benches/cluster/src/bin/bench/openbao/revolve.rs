@@ -1,9 +1,9 @@
 //! Three Revolve nodes.
 
 use benches::{declare_rotated_roles, declare_target, rotate_all, wait_for_leases_to_end};
-use client::Client;
 use futures::{StreamExt as _, stream};
 use harness::{Cluster, Postgres, Setup};
+use revolve_client::Client;
 use secrecy::ExposeSecret as _;
 use serde_json::json;
 

@@ -189,7 +189,7 @@ impl CallerSession {
     }
 
     /// Returns a cluster client that uses the gate's own token.
-    pub fn cluster_client(&self) -> Result<client::Client, Refusal> {
+    pub fn cluster_client(&self) -> Result<revolve_client::Client, Refusal> {
         self.check_open()?;
         Ok(self.0.gate.link.client())
     }

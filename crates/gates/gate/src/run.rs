@@ -64,7 +64,7 @@ pub enum GateError {
     State { path: PathBuf, source: io::Error },
     /// The cluster rejects this gate.
     #[error(transparent)]
-    Cluster(#[from] client::Error),
+    Cluster(#[from] revolve_client::Error),
     /// The caller on standard input was refused or disconnected.
     #[error(transparent)]
     Refused(#[from] Refusal),
@@ -86,8 +86,8 @@ impl Gate {
     /// cluster rejects the token or the certificate, since they may have been replaced.
     pub async fn bind(
         config: GateConfig,
-        options: impl Fn() -> Result<client::Options, BoxError> + Send + Sync + 'static,
-        login: Option<client::WorkloadLogin>,
+        options: impl Fn() -> Result<revolve_client::Options, BoxError> + Send + Sync + 'static,
+        login: Option<revolve_client::WorkloadLogin>,
     ) -> Result<Self, GateError> {
         let (mut listeners, mut sockets) = (Vec::new(), BoundSockets::default());
         for (mut listener, protocol) in config.listeners {
@@ -122,8 +122,8 @@ impl Gate {
     pub fn for_stdio(
         mut config: GateConfig,
         listener: &str,
-        options: impl Fn() -> Result<client::Options, BoxError> + Send + Sync + 'static,
-        login: Option<client::WorkloadLogin>,
+        options: impl Fn() -> Result<revolve_client::Options, BoxError> + Send + Sync + 'static,
+        login: Option<revolve_client::WorkloadLogin>,
     ) -> Result<Self, GateError> {
         config.listeners.retain(|(config, protocol)| {
             config.name == listener && matches!(protocol, ProtocolSettings::Mcp(_))

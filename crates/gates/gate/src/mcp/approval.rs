@@ -74,7 +74,7 @@ fn approver_from_response(response: AskApprovalResponse, rule: &str) -> Result<S
     }
 }
 
-fn request_error_to_refusal(error: &client::Error, rule: &str) -> Refusal {
+fn request_error_to_refusal(error: &revolve_client::Error, rule: &str) -> Refusal {
     match error.refused().filter(|_| !error.is_transient()) {
         Some(refused) => {
             let cause = if refused.code == "too_many_approvals" {

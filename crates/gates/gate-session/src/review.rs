@@ -4,9 +4,9 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::v1;
-use client::Error;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use gate_policy::{Refusal, RefusalCause, judge::GatePolicies};
+use revolve_client::Error;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::{
@@ -61,7 +61,7 @@ pub async fn run_reviews(gate: Arc<GateContext>) -> Error {
 }
 
 async fn send_review(
-    client: client::Client,
+    client: revolve_client::Client,
     attempt: ReviewAttempt,
     request: v1::ReviewRequest,
 ) -> (ReviewAttempt, Result<v1::ReviewResponse, Error>) {

@@ -151,7 +151,7 @@ impl CallRecorder {
     /// Commits segments as they are sealed, and removes old ones. After `stop` it seals and tries to commit once more.
     pub async fn run(
         &self,
-        client: impl Fn() -> Option<client::Client> + Send + Sync,
+        client: impl Fn() -> Option<revolve_client::Client> + Send + Sync,
         stop: CancellationToken,
     ) {
         commit::run(&self.0, client, stop).await;

@@ -1,7 +1,7 @@
 //! The list of the providers that Revolve is built with. To add one, create its crate in this directory, and name it
 //! here and in `Cargo.toml`.
 //!
-//! A binary or test that needs the providers links this crate with `use providers as _;`.
+//! A binary or test that needs the providers links this crate with `use provider_registry as _;`.
 
 use provider_sdk::{KindRegistry, RuntimeKinds};
 

@@ -3,8 +3,8 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use api::v1;
-use client::Error;
 use gate_policy::{Caller, Refusal, RefusalCause};
+use revolve_client::Error;
 use secrecy::ExposeSecret as _;
 use tokio::{
     sync::watch,

@@ -60,7 +60,7 @@ impl TestGate {
         let (state, node) =
             (tempfile::tempdir().unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
         let url = format!("http://{}", node.local_addr().unwrap());
-        let link = ClusterLink::new(move || Ok(client::Options::new([url.clone()])), None).unwrap();
+        let link = ClusterLink::new(move || Ok(revolve_client::Options::new([url.clone()])), None).unwrap();
         let recorder = CallRecorder::open(state.path(), DEFAULT_RECORD_RETENTION).unwrap();
         let gate = GateContext::new(link, recorder, Some("here".into()), [CREDENTIAL].into_iter());
         Self { listener: ListenerHandle::new(&gate, listener, "").unwrap(), gate, _state: state, _node: node }

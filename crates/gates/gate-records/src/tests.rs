@@ -300,7 +300,7 @@ impl FakeCommitClient {
 }
 
 impl CommitClient for FakeCommitClient {
-    async fn chain_head(&self, chain: &str) -> Result<v1::GetChainResponse, client::Error> {
+    async fn chain_head(&self, chain: &str) -> Result<v1::GetChainResponse, revolve_client::Error> {
         let mut heads: BTreeMap<_, _> = self
             .segments()
             .into_iter()
@@ -313,14 +313,14 @@ impl CommitClient for FakeCommitClient {
     async fn commit(
         &self,
         segment: v1::CommitSegmentRequest,
-    ) -> Result<v1::CommitSegmentResponse, client::Error> {
+    ) -> Result<v1::CommitSegmentResponse, revolve_client::Error> {
         let head = self.chain_head(&segment.chain).await?;
         let follows =
             segment.number == head.number + 1 && (head.number == 0 || segment.previous == head.hash);
         assert!(follows || segment.after_loss && segment.number > head.number + 1, "{head:?} {segment:?}");
         lock(&self.segments).push(segment);
         if self.loses_response.swap(false, Ordering::Relaxed) {
-            return Err(client::Error::Unknown { message: "lost".into() });
+            return Err(revolve_client::Error::Unknown { message: "lost".into() });
         }
         Ok(v1::CommitSegmentResponse::default())
     }

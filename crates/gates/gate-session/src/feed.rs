@@ -9,8 +9,8 @@ use std::{
 };
 
 use api::v1;
-use client::{Client, Error, ReceiptStage, SubscribeOptions, Update};
 use futures::future::join_all;
+use revolve_client::{Client, Error, ReceiptStage, SubscribeOptions, Update};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use client::{Client, Options, WorkloadLogin};
+use revolve_client::{Client, Options, WorkloadLogin};
 use tokio::sync::watch;
 
 use crate::BoxError;
@@ -22,7 +22,7 @@ pub enum ConnectError {
     #[error("{0}")]
     Options(BoxError),
     #[error(transparent)]
-    Client(#[from] client::Error),
+    Client(#[from] revolve_client::Error),
 }
 
 #[derive(Clone)]

@@ -29,17 +29,17 @@ pub(super) trait CommitClient: Sync {
     fn chain_head(
         &self,
         chain: &str,
-    ) -> impl Future<Output = Result<v1::GetChainResponse, client::Error>> + Send;
+    ) -> impl Future<Output = Result<v1::GetChainResponse, revolve_client::Error>> + Send;
     fn commit(
         &self,
         segment: v1::CommitSegmentRequest,
-    ) -> impl Future<Output = Result<v1::CommitSegmentResponse, client::Error>> + Send;
+    ) -> impl Future<Output = Result<v1::CommitSegmentResponse, revolve_client::Error>> + Send;
 }
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CommitError {
     #[error(transparent)]
-    Cluster(#[from] client::Error),
+    Cluster(#[from] revolve_client::Error),
     #[error("disk error: {0}")]
     Disk(#[from] io::Error),
     #[error(
@@ -68,7 +68,7 @@ struct ChainSnapshot {
 
 pub(super) async fn run(
     shared: &Arc<RecorderState>,
-    client: impl Fn() -> Option<client::Client> + Send + Sync,
+    client: impl Fn() -> Option<revolve_client::Client> + Send + Sync,
     stop: CancellationToken,
 ) {
     let mut committer = SegmentCommitter::new(shared);
@@ -96,7 +96,7 @@ impl<'a> SegmentCommitter<'a> {
         Self { shared, last_committed: shared.inherited_segments }
     }
 
-    async fn commit_loop(&mut self, client: &(impl Fn() -> Option<client::Client> + Sync)) {
+    async fn commit_loop(&mut self, client: &(impl Fn() -> Option<revolve_client::Client> + Sync)) {
         let (mut sweep_at, mut has_failed) = (Instant::now(), false);
         loop {
             let Some(client) = client() else {
@@ -310,15 +310,15 @@ async fn run_blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-impl CommitClient for client::Client {
-    async fn chain_head(&self, chain: &str) -> Result<v1::GetChainResponse, client::Error> {
+impl CommitClient for revolve_client::Client {
+    async fn chain_head(&self, chain: &str) -> Result<v1::GetChainResponse, revolve_client::Error> {
         self.get_chain(v1::GetChainRequest { chain: chain.to_owned() }).await
     }
 
     async fn commit(
         &self,
         segment: v1::CommitSegmentRequest,
-    ) -> Result<v1::CommitSegmentResponse, client::Error> {
+    ) -> Result<v1::CommitSegmentResponse, revolve_client::Error> {
         self.commit_segment(segment).await
     }
 }
