@@ -5,7 +5,7 @@ import { Webhooks } from "revolve-client";
 const webhooks = new Webhooks(process.env.REVOLVE_WEBHOOK_SECRET ?? "");
 
 /**
- * Replace this by what your system does.
+ * Replace this with your own enforcement logic.
  * @param {import("revolve-client").Update} update
  */
 async function enforce(update) {
@@ -14,7 +14,7 @@ async function enforce(update) {
 
 const app = express();
 
-// The signature is of the body as it came, so that no other parser may read it first.
+// The signature covers the raw body, so no other body parser may run first.
 app.post("/revolve", express.raw({ type: "*/*" }), async (request, response) => {
   const { status, headers, body } = await webhooks.answer(request.headers, request.body, enforce);
   response.status(status).set(headers).send(body);

@@ -1,15 +1,15 @@
-// Ends the sessions of a revoked credential, for as long as it runs.
+// Follows the feed, and closes the sessions of each revoked credential.
 import { connect, FilePlace } from "revolve-client/node";
 
 /**
- * Replace the output by what your system does. The cluster learns that it is done when this returns.
+ * Replace the logging with your own enforcement logic. The event is acknowledged when this function returns.
  * @param {import("revolve-client").Update} update
  */
 function enforce(update) {
   if (update.kind === "snapshot") {
-    console.log("accept these alone:", update.versions);
+    console.log("accept only these:", update.versions);
   } else if (update.kind === "credential-revoked") {
-    console.log("end", update.credential, update.version);
+    console.log("close the sessions of", update.credential, update.version);
   }
 }
 

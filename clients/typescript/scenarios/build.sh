@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the npm tarball into a new project, and writes the programs of the scenarios. Usage: build.sh OUTDIR
+# Installs the npm tarball into a new project, and writes the executables that the scenarios run. Usage: build.sh OUTDIR
 set -euo pipefail
 client=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "${1:?usage: build.sh OUTDIR}"

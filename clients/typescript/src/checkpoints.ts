@@ -3,65 +3,67 @@ import type { Document } from "./transport.js";
 
 const TYPE = "revolve-checkpoint+jwt";
 
-/** The cluster's signed word on how far the feed is. */
+/** The cluster's signed statement of the feed's current revision. */
 export interface Checkpoint {
-  /** The feed is complete up to here. */
+  /** The feed is complete up to this revision. */
   readonly revision: number;
-  /** The end of the chain that all nodes keep. */
+  /** The head of the hash chain that all nodes maintain. */
   readonly hash: string;
   readonly issuedAt: Date;
 }
 
-/** Verifies checkpoints one after the other. It refuses a revision that goes back, and one that is too old. */
+/**
+ * Verifies successive checkpoints. It rejects one that is too old, or whose revision is lower than the previous one's.
+ */
 export class Checkpoints {
-  /** The last one that was good. */
+  /** The most recent valid checkpoint. */
   latest: Checkpoint | undefined;
   readonly #maxAgeMs: number;
   readonly #isPinned: boolean;
   #keys: Document[];
 
   /**
-   * `keys` is a copy of the cluster's `/.well-known/jwks.json`, obtained over a way that you trust. Without it, a subscription
-   * fetches the keys from the cluster.
+   * `keys` is a copy of the cluster's `/.well-known/jwks.json`, obtained through a trusted channel. Without it, a
+   * subscription fetches the keys from the cluster.
    */
   constructor(options: { keys?: Document; maxAgeMs?: number } = {}) {
     this.#maxAgeMs = options.maxAgeMs ?? 300_000;
     this.#isPinned = options.keys !== undefined;
-    this.#keys = keysOf(options.keys);
+    this.#keys = ed25519Keys(options.keys);
   }
 
-  /** Whether there is nothing to fetch before `verify`. */
+  /** Returns whether `verify` can be called without fetching the keys first. */
   knowsKey(token: string): boolean {
     return this.#isPinned || this.#keyFor(header(token)) !== undefined;
   }
 
-  /** Replaces the keys by those of a `jwks.json`, unless some were given at the start. */
+  /** Replaces the keys with those in a `jwks.json`, unless keys were passed to the constructor. */
   learnKeys(keys: Document): void {
     if (!this.#isPinned) {
-      this.#keys = keysOf(keys);
+      this.#keys = ed25519Keys(keys);
     }
   }
 
-  /** Returns what a checkpoint says, or throws a `RevolveError` with the code `checkpoint_refused`. */
+  /** Returns the verified checkpoint, or throws a `RevolveError` with the code `checkpoint_refused`. */
   async verify(token: string): Promise<Checkpoint> {
     const { typ, alg, kid } = header(token);
     const key = this.#keyFor({ kid });
     if (typ !== TYPE || alg !== "EdDSA" || key === undefined) {
-      throw refused("it is not signed by a key of the cluster");
+      throw checkpointError("it is not signed with one of the cluster's keys");
     }
     const end = token.lastIndexOf(".");
     if (!(await isSigned(key, token.slice(0, end), token.slice(end + 1)))) {
-      throw refused("its signature is wrong");
+      throw checkpointError("its signature is wrong");
     }
     const claims = parse(token.split(".")[1] ?? "");
     const revision = Number(claims.revision);
     const checkpoint = { revision, hash: String(claims.hash), issuedAt: new Date(Number(claims.iat) * 1_000) };
-    // One from the future would stay young for too long.
+    // A timestamp in the future is rejected too, because it would extend the checkpoint's validity.
     if (!(Math.abs(Date.now() - checkpoint.issuedAt.getTime()) <= this.#maxAgeMs)) {
-      throw refused(`it was signed at ${claims.iat}`);
+      throw checkpointError(`its timestamp ${claims.iat} is too far from this host's clock`);
     }
     if (this.latest && revision < this.latest.revision) {
-      throw refused(`it goes back from revision ${this.latest.revision} to ${revision}`);
+      throw checkpointError(`its revision ${revision} is lower than the previous revision ${this.latest.revision}`);
     }
     this.latest = checkpoint;
     return checkpoint;
@@ -72,7 +74,7 @@ export class Checkpoints {
   }
 }
 
-function keysOf(jwks: Document | undefined): Document[] {
+function ed25519Keys(jwks: Document | undefined): Document[] {
   const keys = Array.isArray(jwks?.keys) ? (jwks.keys as Document[]) : [];
   return keys.filter((key) => key.crv === "Ed25519");
 }
@@ -87,7 +89,7 @@ function header(token: string): Document {
   return parse(token.split(".")[0] ?? "");
 }
 
-/** Reads a part of a token; one that cannot be read says nothing. */
+/** Decodes one segment of a JWT. Returns an empty object if the segment is malformed. */
 function parse(part: string): Document {
   try {
     const value: unknown = JSON.parse(new TextDecoder().decode(decode(part)));
@@ -102,6 +104,6 @@ function decode(part: string): Uint8Array<ArrayBuffer> {
   return Uint8Array.from(text, (character) => character.charCodeAt(0));
 }
 
-function refused(why: string): RevolveError {
-  return new RevolveError(`the checkpoint is refused: ${why}`, { code: "checkpoint_refused" });
+function checkpointError(reason: string): RevolveError {
+  return new RevolveError(`the checkpoint is refused: ${reason}`, { code: "checkpoint_refused" });
 }

@@ -6,12 +6,12 @@ import { Backoff, type ClientOptions, type Document, sleep, Transport } from "./
 import type { Update } from "./update.js";
 import { Watcher, type WatchOptions } from "./watcher.js";
 
-/** Shortest and longest wait before a handler that has failed is called again. */
+/** The minimum and maximum delay before a failed handler is retried. */
 const HANDLER_BACKOFF_MS = [1_000, 60_000] as const;
-/** Most rows that are asked for at once. */
-const PAGE_ROWS = "500";
+/** The maximum number of rows requested per page. */
+const PAGE_SIZE = "500";
 
-/** A declared resource, with what the cluster says of it. */
+/** A declared resource and its status. */
 export interface Resource {
   readonly apiVersion: string;
   readonly kind: string;
@@ -20,95 +20,95 @@ export interface Resource {
   readonly status?: Document;
 }
 
-/** What to revoke, and why. Name a credential, an identity or a grant. */
+/** What to revoke, and why. Specify a credential, an identity or a grant. */
 export interface RevocationRequest {
   credential?: string;
-  /** One version of the credential; all of them unless given. */
+  /** The version of the credential to revoke. Defaults to all versions. */
   version?: number;
   identity?: string;
   grant?: string;
-  /** By RFC 5280, such as `key-compromise`. */
+  /** An RFC 5280 reason code, such as `key-compromise`. */
   reasonCode: string;
   reason: string;
-  /** Time that consumers have, such as `15m`. */
+  /** How long consumers have to acknowledge the revocation, such as `15m`. */
   ackWithin?: string;
 }
 
 /** An accepted revocation. */
 export interface Revocation {
   readonly id: string;
-  /** The events by which consumers learn of it. */
+  /** The revisions of the feed events that notify consumers. */
   readonly revisions: readonly number[];
 }
 
-/** The current value of a credential. Only its version and user are shown when it is printed. */
+/** The current value of a credential. Printing it shows only the version and the username. */
 export class Secret {
   readonly version: number;
   readonly username: string | null;
-  readonly #answer: Document;
+  readonly #response: Document;
 
-  constructor(answer: Document) {
-    this.version = Number(answer.version);
-    this.username = (answer.username as string | undefined) ?? null;
-    this.#answer = answer;
+  constructor(response: Document) {
+    this.version = Number(response.version);
+    this.username = (response.username as string | undefined) ?? null;
+    this.#response = response;
   }
 
   get password(): string | null {
-    return (this.#answer.password as string | undefined) ?? null;
+    return (this.#response.password as string | undefined) ?? null;
   }
 
-  /** All secrets by name, for credentials that are more than a password. */
+  /** All secrets by name, for credentials that consist of more than a password. */
   get secrets(): Readonly<Record<string, string>> {
-    return (this.#answer.secrets ?? {}) as Record<string, string>;
+    return (this.#response.secrets ?? {}) as Record<string, string>;
   }
 
-  /** Where to log in, such as `host`, `port` and `dbname`. */
+  /** The connection parameters, such as `host`, `port` and `dbname`. */
   get connection(): Readonly<Document> {
-    return (this.#answer.connection ?? {}) as Document;
+    return (this.#response.connection ?? {}) as Document;
   }
 }
 
-/** What a lease is for. */
+/** The parameters of a new lease. */
 export interface LeaseRequest {
   target: string;
-  /** One that a lease template offers at the target. */
+  /** A role that a lease template offers at the target. */
   role: string;
-  /** The task with which it ends. */
+  /** The task that the lease belongs to. Ending the task revokes the lease. */
   task: string;
-  /** The part of the task with which it ends. */
+  /** The step of the task that the lease belongs to. Ending the step revokes the lease. */
   step?: string;
-  /** For how long, such as `15m`; as long as the template allows unless given. */
+  /** The lease's lifetime, such as `15m`. Defaults to the longest that the template allows. */
   ttl?: string;
-  /** That of the token unless given. */
+  /** Defaults to the token's identity. */
   identity?: string;
 }
 
-/** A login that was made for one task. Its password is not shown when it is printed. */
+/** A login that was created for one task. Printing it does not show the password. */
 export class Lease {
   readonly id: string;
   readonly username: string;
-  /** When it ends unless it is renewed. */
+  /** When the lease expires, unless it is renewed. */
   readonly expires: Date;
-  readonly #answer: Document;
+  readonly #response: Document;
 
-  constructor(answer: Document) {
-    this.id = String(answer.id);
-    this.username = String(answer.username);
-    this.expires = new Date(String(answer.expires));
-    this.#answer = answer;
+  constructor(response: Document) {
+    this.id = String(response.id);
+    this.username = String(response.username);
+    this.expires = new Date(String(response.expires));
+    this.#response = response;
   }
 
   get password(): string {
-    return String(this.#answer.password);
+    return String(this.#response.password);
   }
 
-  /** Where to log in, such as `host`, `port` and `dbname`. */
+  /** The connection parameters, such as `host`, `port` and `dbname`. */
   get connection(): Readonly<Document> {
-    return (this.#answer.connection ?? {}) as Document;
+    return (this.#response.connection ?? {}) as Document;
   }
 }
 
-/** A client of a cluster. */
+/** A client for a Revolve cluster. */
 export class Client {
   readonly #transport: Transport;
 
@@ -117,10 +117,10 @@ export class Client {
   }
 
   /**
-   * Yields the events for this consumer as they come, for ever.
+   * Yields this consumer's updates as they arrive. By default, it runs indefinitely.
    *
-   * An event is acknowledged as enforced when the loop asks for the next one, and then the place is saved. If the loop ends
-   * before, by an exception or `break`, the event comes again at the next start.
+   * An event is acknowledged as enforced, and the position is saved, when the loop requests the next one. If the loop
+   * exits before that, through an exception or `break`, the event is delivered again at the next start.
    */
   async *follow(options: FollowOptions = {}): AsyncGenerator<Update, void, undefined> {
     const feed = new Feed(this.#transport.clone(), options);
@@ -138,10 +138,10 @@ export class Client {
   }
 
   /**
-   * Calls `handler` with each event as it comes, for ever.
+   * Calls `handler` with each update as it arrives. By default, it runs indefinitely.
    *
-   * An event is acknowledged as enforced when the handler has returned. When it throws, the cluster is told that it failed, with
-   * the text of the error, and the handler is called again with the same event after a growing wait.
+   * An event is acknowledged as enforced when the handler returns. If the handler throws, the client reports the
+   * failure and its message to the cluster, and retries the same event with exponential backoff.
    */
   async handle(handler: (update: Update) => unknown, options: FollowOptions = {}): Promise<void> {
     const backoff = new Backoff(...HANDLER_BACKOFF_MS);
@@ -150,7 +150,7 @@ export class Client {
     try {
       await feed.open();
       for (let update = await feed.next(); update !== undefined; update = await feed.next()) {
-        const failure = await attempt(handler, update);
+        const failure = await runHandler(handler, update);
         if (failure === undefined) {
           backoff.reset();
           await feed.enforced();
@@ -186,29 +186,30 @@ export class Client {
     return Watcher.start(this, this.#transport.clone(), credentials, options);
   }
 
-  /** Keeps the revocations of this consumer here, so that each request can be checked without a call. */
+  /** Caches this consumer's revocations in memory, so that requests can be checked without a network call. */
   revocationSet(options: RevocationSetOptions = {}): RevocationSet {
     return new RevocationSet(this.#transport, options);
   }
 
-  /** One resource: `get("credentials", "orders-db")`. */
+  /** Returns one resource, for example `get("credentials", "orders-db")`. */
   async get(collection: string, name: string): Promise<Resource> {
     return (await this.call("GET", `/v1/${segment(collection)}/${segment(name)}`)) as unknown as Resource;
   }
 
-  /** All resources of `credentials`, `consumers`, `targets` and so on, page by page. */
+  /** Yields all resources in a collection such as `credentials`, `consumers` or `targets`, fetching pages as needed. */
   async *list(collection: string): AsyncGenerator<Resource, void, undefined> {
     let after: string | null = null;
     do {
-      const query: Record<string, string> = { limit: PAGE_ROWS, ...(after !== null && { after }) };
-      const answer = await this.call("GET", `/v1/${segment(collection)}`, undefined, { query });
-      yield* answer.items as Resource[];
-      after = (answer.next as string | null | undefined) ?? null;
+      const query: Record<string, string> = { limit: PAGE_SIZE, ...(after !== null && { after }) };
+      const response = await this.call("GET", `/v1/${segment(collection)}`, undefined, { query });
+      yield* response.items as Resource[];
+      after = (response.next as string | null | undefined) ?? null;
     } while (after !== null);
   }
 
   /**
-   * Declares resources, all or none, and returns what changed. `{ env: "NAME" }` in them stands for `secrets.NAME`.
+   * Applies resources atomically, and returns the changes. `{ env: "NAME" }` in a resource refers to
+   * `options.secrets.NAME`.
    */
   async apply(
     resources: readonly object[],
@@ -216,16 +217,16 @@ export class Client {
   ): Promise<Document[]> {
     const { secrets = {}, dryRun = false } = options;
     const body = { resources, secrets, dryRun };
-    const answer = await this.#transport.call({ method: "POST", path: "/v1/apply", body, isIdempotent: true });
-    return answer.changes as Document[];
+    const response = await this.#transport.call({ method: "POST", path: "/v1/apply", body, isIdempotent: true });
+    return response.changes as Document[];
   }
 
-  /** Removes a resource that nothing depends on. */
+  /** Deletes a resource. Fails if another resource depends on it. */
   async delete(collection: string, name: string): Promise<void> {
     await this.call("DELETE", `/v1/${segment(collection)}/${segment(name)}`);
   }
 
-  /** The current value of a credential. */
+  /** Returns the current value of a credential. */
   async secret(credential: string, options: { signal?: AbortSignal } = {}): Promise<Secret> {
     const path = `/v1/credentials/${segment(credential)}/secret`;
     return new Secret(await this.#transport.call({ method: "GET", path, signal: options.signal }));
@@ -244,13 +245,13 @@ export class Client {
   }
 
   /**
-   * Has a login made for one task, hands it to `use`, and ends it when that has returned or thrown. Where it cannot be ended, it ends at
-   * its time, and `onLeft` is told why.
+   * Creates a login for one task, passes it to `use`, and revokes it when `use` returns or throws. If the revocation
+   * fails, `onLeft` receives the error, and the login stays valid until the lease expires.
    */
   async lease<T>(
     request: LeaseRequest,
     use: (login: Lease) => T | Promise<T>,
-    options: { onLeft?: (why: unknown) => void } = {},
+    options: { onLeft?: (error: unknown) => void } = {},
   ): Promise<T> {
     const idempotencyKey = crypto.randomUUID();
     const login = new Lease(await this.call("POST", "/v1/leases", request, { idempotencyKey }));
@@ -258,23 +259,23 @@ export class Client {
       return await use(login);
     } finally {
       const body = { id: login.id, reason: "the task has ended" };
-      const ending = this.#transport.call({ method: "POST", path: "/v1/leases/end", body, isIdempotent: true });
-      await ending.catch((error: unknown) => options.onLeft?.(error));
+      const revocation = this.#transport.call({ method: "POST", path: "/v1/leases/end", body, isIdempotent: true });
+      await revocation.catch((error: unknown) => options.onLeft?.(error));
     }
   }
 
   /**
-   * Revokes a credential, one version of it, all of an identity, or a grant.
+   * Revokes a credential, one of its versions, all credentials of an identity, or a grant.
    *
-   * Returns when the cluster has recorded it; `call("GET", "/v1/revocations/ID")` tells how far it is. After the error
-   * `outcome_unknown`, the same call with the same `idempotencyKey` cannot take effect twice.
+   * Returns once the cluster has recorded the revocation. Use `call("GET", "/v1/revocations/ID")` to check its
+   * progress. After an `outcome_unknown` error, it is safe to retry with the same `idempotencyKey`.
    */
   async revoke(request: RevocationRequest, options: { idempotencyKey?: string } = {}): Promise<Revocation> {
     const { idempotencyKey = crypto.randomUUID() } = options;
     return (await this.call("POST", "/v1/revocations", request, { idempotencyKey })) as unknown as Revocation;
   }
 
-  /** Lifts a hold, the one revocation that can be lifted. */
+  /** Lifts a hold. No other kind of revocation can be lifted. */
   async lift(revocation: string, reason: string): Promise<Revocation> {
     return (await this.call("POST", `/v1/revocations/${segment(revocation)}/lift`, {
       reason,
@@ -288,7 +289,7 @@ export class Client {
     });
   }
 
-  /** Makes any other call of the cluster's `/openapi.json`, such as `call("GET", "/v1/status")`. */
+  /** Calls any other endpoint in the cluster's `/openapi.json`, for example `call("GET", "/v1/status")`. */
   async call(
     method: string,
     path: string,
@@ -305,7 +306,10 @@ export class Client {
   }
 }
 
-async function attempt(handler: (update: Update) => unknown, update: Update): Promise<{ error: unknown } | undefined> {
+async function runHandler(
+  handler: (update: Update) => unknown,
+  update: Update,
+): Promise<{ error: unknown } | undefined> {
   try {
     await handler(update);
     return undefined;
@@ -314,10 +318,13 @@ async function attempt(handler: (update: Update) => unknown, update: Update): Pr
   }
 }
 
-/** A name as a part of a path. An empty one or dots would name something else. */
+/** Encodes a name as a path segment. A name that is empty or consists of dots would address a different endpoint. */
 function segment(name: string): string {
   if (/^\.*$/.test(name)) {
-    throw new RevolveError(`\`${name}\` is not a name`, { code: "invalid_name", remedy: "name one resource" });
+    throw new RevolveError(`\`${name}\` is not a valid name`, {
+      code: "invalid_name",
+      remedy: "pass the name of a resource",
+    });
   }
   return encodeURIComponent(name);
 }

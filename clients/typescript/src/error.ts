@@ -9,21 +9,24 @@ export interface ErrorDetails {
   cause?: unknown;
 }
 
-/** Longest reason of a failure that the cluster takes, in bytes. */
-const REASON_BYTES = 1024;
+/** The maximum length of a failure detail that the cluster accepts, in bytes. */
+const MAX_DETAIL_BYTES = 1024;
 
-/** Why something did not work. Everything in this package throws it alone. */
+/** The error type for all failures that this package reports. */
 export class RevolveError extends Error {
   override readonly name = "RevolveError";
-  /** Stable, for programs: the cluster's, such as `unknown_credential`, or this package's, such as `unreachable`. */
+  /**
+   * A stable, machine-readable code. It comes from the cluster, such as `unknown_credential`, or from this package,
+   * such as `unreachable`.
+   */
   readonly code: string;
   /** What to do next; may be empty. */
   readonly remedy: string;
-  /** The HTTP status, if a server has answered. */
+  /** The HTTP status, if a response arrived. */
   readonly status: number | undefined;
-  /** By which the cluster's log names the call. */
+  /** The ID of the request in the cluster's log. */
   readonly requestId: string | undefined;
-  /** Whether the same call may succeed later and cannot take effect twice. */
+  /** Whether a retry may succeed and cannot take effect twice. */
   readonly retryable: boolean;
   /** The server's `Retry-After`, or 0. */
   readonly retryAfterMs: number;
@@ -39,8 +42,8 @@ export class RevolveError extends Error {
   }
 }
 
-/** The reason of a failure, as long as the cluster takes it. */
+/** Formats an error, truncated to the length that the cluster accepts. */
 export function describe(error: unknown): string {
-  const bytes = new TextEncoder().encode(String(error)).slice(0, REASON_BYTES);
+  const bytes = new TextEncoder().encode(String(error)).slice(0, MAX_DETAIL_BYTES);
   return new TextDecoder().decode(bytes).replace(/\uFFFD$/, "");
 }

@@ -5,42 +5,54 @@ import type { Place } from "./place.js";
 import { Backoff, type Document, REQUEST_TIMEOUT_MS, type Request, sleep, TLS, type Transport } from "./transport.js";
 import type { Event, Snapshot, Update } from "./update.js";
 
-/** How long a server waits for an event before it says that there is none, at most. */
+/** The maximum time that a server holds a long poll open. */
 export const POLL_SECONDS = 10;
-/** Most events in one answer. */
-const PAGE_EVENTS = 500;
-/** Longest time for which acknowledgements are collected while there are events in hand. */
-const ACKNOWLEDGE_MS = 1_000;
-/** Answers in a row with the same instant, after which the server counts as cut off from the others. */
-const REPEATED_INSTANTS = 3;
-/** Default of `patienceMs` with `untilCaughtUp`. */
+/** The maximum number of events in one response. */
+const PAGE_SIZE = 500;
+/** How long acknowledgements are batched while more events are pending. */
+const ACK_BATCH_MS = 1_000;
+/**
+ * After this many consecutive responses without a newer timestamp, the server is assumed to be partitioned from the
+ * cluster.
+ */
+const MAX_STALE_RESPONSES = 3;
+/** The default for `patienceMs` when `untilCaughtUp` is set. */
 const CAUGHT_UP_PATIENCE_MS = 60_000;
 
-/** How to follow the feed. Everything may be left out. */
+/** The options of `Client.follow` and `Client.handle`. */
 export interface FollowOptions {
-  /** Where to go on, such as `new FilePlace("place.json")`. Without one, it begins with the first event that is kept. */
+  /**
+   * Stores the position to resume from, such as `new FilePlace("place.json")`. Without it, the subscription starts at
+   * the oldest retained event.
+   */
   place?: Place;
   /** The name of this instance, when the consumer has several. Call `leave` with it on a clean shutdown. */
   instance?: string;
-  /** End after so many. */
+  /** Stop after this many updates. */
   maxEvents?: number;
-  /** End when everything so far is handled. */
+  /** Stop once all existing events are handled. */
   untilCaughtUp?: boolean;
-  /** Time without any server before giving up; for ever unless given. */
+  /**
+   * How long to keep retrying while no server is available. Defaults to one minute with `untilCaughtUp`, and to no
+   * limit otherwise.
+   */
   patienceMs?: number;
-  /** Another consumer, or `*` for all events, with a token that may read them. Nothing is acknowledged then. */
+  /**
+   * Follow another consumer's events, or all events with `*`. The token must be allowed to read them. Nothing is
+   * acknowledged in this mode.
+   */
   observe?: string;
-  /** Use only answers whose checkpoint is good. */
+  /** Accept only responses that have a valid checkpoint. */
   checkpoints?: Checkpoints;
   /** Confirms that the application reloads its key rings for every update. A consumer of a key ring must set it. */
   keyRings?: boolean;
-  /** Ends it. */
+  /** Stops the subscription when aborted. */
   signal?: AbortSignal;
-  /** Is told why, each time when the feed is lost and tried again: for your log. */
-  onRetry?: (why: RevolveError) => void;
+  /** Called with the error before each retry, for logging. */
+  onRetry?: (error: RevolveError) => void;
 }
 
-/** What a `RevocationSet` or a `Watcher` wants otherwise. */
+/** The internal settings that a `RevocationSet` or a `Watcher` overrides. */
 export interface FeedDefaults {
   acknowledges: boolean;
   needsSnapshot: boolean;
@@ -49,37 +61,37 @@ export interface FeedDefaults {
 }
 
 /**
- * A subscription of the feed: it goes on where it stopped, at whichever server answers, and skips nothing. `next` returns an
- * update, which stays the next one until `enforced` is called.
+ * A subscription to the feed. It resumes from its last position on any available server, and never skips an event.
+ * `next` keeps returning the same update until `enforced` is called.
  */
 export class Feed {
   /** The revision up to which everything is handled. */
   position = 0;
-  /** When the cluster last said something new, by `performance.now()`. */
-  heardAt: number | undefined;
+  /** When the last response with a newer timestamp arrived, on the `performance.now()` clock. */
+  syncedAt: number | undefined;
   readonly #transport: Transport;
   readonly #options: FollowOptions;
   readonly #patienceMs: number;
   readonly #acknowledges: boolean;
   readonly #pollSeconds: number;
-  readonly #whose: Record<string, string>;
+  readonly #observeQuery: Record<string, string>;
   readonly #headers: Record<string, string>;
   readonly #backoff = new Backoff();
-  readonly #hurried = new Backoff();
-  #waiting: Update[] = [];
-  #fetched = 0;
+  readonly #emptyPollBackoff = new Backoff();
+  #pending: Update[] = [];
+  #fetchedRevision = 0;
   #needsSnapshot: boolean;
-  #handled = 0;
+  #handledCount = 0;
   #unacknowledged: Range | undefined;
   #acknowledgedAt = performance.now();
   #subscription: string | undefined;
   #saved: string | null = null;
   #isCaughtUp = false;
   #gapAt: number | undefined;
-  #instant = Number.NEGATIVE_INFINITY;
-  #repeatedInstants = 0;
+  #latestTimestamp = Number.NEGATIVE_INFINITY;
+  #staleResponses = 0;
   #delayMs = 0;
-  #reachedAt = performance.now();
+  #lastSuccessAt = performance.now();
   #tlsFailures = 0;
 
   constructor(
@@ -94,16 +106,16 @@ export class Feed {
     this.#acknowledges = defaults.acknowledges && options.observe === undefined;
     this.#needsSnapshot = defaults.needsSnapshot;
     this.#pollSeconds = defaults.pollSeconds;
-    this.#whose = whose(options.observe);
-    // Rotations wait for an instance that polls under its name, so a run that ends by itself does not.
+    this.#observeQuery = observeQuery(options.observe);
+    // Rotations wait for every instance that polls under its name, so a run that stops by itself omits the name.
     const keepsRunning = this.#acknowledges && !options.untilCaughtUp && options.maxEvents === undefined;
     const { instance = "" } = options;
-    const named = keepsRunning && /^[ -~]+$/.test(instance) ? { "revolve-instance": instance } : {};
+    const instanceHeader = keepsRunning && /^[ -~]+$/.test(instance) ? { "revolve-instance": instance } : {};
     const keyRings = options.keyRings && KEY_RING_HEADERS;
-    this.#headers = { "revolve-renew-token": "1", ...named, ...keyRings, ...defaults.headers };
+    this.#headers = { "revolve-renew-token": "1", ...instanceHeader, ...keyRings, ...defaults.headers };
   }
 
-  /** Goes on at the saved place. */
+  /** Loads the saved position, if there is one. */
   async open(): Promise<void> {
     this.#saved = (await this.#options.place?.load()) ?? null;
     if (this.#saved === null) {
@@ -111,16 +123,16 @@ export class Feed {
     }
     const place = parsePlace(this.#saved);
     this.position = place.revision;
-    this.#fetched = place.revision;
+    this.#fetchedRevision = place.revision;
     this.#subscription = place.subscription;
     this.#unacknowledged = place.unacknowledged;
   }
 
-  /** Waits for the next update; `undefined` at the end. */
+  /** Waits for the next update. Returns `undefined` when the subscription is finished. */
   async next(): Promise<Update | undefined> {
-    while (!this.#isAtEnd()) {
-      if (this.#waiting.length > 0) {
-        return this.#waiting[0];
+    while (!this.#isFinished()) {
+      if (this.#pending.length > 0) {
+        return this.#pending[0];
       }
       await this.acknowledge();
       await this.poll();
@@ -132,39 +144,39 @@ export class Feed {
     return undefined;
   }
 
-  /** The updates that came and are not enforced yet. */
-  inHand(): readonly Update[] {
-    return [...this.#waiting];
+  /** Returns the updates that were received but are not enforced yet. */
+  pendingUpdates(): readonly Update[] {
+    return [...this.#pending];
   }
 
-  /** Removes the updates in hand, for a caller that sends their receipts itself. */
+  /** Removes and returns the pending updates, for a caller that sends their receipts itself. */
   takeUpdates(): Update[] {
-    return this.#waiting.splice(0);
+    return this.#pending.splice(0);
   }
 
   /**
-   * Saves the place behind the update that `next` returned. It is acknowledged before the next request for more, or after a
-   * second: together with others, because each acknowledgement is written by a majority of the nodes.
+   * Marks the update that `next` returned as enforced, and saves the position after it. Acknowledgements are batched
+   * until the next poll, or for about a second, because a majority of the nodes must write each one.
    */
   async enforced(): Promise<void> {
-    const update = this.#waiting.shift();
+    const update = this.#pending.shift();
     if (update === undefined) {
       return;
     }
     const { kind, revision } = update;
-    this.position = this.#waiting.length > 0 ? revision : this.#fetched;
-    this.#handled += 1;
+    this.position = this.#pending.length > 0 ? revision : this.#fetchedRevision;
+    this.#handledCount += 1;
     if (this.#acknowledges && revision > 0) {
       const [first] = this.#unacknowledged ?? [revision];
       this.#unacknowledged = [kind === "snapshot" ? 1 : first, revision];
     }
     await this.#save();
-    if (performance.now() - this.#acknowledgedAt > ACKNOWLEDGE_MS) {
+    if (performance.now() - this.#acknowledgedAt > ACK_BATCH_MS) {
       await this.acknowledge();
     }
   }
 
-  /** Tries once to tell the cluster what is enforced, if there is anything to tell. */
+  /** Makes one attempt to acknowledge the enforced updates, if there are any. */
   async acknowledge(): Promise<void> {
     if (this.#unacknowledged && (await this.sendReceipt([this.#unacknowledged], { stage: "enforced" }))) {
       this.#unacknowledged = undefined;
@@ -173,126 +185,132 @@ export class Feed {
     }
   }
 
-  /** Tries once to tell the cluster why the update that `next` returned could not be handled. */
+  /** Makes one attempt to report why the update that `next` returned could not be handled. */
   async failed(error: unknown): Promise<void> {
-    const revision = this.#waiting[0]?.revision ?? 0;
+    const revision = this.#pending[0]?.revision ?? 0;
     if (this.#acknowledges && revision > 0) {
       await this.sendReceipt([[revision, revision]], { stage: "failed", detail: describe(error) });
     }
   }
 
-  /** Asks once for what comes next. */
+  /** Sends one request for the next updates. */
   async poll({ wait = true } = {}): Promise<void> {
     if (this.#needsSnapshot) {
       await this.#fetchSnapshot();
       return;
     }
-    // The first answer says at once how far the cluster is.
-    const isUrgent = this.#options.untilCaughtUp || this.heardAt === undefined || this.#unacknowledged !== undefined;
-    const seconds = isUrgent || !wait ? 0 : this.#pollSeconds;
-    const query = { after: `${this.#fetched}`, wait: `${seconds}s`, limit: `${PAGE_EVENTS}` };
-    const askedAt = performance.now();
+    // The first poll does not wait, so that the cluster's revision is known immediately.
+    const skipsLongPoll =
+      this.#options.untilCaughtUp || this.syncedAt === undefined || this.#unacknowledged !== undefined;
+    const seconds = skipsLongPoll || !wait ? 0 : this.#pollSeconds;
+    const query = { after: `${this.#fetchedRevision}`, wait: `${seconds}s`, limit: `${PAGE_SIZE}` };
+    const sentAt = performance.now();
     const timeoutMs = seconds * 1_000 + REQUEST_TIMEOUT_MS;
-    const answer = await this.#verified(await this.#send({ method: "GET", path: "/v1/feed", query, timeoutMs }));
-    if (answer instanceof RevolveError && answer.code !== "history_gone") {
-      this.#retryOrThrow(answer);
+    const response = await this.#verifyCheckpoint(
+      await this.#send({ method: "GET", path: "/v1/feed", query, timeoutMs }),
+    );
+    if (response instanceof RevolveError && response.code !== "history_gone") {
+      this.#retryOrThrow(response);
       return;
     }
-    this.#noteSuccess();
-    if (answer instanceof RevolveError || this.#hasNewSubscription(answer)) {
+    this.#recordSuccess();
+    if (response instanceof RevolveError || this.#hasNewSubscription(response)) {
       this.#needsSnapshot = true;
       return;
     }
-    this.#take(answer);
-    if (this.#waiting.length > 0 || performance.now() - askedAt >= seconds * 500) {
-      this.#hurried.reset();
+    this.#enqueueEvents(response);
+    if (this.#pending.length > 0 || performance.now() - sentAt >= seconds * 500) {
+      this.#emptyPollBackoff.reset();
     } else {
-      // The server did not wait, so that this side must.
-      this.#delayMs = this.#hurried.waitMs();
+      // The server returned early without events, so back off to avoid a busy loop.
+      this.#delayMs = this.#emptyPollBackoff.waitMs();
     }
-    if (this.#waiting.length === 0) {
-      this.position = this.#fetched;
+    if (this.#pending.length === 0) {
+      this.position = this.#fetchedRevision;
       await this.#save();
     }
   }
 
   async #fetchSnapshot(): Promise<void> {
-    const answer = await this.#send({ method: "GET", path: "/v1/feed/snapshot" });
-    if (answer instanceof RevolveError) {
-      this.#retryOrThrow(answer);
+    const response = await this.#send({ method: "GET", path: "/v1/feed/snapshot" });
+    if (response instanceof RevolveError) {
+      this.#retryOrThrow(response);
       return;
     }
-    this.#noteSuccess();
-    const { revision, versions, subscription } = answer as unknown as SnapshotAnswer;
-    if (revision < this.#fetched) {
-      this.#moveOn(new RevolveError("the server is behind"));
+    this.#recordSuccess();
+    const { revision, versions, subscription } = response as unknown as SnapshotResponse;
+    if (revision < this.#fetchedRevision) {
+      this.#failOver(new RevolveError("the server's snapshot is older than the last revision received"));
       return;
     }
     this.#needsSnapshot = false;
-    this.#fetched = revision;
+    this.#fetchedRevision = revision;
     this.#subscription = subscription;
-    this.#waiting.push({ kind: "snapshot", revision, versions });
+    this.#pending.push({ kind: "snapshot", revision, versions });
   }
 
-  #take(answer: Document): void {
-    const { events, upTo, at, subscription } = answer as unknown as FeedAnswer;
+  #enqueueEvents(response: Document): void {
+    const { events, upTo, at, subscription } = response as unknown as FeedResponse;
     for (const event of events) {
-      if (event.revision <= this.#fetched) {
+      if (event.revision <= this.#fetchedRevision) {
         continue;
       }
-      if (event.previousRevision > this.#fetched) {
-        this.#noteGap(event);
+      if (event.previousRevision > this.#fetchedRevision) {
+        this.#handleGap(event);
         return;
       }
-      this.#fetched = event.revision;
-      this.#waiting.push(event);
+      this.#fetchedRevision = event.revision;
+      this.#pending.push(event);
     }
     this.#gapAt = undefined;
     this.#isCaughtUp = events.length === 0;
     this.#subscription = subscription;
-    this.#noteInstant(Date.parse(at), upTo);
-    this.#fetched = Math.max(this.#fetched, upTo);
+    this.#recordTimestamp(Date.parse(at), upTo);
+    this.#fetchedRevision = Math.max(this.#fetchedRevision, upTo);
   }
 
-  /** Whether the consumer is told of other credentials than before: what happened to them earlier is not in the events. */
-  #hasNewSubscription(answer: Document): boolean {
-    const { subscription } = answer as unknown as FeedAnswer;
+  /**
+   * Returns whether the consumer's set of credentials has changed. That requires a snapshot, because the events do not
+   * cover the history of an added credential.
+   */
+  #hasNewSubscription(response: Document): boolean {
+    const { subscription } = response as unknown as FeedResponse;
     return this.#subscription !== undefined && subscription !== undefined && subscription !== this.#subscription;
   }
 
-  #noteInstant(instant: number, revision: number): void {
-    if (revision >= this.#fetched && instant > this.#instant) {
-      this.#instant = instant;
-      this.heardAt = performance.now();
-      this.#repeatedInstants = 0;
+  #recordTimestamp(timestamp: number, revision: number): void {
+    if (revision >= this.#fetchedRevision && timestamp > this.#latestTimestamp) {
+      this.#latestTimestamp = timestamp;
+      this.syncedAt = performance.now();
+      this.#staleResponses = 0;
       return;
     }
-    this.#repeatedInstants += 1;
-    if (this.#repeatedInstants >= REPEATED_INSTANTS) {
-      this.#repeatedInstants = 0;
-      this.#moveOn(new RevolveError("the server is cut off from the others"));
+    this.#staleResponses += 1;
+    if (this.#staleResponses >= MAX_STALE_RESPONSES) {
+      this.#staleResponses = 0;
+      this.#failOver(new RevolveError("the server appears to be partitioned from the cluster"));
     }
   }
 
-  #noteGap(event: Event): void {
+  #handleGap(event: Event): void {
     const { revision, previousRevision } = event;
-    const gap = `event ${revision} follows ${previousRevision}, but only ${this.#fetched} is held`;
-    const remedy = "remove the saved place to begin anew";
+    const gap = `event ${revision} follows ${previousRevision}, but the last revision received is ${this.#fetchedRevision}`;
+    const remedy = "delete the saved position to start over";
     const error = new RevolveError(`the feed has a gap: ${gap}`, { code: "gap", remedy });
     if (this.#gapAt === revision) {
       throw error;
     }
     this.#gapAt = revision;
-    this.#moveOn(error);
+    this.#failOver(error);
   }
 
-  /** The answer, or what is wrong with its checkpoint. */
-  async #verified(answer: Document | RevolveError): Promise<Document | RevolveError> {
+  /** Returns the response, or an error if its checkpoint is invalid. */
+  async #verifyCheckpoint(response: Document | RevolveError): Promise<Document | RevolveError> {
     const { checkpoints } = this.#options;
-    if (checkpoints === undefined || answer instanceof RevolveError) {
-      return answer;
+    if (checkpoints === undefined || response instanceof RevolveError) {
+      return response;
     }
-    const checkpoint = String(answer.checkpoint ?? "");
+    const checkpoint = String(response.checkpoint ?? "");
     if (!checkpoints.knowsKey(checkpoint)) {
       const keys = await this.#send({ method: "GET", path: "/.well-known/jwks.json" });
       if (keys instanceof RevolveError) {
@@ -302,7 +320,7 @@ export class Feed {
     }
     try {
       await checkpoints.verify(checkpoint);
-      return answer;
+      return response;
     } catch (error) {
       if (error instanceof RevolveError) {
         return error;
@@ -311,7 +329,7 @@ export class Feed {
     }
   }
 
-  /** Sends a receipt for ranges of events. Returns whether nothing is left to do. */
+  /** Sends a receipt for ranges of events. Returns `false` if it must be sent again. */
   async sendReceipt(ranges: Range[], receipt: { stage: string; detail?: string }): Promise<boolean> {
     const { instance } = this.#options;
     const body = {
@@ -319,18 +337,18 @@ export class Feed {
       ranges: ranges.map(([first, last]) => ({ first, last })),
       ...(instance && { instance }),
     };
-    const answer = await this.#send({ method: "POST", path: "/v1/feed/acknowledgements", body });
+    const response = await this.#send({ method: "POST", path: "/v1/feed/acknowledgements", body });
     // The subscription may have changed since the event was sent.
-    if (answer instanceof RevolveError && answer.code !== "not_subscribed") {
-      this.#retryOrThrow(answer);
+    if (response instanceof RevolveError && response.code !== "not_subscribed") {
+      this.#retryOrThrow(response);
       return false;
     }
     return true;
   }
 
-  #isAtEnd(): boolean {
+  #isFinished(): boolean {
     const { maxEvents, untilCaughtUp } = this.#options;
-    return this.#handled === maxEvents || Boolean(untilCaughtUp && this.#isCaughtUp && this.#waiting.length === 0);
+    return this.#handledCount === maxEvents || Boolean(untilCaughtUp && this.#isCaughtUp && this.#pending.length === 0);
   }
 
   async #save(): Promise<void> {
@@ -353,39 +371,39 @@ export class Feed {
     if (delay > 0) {
       await sleep(delay, signal);
     }
-    const query = { ...request.query, ...this.#whose };
+    const query = { ...request.query, ...this.#observeQuery };
     return this.#transport.send({ ...request, query, headers: this.#headers, signal });
   }
 
-  #noteSuccess(): void {
-    this.#reachedAt = performance.now();
+  #recordSuccess(): void {
+    this.#lastSuccessAt = performance.now();
     this.#tlsFailures = 0;
-    // While acknowledgements are refused, only they say when the cluster has recovered.
+    // While acknowledgements are failing, a successful poll does not show that the cluster has recovered.
     if (this.#unacknowledged === undefined) {
       this.#backoff.reset();
     }
   }
 
-  /** Throws what another attempt does not solve. */
+  /** Fails over to the next server, or throws if the error is permanent or `patienceMs` has elapsed. */
   #retryOrThrow(error: RevolveError): void {
     const isTls = error.code === TLS;
     this.#tlsFailures = isTls ? this.#tlsFailures + 1 : 0;
-    // The files may hold new certificates, which are read again after a failure.
-    const isTransient = isTls ? this.#tlsFailures <= this.#transport.servers.length : mayPass(error);
-    if (!isTransient || performance.now() - this.#reachedAt >= this.#patienceMs) {
+    // A TLS error gets a few retries, because the certificate files are read again and may have been renewed.
+    const isTransient = isTls ? this.#tlsFailures <= this.#transport.servers.length : isTransientError(error);
+    if (!isTransient || performance.now() - this.#lastSuccessAt >= this.#patienceMs) {
       throw error;
     }
-    this.#moveOn(error);
+    this.#failOver(error);
   }
 
-  #moveOn(why: RevolveError): void {
-    this.#options.onRetry?.(why);
-    this.#transport.moveOn();
-    this.#delayMs = Math.max(this.#backoff.waitMs(), why.retryAfterMs);
+  #failOver(error: RevolveError): void {
+    this.#options.onRetry?.(error);
+    this.#transport.failOver();
+    this.#delayMs = Math.max(this.#backoff.waitMs(), error.retryAfterMs);
   }
 }
 
-/** First and last revision, both included. */
+/** An inclusive range of revisions. */
 export type Range = [number, number];
 
 interface SavedPlace {
@@ -394,25 +412,25 @@ interface SavedPlace {
   unacknowledged: Range | undefined;
 }
 
-interface FeedAnswer {
+interface FeedResponse {
   events: Event[];
   upTo: number;
   at: string;
   subscription?: string;
 }
 
-interface SnapshotAnswer extends Omit<Snapshot, "kind"> {
+interface SnapshotResponse extends Omit<Snapshot, "kind"> {
   subscription?: string;
 }
 
-function whose(observe: string | undefined): Record<string, string> {
+function observeQuery(observe: string | undefined): Record<string, string> {
   if (observe === undefined) {
     return {};
   }
   return observe === "*" ? { all: "true" } : { consumer: observe };
 }
 
-function mayPass(error: RevolveError): boolean {
+function isTransientError(error: RevolveError): boolean {
   return error.retryable || error.status === undefined || error.status >= 500 || error.code === "unexpected_answer";
 }
 
@@ -423,10 +441,10 @@ function parsePlace(text: string): SavedPlace {
       return place;
     }
   } catch {
-    // Said below.
+    // Malformed JSON gets the same error as an invalid revision.
   }
-  throw new RevolveError("the saved place cannot be read", {
+  throw new RevolveError("failed to parse the saved feed position", {
     code: "invalid_place",
-    remedy: "remove it to begin anew",
+    remedy: "delete it to start over",
   });
 }

@@ -1,6 +1,6 @@
 /**
- * Follow revocations and read credentials of a Revolve cluster, with `fetch` and Web Crypto alone. `revolve-client/node` adds
- * files, environment variables and certificates.
+ * Follow revocations and read credentials from a Revolve cluster, using only `fetch` and Web Crypto.
+ * `revolve-client/node` adds support for files, environment variables and certificates.
  */
 export { type Checkpoint, Checkpoints } from "./checkpoints.js";
 export {

@@ -1,10 +1,10 @@
 import { RevolveError } from "./error.js";
 import type { Document } from "./transport.js";
 
-/** Tells the cluster that the application loads a key ring before it acknowledges an event. */
+/** Declares that the application loads a key ring before it acknowledges an event. */
 export const KEY_RING_HEADERS = { "revolve-key-rings": "1" };
 
-/** The keys that verifiers accept, and the one that signers use. No key is shown when it is printed. */
+/** The keys that verifiers accept, and the one that signers use. Printing it does not show any key. */
 export class KeyRing {
   /** The version of the current key; `null` before the first rotation, and just after a revocation. */
   readonly version: number | null;
@@ -36,7 +36,7 @@ export class KeyRing {
     return splitList(this.#fields.keys);
   }
 
-  /** The keys to accept, as a JSON Web Key Set. That of shared secrets is itself secret. */
+  /** The keys to accept, as a JSON Web Key Set. If they are shared secrets, the set must be kept secret too. */
   get jwks(): { keys: Record<string, string>[] } {
     return JSON.parse(this.#fields.jwks ?? '{"keys": []}');
   }

@@ -7,8 +7,11 @@ import { text } from "node:stream/consumers";
 import { type Fetch, invalid, REQUEST_TIMEOUT_MS } from "./transport.js";
 
 const RETRY_MS = 30_000;
-/** The cluster refuses to renew a certificate of another CA, and older nodes do not know this form of the call. */
-const REFUSED_MS = 3_600_000;
+/**
+ * The delay after a rejected renewal. The cluster does not renew certificates from another CA, and older nodes do not
+ * support this form of the request.
+ */
+const REJECTED_RETRY_MS = 3_600_000;
 const CERTIFICATE_BLOCK = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/;
 
 /** The files of a TLS connection. */
@@ -18,7 +21,7 @@ interface Certificates {
   key: string | undefined;
 }
 
-/** A `fetch` with certificates of its own, which the global one cannot have. */
+/** Returns a `fetch` that uses the given certificates, which the global `fetch` does not support. */
 export function fetchWith(files: Certificates): Fetch {
   const connections = new TlsConnections(files);
   return async (url, init) => {
@@ -36,7 +39,7 @@ export function fetchWith(files: Certificates): Fetch {
 class TlsConnections {
   readonly #files: Certificates;
   readonly #agent = new Agent({ keepAlive: true });
-  /** The last renewal, which stands in for the file while that holds `replaced`. */
+  /** The most recently renewed certificate. It overrides the file for as long as the file still contains `replaced`. */
   #renewal: { replaced: string; text: string } | undefined;
   #nextCheck = 0;
 
@@ -45,7 +48,7 @@ class TlsConnections {
   }
 
   async fetch(url: string, init: RequestInit): Promise<Response> {
-    // Read each time, because certificates are renewed in their files.
+    // The files are read for each request, because certificates are renewed in place.
     const [ca, saved, key] = await Promise.all([this.#files.ca, this.#files.cert, this.#files.key].map(readPem));
     const cert = this.#renewal !== undefined && this.#renewal.replaced === saved ? this.#renewal.text : saved;
     const headers = Object.fromEntries(new Headers(init.headers));
@@ -67,7 +70,9 @@ class TlsConnections {
     });
   }
 
-  /** Lets the cluster decide whether the certificate needs a renewal. It asks the node of `poll`, with its token. */
+  /**
+   * Lets the cluster decide whether the certificate needs renewal. The request uses the same node and token as `poll`.
+   */
   async renewIfDue(url: string, poll: RequestInit): Promise<void> {
     if (this.#files.cert === undefined || Date.now() < this.#nextCheck) {
       return;
@@ -81,13 +86,13 @@ class TlsConnections {
       signal: poll.signal ?? AbortSignal.timeout(REQUEST_TIMEOUT_MS),
     });
     if (!response.ok) {
-      this.#nextCheck = Date.now() + (response.status === 429 || response.status >= 500 ? RETRY_MS : REFUSED_MS);
+      this.#nextCheck = Date.now() + (response.status === 429 || response.status >= 500 ? RETRY_MS : REJECTED_RETRY_MS);
       return;
     }
-    const answer = (await response.json()) as { certificate: string; checkAfterSeconds: number };
-    this.#nextCheck = Date.now() + answer.checkAfterSeconds * 1_000;
-    if (answer.certificate) {
-      await this.#store(this.#files.cert, answer.certificate).catch((error: unknown) =>
+    const renewal = (await response.json()) as { certificate: string; checkAfterSeconds: number };
+    this.#nextCheck = Date.now() + renewal.checkAfterSeconds * 1_000;
+    if (renewal.certificate) {
+      await this.#store(this.#files.cert, renewal.certificate).catch((error: unknown) =>
         process.emitWarning(`failed to save the renewed client certificate; a restart will use the old one: ${error}`),
       );
     }
@@ -98,7 +103,7 @@ class TlsConnections {
     if (!new X509Certificate(renewed).checkPrivateKey(createPrivateKey(await readFile(this.#files.key ?? file)))) {
       throw new Error("its key was replaced");
     }
-    // The file may hold the key too.
+    // The file may also contain the private key.
     const replaced = await readFile(file, "utf8");
     this.#renewal = { replaced, text: replaced.replace(CERTIFICATE_BLOCK, renewed.trim()) };
     await replaceFile(await realpath(file), this.#renewal.text);
@@ -122,6 +127,6 @@ async function readPem(path: string | undefined): Promise<string | undefined> {
   try {
     return path === undefined ? undefined : await readFile(path, "utf8");
   } catch (error) {
-    throw invalid(`a certificate cannot be read: ${error}`, "see REVOLVE_CACERT and REVOLVE_CLIENT_CERT");
+    throw invalid(`failed to read a certificate or key file: ${error}`, "check REVOLVE_CACERT and REVOLVE_CLIENT_CERT");
   }
 }

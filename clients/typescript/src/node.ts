@@ -1,4 +1,4 @@
-/** What Node and Deno add: files, environment variables, and certificates of your own. */
+/** The entry point for Node and Deno. It adds support for files, environment variables and custom certificates. */
 import { open, readFile, rename, stat } from "node:fs/promises";
 import process from "node:process";
 import { Client } from "./client.js";
@@ -8,22 +8,22 @@ import { invalid, type TokenSource } from "./transport.js";
 
 export * from "./index.js";
 
-/** Where the cluster is and how to reach it, by the names of the command line's settings. */
+/** The connection settings. Their names match those of the CLI's options. */
 export interface ConnectOptions {
-  /** The nodes, such as `https://node-1:7800`. Any one answers for all. */
+  /** The addresses of the nodes, such as `https://node-1:7800`. Any node can serve any request. */
   addr?: string | readonly string[];
   token?: string;
-  /** Read again for each call, because the token is replaced there. */
+  /** A file that contains the token. It is read for each request, so that the token can be replaced. */
   tokenFile?: string;
-  /** The authority of the servers' certificates; those of the system unless given. */
+  /** A file with the CA certificate that verifies the servers. Defaults to the system's trusted CAs. */
   cacert?: string;
   clientCert?: string;
   clientKey?: string;
 }
 
 /**
- * Makes a client. What is not given is taken from `REVOLVE_ADDR`, `REVOLVE_TOKEN` or `REVOLVE_TOKEN_FILE`, `REVOLVE_CACERT`,
- * `REVOLVE_CLIENT_CERT` and `REVOLVE_CLIENT_KEY`, as on the command line.
+ * Creates a client. As in the CLI, omitted options default to `REVOLVE_ADDR`, `REVOLVE_TOKEN` or `REVOLVE_TOKEN_FILE`,
+ * `REVOLVE_CACERT`, `REVOLVE_CLIENT_CERT` and `REVOLVE_CLIENT_KEY`.
  */
 export function connect(options: ConnectOptions = {}): Client {
   const { env } = process;
@@ -31,11 +31,15 @@ export function connect(options: ConnectOptions = {}): Client {
   const ca = options.cacert ?? (env.REVOLVE_CACERT || undefined);
   const cert = options.clientCert ?? (env.REVOLVE_CLIENT_CERT || undefined);
   const key = options.clientKey ?? (env.REVOLVE_CLIENT_KEY || undefined);
-  const isPlain = ca === undefined && cert === undefined;
-  return new Client({ addr, token: tokenOf(options), ...(!isPlain && { fetch: fetchWith({ ca, cert, key }) }) });
+  const usesDefaultTls = ca === undefined && cert === undefined;
+  return new Client({
+    addr,
+    token: resolveToken(options),
+    ...(!usesDefaultTls && { fetch: fetchWith({ ca, cert, key }) }),
+  });
 }
 
-/** A place in a file, which is replaced as a whole. */
+/** Stores the feed position in a file, which is replaced atomically. */
 export class FilePlace implements Place {
   readonly #path: string;
 
@@ -67,21 +71,21 @@ export class FilePlace implements Place {
   }
 }
 
-function tokenOf({ token, tokenFile }: ConnectOptions): TokenSource {
+function resolveToken({ token, tokenFile }: ConnectOptions): TokenSource {
   const { env } = process;
   if (token === undefined && tokenFile === undefined && env.REVOLVE_TOKEN) {
     return env.REVOLVE_TOKEN;
   }
   const path = tokenFile ?? env.REVOLVE_TOKEN_FILE;
   if (token === undefined && !path) {
-    throw invalid("there is no token", "set REVOLVE_TOKEN_FILE or REVOLVE_TOKEN");
+    throw invalid("no token is configured", "set REVOLVE_TOKEN_FILE or REVOLVE_TOKEN");
   }
   return token ?? (() => readSecret(path ?? ""));
 }
 
 async function readSecret(path: string): Promise<string> {
   if (process.platform !== "win32" && (await stat(path)).mode & 0o007) {
-    throw invalid(`\`${path}\` holds a secret, and everyone on this machine may read it`, `chmod 600 ${path}`);
+    throw invalid(`\`${path}\` contains a secret but is world-readable`, `chmod 600 ${path}`);
   }
   const content = await readFile(path);
   // PowerShell writes UTF-16 with a byte order mark.

@@ -64,7 +64,7 @@ async function checkLogin(config: pg.ClientConfig, secret: Secret): Promise<void
 }
 
 function interrupt(client: NodeJS.EventEmitter & Pick<pg.Client, "connection">): void {
-  // Its queries report the failure. Without a listener, the event would end the process.
+  // The client's queries report the failure. Without a listener, the event would terminate the process.
   client.on("error", () => {});
   client.connection.stream.destroy();
 }

@@ -1,7 +1,9 @@
-/** Keeps a short text by which a subscription goes on after a restart. Each subscription needs one of its own. */
+/**
+ * Stores a subscription's position in the feed, so that it can resume after a restart. Each subscription needs its own.
+ */
 export interface Place {
-  /** The text that was saved last; `null` at first. */
+  /** Returns the most recently saved text, or `null` if nothing has been saved yet. */
   load(): string | null | Promise<string | null>;
-  /** Keeps the text, also when the machine stops right after. */
+  /** Saves the text durably, so that it survives a crash of the host. */
   save(text: string): void | Promise<void>;
 }

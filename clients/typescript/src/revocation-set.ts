@@ -3,43 +3,47 @@ import { Feed, POLL_SECONDS } from "./feed.js";
 import { Backoff, sleep, type Transport } from "./transport.js";
 import type { Event, Update } from "./update.js";
 
-/** Shortest and longest wait after the cluster has refused, for example an expired token. */
-const REFUSED_BACKOFF_MS = [1_000, 60_000] as const;
+/** The minimum and maximum delay after the cluster rejects a request, for example because the token has expired. */
+const RETRY_BACKOFF_MS = [1_000, 60_000] as const;
 
-/** The state of a version; `unknown` when nobody mentioned it. */
+/**
+ * The state of a version. It is `unknown` if the feed has not mentioned the version. See `Version.state` for `tainted`
+ * and `held`.
+ */
 export type Standing = "active" | "tainted" | "held" | "revoked" | "unknown";
 
-/** How to keep a `RevocationSet`. Everything may be left out. */
+/** The options of `Client.revocationSet`. */
 export interface RevocationSetOptions {
-  /** Time without news after which the set counts as stale; a minute unless given. */
+  /** How long after the last sync with the cluster the set becomes stale. Defaults to one minute. */
   staleAfterMs?: number;
   /**
-   * What `isRevoked` does then: everything counts as revoked (`deny`, the default), the last state counts (`allow`, which
-   * accepts everything before the first news), or a `RevolveError` is thrown with the code `stale`.
+   * What `isRevoked` does while the set is stale. `deny`, the default, treats every version as revoked. `allow` uses
+   * the last known state, and so accepts everything before the first sync. `throw` throws a `RevolveError` with the
+   * code `stale`.
    */
   whenStale?: "deny" | "allow" | "throw";
   /**
-   * Acknowledge every event as enforced as soon as it is known here. Say so only where checking this set is all that the
-   * consumer does: after a rotation it also means that nobody uses the old version any more.
+   * Acknowledge every event as enforced as soon as the set has received it. Enable this only if the consumer does
+   * nothing but check this set: acknowledging a rotation also asserts that the consumer no longer uses the old version.
    */
   acknowledge?: boolean;
-  /** The name of this running copy, when the consumer has several. */
+  /** The name of this instance, when the consumer has several. */
   instance?: string;
 }
 
 /** Whether a `RevocationSet` can be relied on. */
 export interface Health {
-  /** Whether its last news is young enough. */
+  /** Whether the last sync was within `staleAfterMs`. */
   readonly ready: boolean;
-  /** The revision up to which everything is known. */
+  /** The revision up to which the set is complete. */
   readonly revision: number;
-  /** Time since the last news; `undefined` before the first. */
+  /** The time since the last sync, or `undefined` before the first. */
   readonly ageMs: number | undefined;
-  /** What the cluster refuses, until it answers again. */
+  /** The error that is preventing updates. The next successful sync clears it. */
   readonly problem: string | undefined;
 }
 
-/** What the feed has said of each version. */
+/** The state of each version, according to the feed. */
 export class RevocationTable {
   #hasSnapshot = false;
   #versions = new Map<string, Map<number, Standing>>();
@@ -49,7 +53,7 @@ export class RevocationTable {
     return this.#versions.get(credential)?.get(version) ?? "unknown";
   }
 
-  /** Whether the version must not be accepted. Once there was a snapshot, one that nobody mentioned must not. */
+  /** Returns whether the version must be rejected. After the first snapshot, that includes unknown versions. */
   isRevoked(credential: string, version: number): boolean {
     const standing = this.standing(credential, version);
     return standing === "unknown" ? this.#hasSnapshot : standing === "held" || standing === "revoked";
@@ -64,14 +68,14 @@ export class RevocationTable {
       this.#hasSnapshot = true;
       this.#versions = new Map();
       for (const { credential, version, state } of update.versions) {
-        // A state of a later cluster: refuse to be safe.
+        // Fail closed on an unknown state from a newer cluster.
         const isKnown = ["active", "tainted", "held"].includes(state);
-        this.#of(credential).set(version, isKnown ? state : "revoked");
+        this.#versionsOf(credential).set(version, isKnown ? state : "revoked");
       }
     } else if (update.kind === "grant-ended") {
       this.#endedGrants.add(update.grant ?? "");
     } else if (update.credential !== null && update.version !== null) {
-      this.#apply(update, this.#of(update.credential), update.version);
+      this.#apply(update, this.#versionsOf(update.credential), update.version);
     }
   }
 
@@ -91,48 +95,48 @@ export class RevocationTable {
         versions.set(version, "active");
         break;
       default:
-        // Also a kind of a later cluster: refuse to be safe.
+        // This also fails closed on an unknown event kind from a newer cluster.
         versions.set(version, event.reasonCode === "hold" ? "held" : "revoked");
     }
   }
 
-  #of(credential: string): Map<number, Standing> {
+  #versionsOf(credential: string): Map<number, Standing> {
     const versions = this.#versions.get(credential) ?? new Map<number, Standing>();
     this.#versions.set(credential, versions);
     return versions;
   }
 }
 
-/** Answers locally which versions are revoked, and is kept up to date in the background until it is closed. */
+/** An in-memory view of which versions are revoked. It is updated in the background until it is closed. */
 export class RevocationSet {
   readonly #transport: Transport;
   readonly #options: RevocationSetOptions;
   readonly #staleAfterMs: number;
   readonly #table = new RevocationTable();
   readonly #closed = new AbortController();
-  readonly #firstNews: Promise<void>;
-  #noteFirstNews: () => void = () => {};
+  readonly #firstSync: Promise<void>;
+  #resolveFirstSync: () => void = () => {};
   #revision = 0;
-  #heardAt: number | undefined;
+  #syncedAt: number | undefined;
   #problem: string | undefined;
 
   constructor(transport: Transport, options: RevocationSetOptions) {
     this.#transport = transport;
     this.#options = options;
     this.#staleAfterMs = options.staleAfterMs ?? 60_000;
-    this.#firstNews = new Promise((resolve) => {
-      this.#noteFirstNews = resolve;
+    this.#firstSync = new Promise((resolve) => {
+      this.#resolveFirstSync = resolve;
     });
-    void this.#keepUp();
+    void this.#followUntilClosed();
   }
 
-  /** Whether the version must not be accepted: revoked, held, or not known to the cluster. */
+  /** Returns whether the version must be rejected because it is revoked, held, or unknown to the cluster. */
   isRevoked(credential: string, version: number): boolean {
     const whenStale = this.#options.whenStale ?? "deny";
     if (whenStale !== "allow" && !this.health().ready) {
       if (whenStale === "throw") {
-        const message = `no news of revocations for ${this.#staleAfterMs} ms`;
-        const remedy = "see whether the cluster is reachable";
+        const message = `the revocation set has not synced with the cluster in the last ${this.#staleAfterMs} ms`;
+        const remedy = "check that the cluster is reachable";
         throw new RevolveError(message, { code: "stale", remedy, retryable: true });
       }
       return true;
@@ -140,41 +144,41 @@ export class RevocationSet {
     return this.#table.isRevoked(credential, version);
   }
 
-  /** The last known state of a version, however old. */
+  /** Returns the last known state of a version, even if the set is stale. */
   standing(credential: string, version: number): Standing {
     return this.#table.standing(credential, version);
   }
 
-  /** Whether a break-glass grant has ended since this set was made. */
+  /** Returns whether a break-glass grant has ended since this set was created. */
   hasEnded(grant: string): boolean {
     return this.#table.hasEnded(grant);
   }
 
-  /** How fresh the set is, for a readiness probe. */
+  /** Reports how fresh the set is, for a readiness probe. */
   health(): Health {
-    const ageMs = this.#heardAt === undefined ? undefined : performance.now() - this.#heardAt;
+    const ageMs = this.#syncedAt === undefined ? undefined : performance.now() - this.#syncedAt;
     const ready = ageMs !== undefined && ageMs <= this.#staleAfterMs;
     return { ready, revision: this.#revision, ageMs, problem: this.#problem };
   }
 
-  /** Waits for the first news. */
+  /** Waits for the first sync with the cluster. */
   ready(): Promise<void> {
-    return this.#firstNews;
+    return this.#firstSync;
   }
 
-  /** Stops the updates; without this, they keep the program running. */
+  /** Stops the background updates, which otherwise keep the process running. */
   close(): void {
     this.#closed.abort();
   }
 
-  async #keepUp(): Promise<void> {
+  async #followUntilClosed(): Promise<void> {
     const { signal } = this.#closed;
-    const backoff = new Backoff(...REFUSED_BACKOFF_MS);
+    const backoff = new Backoff(...RETRY_BACKOFF_MS);
     while (!signal.aborted) {
       try {
         await this.#follow(signal);
       } catch (error) {
-        // What was refused may be mended meanwhile, such as the token in its file.
+        // Keep retrying, because the cause may be fixed externally, for example by replacing the token file.
         this.#problem = String(error);
         await sleep(backoff.waitMs(), signal).catch(() => {});
       }
@@ -190,8 +194,8 @@ export class RevocationSet {
     const feed = new Feed(this.#transport.clone(), options, defaults);
     for (;;) {
       await feed.poll();
-      const updates = feed.inHand();
-      // All of them count at once, also while an acknowledgement does not get through.
+      const updates = feed.pendingUpdates();
+      // Apply all updates first, so that a failing acknowledgement cannot delay any of them.
       for (const update of updates) {
         this.#table.observe(update);
       }
@@ -199,16 +203,16 @@ export class RevocationSet {
         await feed.enforced();
       }
       await feed.acknowledge();
-      this.#noteNews(feed);
+      this.#recordSync(feed);
     }
   }
 
-  #noteNews(feed: Feed): void {
-    if (feed.heardAt !== undefined) {
+  #recordSync(feed: Feed): void {
+    if (feed.syncedAt !== undefined) {
       this.#revision = feed.position;
-      this.#heardAt = feed.heardAt;
+      this.#syncedAt = feed.syncedAt;
       this.#problem = undefined;
-      this.#noteFirstNews();
+      this.#resolveFirstSync();
     }
   }
 }

@@ -1,73 +1,73 @@
 import { RevolveError } from "./error.js";
 
-/** Longest wait for an answer, and for a cluster that is electing a leader. */
+/** The timeout for a response, and for retries while the cluster elects a leader. */
 export const REQUEST_TIMEOUT_MS = 10_000;
 /** Limits `Retry-After`, so that a wrong header cannot delay a revocation for long. */
 const MAX_RETRY_AFTER_MS = 60_000;
 
-/** Nothing was sent. */
+/** The request was not sent. */
 export const UNREACHABLE = "unreachable";
-/** The connection ended after the request was sent. */
+/** The connection failed after the request was sent, so the request may have taken effect. */
 export const OUTCOME_UNKNOWN = "outcome_unknown";
-/** The client or the server refused the certificate of the other, or does not speak TLS. */
+/** One side rejected the other's certificate, or does not speak TLS. */
 export const TLS = "tls";
 
 /** A JSON object as the cluster sends it. */
 export type Document = Record<string, unknown>;
 
-/** What this package needs of `fetch`. */
+/** The subset of `fetch` that this package uses. */
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
 
-/** A token, or what reads it for each call, so that it can be replaced. */
+/** A token, or a function that is called for each request so that the token can be replaced. */
 export type TokenSource = string | (() => string | Promise<string>);
 
-/** Where the cluster is and how to reach it. */
+/** The connection settings of a `Client`. */
 export interface ClientOptions {
-  /** The nodes, such as `https://node-1:7800`. Any one answers for all. */
+  /** The addresses of the nodes, such as `https://node-1:7800`. Any node can serve any request. */
   addr: string | readonly string[];
   token: TokenSource;
-  /** In the place of the global `fetch`, for example with an authority of your own. */
+  /** Replaces the global `fetch`, for example to trust a private CA. */
   fetch?: Fetch;
 }
 
-/** A request to whichever server is asked next. */
+/** A request that can be sent to any server. */
 export interface Request {
   method: string;
   path: string;
   query?: Record<string, string>;
   headers?: Record<string, string>;
   body?: unknown;
-  /** Whether the call may be repeated when nobody knows whether it was carried out. */
+  /** Whether the request is safe to retry when its outcome is unknown. */
   isIdempotent?: boolean;
   timeoutMs?: number;
   signal?: AbortSignal | undefined;
 }
 
-/** Growing waits with jitter, so that many clients do not return at once. */
+/** Exponential backoff with jitter, so that clients do not all retry at the same time. */
 export class Backoff {
-  readonly #shortestMs: number;
-  readonly #longestMs: number;
+  readonly #minMs: number;
+  readonly #maxMs: number;
   #nextMs: number;
 
-  constructor(shortestMs = 100, longestMs = 5_000) {
-    this.#shortestMs = shortestMs;
-    this.#longestMs = longestMs;
-    this.#nextMs = shortestMs;
+  constructor(minMs = 100, maxMs = 5_000) {
+    this.#minMs = minMs;
+    this.#maxMs = maxMs;
+    this.#nextMs = minMs;
   }
 
   reset(): void {
-    this.#nextMs = this.#shortestMs;
+    this.#nextMs = this.#minMs;
   }
 
-  /** The next wait. */
+  /** Returns the next delay. */
   waitMs(): number {
-    const longest = this.#nextMs;
-    this.#nextMs = Math.min(longest * 2, this.#longestMs);
-    return longest * (0.5 + Math.random() / 2);
+    const ceilingMs = this.#nextMs;
+    this.#nextMs = Math.min(ceilingMs * 2, this.#maxMs);
+    return ceilingMs * (0.5 + Math.random() / 2);
   }
 }
 
-/** Sends requests to the servers of a cluster. Any one answers for all; the one that did so last is asked first. */
+/** Sends requests to a cluster. Any server can serve any request, and the one that responded last is tried first. */
 export class Transport {
   readonly servers: readonly string[];
   readonly #token: TokenSource;
@@ -76,26 +76,26 @@ export class Transport {
 
   constructor(options: ClientOptions) {
     const addresses = typeof options.addr === "string" ? options.addr.split(",") : options.addr;
-    this.servers = addresses.map((address) => checkedAddress(address.trim()));
+    this.servers = addresses.map((address) => parseAddress(address.trim()));
     if (this.servers.length === 0) {
-      throw invalid("no address is given", "name the nodes of the cluster");
+      throw invalid("no address is configured", "pass the addresses of the cluster's nodes");
     }
     this.#token = options.token;
-    // Browsers want the global function to be called without an object.
+    // Browsers reject the global `fetch` when it is called as a method of another object.
     this.#fetch = options.fetch ?? ((url, init) => fetch(url, init));
   }
 
-  /** The same servers for another conversation, which moves on by itself. */
+  /** Returns a transport for the same servers that fails over independently of this one. */
   clone(): Transport {
     return new Transport({ addr: this.servers, token: this.#token, fetch: this.#fetch });
   }
 
-  /** Asks the next server from now on. */
-  moveOn(): void {
+  /** Switches to the next server for subsequent requests. */
+  failOver(): void {
     this.#index = (this.#index + 1) % this.servers.length;
   }
 
-  /** Sends one request to one server. Returns the document or what is wrong, and throws when `signal` is aborted. */
+  /** Sends one request to one server. Returns the response body or an error, and throws if `signal` is aborted. */
   async send(request: Request): Promise<Document | RevolveError> {
     const server = this.servers[this.#index] ?? "";
     const query = new URLSearchParams(request.query).toString();
@@ -109,51 +109,51 @@ export class Transport {
     try {
       const url = `${server}${request.path}${query && `?${query}`}`;
       const response = await this.#fetch(url, { ...init, signal: deadline.signal });
-      return read(response, await response.text(), server);
+      return parseResponse(response, await response.text(), server);
     } catch (error) {
       request.signal?.throwIfAborted();
       if (error instanceof RevolveError) {
         throw error;
       }
-      return explain(error, server);
+      return connectionError(error, server);
     } finally {
       deadline.clear();
     }
   }
 
   /**
-   * Asks one server after the other, for as long as the call had no effect yet or may be repeated. While the cluster elects a
-   * leader, they are asked again. A `Retry-After` beyond the timeout fails the call at once.
+   * Tries each server in turn, as long as the request has had no effect or is safe to retry. While the cluster elects a
+   * leader, it tries them all again. A `Retry-After` beyond the timeout fails the call immediately.
    */
   async call(request: Request): Promise<Document> {
     const giveUpAt = performance.now() + REQUEST_TIMEOUT_MS;
     const backoff = new Backoff();
-    let lost: RevolveError | undefined;
+    let unknownOutcome: RevolveError | undefined;
     for (;;) {
       const errors: RevolveError[] = [];
       for (const _ of this.servers) {
-        const answer = await this.send(request);
-        if (!(answer instanceof RevolveError)) {
-          return answer;
+        const result = await this.send(request);
+        if (!(result instanceof RevolveError)) {
+          return result;
         }
-        if (!mayRepeat(answer, request)) {
-          throw answer;
+        if (!canRetry(result, request)) {
+          throw result;
         }
-        this.moveOn();
-        errors.push(answer);
-        // A read has no outcome that could matter.
-        if (answer.code === OUTCOME_UNKNOWN && request.method !== "GET") {
-          lost ??= answer;
+        this.failOver();
+        errors.push(result);
+        // A read has no side effects, so its unknown outcome does not need to be reported.
+        if (result.code === OUTCOME_UNKNOWN && request.method !== "GET") {
+          unknownOutcome ??= result;
         }
         // A rate limit applies to this client, so it must wait before it tries another node.
-        if (answer.status === 429) {
+        if (result.status === 429) {
           break;
         }
       }
       const retryAfterMs = Math.max(...errors.map((error) => error.retryAfterMs));
-      const answered = errors.findLast((error) => error.status !== undefined);
-      if (answered === undefined || performance.now() + retryAfterMs > giveUpAt) {
-        throw lost ?? answered ?? unanswered(errors);
+      const lastHttpError = errors.findLast((error) => error.status !== undefined);
+      if (lastHttpError === undefined || performance.now() + retryAfterMs > giveUpAt) {
+        throw unknownOutcome ?? lastHttpError ?? unreachableError(errors);
       }
       await sleep(Math.max(backoff.waitMs(), retryAfterMs), request.signal);
     }
@@ -162,7 +162,7 @@ export class Transport {
   async #authorization(): Promise<string> {
     const token = (typeof this.#token === "string" ? this.#token : await this.#token()).trim();
     if (!/^[!-~]+$/.test(token)) {
-      throw invalid("the token is empty, or holds characters that cannot be sent in a header", "copy it again");
+      throw invalid("the token is empty, or contains characters that cannot be sent in a header", "copy it again");
     }
     return `Bearer ${token}`;
   }
@@ -186,12 +186,12 @@ export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   });
 }
 
-/** The error of a mistake in the options. */
+/** Creates the error for an invalid option. */
 export function invalid(message: string, remedy: string): RevolveError {
   return new RevolveError(message, { code: "invalid_options", remedy });
 }
 
-/** A signal that is aborted after a time, or with another signal. */
+/** A signal that is aborted after a timeout, or when another signal is aborted. */
 class Deadline {
   readonly #controller = new AbortController();
   readonly #outer: AbortSignal | undefined;
@@ -200,7 +200,7 @@ class Deadline {
 
   constructor(ms: number, outer: AbortSignal | undefined) {
     this.#outer = outer;
-    this.#timer = setTimeout(() => this.#controller.abort(new Error(`no answer within ${ms} ms`)), ms);
+    this.#timer = setTimeout(() => this.#controller.abort(new Error(`no response within ${ms} ms`)), ms);
     if (outer?.aborted) {
       this.#abort();
     }
@@ -221,50 +221,54 @@ export function isLoopback(url: URL): boolean {
   return /^(localhost|127\.\d+\.\d+\.\d+|\[::1\])$/.test(url.hostname);
 }
 
-function checkedAddress(address: string): string {
+function parseAddress(address: string): string {
   const url = URL.canParse(address) ? new URL(address) : undefined;
   const extras = url && (url.username || url.password || url.search || url.hash || url.pathname !== "/");
   if (!url?.hostname || extras || !["http:", "https:"].includes(url.protocol)) {
-    // The address may hold a password, so it is not repeated.
-    throw invalid("an address is not of the form `https://node-1:7800`", "see REVOLVE_ADDR");
+    // The error omits the address, because it may contain a password.
+    throw invalid("an address is not of the form `https://node-1:7800`", "check REVOLVE_ADDR");
   }
   if (url.protocol === "http:" && !isLoopback(url)) {
-    const remedy = "write https:// in the place of http://";
+    const remedy = "use https:// instead of http://";
     throw new RevolveError(`the token would be sent in plain text to \`${address}\``, { code: "plaintext", remedy });
   }
   return url.origin;
 }
 
-function mayRepeat(error: RevolveError, { method, isIdempotent = method === "GET" }: Request): boolean {
+function canRetry(error: RevolveError, { method, isIdempotent = method === "GET" }: Request): boolean {
   return error.retryable || error.code === TLS || (error.code === OUTCOME_UNKNOWN && isIdempotent);
 }
 
-function unanswered(errors: RevolveError[]): RevolveError {
+function unreachableError(errors: RevolveError[]): RevolveError {
   const causes = errors.map((error) => error.message).join("; ");
   return (
     errors.find((error) => error.code === TLS) ??
-    new RevolveError(`no server answers: ${causes}`, { code: UNREACHABLE, remedy: "see REVOLVE_ADDR", retryable: true })
+    new RevolveError(`no server is reachable: ${causes}`, {
+      code: UNREACHABLE,
+      remedy: "check REVOLVE_ADDR",
+      retryable: true,
+    })
   );
 }
 
-function read(response: Response, text: string, server: string): Document | RevolveError {
+function parseResponse(response: Response, text: string, server: string): Document | RevolveError {
   const { status } = response;
   const isSuccess = status >= 200 && status < 300;
   const document = parseObject(text || "{}");
   if (isSuccess && document === undefined) {
-    const message = `\`${server}\` does not answer as a node of Revolve does`;
-    return new RevolveError(message, { code: "unexpected_answer", remedy: "see REVOLVE_ADDR", status });
+    const message = `the response from \`${server}\` is not that of a Revolve node`;
+    return new RevolveError(message, { code: "unexpected_answer", remedy: "check REVOLVE_ADDR", status });
   }
-  return isSuccess && document ? document : problem(document ?? {}, response, server);
+  return isSuccess && document ? document : parseProblem(document ?? {}, response, server);
 }
 
-/** Reads `application/problem+json` (RFC 9457). */
-function problem(document: Document, { status, headers }: Response, server: string): RevolveError {
+/** Parses an `application/problem+json` response (RFC 9457). */
+function parseProblem(document: Document, { status, headers }: Response, server: string): RevolveError {
   const text = (name: string) => (typeof document[name] === "string" ? document[name] || undefined : undefined);
-  // Without a code, the answer is of a proxy.
+  // A response without a code comes from a proxy.
   const code = status === 502 || status === 504 ? OUTCOME_UNKNOWN : `http_${status}`;
   const { retryable } = document;
-  return new RevolveError(text("detail") ?? text("title") ?? `\`${server}\` answers with status ${status}`, {
+  return new RevolveError(text("detail") ?? text("title") ?? `\`${server}\` responded with status ${status}`, {
     code: text("code") ?? code,
     remedy: text("remedy") ?? "",
     status,
@@ -288,23 +292,23 @@ function parseObject(text: string): Document | undefined {
   }
 }
 
-const NEVER_SENT = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|EHOSTUNREACH|ENETUNREACH|UND_ERR_CONNECT_TIMEOUT)$/;
-const OF_TLS = /CERT|SSL|TLS|SIGNATURE/;
+const NOT_SENT_CODES = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|EHOSTUNREACH|ENETUNREACH|UND_ERR_CONNECT_TIMEOUT)$/;
+const TLS_ERROR_CODES = /CERT|SSL|TLS|SIGNATURE/;
 
-/** Says what went wrong, and whether the server may have carried out the request. */
-function explain(error: unknown, server: string): RevolveError {
+/** Classifies a connection failure by whether the server may have executed the request. */
+function connectionError(error: unknown, server: string): RevolveError {
   const cause = error instanceof Error && error.cause instanceof Error ? error.cause : error;
-  const found = cause instanceof Error && "code" in cause ? String(cause.code) : "";
-  const message = `\`${server}\`: ${(cause instanceof Error && cause.message.trim()) || found || String(error)}`;
-  if (NEVER_SENT.test(found)) {
-    return new RevolveError(message, { code: UNREACHABLE, remedy: "see REVOLVE_ADDR", retryable: true, cause });
+  const causeCode = cause instanceof Error && "code" in cause ? String(cause.code) : "";
+  const message = `\`${server}\`: ${(cause instanceof Error && cause.message.trim()) || causeCode || String(error)}`;
+  if (NOT_SENT_CODES.test(causeCode)) {
+    return new RevolveError(message, { code: UNREACHABLE, remedy: "check REVOLVE_ADDR", retryable: true, cause });
   }
-  if (OF_TLS.test(found)) {
-    return new RevolveError(message, { code: TLS, remedy: "look at the certificates, and see REVOLVE_CACERT", cause });
+  if (TLS_ERROR_CODES.test(causeCode)) {
+    return new RevolveError(message, { code: TLS, remedy: "check REVOLVE_CACERT and REVOLVE_CLIENT_CERT", cause });
   }
   return new RevolveError(message, {
     code: OUTCOME_UNKNOWN,
-    remedy: "look whether it was done before you repeat it",
+    remedy: "check whether the request took effect before you retry it",
     cause,
   });
 }

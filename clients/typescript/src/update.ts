@@ -1,4 +1,4 @@
-/** What has happened. A later cluster may know more kinds. */
+/** The type of an event. A newer cluster may send additional kinds. */
 export type EventKind =
   | "credential-staged"
   | "credential-rotated"
@@ -7,21 +7,21 @@ export type EventKind =
   | "hold-lifted"
   | "grant-ended";
 
-/** One entry of the feed. Instants are texts of RFC 3339. */
+/** One entry in the feed. Timestamps are RFC 3339 strings. */
 export interface Event {
   readonly kind: EventKind;
   readonly revision: number;
-  /** The event before it that was for this consumer; 0 for the first. */
+  /** The revision of this consumer's previous event, or 0 for its first event. */
   readonly previousRevision: number;
   readonly at: string;
   readonly credential: string | null;
   readonly version: number | null;
   readonly grant: string | null;
   readonly target: string | null;
-  /** Why, by RFC 5280, such as `key-compromise`. A revocation with `hold` can be lifted. */
+  /** An RFC 5280 reason code, such as `key-compromise`. A revocation with the code `hold` can be lifted. */
   readonly reasonCode: string | null;
   readonly revocation: string | null;
-  /** Until when it is to be enforced. */
+  /** The time by which the event must be enforced. */
   readonly deadline: string | null;
 }
 
@@ -29,16 +29,19 @@ export interface Event {
 export interface Version {
   readonly credential: string;
   readonly version: number;
-  /** `tainted`: accepted, but replaced or only staged. `held`: revoked, and may come back. */
+  /**
+   * A `tainted` version is still accepted, but has been replaced or is only staged. A `held` version is revoked, but
+   * the hold can be lifted.
+   */
   readonly state: "active" | "tainted" | "held";
 }
 
-/** The whole state at a revision, which replaces what was known before. A version that is not listed is not valid. */
+/** The complete state at a revision. It replaces all earlier state: a version that is not listed is not valid. */
 export interface Snapshot {
   readonly kind: "snapshot";
   readonly revision: number;
   readonly versions: readonly Version[];
 }
 
-/** What the feed tells: events, and a snapshot in the place of events that are no longer kept. */
+/** An item that the feed delivers: an event, or a snapshot that replaces events that are no longer retained. */
 export type Update = Event | Snapshot;

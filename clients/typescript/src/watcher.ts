@@ -166,7 +166,7 @@ export class Watcher {
       }
       if (delaysMs.length > 0) {
         await sleep(Math.max(this.#backoff.waitMs(), ...delaysMs), this.#stop.signal);
-      } else if (feed.heardAt !== undefined) {
+      } else if (feed.syncedAt !== undefined) {
         this.#backoff.reset();
       }
     }

@@ -4,13 +4,13 @@ import { invalid, isLoopback } from "./transport.js";
 export const PREFIX = "whpk_";
 /** How long a withdrawn key may still be accepted. */
 export const MAX_AGE_MS = 300_000;
-/** Least time between two reads, however many forged requests come. */
-export const PAUSE_MS = 1_000;
+/** The minimum interval between fetches. It limits the load that forged requests can cause. */
+export const MIN_AGE_MS = 1_000;
 const TIMEOUT_MS = 5_000;
 
-/** A copy of the public keys at one address. It lasts while that does not answer. */
+/** Caches the public keys at a URL, and keeps them while that URL is unavailable. */
 export class PublishedKeys {
-  /** Why the last read has failed. */
+  /** The error of the last fetch, if it failed. */
   failure: string | undefined;
   readonly #url: URL;
   #keys: CryptoKey[] = [];
@@ -20,13 +20,13 @@ export class PublishedKeys {
   constructor(address: string) {
     const url = URL.canParse(address) ? new URL(address) : undefined;
     if (url === undefined || !(url.protocol === "https:" || (url.protocol === "http:" && isLoopback(url)))) {
-      const remedy = "write an address that begins with https://";
-      throw new RevolveError("webhook keys would be read in plain text", { code: "plaintext", remedy });
+      const remedy = "use an https:// URL";
+      throw new RevolveError("the webhook keys would be fetched without TLS", { code: "plaintext", remedy });
     }
     this.#url = url;
   }
 
-  /** Reads the keys again if the last attempt is older than `maxAgeMs`. */
+  /** Returns the keys, and fetches them again first if the last attempt is older than `maxAgeMs`. */
   async get(maxAgeMs: number): Promise<CryptoKey[]> {
     if (performance.now() - this.#readAt >= maxAgeMs) {
       this.#reading ??= this.#read().finally(() => {
@@ -40,11 +40,11 @@ export class PublishedKeys {
 
   async #read(): Promise<void> {
     try {
-      const answer = await fetch(this.#url, { redirect: "manual", signal: AbortSignal.timeout(TIMEOUT_MS) });
-      if (!answer.ok) {
-        throw new Error(`HTTP ${answer.status}`);
+      const response = await fetch(this.#url, { redirect: "manual", signal: AbortSignal.timeout(TIMEOUT_MS) });
+      if (!response.ok) {
+        throw new Error(`HTTP ${response.status}`);
       }
-      const { keys } = (await answer.json()) as { keys: { whpk: string }[] };
+      const { keys } = (await response.json()) as { keys: { whpk: string }[] };
       this.#keys = await Promise.all(keys.map((key) => publicKey(key.whpk)));
       this.failure = undefined;
     } catch (error) {
@@ -53,11 +53,11 @@ export class PublishedKeys {
   }
 }
 
-/** Reads a key as Standard Webhooks writes it. */
+/** Parses a public key in the Standard Webhooks format. */
 export function publicKey(text: string): Promise<CryptoKey> {
   const key = decode(text.slice(PREFIX.length));
   if (key?.length !== 32) {
-    throw invalid(`a public webhook key is \`${PREFIX}\` and 32 bytes in base64`, "copy it from the cluster");
+    throw invalid(`a public webhook key must be \`${PREFIX}\` and 32 bytes in base64`, "copy it from the cluster");
   }
   return crypto.subtle.importKey("raw", key, { name: "Ed25519" }, false, ["verify"]);
 }

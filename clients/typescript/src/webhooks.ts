@@ -1,24 +1,24 @@
 import { describe, RevolveError } from "./error.js";
 import { invalid } from "./transport.js";
 import type { Event, Snapshot, Update } from "./update.js";
-import { decode, MAX_AGE_MS, PAUSE_MS, PREFIX, PublishedKeys, publicKey } from "./webhook-keys.js";
+import { decode, MAX_AGE_MS, MIN_AGE_MS, PREFIX, PublishedKeys, publicKey } from "./webhook-keys.js";
 
-/** How far the clocks may differ; an older delivery is refused, because someone may have recorded it. */
+/** The maximum clock skew. An older delivery is rejected, because it may be a replay. */
 const TOLERANCE_SECONDS = 300;
-/** Most signatures of one request that are checked. */
-const SIGNATURES = 16;
+/** The maximum number of signatures that are checked per request. */
+const MAX_SIGNATURES = 16;
 
-/** Headers as `fetch` or Node have them. */
+/** Request headers, in the form of either `fetch` or Node. */
 export type WebhookHeaders = Headers | Record<string, string | string[] | undefined>;
 
-/** What to answer. */
+/** The HTTP response to send to the cluster. */
 export interface WebhookAnswer {
   readonly status: number;
   readonly headers: Record<string, string>;
   readonly body: string;
 }
 
-/** Receives webhooks of the cluster, signed as Standard Webhooks 1.0 says. */
+/** Receives the cluster's webhooks, which are signed according to Standard Webhooks 1.0. */
 export class Webhooks {
   readonly #keys: Promise<CryptoKey[]>;
   readonly #published: PublishedKeys[];
@@ -29,7 +29,7 @@ export class Webhooks {
    */
   constructor(...secrets: string[]) {
     if (secrets.length === 0) {
-      throw invalid("a webhook secret is missing", "copy it from the credential that signs");
+      throw invalid("a webhook secret is missing", "copy it from the signing credential");
     }
     const texts = secrets.map((text) => text.trim());
     const keys = texts.filter((text) => !text.includes("://"));
@@ -38,24 +38,24 @@ export class Webhooks {
   }
 
   /**
-   * Returns what was delivered, or throws a `RevolveError` with the code `webhook_refused`. `body` is the request's body as it
-   * came: parsing and writing it again would change it.
+   * Returns the delivered update, or throws a `RevolveError` with the code `webhook_refused`. `body` must be exactly as
+   * received, because parsing and serializing it would invalidate the signature.
    */
   async verify(headers: WebhookHeaders, body: string | Uint8Array): Promise<Update> {
     const [id, sentAt, signatures] = ["webhook-id", "webhook-timestamp", "webhook-signature"].map((name) =>
-      read(headers, name),
+      readHeader(headers, name),
     ) as [string, string, string];
     if (!/^\d{1,12}$/.test(sentAt) || Math.abs(Date.now() / 1_000 - Number(sentAt)) > TOLERANCE_SECONDS) {
-      throw refused("it was not sent now");
+      throw webhookError("its timestamp is not within five minutes of this host's clock");
     }
     const text = typeof body === "string" ? body : new TextDecoder().decode(body);
-    if (!(await this.#isSigned(`${id}.${sentAt}.${text}`, signatures.split(" ", SIGNATURES)))) {
+    if (!(await this.#isSigned(`${id}.${sentAt}.${text}`, signatures.split(" ", MAX_SIGNATURES)))) {
       const failure = this.#published.find((published) => published.failure)?.failure;
-      throw refused(failure ? `the keys cannot be read: ${failure}` : "its signature is wrong");
+      throw webhookError(failure ? `failed to fetch the public keys: ${failure}` : "its signature is wrong");
     }
     const delivery: { type: string; data: Event | Omit<Snapshot, "kind"> } = JSON.parse(text);
     if (delivery.type === "notification") {
-      throw refused("it is a notification for people");
+      throw webhookError("it is a notification, not an event or a snapshot");
     }
     return delivery.type === "snapshot"
       ? { ...(delivery.data as Snapshot), kind: "snapshot" }
@@ -63,8 +63,8 @@ export class Webhooks {
   }
 
   /**
-   * Verifies, calls `handler`, and returns the answer. By it the cluster learns that the event is enforced, or else sends it again
-   * until it is, before the next one.
+   * Verifies the request, calls `handler`, and returns the response to send. If the handler succeeds, the response
+   * acknowledges the event as enforced. Otherwise the cluster redelivers the event before it sends the next one.
    */
   async answer(
     headers: WebhookHeaders,
@@ -83,13 +83,13 @@ export class Webhooks {
     try {
       await handler(update);
     } catch (error) {
-      // With any 2xx, the cluster would not send it again.
+      // The cluster would not redeliver the event after a 2xx status.
       return json(500, { stage: "failed", detail: describe(error) });
     }
     return json(200, { stage: "enforced" });
   }
 
-  /** Does as `answer` does, for servers that speak `Request` and `Response`. */
+  /** Like `answer`, for servers that use the Fetch API's `Request` and `Response`. */
   async respond(request: Request, handler: (update: Update) => unknown): Promise<Response> {
     const { status, headers, body } = await this.answer(request.headers, await request.text(), handler);
     return new Response(body, { status, headers });
@@ -100,8 +100,8 @@ export class Webhooks {
     if (await isSignedBy(await this.#keys, signed, signatures)) {
       return true;
     }
-    // A key that is new is not in the copy yet.
-    for (const maxAgeMs of [MAX_AGE_MS, PAUSE_MS]) {
+    // The second attempt finds a new key that is not cached yet.
+    for (const maxAgeMs of [MAX_AGE_MS, MIN_AGE_MS]) {
       for (const published of this.#published) {
         if (await isSignedBy(await published.get(maxAgeMs), signed, signatures)) {
           return true;
@@ -126,7 +126,7 @@ async function isSignedBy(keys: CryptoKey[], signed: Uint8Array<ArrayBuffer>, si
   return false;
 }
 
-function read(headers: WebhookHeaders, name: string): string {
+function readHeader(headers: WebhookHeaders, name: string): string {
   if (headers instanceof Headers) {
     return headers.get(name) ?? "";
   }
@@ -141,11 +141,11 @@ function json(status: number, document: Record<string, string>): WebhookAnswer {
 function secretKey(secret: string): Promise<CryptoKey> {
   const key = decode(secret.replace(/^whsec_/, ""));
   if (!key?.length) {
-    throw invalid("a webhook secret is missing, or is not base64 text", "copy it from the credential that signs");
+    throw invalid("a webhook secret is missing or is not base64", "copy it from the signing credential");
   }
   return crypto.subtle.importKey("raw", key, { name: "HMAC", hash: "SHA-256" }, false, ["verify"]);
 }
 
-function refused(why: string): RevolveError {
-  return new RevolveError(`the webhook is refused: ${why}`, { code: "webhook_refused" });
+function webhookError(reason: string): RevolveError {
+  return new RevolveError(`the webhook is refused: ${reason}`, { code: "webhook_refused" });
 }

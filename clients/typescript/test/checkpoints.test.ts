@@ -5,7 +5,7 @@ import { Checkpoints } from "revolve-client";
 
 const encode = (part: object) => Buffer.from(JSON.stringify(part)).toString("base64url");
 
-/** Signs as the cluster does. */
+/** Signs checkpoints the way the cluster does. */
 class Signer {
   readonly keys: { keys: object[] };
   readonly #kid: string;
@@ -24,7 +24,7 @@ class Signer {
   }
 }
 
-test("good checkpoints follow each other, and bad ones are refused", async () => {
+test("successive valid checkpoints are accepted, and invalid ones are rejected", async () => {
   const signer = new Signer();
   const checkpoints = new Checkpoints({ keys: signer.keys });
   for (const revision of [3, 3, 5]) {
@@ -32,7 +32,7 @@ test("good checkpoints follow each other, and bad ones are refused", async () =>
   }
   const [head, claims, signature] = signer.sign(9).split(".");
   const bad = {
-    "goes back": signer.sign(2),
+    "lower revision": signer.sign(2),
     "too old": signer.sign(9, 400),
     "from the future": signer.sign(9, -400),
     "another key": new Signer().sign(9),
@@ -41,14 +41,14 @@ test("good checkpoints follow each other, and bad ones are refused", async () =>
     "another kind of token": signer.sign(9, 0, { typ: "JWT" }),
     "changed claims": `${head}.${signer.sign(10).split(".")[1]}.${signature}`,
     "no signature": `${head}.${claims}.`,
-    nothing: "",
+    empty: "",
   };
-  for (const [why, token] of Object.entries(bad)) {
-    await assert.rejects(checkpoints.verify(token), { code: "checkpoint_refused" }, why);
+  for (const [name, token] of Object.entries(bad)) {
+    await assert.rejects(checkpoints.verify(token), { code: "checkpoint_refused" }, name);
   }
 });
 
-test("keys are learnt unless they were given", async () => {
+test("fetched keys are used unless keys are pinned", async () => {
   const [old, fresh] = [new Signer("old"), new Signer("new")];
   const [checkpoints, pinned] = [new Checkpoints(), new Checkpoints({ keys: old.keys })];
   assert.equal(checkpoints.knowsKey(fresh.sign(1)), false);

@@ -1,4 +1,4 @@
-// The client at a real cluster.
+// Tests the client against a real cluster.
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -11,10 +11,10 @@ import { buffer } from "node:stream/consumers";
 import { after, before, test } from "node:test";
 import { Checkpoints, type Client, connect, FilePlace, RevolveError, type Update, Webhooks } from "revolve-client/node";
 import { Cluster, eventually, freePorts } from "./cluster.js";
-import { newFolder } from "./folder.js";
+import { createTempDir } from "./temp-dir.js";
 
 const CREDENTIAL = "orders-db";
-/** How many events happen while the leader is killed. */
+/** The number of events that are produced during the leader failover test. */
 const EVENTS = 40;
 
 const identity = {
@@ -37,7 +37,7 @@ const resources = [
 ].map((resource) => ({ apiVersion: "revolve/v1", ...resource }));
 
 let cluster: Cluster;
-/** A consumer, which has nothing but a token. */
+/** A consumer that authenticates with only a token. */
 let partner: Client;
 let tokenFile: string;
 
@@ -51,11 +51,11 @@ before(async () => {
 
 after(() => cluster.stop());
 
-const newPlace = () => new FilePlace(join(newFolder(), "place.json"));
+const newPlace = () => new FilePlace(join(createTempDir(), "place.json"));
 
 const hold = () => cluster.admin.revoke({ credential: CREDENTIAL, version: 1, reasonCode: "hold", reason: "test" });
 
-/** Makes two events each time, and returns their revisions, which follow each other. */
+/** Produces two events per iteration, and returns their consecutive revisions. */
 async function holdAndLift(times: number): Promise<number[]> {
   const revisions: number[] = [];
   for (let time = 0; time < times; time += 1) {
@@ -69,7 +69,7 @@ async function holdAndLift(times: number): Promise<number[]> {
   return revisions;
 }
 
-/** Lifts a hold, also when the node that is asked dies before it answers. */
+/** Lifts a hold, and retries if the node dies before it responds. */
 async function lift(id: string): Promise<void> {
   try {
     await cluster.admin.lift(id, "test");
@@ -84,7 +84,7 @@ async function lift(id: string): Promise<void> {
 
 test("events arrive once and in order while the leader is killed", { timeout: 60_000 }, async ({ signal }) => {
   const place = newPlace();
-  const making = holdAndLift(EVENTS / 2);
+  const producing = holdAndLift(EVENTS / 2);
   const leader = await eventually(() => cluster.leader());
   const seen: Update[] = [];
   for await (const update of partner.follow({ place, maxEvents: EVENTS / 2, signal })) {
@@ -93,8 +93,8 @@ test("events arrive once and in order while the leader is killed", { timeout: 60
       await cluster.kill(leader);
     }
   }
-  const made = await making;
-  // Another program goes on where that one has ended; the node that it asks first is away.
+  const produced = await producing;
+  // A second client resumes from the saved position. The first node in its list is down.
   const dead = cluster.addresses[leader - 1] ?? "";
   const addr = [dead, ...cluster.addresses.filter((address) => address !== dead)];
   const successor = connect({ addr, tokenFile });
@@ -102,18 +102,18 @@ test("events arrive once and in order while the leader is killed", { timeout: 60
     seen.push(update);
   }
   assert.deepEqual(
-    made,
+    produced,
     Array.from({ length: EVENTS }, (_, index) => index + 1),
   );
   assert.deepEqual(
     seen.map(({ revision }) => revision),
-    made,
+    produced,
   );
   const { status } = await cluster.admin.get("consumers", "partner");
-  assert.equal(status?.enforcedUpTo, made.at(-1));
+  assert.equal(status?.enforcedUpTo, produced.at(-1));
 });
 
-test("a revocation counts here at once", async (context) => {
+test("a revocation set applies a hold and its lifting", async (context) => {
   const revoked = partner.revocationSet();
   context.after(() => revoked.close());
   await revoked.ready();
@@ -124,7 +124,7 @@ test("a revocation counts here at once", async (context) => {
   await eventually(() => !revoked.isRevoked(CREDENTIAL, 1) || undefined);
 });
 
-test("the current value is read, and a list has every page", async () => {
+test("the client reads a secret and lists resources", async () => {
   assert.equal((await partner.secret(CREDENTIAL)).password, "canary");
   const names = [];
   for await (const { metadata } of cluster.admin.list("consumers")) {
@@ -134,33 +134,33 @@ test("the current value is read, and a list has every page", async () => {
   await assert.rejects(cluster.admin.get("credentials", "nothing"), { code: "unknown_credential", status: 404 });
 });
 
-/** The variables for a program of the partner. */
+/** The environment for a process that runs as the partner. */
 const environment = () => ({
   ...process.env,
   REVOLVE_ADDR: cluster.addresses.join(),
   REVOLVE_TOKEN_FILE: tokenFile,
 });
 
-test("the program of the guide is told of a revocation", async () => {
+test("the guide's example receives a revocation", async () => {
   const guide = readFileSync(join(import.meta.dirname, "../../../docs/guides/typescript.md"), "utf8");
   const [, program = ""] = /^```js\n(.*?)^```$/ms.exec(guide) ?? [];
   const file = join(import.meta.dirname, "guide.js");
   writeFileSync(file, program);
-  const running = spawn(process.execPath, [file], {
-    cwd: newFolder(),
+  const child = spawn(process.execPath, [file], {
+    cwd: createTempDir(),
     env: environment(),
   });
-  const made = holdAndLift(1);
-  const [line] = await once(createInterface(running.stdout), "line");
+  const produced = holdAndLift(1);
+  const [line] = await once(createInterface(child.stdout), "line");
   assert.equal(line, `no longer accept ${CREDENTIAL} 1`);
-  running.kill();
-  await made;
+  child.kill();
+  await produced;
 });
 
-test("the cron job of the examples handles each event once", async () => {
+test("the cron example handles each event once", async () => {
   const example = join(import.meta.dirname, "node_modules/revolve-client/examples/cron.js");
   const env = environment();
-  const cwd = newFolder();
+  const cwd = createTempDir();
   const run = () => execFileSync(process.execPath, [example], { cwd, env, encoding: "utf8" });
   run();
   const [, last] = await holdAndLift(1);
@@ -168,13 +168,13 @@ test("the cron job of the examples handles each event once", async () => {
   assert.equal(run(), "");
 });
 
-test("webhooks with Ed25519 are verified by the published keys", async () => {
+test("Ed25519 webhooks are verified with the published keys", async () => {
   const leader = await eventually(() => cluster.leader());
   const webhooks = new Webhooks(`${cluster.addresses[leader - 1]}/.well-known/webhook-keys/hook`);
   const [seen, port] = [new Set<number>(), await freePorts(1)];
   const receiver = createServer(async (request, response) => {
-    const answer = await webhooks.answer(request.headers, await buffer(request), ({ revision }) => seen.add(revision));
-    response.writeHead(answer.status).end(answer.body);
+    const result = await webhooks.answer(request.headers, await buffer(request), ({ revision }) => seen.add(revision));
+    response.writeHead(result.status).end(result.body);
   }).listen(port, "127.0.0.1");
   const webhook = { url: `http://127.0.0.1:${port}/` };
   const spec = { owner: "partner", subscription: { all: true }, required: false, webhook };

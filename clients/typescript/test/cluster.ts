@@ -6,40 +6,40 @@ import { createServer } from "node:net";
 import { join } from "node:path";
 import process from "node:process";
 import { type Client, connect } from "revolve-client/node";
-import { newFolder } from "./folder.js";
+import { createTempDir } from "./temp-dir.js";
 
-const PROGRAM = process.env.REVOLVE_BIN ?? "revolve";
-/** How long the cluster may take to answer. */
-const FORMED_WITHIN_MS = 60_000;
+const BINARY = process.env.REVOLVE_BIN ?? "revolve";
+/** How long `eventually` waits. It is long enough for a cluster to form. */
+const TIMEOUT_MS = 60_000;
 
-/** Looks until something is there. */
-export async function eventually<T>(look: () => Promise<T | undefined> | T | undefined): Promise<T> {
-  const end = performance.now() + FORMED_WITHIN_MS;
-  while (performance.now() < end) {
-    const found = await look();
+/** Polls until `probe` returns a value. */
+export async function eventually<T>(probe: () => Promise<T | undefined> | T | undefined): Promise<T> {
+  const deadline = performance.now() + TIMEOUT_MS;
+  while (performance.now() < deadline) {
+    const found = await probe();
     if (found !== undefined) {
       return found;
     }
     await new Promise((resolve) => setTimeout(resolve, 50));
   }
-  return assert.fail(`not seen within ${FORMED_WITHIN_MS} ms`);
+  return assert.fail(`the condition was not met within ${TIMEOUT_MS} ms`);
 }
 
-/** A real cluster of three nodes on loopback, which ends with this process. */
+/** A real three-node cluster on loopback, which stops when this process exits. */
 export class Cluster {
-  readonly folder = newFolder();
+  readonly directory = createTempDir();
   readonly addresses: string[];
   readonly admin: Client;
   readonly #nodes: Map<number, ChildProcess>;
 
   private constructor(port: number) {
     this.addresses = [0, 2, 4].map((offset) => `http://127.0.0.1:${port + offset}`);
-    run("server", "init", "--dir", this.folder, "--nodes", "3", "--port", String(port));
+    run("server", "init", "--dir", this.directory, "--nodes", "3", "--port", String(port));
     for (const number of [1, 2, 3]) {
-      appendFileSync(join(this.folder, `node-${number}.toml`), '\n[webhooks]\nallow = ["127.0.0.0/8"]\n');
+      appendFileSync(join(this.directory, `node-${number}.toml`), '\n[webhooks]\nallow = ["127.0.0.0/8"]\n');
     }
-    this.#nodes = new Map([1, 2, 3].map((number) => [number, start(join(this.folder, `node-${number}.toml`))]));
-    this.admin = connect({ addr: this.addresses, tokenFile: join(this.folder, "admin.token") });
+    this.#nodes = new Map([1, 2, 3].map((number) => [number, start(join(this.directory, `node-${number}.toml`))]));
+    this.admin = connect({ addr: this.addresses, tokenFile: join(this.directory, "admin.token") });
   }
 
   static async start(): Promise<Cluster> {
@@ -48,22 +48,22 @@ export class Cluster {
     return cluster;
   }
 
-  /** The number of the leading node, once all nodes have the newest feature level. */
+  /** Returns the leader's node number, once all nodes have the newest feature level. */
   async leader(): Promise<number | undefined> {
-    const answer = await this.admin.call("GET", "/v1/cluster").catch(() => undefined);
-    return Number(answer?.level) >= 3 ? Number(answer?.leader) || undefined : undefined;
+    const response = await this.admin.call("GET", "/v1/cluster").catch(() => undefined);
+    return Number(response?.level) >= 3 ? Number(response?.leader) || undefined : undefined;
   }
 
-  /** Ends a node at once, as a power cut would. */
+  /** Kills a node without a graceful shutdown. */
   async kill(number: number): Promise<void> {
     const node = this.#nodes.get(number);
     await (node && kill(node));
   }
 
-  /** Issues a token for a consumer, and returns its file. */
+  /** Issues a token for a consumer, and returns the path of the token file. */
   token(consumer: string): string {
-    const path = join(this.folder, `${consumer}.token`);
-    const access = ["--addr", this.addresses.join(","), "--token-file", join(this.folder, "admin.token")];
+    const path = join(this.directory, `${consumer}.token`);
+    const access = ["--addr", this.addresses.join(","), "--token-file", join(this.directory, "admin.token")];
     run(...access, "token", "issue", consumer, "--role", "consumer", "--consumer", consumer, "--out", path);
     return path;
   }
@@ -73,14 +73,14 @@ export class Cluster {
   }
 }
 
-/** Starts a node, which ends when its standard input closes. */
+/** Starts a node, which exits when its standard input closes. */
 export function start(configuration: string): ChildProcess {
   const log = openSync(`${configuration}.log`, "a");
-  const words = ["server", "--config", configuration, "--until-stdin-closes"];
-  return spawn(PROGRAM, words, { stdio: ["pipe", log, log] });
+  const args = ["server", "--config", configuration, "--until-stdin-closes"];
+  return spawn(BINARY, args, { stdio: ["pipe", log, log] });
 }
 
-/** Ends a node at once, as a power cut would. */
+/** Kills a node without a graceful shutdown. */
 export async function kill(node: ChildProcess): Promise<void> {
   if (node.exitCode === null && node.signalCode === null) {
     node.kill("SIGKILL");
@@ -88,12 +88,12 @@ export async function kill(node: ChildProcess): Promise<void> {
   }
 }
 
-/** Runs a command to its end. */
-export function run(...words: string[]): void {
-  execFileSync(PROGRAM, words, { stdio: "pipe", timeout: 60_000 });
+/** Runs a `revolve` command to completion. */
+export function run(...args: string[]): void {
+  execFileSync(BINARY, args, { stdio: "pipe", timeout: 60_000 });
 }
 
-/** The first of so many free ports in a row, below those that the system hands out. */
+/** Finds `count` consecutive free ports below the ephemeral range, and returns the first. */
 export async function freePorts(count: number): Promise<number> {
   return eventually(async () => {
     const first = 20_000 + Math.floor(Math.random() * 12_000);

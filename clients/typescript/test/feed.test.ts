@@ -1,11 +1,11 @@
-// What a subscription makes of answers that a healthy cluster does not give.
+// Tests how a subscription handles responses that a healthy cluster does not send.
 import assert from "node:assert/strict";
 import { readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { test } from "node:test";
 import { Client, FilePlace, type FollowOptions, RevolveError } from "revolve-client/node";
-import { newFolder } from "./folder.js";
 import { acknowledged, page, Script } from "./script.js";
+import { createTempDir } from "./temp-dir.js";
 
 const NODES = ["https://node-1:7800", "https://node-2:7800"];
 
@@ -18,27 +18,27 @@ async function follow(script: Script, options: FollowOptions): Promise<number[]>
   return revisions;
 }
 
-const asked = (script: Script) => script.requests.map(({ url }) => url.origin);
+const requestedOrigins = (script: Script) => script.requests.map(({ url }) => url.origin);
 
-test("a gap is asked for again at another server and never skipped", async () => {
-  const whole = page(
+test("a gap is retried on another server and never skipped", async () => {
+  const complete = page(
     [
       [0, 4],
       [4, 5],
     ],
     5,
   );
-  const script = new Script(page([[4, 5]], 5), whole, acknowledged(), acknowledged());
+  const script = new Script(page([[4, 5]], 5), complete, acknowledged(), acknowledged());
   assert.deepEqual(await follow(script, { maxEvents: 2 }), [4, 5]);
-  assert.deepEqual(asked(script).slice(0, 2), NODES);
+  assert.deepEqual(requestedOrigins(script).slice(0, 2), NODES);
 });
 
-test("a gap that stays is an error", async () => {
+test("a persistent gap is an error", async () => {
   const script = new Script(page([[4, 5]], 5), page([[4, 5]], 5));
   await assert.rejects(follow(script, {}), { code: "gap" });
 });
 
-test("after lost history a snapshot is handed out and acknowledged as a whole", async () => {
+test("expired history is replaced by a snapshot, which is acknowledged as one range", async () => {
   const script = new Script(
     Response.json({ code: "history_gone", snapshot: "/v1/feed/snapshot" }, { status: 410 }),
     Response.json({ revision: 9, versions: [{ credential: "orders-db", version: 2, state: "active" }] }),
@@ -51,7 +51,7 @@ test("after lost history a snapshot is handed out and acknowledged as a whole", 
   assert.equal(script.requests[3]?.url.searchParams.get("after"), "9");
 });
 
-test("a changed subscription is told by a snapshot", async () => {
+test("a changed subscription triggers a snapshot", async () => {
   const script = new Script(
     page([], 3, { subscription: "one" }),
     page([], 3, { subscription: "two", second: 1 }),
@@ -61,7 +61,7 @@ test("a changed subscription is told by a snapshot", async () => {
   assert.deepEqual(await follow(script, { maxEvents: 1 }), [3]);
 });
 
-test("what may pass is tried again elsewhere", async () => {
+test("a transient error is retried on the next server", async () => {
   const refused = new TypeError("fetch failed", { cause: Object.assign(new Error(), { code: "ECONNREFUSED" }) });
   const script = new Script(
     refused,
@@ -71,11 +71,11 @@ test("what may pass is tried again elsewhere", async () => {
     acknowledged(),
   );
   assert.deepEqual(await follow(script, { maxEvents: 1 }), [1]);
-  assert.deepEqual(asked(script).slice(0, 4), [...NODES, ...NODES]);
+  assert.deepEqual(requestedOrigins(script).slice(0, 4), [...NODES, ...NODES]);
 });
 
-test("what does not pass ends the subscription", async () => {
-  const refusal = { code: "unauthenticated", detail: "the token has expired", remedy: "ask for a new one" };
+test("a permanent error stops the subscription", async () => {
+  const refusal = { code: "unauthenticated", detail: "the token has expired", remedy: "request a new one" };
   const script = new Script(Response.json(refusal, { status: 401 }));
   await assert.rejects(follow(script, {}), (error) => {
     assert.ok(error instanceof RevolveError);
@@ -84,8 +84,8 @@ test("what does not pass ends the subscription", async () => {
   });
 });
 
-test("the place is saved behind what was handled", async () => {
-  const file = join(newFolder(), "place.json");
+test("the position is saved after the last handled event", async () => {
+  const file = join(createTempDir(), "place.json");
   const place = new FilePlace(file);
   const first = new Script(
     page(
@@ -109,12 +109,12 @@ test("the place is saved behind what was handled", async () => {
   await assert.rejects(follow(new Script(), { place }), { code: "invalid_place" });
 });
 
-test("only an instance that keeps running polls under its name, and it leaves", async () => {
+test("only a long-running instance polls under its name, and it can leave", async () => {
   const script = new Script(page([[0, 3]], 3), Response.json({}, { status: 404 }), Response.json({}, { status: 403 }));
   const client = new Client({ addr: NODES, token: "canary", fetch: script.fetch });
   await client.follow({ instance: "pod-1" }).next();
   assert.equal(script.requests[0]?.headers.get("revolve-instance"), "pod-1");
-  // An older server does not know the route.
+  // An older server does not have this endpoint.
   await client.leave("pod-1");
   assert.equal(script.requests[1]?.url.pathname, "/v1/feed/leave");
   assert.deepEqual(script.requests[1]?.body, { instance: "pod-1" });
@@ -125,7 +125,7 @@ test("only an instance that keeps running polls under its name, and it leaves", 
   assert.equal(once.requests[0]?.headers.has("revolve-instance"), false);
 });
 
-test("an event is not acknowledged when the loop ends before it is handled", async () => {
+test("an event is not acknowledged when the loop exits before it is handled", async () => {
   const script = new Script(page([[0, 1]], 1));
   const client = new Client({ addr: NODES, token: "canary", fetch: script.fetch });
   const handling = async () => {
@@ -137,14 +137,14 @@ test("an event is not acknowledged when the loop ends before it is handled", asy
   assert.equal(script.requests.length, 1);
 });
 
-test("a handler that fails is called again, and the cluster is told why", async () => {
+test("a failed handler is retried, and its error is reported to the cluster", async () => {
   const script = new Script(page([[0, 1]], 1), acknowledged(), acknowledged());
   const client = new Client({ addr: NODES, token: "canary", fetch: script.fetch });
   let calls = 0;
   const handler = () => {
     calls += 1;
     if (calls === 1) {
-      throw new Error("the cache is away");
+      throw new Error("the cache is unavailable");
     }
   };
   await client.handle(handler, { maxEvents: 1 });
@@ -152,13 +152,13 @@ test("a handler that fails is called again, and the cluster is told why", async 
   assert.deepEqual(
     script.requests.slice(1).map(({ body }) => body),
     [
-      { stage: "failed", detail: "Error: the cache is away", ranges },
+      { stage: "failed", detail: "Error: the cache is unavailable", ranges },
       { stage: "enforced", ranges },
     ],
   );
 });
 
-test("a signal ends the loop while it waits", async () => {
+test("an abort signal stops the loop during a poll", async () => {
   const closed = new AbortController();
   setTimeout(() => closed.abort(), 50);
   assert.deepEqual(await follow(new Script(), { signal: closed.signal }), []);

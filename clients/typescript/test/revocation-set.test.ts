@@ -4,8 +4,8 @@ import { test } from "node:test";
 import { Client, type Event, type RevocationSetOptions } from "revolve-client";
 import { event, Script } from "./script.js";
 
-/** A set that begins with version 1, and is told these events. */
-async function told(events: Partial<Event>[], options: RevocationSetOptions = {}) {
+/** Returns a set that starts with version 1 and then receives `events`. */
+async function setAfter(events: Partial<Event>[], options: RevocationSetOptions = {}) {
   const versions = [{ credential: "orders-db", version: 1, state: "active" }];
   const list = events.map((fields, index) => event({ previousRevision: index, revision: index + 1, ...fields }));
   const script = new Script(
@@ -18,34 +18,34 @@ async function told(events: Partial<Event>[], options: RevocationSetOptions = {}
   return revoked;
 }
 
-test("a rotation leaves the old version honoured until it is revoked", async () => {
+test("a rotation leaves the old version valid until it is revoked", async () => {
   const rotated = { kind: "credential-rotated", version: 2 } as const;
-  const set = await told([rotated]);
+  const set = await setAfter([rotated]);
   assert.equal(set.standing("orders-db", 1), "tainted");
   assert.equal(set.isRevoked("orders-db", 1), false);
-  const later = await told([rotated, { kind: "credential-revoked", version: 1, reasonCode: "superseded" }]);
+  const later = await setAfter([rotated, { kind: "credential-revoked", version: 1, reasonCode: "superseded" }]);
   assert.deepEqual([later.isRevoked("orders-db", 1), later.isRevoked("orders-db", 2)], [true, false]);
 });
 
 test("a hold can be lifted", async () => {
   const hold = { kind: "credential-revoked", version: 1, reasonCode: "hold" } as const;
-  assert.equal((await told([hold])).standing("orders-db", 1), "held");
-  assert.equal((await told([hold, { kind: "hold-lifted", version: 1 }])).isRevoked("orders-db", 1), false);
+  assert.equal((await setAfter([hold])).standing("orders-db", 1), "held");
+  assert.equal((await setAfter([hold, { kind: "hold-lifted", version: 1 }])).isRevoked("orders-db", 1), false);
 });
 
-test("what is not listed is not valid, nor what a later cluster says something unknown of", async () => {
-  const set = await told([{ kind: "credential-quarantined" as Event["kind"], version: 1 }]);
+test("an unlisted version and one with an unknown event kind count as revoked", async () => {
+  const set = await setAfter([{ kind: "credential-quarantined" as Event["kind"], version: 1 }]);
   assert.deepEqual([set.isRevoked("orders-db", 7), set.isRevoked("orders-db", 1)], [true, true]);
 });
 
-test("without news, the policy decides", async () => {
-  const fresh = await told([]);
+test("a stale set follows the whenStale policy", async () => {
+  const fresh = await setAfter([]);
   assert.deepEqual([fresh.health().ready, fresh.isRevoked("orders-db", 1)], [true, false]);
   const staleAfterMs = 0;
   const [deny, allow, raise] = [
-    await told([], { staleAfterMs }),
-    await told([], { staleAfterMs, whenStale: "allow" }),
-    await told([], { staleAfterMs, whenStale: "throw" }),
+    await setAfter([], { staleAfterMs }),
+    await setAfter([], { staleAfterMs, whenStale: "allow" }),
+    await setAfter([], { staleAfterMs, whenStale: "throw" }),
   ];
   await new Promise((resolve) => setTimeout(resolve, 5));
   assert.deepEqual([deny.health().ready, deny.isRevoked("orders-db", 1)], [false, true]);

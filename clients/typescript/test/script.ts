@@ -1,35 +1,35 @@
 import type { Event } from "revolve-client";
 
-/** Gives prepared answers in the place of a cluster, and keeps what was asked. */
+/** A fake cluster that returns scripted responses and records the requests. */
 export class Script {
   readonly requests: { url: URL; headers: Headers; body: unknown }[] = [];
-  readonly #answers: (Response | Error)[];
+  readonly #responses: (Response | Error)[];
 
-  constructor(...answers: (Response | Error)[]) {
-    this.#answers = answers;
+  constructor(...responses: (Response | Error)[]) {
+    this.#responses = responses;
   }
 
   readonly fetch = async (url: string, init: RequestInit): Promise<Response> => {
     init.signal?.throwIfAborted();
     const body = init.body ? JSON.parse(String(init.body)) : undefined;
     this.requests.push({ url: new URL(url), headers: new Headers(init.headers), body });
-    const answer = this.#answers.shift();
-    if (answer === undefined) {
+    const response = this.#responses.shift();
+    if (response === undefined) {
       return new Promise((_, reject) => {
         init.signal?.addEventListener("abort", () => reject(init.signal?.reason));
       });
     }
-    if (answer instanceof Error) {
-      throw answer;
+    if (response instanceof Error) {
+      throw response;
     }
-    return answer;
+    return response;
   };
 }
 
-/** What an acknowledgement is answered. */
+/** The response to an acknowledgement. */
 export const acknowledged = () => Response.json({ enforcedUpTo: 0 });
 
-/** Events as pairs of previous revision and revision. */
+/** Builds a feed response from pairs of previous revision and revision. */
 export function page(pairs: [number, number][], upTo: number, more: { second?: number; subscription?: string } = {}) {
   const { second = 0, ...rest } = more;
   const events = pairs.map(([previousRevision, revision]) => event({ previousRevision, revision }));

@@ -1,11 +1,11 @@
-// Orders of events that the shared scenarios, with their real servers, do not reach.
+// Tests event orderings that the shared scenarios cannot produce with real servers.
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { Client } from "revolve-client";
 import { createPool } from "revolve-client/pg";
 import { eventually } from "./cluster.js";
-import { newFolder } from "./folder.js";
 import { event, Script } from "./script.js";
+import { createTempDir } from "./temp-dir.js";
 
 const OPTIONS = { addr: "https://node.invalid", token: "token" };
 const until = (condition: () => boolean) => eventually(async () => condition() || undefined);
@@ -58,7 +58,7 @@ test("a rotation is not acknowledged until its login is read", async (context) =
 
 test("neither a gap nor a failed connection blocks the acknowledgement", async (context) => {
   const { node, watcher } = await watch(context);
-  await assert.rejects(createPool(watcher, "orders-db", { host: newFolder() }).connect(), { code: "ENOENT" });
+  await assert.rejects(createPool(watcher, "orders-db", { host: createTempDir() }).connect(), { code: "ENOENT" });
   node.latest = event({ previousRevision: 4, revision: 5, version: 3 });
   await until(() => node.acknowledged === 5);
   assert.equal(watcher.secret("orders-db").version, 3);
