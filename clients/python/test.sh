@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks, builds and tests the client as its users get it: installed from its package. Takes the program `revolve` whose
-# cluster it talks to; else the one on the path.
+# Lints and builds the client, then tests the installed wheel. The argument is the `revolve` binary for the test cluster;
+# it defaults to the one on PATH.
 set -euo pipefail
 export REVOLVE_BIN=${1:-revolve}
 cd "$(dirname "${BASH_SOURCE[0]}")"
@@ -15,8 +15,8 @@ rm -rf "$environment/dist"
 python -m build -qq --no-isolation --outdir "$environment/dist" .
 pip install --quiet --disable-pip-version-check --no-deps --no-index --force-reinstall "$environment"/dist/*.whl
 mypy src
-# These see the types of the installed package.
+# These are checked against the types of the installed package.
 mypy tests examples scenarios
 python -m pytest --quiet -p no:cacheprovider | tee "$environment/output.txt"
-# As `cargo xtask test` counts.
+# Print the summary in the format that `cargo xtask test` parses.
 echo "test result: ok. $(sed -n 's/ passed.*//p' "$environment/output.txt") passed; 0 failed"

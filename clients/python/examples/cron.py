@@ -1,4 +1,4 @@
-"""Handles what has happened since the last run, and ends. For a cron job."""
+"""A cron job that handles the updates since its last run, and then exits."""
 
 from revolve_client import Client, FilePlace
 

@@ -11,12 +11,12 @@ webhooks = Webhooks(os.environ["REVOLVE_WEBHOOK_SECRET"])
 
 
 async def enforce(update: Update) -> None:
-    """Replace this by what your system does."""
+    """Replace this with your own logic."""
     print(update)
 
 
 @app.post("/revolve")
 async def receive(request: Request) -> Response:
-    """Answer 401 to what the cluster did not send, and else tell it whether `enforce` has worked."""
-    answer = await webhooks.answer_async(request.headers, await request.body(), enforce)
-    return Response(answer.body, answer.status, answer.headers)
+    """Respond with 401 unless the cluster signed the request. Otherwise, report whether `enforce` succeeded."""
+    response = await webhooks.answer_async(request.headers, await request.body(), enforce)
+    return Response(response.body, response.status, response.headers)

@@ -1,14 +1,14 @@
-"""Ends the sessions of a revoked credential, for as long as it runs."""
+"""Follows the feed, and closes the sessions of each revoked credential."""
 
 from revolve_client import Client, FilePlace, Snapshot, Update
 
 
 def enforce(update: Update) -> None:
-    """Replace the prints by what your system does. The cluster learns that it is done when this returns."""
+    """Replace the prints with your own logic. The update is acknowledged when this function returns."""
     if isinstance(update, Snapshot):
-        print("accept these alone:", *sorted(update.valid))
+        print("accept only these:", *sorted(update.valid))
     elif update.kind == "credential-revoked":
-        print("end", update.credential, update.version)
+        print("close sessions of", update.credential, update.version)
 
 
 if __name__ == "__main__":

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the wheel into a new environment, and writes the programs of the scenarios. Usage: build.sh OUTDIR
+# Installs the wheel into a new environment, and writes the launchers for the scenarios. Usage: build.sh OUTDIR
 set -euo pipefail
 client=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 python=${REVOLVE_TEST_CLIENT_PYTHON:?run \`cargo xtask test clients\`}
@@ -13,12 +13,12 @@ cp "$client"/scenarios/*.py "$client"/examples/*_orders.py .
 sed -n '/^"""Orders through/,/^```/{/^```/!p}' "$client/../../docs/guides/python.md" |
     diff -u - <(cat sqlalchemy_orders.py psycopg_orders.py)
 
-write_program() {
+write_launcher() {
     printf '#!/usr/bin/env bash\nexec %q %q %s\n' "$PWD/venv/bin/python" "$PWD/$2" "${3:-}" >"$1"
     chmod +x "$1"
 }
 
-write_program driver driver.py
+write_launcher driver driver.py
 for name in sqlalchemy sqlalchemy_async psycopg psycopg_async; do
-    write_program "service-${name/_/-}" service.py "${name}_orders"
+    write_launcher "service-${name/_/-}" service.py "${name}_orders"
 done

@@ -16,37 +16,37 @@ from revolve_client import Client, RevolveError
 
 T = TypeVar("T")
 
-PROGRAM = os.environ.get("REVOLVE_BIN", "revolve")
-FORMED_WITHIN = 60.0
-"""How long the cluster may take to answer, in seconds."""
+BINARY = os.environ.get("REVOLVE_BIN", "revolve")
+STARTUP_TIMEOUT = 60.0
+"""How long the cluster may take to become ready, in seconds."""
 
 
-def eventually(look: Callable[[], T | None], within: float = FORMED_WITHIN) -> T:
-    """Look until something is there."""
-    end = time.monotonic() + within
-    while time.monotonic() < end:
-        if found := look():
+def eventually(check: Callable[[], T | None], timeout: float = STARTUP_TIMEOUT) -> T:
+    """Poll until `check` returns a truthy value, and return that value."""
+    deadline = time.monotonic() + timeout
+    while time.monotonic() < deadline:
+        if found := check():
             return found
         time.sleep(0.05)
-    raise AssertionError(f"not seen within {within} s")
+    raise AssertionError(f"condition not met within {timeout} s")
 
 
 class Cluster:
-    """Three nodes, which end with this process, however that ends."""
+    """Three nodes, which exit with this process even if it crashes."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
         port = free_ports(6)
-        self.addresses = [f"http://127.0.0.1:{port + 2 * place}" for place in range(3)]
-        run("server", "init", "--dir", str(folder), "--nodes", "3", "--port", str(port))
-        for configuration in folder.glob("node-*.toml"):
+        self.addresses = [f"http://127.0.0.1:{port + 2 * index}" for index in range(3)]
+        run("server", "init", "--dir", str(directory), "--nodes", "3", "--port", str(port))
+        for configuration in directory.glob("node-*.toml"):
             configuration.write_text(configuration.read_text() + '\n[webhooks]\nallow = ["127.0.0.0/8"]\n')
         self._nodes = {number: self._start(number) for number in (1, 2, 3)}
-        self.admin = Client(self.addresses, token_file=folder / "admin.token")
+        self.admin = Client(self.addresses, token_file=directory / "admin.token")
         eventually(self.leader)
 
     def leader(self) -> int | None:
-        """Return the number of the leading node, once all nodes have the newest feature level."""
+        """Return the leader's node number, once all nodes support the required feature level."""
         try:
             cluster = self.admin.call("GET", "/v1/cluster")
         except RevolveError:
@@ -54,52 +54,52 @@ class Cluster:
         return int(cluster["leader"]) or None if cluster["level"] >= 3 else None
 
     def kill(self, number: int) -> None:
-        """End a node at once, as a power cut would."""
+        """Kill a node without a clean shutdown."""
         self._nodes[number].kill()
         self._nodes[number].communicate()
 
     def restart(self, number: int) -> None:
-        """Start a node again that was killed."""
+        """Restart a killed node."""
         self._nodes[number] = self._start(number)
 
     def environment(self, token: str) -> dict[str, str]:
-        """Return the variables for a program with this token, which finds `revolve` on its path."""
-        (self.folder / "bin").mkdir(exist_ok=True)
-        link = self.folder / "bin" / "revolve"
+        """Return the environment for a process that uses this token and has `revolve` on its PATH."""
+        (self.directory / "bin").mkdir(exist_ok=True)
+        link = self.directory / "bin" / "revolve"
         if not link.exists():
-            link.symlink_to(shutil.which(PROGRAM) or PROGRAM)
+            link.symlink_to(shutil.which(BINARY) or BINARY)
         return {
             "PATH": f"{link.parent}:{os.environ['PATH']}",
             "REVOLVE_ADDR": ",".join(self.addresses),
-            "REVOLVE_TOKEN_FILE": str(self.folder / f"{token}.token"),
+            "REVOLVE_TOKEN_FILE": str(self.directory / f"{token}.token"),
         }
 
     def stop(self) -> None:
-        """End all nodes."""
+        """Stop all nodes."""
         self.admin.close()
         for node in self._nodes.values():
             node.kill()
             node.communicate()
 
     def _start(self, number: int) -> subprocess.Popen[bytes]:
-        return start(self.folder / f"node-{number}.toml")
+        return start(self.directory / f"node-{number}.toml")
 
 
 def start(configuration: Path) -> subprocess.Popen[bytes]:
-    """Start a node, which ends when its standard input closes."""
-    words = [PROGRAM, "server", "--config", str(configuration), "--until-stdin-closes"]
+    """Start a node, which exits when its standard input closes."""
+    args = [BINARY, "server", "--config", str(configuration), "--until-stdin-closes"]
     with configuration.with_suffix(".log").open("ab") as log:
-        return subprocess.Popen(words, stdin=subprocess.PIPE, stdout=log, stderr=log)
+        return subprocess.Popen(args, stdin=subprocess.PIPE, stdout=log, stderr=log)
 
 
-def run(*words: str) -> None:
-    """Run a command to its end."""
-    done = subprocess.run([PROGRAM, *words], capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 0, done.stderr
+def run(*args: str) -> None:
+    """Run a `revolve` command, and assert that it succeeds."""
+    result = subprocess.run([BINARY, *args], capture_output=True, text=True, timeout=60, check=False)
+    assert result.returncode == 0, result.stderr
 
 
 def free_ports(count: int) -> int:
-    """Return the first of so many free ports in a row, below those that the system hands out."""
+    """Return the first of `count` consecutive free ports, below the ephemeral range."""
     for _ in range(100):
         first = random.randrange(20_000, 32_000)
         if all_free(range(first, first + count)):

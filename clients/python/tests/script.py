@@ -1,4 +1,4 @@
-"""Prepared answers in the place of a cluster."""
+"""Scripted responses that replace a cluster in unit tests."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any, TypeVar
 
 from revolve_client import RevolveError
-from revolve_client._steps import Answer, BlockingCall, Request, Steps
+from revolve_client._steps import BlockingCall, Request, Response, Steps
 
 T = TypeVar("T")
 
@@ -15,26 +15,26 @@ NODES = ["https://node-1:7800", "https://node-2:7800"]
 
 
 class Script:
-    """Gives prepared answers, and keeps what was asked."""
+    """Returns scripted responses, and records the requests."""
 
-    def __init__(self, *answers: Answer | RevolveError) -> None:
+    def __init__(self, *responses: Response | RevolveError) -> None:
         self.requests: list[Request] = []
-        self._answers = list(answers)
+        self._responses = list(responses)
 
     def run(self, steps: Steps[T]) -> T:
-        answer: object = None
+        step_result: object = None
         while True:
             try:
-                step = steps.send(answer)
-            except StopIteration as end:
-                result: T = end.value
+                step = steps.send(step_result)
+            except StopIteration as stop:
+                result: T = stop.value
                 return result
             if isinstance(step, BlockingCall):
-                answer = step.function()
+                step_result = step.function()
             else:
                 self.requests.append(step)
-                answer = self._answers.pop(0)
+                step_result = self._responses.pop(0)
 
 
-def answer(status: int, document: Mapping[str, Any]) -> Answer:
-    return Answer(status, json.dumps(document).encode())
+def json_response(status: int, document: Mapping[str, Any]) -> Response:
+    return Response(status, json.dumps(document).encode())

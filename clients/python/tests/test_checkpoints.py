@@ -16,7 +16,7 @@ def encode(part: bytes) -> str:
 
 
 class Signer:
-    """Signs as the cluster does."""
+    """Signs checkpoints in the cluster's format."""
 
     def __init__(self, kid: str = "one") -> None:
         self._kid = kid
@@ -31,7 +31,7 @@ class Signer:
         return f"{signed}.{encode(self._key.sign(signed.encode()))}"
 
 
-def test_good_checkpoints_follow_each_other() -> None:
+def test_valid_checkpoints_are_accepted_in_order() -> None:
     signer = Signer()
     checkpoints = Checkpoints(signer.keys)
     assert [checkpoints.verify(signer.sign(revision)).revision for revision in (3, 3, 5)] == [3, 3, 5]
@@ -40,7 +40,7 @@ def test_good_checkpoints_follow_each_other() -> None:
 def refused_tokens(signer: Signer) -> dict[str, Any]:
     head, claims, signature = signer.sign(9).split(".")
     return {
-        "goes back": signer.sign(2),
+        "lower revision": signer.sign(2),
         "too old": signer.sign(9, age=400),
         "from the future": signer.sign(9, age=-400),
         "another key": Signer().sign(9),
@@ -49,21 +49,21 @@ def refused_tokens(signer: Signer) -> dict[str, Any]:
         "another kind of token": signer.sign(9, typ="JWT"),
         "changed claims": f"{head}.{signer.sign(10).split('.')[1]}.{signature}",
         "no signature": f"{head}.{claims}.",
-        "nothing": "",
+        "empty": "",
     }
 
 
-@pytest.mark.parametrize("why", refused_tokens(Signer()))
-def test_a_checkpoint_is_refused_that_is(why: str) -> None:
+@pytest.mark.parametrize("case", refused_tokens(Signer()))
+def test_an_invalid_checkpoint_is_rejected(case: str) -> None:
     signer = Signer()
     checkpoints = Checkpoints(signer.keys)
     checkpoints.verify(signer.sign(3))
     with pytest.raises(RevolveError) as raised:
-        checkpoints.verify(refused_tokens(signer)[why])
+        checkpoints.verify(refused_tokens(signer)[case])
     assert raised.value.code == "checkpoint_refused"
 
 
-def test_keys_are_learnt_unless_they_were_given() -> None:
+def test_keys_are_updated_unless_pinned() -> None:
     old, new = Signer("old"), Signer("new")
     checkpoints, pinned = Checkpoints(), Checkpoints(old.keys)
     assert not checkpoints.knows_key(new.sign(1))

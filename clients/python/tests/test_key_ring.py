@@ -1,4 +1,4 @@
-"""Key rings at a real cluster."""
+"""Tests of key rings against a real cluster."""
 
 from __future__ import annotations
 
@@ -25,15 +25,18 @@ def test_a_key_rotates_only_with_a_handler_that_loads_the_ring(cluster: Cluster)
     header = {"apiVersion": "revolve/v1", "metadata": {"name": NAME}}
     cluster.admin.apply({**header, "kind": kind, "spec": spec} for kind, spec in SPECS.items())
     issue = f"revolve token issue {NAME} --role consumer --consumer {NAME} --out key.token"
-    subprocess.run(issue.split(), cwd=cluster.folder, env=cluster.environment("admin"), check=True)
-    with Client(cluster.addresses, token_file=cluster.folder / "key.token") as client, client.revocation_set() as known:
+    subprocess.run(issue.split(), cwd=cluster.directory, env=cluster.environment("admin"), check=True)
+    with (
+        Client(cluster.addresses, token_file=cluster.directory / "key.token") as client,
+        client.revocation_set() as revoked,
+    ):
         empty = client.key_ring(NAME)
         assert (empty.version, empty.key, empty.keys) == (None, None, ())
-        assert known.wait_until_ready(60)
+        assert revoked.wait_until_ready(60)
         cluster.admin.trigger(NAME)
         with pytest.raises(RevolveError, match="is a key ring"):
             client.handle(lambda _: None, max_events=1)
-        eventually(lambda: not known.is_revoked(NAME, 1))
+        eventually(lambda: not revoked.is_revoked(NAME, 1))
         assert client.call("GET", "/v1/feed/snapshot")["versions"][0]["state"] == "tainted"
 
         *_, first = (client.key_ring(NAME) for _ in client.follow(key_rings=True, max_events=2))

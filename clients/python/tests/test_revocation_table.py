@@ -24,7 +24,7 @@ def event(kind: str, version: int, reason_code: str | None = None) -> Event:
     )
 
 
-def test_a_rotation_leaves_the_old_version_honoured_until_it_is_revoked() -> None:
+def test_the_old_version_stays_valid_after_a_rotation_until_it_is_revoked() -> None:
     table = RevocationTable()
     table.observe(event("credential-rotated", 1))
     table.observe(event("credential-rotated", 2))
@@ -43,7 +43,7 @@ def test_a_hold_can_be_lifted() -> None:
     assert not table.is_revoked("orders-db", 1)
 
 
-def test_after_a_snapshot_what_is_not_listed_is_not_valid() -> None:
+def test_a_version_missing_from_a_snapshot_is_revoked() -> None:
     table = RevocationTable()
     assert not table.is_revoked("orders-db", 1)
     table.observe(Snapshot(revision=9, versions=(Version(credential="orders-db", version=2, state="active"),)))
@@ -51,7 +51,7 @@ def test_after_a_snapshot_what_is_not_listed_is_not_valid() -> None:
     assert not table.is_revoked("orders-db", 2)
 
 
-def test_what_a_later_cluster_says_of_a_version_counts_as_a_revocation() -> None:
+def test_unknown_event_kinds_and_states_are_treated_as_revoked() -> None:
     table = RevocationTable()
     table.observe(event("credential-quarantined", 2))
     table.observe(Snapshot(revision=9, versions=(Version(credential="orders-db", version=3, state="suspended"),)))

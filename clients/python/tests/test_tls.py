@@ -1,4 +1,4 @@
-"""A node as it is installed: both sides show a certificate."""
+"""Tests against a node with mutual TLS, as `cluster init` configures it."""
 
 from __future__ import annotations
 
@@ -13,25 +13,25 @@ from revolve_client import Client, RevolveError
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Path]]:
-    """Return the address of a node, and the folder with the files of its admin."""
-    folder, port = tmp_path_factory.mktemp("node"), free_ports(2)
+    """Return the address of a node, and the directory with its admin's token and certificates."""
+    directory, port = tmp_path_factory.mktemp("node"), free_ports(2)
     ports = ["--listen-client", f"127.0.0.1:{port}", "--listen-peer", f"127.0.0.1:{port + 1}"]
-    run("cluster", "init", "--dir", str(folder), *ports)
-    process = start(folder / "node-1.toml")
-    yield f"https://127.0.0.1:{port}", folder
+    run("cluster", "init", "--dir", str(directory), *ports)
+    process = start(directory / "node-1.toml")
+    yield f"https://127.0.0.1:{port}", directory
     process.kill()
     process.communicate()
 
 
-def ask(node: tuple[str, Path], cacert: str | None, *, is_known: bool) -> str | None:
-    """Return the code of the error, if there is one."""
-    address, folder = node
+def request_status(node: tuple[str, Path], cacert: str | None, *, has_client_cert: bool) -> str | None:
+    """Request the status, and return the error code, or `None` on success."""
+    address, directory = node
     with Client(
         address,
-        token_file=folder / "admin.token",
-        cacert=folder / cacert if cacert else None,
-        client_cert=folder / "admin.pem" if is_known else None,
-        client_key=folder / "admin.key" if is_known else None,
+        token_file=directory / "admin.token",
+        cacert=directory / cacert if cacert else None,
+        client_cert=directory / "admin.pem" if has_client_cert else None,
+        client_key=directory / "admin.key" if has_client_cert else None,
     ) as client:
         try:
             client.call("GET", "/v1/status")
@@ -40,8 +40,8 @@ def ask(node: tuple[str, Path], cacert: str | None, *, is_known: bool) -> str | 
     return None
 
 
-def test_a_node_is_reached_with_the_right_certificates_alone(node: tuple[str, Path]) -> None:
-    eventually(lambda: ask(node, "ca.pem", is_known=True) is None)
-    assert ask(node, "ca.pem", is_known=False) == "tls"
-    assert ask(node, None, is_known=True) == "tls", "the system does not know the authority"
-    assert ask(node, "admin.pem", is_known=True) == "tls", "another authority"
+def test_a_node_is_reachable_only_with_the_right_certificates(node: tuple[str, Path]) -> None:
+    eventually(lambda: request_status(node, "ca.pem", has_client_cert=True) is None)
+    assert request_status(node, "ca.pem", has_client_cert=False) == "tls"
+    assert request_status(node, None, has_client_cert=True) == "tls", "the system does not trust the CA"
+    assert request_status(node, "admin.pem", has_client_cert=True) == "tls", "wrong CA"

@@ -1,4 +1,4 @@
-"""Orders of events that the shared scenarios, with their real servers, do not reach."""
+"""Event orderings that the shared scenarios cannot produce with real servers."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ BODY = json.dumps({"type": "credential-revoked", "timestamp": "2026-01-01T00:00:
 
 
 def headers(body: bytes, *secrets: str, age: int = 0, identifier: str = "event-7") -> dict[str, str]:
-    """Sign as the specification says."""
+    """Return headers signed according to Standard Webhooks."""
     sent_at = int(time.time()) - age
     signatures = []
     for secret in secrets:
@@ -36,7 +36,7 @@ def headers(body: bytes, *secrets: str, age: int = 0, identifier: str = "event-7
     }
 
 
-def test_a_delivery_is_taken_while_either_side_replaces_the_secret() -> None:
+def test_a_delivery_is_accepted_while_either_side_rotates_the_secret() -> None:
     for receiver, signed_by in [((SECRET,), (OTHER, SECRET)), ((OTHER, SECRET), (SECRET,))]:
         update = Webhooks(*receiver).verify(headers(BODY, *signed_by), BODY)
         assert isinstance(update, Event)
@@ -66,16 +66,16 @@ def test_a_delivery_from_the_future_is_refused() -> None:
         ({}, BODY),
     ],
 )
-def test_what_the_cluster_did_not_send_now_is_refused(forged: dict[str, str], body: bytes) -> None:
+def test_a_forged_or_expired_delivery_is_rejected(forged: dict[str, str], body: bytes) -> None:
     with pytest.raises(RevolveError) as raised:
         Webhooks(SECRET).verify(forged, body)
     assert raised.value.code == "webhook_refused"
     assert Webhooks(SECRET).answer(forged, body, lambda _: pytest.fail("handled")).status == 401
 
 
-def test_an_event_comes_again_until_the_handler_has_worked() -> None:
+def test_the_response_reports_whether_the_handler_succeeded() -> None:
     def fail(_: Update) -> None:
-        raise ValueError("the cache is away")
+        raise ValueError("the cache is unavailable")
 
     async def succeed(_: Update) -> None:
         await asyncio.sleep(0)
@@ -83,20 +83,20 @@ def test_an_event_comes_again_until_the_handler_has_worked() -> None:
     webhooks, signed = Webhooks(SECRET), headers(BODY, SECRET)
     failed = webhooks.answer(signed, BODY, fail)
     assert failed.status == 500
-    assert json.loads(failed.body) == {"stage": "failed", "detail": "ValueError: the cache is away"}
+    assert json.loads(failed.body) == {"stage": "failed", "detail": "ValueError: the cache is unavailable"}
     enforced = asyncio.run(webhooks.answer_async(signed, BODY, succeed))
     assert (enforced.status, json.loads(enforced.body)) == (200, {"stage": "enforced"})
 
 
-def test_the_receiver_of_the_examples_takes_what_is_signed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_fastapi_example_accepts_only_signed_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("REVOLVE_WEBHOOK_SECRET", SECRET)
     example = Path(__file__).parents[1] / "examples" / "fastapi_webhooks.py"
     receiver = httpx.ASGITransport(app=runpy.run_path(str(example))["app"])
 
     async def post(secret: str) -> tuple[int, object]:
         async with httpx.AsyncClient(transport=receiver, base_url="https://partner.example") as client:
-            answer = await client.post("/revolve", content=BODY, headers=headers(BODY, secret))
-            return answer.status_code, answer.json()
+            response = await client.post("/revolve", content=BODY, headers=headers(BODY, secret))
+            return response.status_code, response.json()
 
     assert asyncio.run(post(SECRET)) == (200, {"stage": "enforced"})
     assert asyncio.run(post(OTHER))[0] == 401
@@ -113,17 +113,17 @@ def whpk(key: Ed25519PrivateKey) -> str:
 
 
 def signed_by(key: Ed25519PrivateKey) -> dict[str, str]:
-    found = headers(BODY, OTHER)
-    signature = key.sign(f"event-7.{found['Webhook-Timestamp']}.".encode() + BODY)
-    found["Webhook-Signature"] += f" v1a,é v1a,AAAA v1a,{base64.b64encode(signature).decode()}"
-    return found
+    signed_headers = headers(BODY, OTHER)
+    signature = key.sign(f"event-7.{signed_headers['Webhook-Timestamp']}.".encode() + BODY)
+    signed_headers["Webhook-Signature"] += f" v1a,é v1a,AAAA v1a,{base64.b64encode(signature).decode()}"
+    return signed_headers
 
 
 def status(webhooks: Webhooks, key: Ed25519PrivateKey, body: bytes = BODY) -> int:
     return webhooks.answer(signed_by(key), body, lambda _: None).status
 
 
-def test_a_public_key_verifies_its_own_signatures_alone() -> None:
+def test_a_public_key_verifies_only_its_own_signatures() -> None:
     key, other = Ed25519PrivateKey.generate(), Ed25519PrivateKey.generate()
     webhooks = Webhooks(SECRET, whpk(key))
     assert [status(webhooks, key), status(webhooks, other), status(webhooks, key, BODY + b" ")] == [200, 401, 401]
@@ -131,19 +131,19 @@ def test_a_public_key_verifies_its_own_signatures_alone() -> None:
     assert webhooks.answer(as_a_secret, BODY, lambda _: None).status == 401
 
 
-def test_published_keys_are_followed_and_last_through_an_outage(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_published_keys_are_refreshed_and_cached_through_an_outage(monkeypatch: pytest.MonkeyPatch) -> None:
     old, new = Ed25519PrivateKey.generate(), Ed25519PrivateKey.generate()
-    answers = [httpx.Response(200, json={"keys": [{"whpk": whpk(key)}]}) for key in (old, new)]
-    answers.insert(1, httpx.Response(503))
+    responses = [httpx.Response(200, json={"keys": [{"whpk": whpk(key)}]}) for key in (old, new)]
+    responses.insert(1, httpx.Response(503))
     now = 0.0
-    with httpx.Client(transport=httpx.MockTransport(lambda _: answers.pop(0))) as cluster:
+    with httpx.Client(transport=httpx.MockTransport(lambda _: responses.pop(0))) as cluster:
         monkeypatch.setattr(httpx, "get", lambda url, **_: cluster.get(url))
         monkeypatch.setattr(time, "monotonic", lambda: now)
         webhooks = Webhooks("https://revolve.example/.well-known/webhook-keys/partner")
-        assert (status(webhooks, old), status(webhooks, new), len(answers)) == (200, 401, 2)
+        assert (status(webhooks, old), status(webhooks, new), len(responses)) == (200, 401, 2)
         now += _webhook_keys.MAX_AGE_SECONDS
-        assert (status(webhooks, old), len(answers)) == (200, 1)
-        now += _webhook_keys.PAUSE_SECONDS
+        assert (status(webhooks, old), len(responses)) == (200, 1)
+        now += _webhook_keys.MIN_REFRESH_SECONDS
         assert (status(webhooks, new), status(webhooks, old)) == (200, 401)
 
 

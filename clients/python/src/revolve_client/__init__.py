@@ -1,4 +1,4 @@
-"""Follow revocations and read credentials of a Revolve cluster, over HTTP alone.
+"""Follow revocations and read credentials of a Revolve cluster, over HTTP.
 
 client = Client()  # REVOLVE_ADDR, REVOLVE_TOKEN_FILE, REVOLVE_CACERT
 for event in client.follow(place=FilePlace("place.json")):

@@ -1,4 +1,4 @@
-"""The client for programs with an event loop. Its methods are those of `Client`."""
+"""The asyncio client. It has the same methods as `Client`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class AsyncClient:
-    """A client of a cluster for asyncio. It takes the same arguments and variables as `Client`."""
+    """An asyncio client for a Revolve cluster. It takes the same arguments and environment variables as `Client`."""
 
     def __init__(  # noqa: PLR0913
         self,
@@ -48,10 +48,10 @@ class AsyncClient:
         self._calls = Calls(Servers(self._options.addresses))
 
     async def follow(self, **options: Unpack[FollowOptions]) -> AsyncIterator[Update]:
-        """Yield the events for this consumer as they come, for ever.
+        """Yield this consumer's updates as they arrive, indefinitely by default.
 
-        An event is acknowledged as enforced when the loop asks for the next one, and then the place is saved. If the
-        loop ends before, by an exception or `break`, the event comes again at the next start.
+        When the loop requests the next update, the previous one is acknowledged as enforced and the position is saved.
+        If the loop exits first, through an exception or `break`, that update is delivered again at the next start.
         """
         feed = self._subscribe(options)
         await self._transport.run(feed.open())
@@ -60,10 +60,10 @@ class AsyncClient:
             await self._transport.run(feed.enforced())
 
     async def handle(self, handler: Callable[[Update], Awaitable[object]], **options: Unpack[FollowOptions]) -> None:
-        """Call `handler` with each event as it comes, for ever.
+        """Call `handler` with each update as it arrives, indefinitely by default.
 
-        An event is acknowledged as enforced when the handler has returned. When it raises, the cluster is told that it
-        failed, with the exception's text, and the handler is called again with the same event after a growing wait.
+        An update is acknowledged as enforced when the handler returns. If the handler raises, the client reports the
+        exception's text to the cluster and retries the same update with exponential backoff.
         """
         feed = self._subscribe(options)
         await self._transport.run(feed.open())
@@ -72,9 +72,9 @@ class AsyncClient:
             try:
                 await handler(update)
             except Exception as error:
-                logger.exception("revision %d could not be handled; trying again", update.revision)
+                logger.exception("failed to handle revision %d; retrying", update.revision)
                 await self._transport.run(feed.failed(error))
-                await asyncio.sleep(backoff.wait())
+                await asyncio.sleep(backoff.next_delay())
             else:
                 backoff.reset()
                 await self._transport.run(feed.enforced())
@@ -101,10 +101,11 @@ class AsyncClient:
         acknowledge: bool = False,
         instance: str | None = None,
     ) -> RevocationSet:
-        """Keep the revocations of this consumer here, so that each request can be checked without a call.
+        """Cache this consumer's revocations in memory, so that requests can be checked without calling the cluster.
 
-        With `acknowledge`, every event counts as enforced as soon as it is known here. Say so only where checking this
-        set is all that the consumer does: after a rotation it also means that nobody uses the old version any more.
+        With `acknowledge`, each event is acknowledged as enforced as soon as it is cached. Enable it only if the
+        consumer does nothing but check this set: acknowledging a rotation also confirms that the consumer no longer
+        uses the old version.
         """
         return RevocationSet(
             self._options, stale_after=stale_after, when_stale=when_stale, acknowledge=acknowledge, instance=instance
@@ -131,9 +132,9 @@ class AsyncClient:
         secrets: Mapping[str, str] | None = None,
         dry_run: bool = False,
     ) -> Sequence[Document]:
-        """Declare resources, all or none, and return what changed.
+        """Apply resources atomically, and return the changes.
 
-        `{"env": "NAME"}` in them stands for `secrets["NAME"]`.
+        `{"env": "NAME"}` in a resource refers to `secrets["NAME"]`.
         """
         return await self._transport.run(self._calls.apply(resources, secrets, dry_run=dry_run))
 
@@ -164,20 +165,20 @@ class AsyncClient:
         ttl: str | None = None,
         identity: str | None = None,
     ) -> AsyncIterator[Lease]:
-        """Have a login made for one task, which ends with the block.
+        """Lease a login for one task, and revoke it when the block exits.
 
-        `role` is one that a lease template offers at `target`. The login works for `ttl`, such as "15m", or as long as
-        the template allows; `call("POST", f"/v1/leases/{lease.id}/renew", {})` lets it last longer.
+        A lease template must offer `role` on `target`. The login expires after `ttl`, such as "15m", or by default
+        after the time that the template allows. To renew it, use `call("POST", f"/v1/leases/{lease.id}/renew", {})`.
         """
-        what = {"target": target, "role": role, "task": task, "step": step, "ttl": ttl, "identity": identity}
-        lease = await self._transport.run(self._calls.lease(what))
+        fields = {"target": target, "role": role, "task": task, "step": step, "ttl": ttl, "identity": identity}
+        lease = await self._transport.run(self._calls.lease(fields))
         try:
             yield lease
         finally:
             try:
-                await self._transport.run(self._calls.end_lease(lease.id))
+                await self._transport.run(self._calls.revoke_lease(lease.id))
             except RevolveError as error:
-                logger.warning("%s could not be ended, and ends by itself: %s", lease.id, error)
+                logger.warning("failed to revoke %s; it stays valid until it expires: %s", lease.id, error)
 
     async def revoke(  # noqa: PLR0913
         self,
@@ -191,12 +192,12 @@ class AsyncClient:
         ack_within: str | None = None,
         idempotency_key: str | None = None,
     ) -> Revocation:
-        """Revoke a credential, one `version` of it, all of an `identity`, or a `grant`.
+        """Revoke a credential, one `version` of it, all credentials of an `identity`, or a `grant`.
 
-        Returns when the cluster has recorded it; `get("revocations", id)` tells how far it is. After the error
-        `outcome_unknown`, the same call with the same `idempotency_key` cannot take effect twice.
+        Returns once the cluster has recorded the revocation; `get("revocations", id)` shows its progress. After an
+        `outcome_unknown` error, it is safe to retry with the same `idempotency_key`.
         """
-        what = {
+        fields = {
             "credential": credential,
             "version": version,
             "identity": identity,
@@ -205,10 +206,10 @@ class AsyncClient:
             "reason": reason,
             "ackWithin": ack_within,
         }
-        return await self._transport.run(self._calls.revoke(what, idempotency_key))
+        return await self._transport.run(self._calls.revoke(fields, idempotency_key))
 
     async def lift(self, revocation: str, *, reason: str) -> Revocation:
-        """Lift a hold, the one revocation that can be lifted."""
+        """Lift a hold. Other revocations are permanent."""
         return await self._transport.run(self._calls.lift(revocation, reason))
 
     async def trigger(self, schedule: str) -> Document:
@@ -224,7 +225,7 @@ class AsyncClient:
         query: Mapping[str, str] | None = None,
         idempotency_key: str | None = None,
     ) -> Document:
-        """Make any other call of the cluster's `/openapi.json`, such as `call("GET", "/v1/status")`."""
+        """Call any other endpoint in the cluster's `/openapi.json`, such as `call("GET", "/v1/status")`."""
         steps = call(self._calls.servers, method, path, query=query, body=body, idempotency_key=idempotency_key)
         return await self._transport.run(steps)
 

@@ -1,4 +1,4 @@
-"""The calls of a client, as steps: their paths, what they send, and what comes back."""
+"""The API calls as steps: their paths, request bodies and response types."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from ._key_ring import KEY_RING_HEADERS, KeyRing, parse_key_ring
 from ._steps import Document, Servers, Steps, call
 
 PAGE_ROWS = 500
-"""Most rows that are asked for at once."""
+"""Maximum number of rows per page."""
 
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, kw_only=True)
 class Secret:
-    """The current value of a credential. Only its version and user are shown when it is printed."""
+    """The current value of a credential. Its `repr` shows only the version and the username."""
 
     version: int
     username: str | None
@@ -29,20 +29,20 @@ class Secret:
     secrets: Mapping[str, str] = field(repr=False)
     """All secrets by name, for credentials that are more than a password."""
     connection: Mapping[str, Any] = field(repr=False)
-    """Where to log in, such as `host`, `port` and `dbname`."""
+    """Connection parameters, such as `host`, `port` and `dbname`."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Lease:
-    """A login that was made for one task. Its password is not shown when it is printed."""
+    """A login issued for one task. Its `repr` omits the password."""
 
     id: str
     username: str
     password: str = field(repr=False)
     expires: str
-    """When it ends unless it is renewed, as an RFC 3339 instant."""
+    """When the lease expires unless it is renewed, as an RFC 3339 timestamp."""
     connection: Mapping[str, Any] = field(repr=False)
-    """Where to log in, such as `host`, `port` and `dbname`."""
+    """Connection parameters, such as `host`, `port` and `dbname`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -51,7 +51,7 @@ class Revocation:
 
     id: str
     revisions: tuple[int, ...]
-    """The events by which consumers learn of it."""
+    """The revisions of the events that notify consumers of the revocation."""
 
 
 class Calls:
@@ -61,22 +61,22 @@ class Calls:
         self.servers = servers
 
     def get(self, collection: str, name: str) -> Steps[Document]:
-        """One document."""
+        """Read one document."""
         return call(self.servers, "GET", f"/v1/{_segment(collection)}/{_segment(name)}")
 
     def page(self, collection: str, after: str | None) -> Steps[tuple[list[Document], str | None]]:
-        """Return some rows of a list, and where the next ones begin."""
+        """Return one page of a collection, and the cursor of the next page."""
         query = {"limit": str(PAGE_ROWS), **({"after": after} if after else {})}
-        answer = yield from call(self.servers, "GET", f"/v1/{_segment(collection)}", query=query)
-        return answer["items"], answer.get("next")
+        response = yield from call(self.servers, "GET", f"/v1/{_segment(collection)}", query=query)
+        return response["items"], response.get("next")
 
     def apply(
         self, resources: Iterable[Mapping[str, Any]], secrets: Mapping[str, str] | None, *, dry_run: bool
     ) -> Steps[list[Document]]:
-        """Declare resources."""
+        """Apply resources."""
         body = {"resources": list(resources), "secrets": dict(secrets or {}), "dryRun": dry_run}
-        answer = yield from call(self.servers, "POST", "/v1/apply", body=body, is_idempotent=True)
-        changes: list[Document] = answer["changes"]
+        response = yield from call(self.servers, "POST", "/v1/apply", body=body, is_idempotent=True)
+        changes: list[Document] = response["changes"]
         return changes
 
     def delete(self, collection: str, name: str) -> Steps[None]:
@@ -85,13 +85,13 @@ class Calls:
 
     def secret(self, credential: str) -> Steps[Secret]:
         """Read the current value."""
-        answer = yield from call(self.servers, "GET", f"/v1/credentials/{_segment(credential)}/secret")
+        response = yield from call(self.servers, "GET", f"/v1/credentials/{_segment(credential)}/secret")
         return Secret(
-            version=answer["version"],
-            username=answer.get("username"),
-            password=answer.get("password"),
-            secrets=answer.get("secrets") or {},
-            connection=answer.get("connection") or {},
+            version=response["version"],
+            username=response.get("username"),
+            password=response.get("password"),
+            secrets=response.get("secrets") or {},
+            connection=response.get("connection") or {},
         )
 
     def key_ring(self, credential: str) -> Steps[KeyRing]:
@@ -105,30 +105,36 @@ class Calls:
         path = f"/v1/credentials/{_segment(credential)}/reencrypted"
         yield from call(self.servers, "POST", path, body={"version": version}, is_idempotent=True)
 
-    def lease(self, what: Mapping[str, object]) -> Steps[Lease]:
-        """Have a login made."""
-        body = {name: value for name, value in what.items() if value is not None}
-        answer = yield from call(self.servers, "POST", "/v1/leases", body=body, idempotency_key=_new_key())
-        return Lease(**{name: answer[name] for name in ("id", "username", "password", "expires", "connection")})
+    def lease(self, fields: Mapping[str, object]) -> Steps[Lease]:
+        """Issue a lease."""
+        body = {name: value for name, value in fields.items() if value is not None}
+        response = yield from call(
+            self.servers, "POST", "/v1/leases", body=body, idempotency_key=_new_idempotency_key()
+        )
+        return Lease(**{name: response[name] for name in ("id", "username", "password", "expires", "connection")})
 
-    def end_lease(self, lease: str) -> Steps[None]:
-        """End a login before its time."""
+    def revoke_lease(self, lease: str) -> Steps[None]:
+        """Revoke a lease before it expires."""
         body = {"id": lease, "reason": "the task has ended"}
         yield from call(self.servers, "POST", "/v1/leases/end", body=body, is_idempotent=True)
 
-    def revoke(self, what: Mapping[str, object], idempotency_key: str | None) -> Steps[Revocation]:
-        """Revoke something."""
-        body = {name: value for name, value in what.items() if value is not None}
-        answer = yield from call(
-            self.servers, "POST", "/v1/revocations", body=body, idempotency_key=idempotency_key or _new_key()
+    def revoke(self, fields: Mapping[str, object], idempotency_key: str | None) -> Steps[Revocation]:
+        """Create a revocation."""
+        body = {name: value for name, value in fields.items() if value is not None}
+        response = yield from call(
+            self.servers,
+            "POST",
+            "/v1/revocations",
+            body=body,
+            idempotency_key=idempotency_key or _new_idempotency_key(),
         )
-        return _revocation(answer)
+        return _parse_revocation(response)
 
     def lift(self, revocation: str, reason: str) -> Steps[Revocation]:
         """Lift a hold."""
         path = f"/v1/revocations/{_segment(revocation)}/lift"
-        answer = yield from call(self.servers, "POST", path, body={"reason": reason})
-        return _revocation(answer)
+        response = yield from call(self.servers, "POST", path, body={"reason": reason})
+        return _parse_revocation(response)
 
     def leave(self, instance: str) -> Steps[None]:
         """Report a clean shutdown."""
@@ -141,20 +147,22 @@ class Calls:
 
     def trigger(self, schedule: str) -> Steps[Document]:
         """Start a rotation."""
-        return call(self.servers, "POST", f"/v1/schedules/{_segment(schedule)}/trigger", idempotency_key=_new_key())
+        return call(
+            self.servers, "POST", f"/v1/schedules/{_segment(schedule)}/trigger", idempotency_key=_new_idempotency_key()
+        )
 
 
-def _new_key() -> str:
-    """Return a key under which a call takes effect once, however often it is repeated."""
+def _new_idempotency_key() -> str:
+    """Return a new idempotency key, which makes a call safe to retry."""
     return str(uuid.uuid4())
 
 
-def _revocation(answer: Document) -> Revocation:
-    return Revocation(id=answer["id"], revisions=tuple(answer["revisions"]))
+def _parse_revocation(response: Document) -> Revocation:
+    return Revocation(id=response["id"], revisions=tuple(response["revisions"]))
 
 
 def _segment(name: str) -> str:
-    """Return a name as a part of a path. An empty one or dots would name something else."""
+    """Escape a name as a path segment. An empty name, `.` or `..` would address a different resource."""
     if not name.strip("."):
         raise RevolveError(f"`{name}` is not a name", code="invalid_name", remedy="name one resource")
     return quote(name, safe="")

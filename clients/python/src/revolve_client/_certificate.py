@@ -21,7 +21,7 @@ logger = logging.getLogger("revolve_client")
 
 RETRY_SECONDS = 30.0
 REFUSED_SECONDS = 3600.0
-"""The cluster refuses to renew a certificate of another CA, and older nodes do not know this form of the call."""
+"""Retry delay after a refusal: the certificate is from another CA, or the node is too old for this request."""
 _BLOCK = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
 
@@ -31,7 +31,7 @@ class ClientCertificate:
     def __init__(self, file: Path, key_file: Path | None) -> None:
         self._file, self._key_file = file, key_file or file
         self._renewals: dict[bytes, bytes] = {}
-        """The last renewal, by the contents of the file that it stands in for."""
+        """The latest renewed certificate, keyed by the file contents that it supersedes."""
         self._contexts: WeakSet[ssl.SSLContext] = WeakSet()
         self._next_check = 0.0
         self._lock = threading.Lock()
@@ -48,22 +48,22 @@ class ClientCertificate:
 
     def renew_if_due(self, server: str) -> Steps[None]:
         """Let the cluster decide whether the certificate needs a renewal."""
-        # The monotonic clock stands still while the host is suspended.
+        # The monotonic clock does not advance while the host is suspended.
         if time.time() < self._next_check:
             return
         self._next_check = time.time() + RETRY_SECONDS
         # The next request then opens a connection with the new certificate.
         headers = {"connection": "close"}
         request = Request(server=server, method="POST", path="/v1/certificates/renew", headers=headers, body={})
-        answer = yield from send(request)
-        if isinstance(answer, RevolveError):
-            logger.debug("failed to renew the client certificate: %s", answer)
-            if answer.status is not None and not answer.retryable:
+        response = yield from send(request)
+        if isinstance(response, RevolveError):
+            logger.debug("failed to renew the client certificate: %s", response)
+            if response.status is not None and not response.retryable:
                 self._next_check = time.time() + REFUSED_SECONDS
             return
-        self._next_check = time.time() + answer.get("checkAfterSeconds", REFUSED_SECONDS)
-        if answer.get("certificate"):
-            yield BlockingCall(partial(self._store, answer["certificate"].strip().encode()))
+        self._next_check = time.time() + response.get("checkAfterSeconds", REFUSED_SECONDS)
+        if response.get("certificate"):
+            yield BlockingCall(partial(self._store, response["certificate"].strip().encode()))
 
     def _store(self, renewed: bytes) -> None:
         try:

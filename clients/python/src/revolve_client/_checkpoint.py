@@ -1,4 +1,4 @@
-"""Checkpoints: the cluster's signed word on how far the feed is."""
+"""Checkpoints: statements of the feed's latest revision, signed by the cluster."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ TYPE = "revolve-checkpoint+jwt"
 
 @dataclass(frozen=True)
 class Checkpoint:
-    """What a checkpoint says."""
+    """The verified claims of a checkpoint."""
 
     revision: int
-    """The feed is complete up to here."""
+    """The feed is complete up to this revision."""
     hash: str
-    """The end of the chain that all nodes keep."""
+    """The head of the hash chain that all nodes maintain."""
     issued_at: datetime
 
 
 class Checkpoints:
-    """Verifies checkpoints one after the other.
+    """Verifies a sequence of checkpoints.
 
-    It refuses a revision that goes back, and a checkpoint older than `max_age` seconds. `keys` is a copy of the
-    cluster's `/.well-known/jwks.json`, obtained over a way that you trust. Without it, a subscription fetches the keys
-    from the cluster. Needs the extra `revolve-client[checkpoints]`.
+    It rejects a checkpoint whose revision is lower than the previous one, or that is older than `max_age` seconds.
+    `keys` is the cluster's `/.well-known/jwks.json`, obtained through a trusted channel. Without it, a subscription
+    fetches the keys from the cluster. Requires the extra `revolve-client[checkpoints]`.
     """
 
     def __init__(self, keys: Mapping[str, Any] | None = None, *, max_age: float = 300.0) -> None:
@@ -47,16 +47,16 @@ class Checkpoints:
             self._read_keys(keys)
 
     def knows_key(self, token: str) -> bool:
-        """Whether there is nothing to fetch before `verify`."""
+        """Whether `verify` can check `token` without fetching the keys first."""
         return self._is_pinned or _header(token).get("kid") in self._keys
 
     def learn_keys(self, keys: Mapping[str, Any]) -> None:
-        """Replace the keys by those of a `jwks.json`, unless some were given at the start."""
+        """Replace the keys with those of a `jwks.json`, unless keys were pinned in the constructor."""
         if not self._is_pinned:
             self._read_keys(keys)
 
     def verify(self, token: str) -> Checkpoint:
-        """Return what a checkpoint says, or raise `RevolveError` with the code `checkpoint_refused`."""
+        """Return the claims of a checkpoint, or raise `RevolveError` with the code `checkpoint_refused`."""
         header = _header(token)
         key = self._keys.get(header.get("kid", ""))
         if header.get("typ") != TYPE or header.get("alg") != "EdDSA" or key is None:
@@ -67,11 +67,11 @@ class Checkpoints:
         claims = _decode_json(signed.partition(".")[2])
         issued_at = datetime.fromtimestamp(claims["iat"], timezone.utc)
         checkpoint = Checkpoint(claims["revision"], claims["hash"], issued_at)
-        # One from the future would stay young for too long.
+        # A checkpoint dated in the future would be accepted for longer than `max_age`.
         if abs(time.time() - claims["iat"]) > self._max_age:
             raise _refused(f"it was signed at {issued_at.isoformat()}")
         if self.latest is not None and checkpoint.revision < self.latest.revision:
-            raise _refused(f"it goes back from revision {self.latest.revision} to {checkpoint.revision}")
+            raise _refused(f"its revision decreased from {self.latest.revision} to {checkpoint.revision}")
         self.latest = checkpoint
         return checkpoint
 
@@ -107,5 +107,5 @@ def _decode(part: str) -> bytes:
     return base64.urlsafe_b64decode(part + "=" * (-len(part) % 4))
 
 
-def _refused(why: str) -> RevolveError:
-    return RevolveError(f"the checkpoint is refused: {why}", code="checkpoint_refused")
+def _refused(reason: str) -> RevolveError:
+    return RevolveError(f"the checkpoint is refused: {reason}", code="checkpoint_refused")

@@ -1,16 +1,16 @@
-"""The one exception of this package."""
+"""The package's only exception type."""
 
 from __future__ import annotations
 
-REASON_BYTES = 1024
-"""Longest reason of a failure that the cluster takes."""
+MAX_REASON_BYTES = 1024
+"""Maximum length of a failure reason that the cluster accepts."""
 
 
 class RevolveError(Exception):
-    """Why something did not work.
+    """An error from the cluster or from this client.
 
-    `code` is stable and meant for programs: that of the cluster, such as `unknown_credential`, or one of this package,
-    such as `unreachable`. `remedy` says what to do next. `retryable` says whether the same call may succeed later and
+    `code` is stable and machine-readable. It comes from the cluster, such as `unknown_credential`, or from this
+    package, such as `unreachable`. `remedy` suggests a fix. `retryable` is true if the same call may succeed later and
     cannot take effect twice. `retry_after` is the server's `Retry-After` in seconds, or 0.
     """
 
@@ -40,5 +40,5 @@ class RevolveError(Exception):
 
 
 def describe(error: Exception) -> str:
-    """Return the reason of a failure, as long as the cluster takes it."""
-    return f"{type(error).__name__}: {error}".encode()[:REASON_BYTES].decode(errors="ignore")
+    """Format an exception as a failure reason, truncated to the length that the cluster accepts."""
+    return f"{type(error).__name__}: {error}".encode()[:MAX_REASON_BYTES].decode(errors="ignore")

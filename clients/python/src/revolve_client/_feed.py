@@ -1,4 +1,9 @@
-"""A subscription of the feed: it goes on where it stopped, at whichever server answers, and skips nothing."""
+"""A subscription to the feed, which resumes from its saved position on any reachable server.
+
+Updates are delivered in order, and none is skipped. A gap is retried on the next server, and is an error if it
+persists. If the events are no longer retained, or the consumer's subscription has changed, a snapshot replaces them. An
+update is acknowledged only after it is enforced, and pending acknowledgements are saved with the position.
+"""
 
 from __future__ import annotations
 
@@ -15,49 +20,49 @@ from ._error import RevolveError, describe
 from ._key_ring import KEY_RING_HEADERS
 from ._place import Place
 from ._steps import REQUEST_TIMEOUT, TLS, Backoff, BlockingCall, Document, Request, Servers, Steps, send
-from ._update import Event, Snapshot, Update, parse_instant
+from ._update import Event, Snapshot, Update, parse_timestamp
 
 logger = logging.getLogger("revolve_client")
 
 POLL_SECONDS = 10
-"""How long a server waits for an event before it says that there is none, at most."""
+"""Maximum time for which a long poll waits for an event."""
 PAGE_EVENTS = 500
-"""Most events in one answer."""
+"""Maximum number of events per response."""
 HANDLER_BACKOFF = (1.0, 60.0)
-"""Shortest and longest wait before a handler that has failed is called again, in seconds."""
+"""Minimum and maximum delay before a failed handler is retried, in seconds."""
 ACKNOWLEDGE_SECONDS = 1.0
-"""Longest time for which acknowledgements are collected while there are events in hand."""
-REPEATED_INSTANTS = 3
-"""Answers in a row with the same instant, after which the server counts as cut off from the others."""
-SILENCE_SECONDS = 30.0
-"""Time without a good answer after which the log has a warning."""
+"""Maximum time for which acknowledgements are batched while updates are pending."""
+MAX_STALE_RESPONSES = 3
+"""Number of consecutive responses without a newer timestamp, after which the server is considered partitioned."""
+WARN_AFTER_SECONDS = 30.0
+"""Time without a successful response, after which a warning is logged."""
 CAUGHT_UP_PATIENCE = 60.0
 """Default of `patience` with `until_caught_up`."""
 
 
 class FollowOptions(TypedDict, total=False):
-    """How to follow the feed. Everything may be left out."""
+    """Options for following the feed. All are optional."""
 
     place: Place | None
-    """Where to go on, such as `FilePlace("place.json")`. Without one, it begins with the first event that is kept."""
+    """Stores the position, such as `FilePlace("place.json")`. Without it, starts at the oldest retained event."""
     instance: str | None
     """The name of this instance, when the consumer has several. Call `leave` with it on a clean shutdown."""
     max_events: int | None
-    """End after so many."""
+    """Stop after this many updates."""
     until_caught_up: bool
-    """End when everything so far is handled."""
+    """Stop once all existing events are handled."""
     patience: float | None
-    """Seconds without any server before giving up; for ever if `None`."""
+    """Seconds to keep retrying while no server is reachable. `None` retries forever."""
     observe: str | None
-    """Another consumer, or `*` for all events, with a token that may read them. Nothing is acknowledged then."""
+    """Read another consumer's events, or all with `*`, without acknowledging them. The token must permit this."""
     checkpoints: Checkpoints | None
-    """Use only answers whose checkpoint is good."""
+    """Accept only responses with a valid checkpoint."""
     key_rings: bool
     """Confirms that the application reloads its key rings for every update. A consumer of a key ring must set it."""
 
 
 class Feed:
-    """The state of a subscription. `next` returns an update, which stays the next one until `enforced` is called."""
+    """The state of a subscription. `next` returns the same update until `enforced` is called."""
 
     def __init__(  # noqa: PLR0913
         self,
@@ -71,20 +76,22 @@ class Feed:
     ) -> None:
         self.position = 0
         """The revision up to which everything is handled."""
-        self.heard_at: float | None = None
-        """When the cluster last said something new, by the monotonic clock."""
+        self.refreshed_at: float | None = None
+        """When the last response with a newer timestamp arrived, on the monotonic clock."""
         self._servers = servers
         self._poll_seconds = poll_seconds
         self._place = options.get("place")
         self._instance = options.get("instance")
-        self._events_left = options.get("max_events")
+        self._remaining_events = options.get("max_events")
         self._until_caught_up = options.get("until_caught_up", False)
         self._patience = options.get("patience", CAUGHT_UP_PATIENCE if self._until_caught_up else None)
         observed = options.get("observe")
         self._acknowledges = acknowledges and observed is None
-        self._whose = {} if observed is None else {"all": "true"} if observed == "*" else {"consumer": observed}
-        # Rotations wait for an instance that polls under its name, so a run that ends by itself does not.
-        keeps_running = self._acknowledges and not self._until_caught_up and self._events_left is None
+        self._consumer_query = (
+            {} if observed is None else {"all": "true"} if observed == "*" else {"consumer": observed}
+        )
+        # Rotations wait for every instance that polls with its name, so a finite run omits the name.
+        keeps_running = self._acknowledges and not self._until_caught_up and self._remaining_events is None
         name = self._instance or ""
         is_named = keeps_running and name != "" and name.isascii()
         self._headers = {"revolve-instance": name} if is_named else {}
@@ -92,7 +99,7 @@ class Feed:
         if options.get("key_rings"):
             self._headers |= KEY_RING_HEADERS
         self._checkpoints = options.get("checkpoints")
-        self._waiting: deque[Update] = deque()
+        self._pending: deque[Update] = deque()
         self._fetched = 0
         self._unacknowledged: tuple[int, int] | None = None
         self._acknowledged_at = time.monotonic()
@@ -101,17 +108,17 @@ class Feed:
         self._saved: str | None = None
         self._caught_up = False
         self._gap_at: int | None = None
-        self._instant: datetime | None = None
-        self._repeated_instants = 0
+        self._server_time: datetime | None = None
+        self._stale_responses = 0
         self._backoff = Backoff()
-        self._hurried = Backoff()
+        self._early_return_backoff = Backoff()
         self._delay = 0.0
-        self._reached_at = time.monotonic()
+        self._last_success_at = time.monotonic()
         self._tls_failures = 0
-        self._has_complained = False
+        self._has_warned = False
 
     def open(self) -> Steps[None]:
-        """Go on at the saved place."""
+        """Resume from the saved position."""
         if self._place is None:
             return
         self._saved = yield BlockingCall(self._place.load)
@@ -123,14 +130,14 @@ class Feed:
             self._subscription = place.get("subscription")
             self._unacknowledged = place.get("unacknowledged")
         except (ValueError, KeyError, TypeError, AttributeError) as error:
-            message = "the saved place cannot be read"
-            raise RevolveError(message, code="invalid_place", remedy="remove it to begin anew") from error
+            message = "failed to parse the saved position"
+            raise RevolveError(message, code="invalid_place", remedy="remove it to start again") from error
 
     def next(self) -> Steps[Update | None]:
-        """Wait for the next update; `None` at the end."""
-        while not self._is_at_end():
-            if self._waiting:
-                return self._waiting[0]
+        """Wait for the next update. Returns `None` when the subscription is finished."""
+        while not self._is_finished():
+            if self._pending:
+                return self._pending[0]
             yield from self.acknowledge()
             yield from self.poll()
         while self._unacknowledged is not None:
@@ -138,25 +145,25 @@ class Feed:
         yield from self._save()
         return None
 
-    def in_hand(self) -> tuple[Update, ...]:
-        """Return the updates that came and are not enforced yet."""
-        return tuple(self._waiting)
+    def pending_updates(self) -> tuple[Update, ...]:
+        """Return the updates that are received but not yet enforced."""
+        return tuple(self._pending)
 
     def take_updates(self) -> deque[Update]:
-        """Remove the updates in hand, for a caller that sends their receipts itself."""
-        updates, self._waiting = self._waiting, deque()
+        """Remove and return the pending updates, for a caller that sends their receipts itself."""
+        updates, self._pending = self._pending, deque()
         return updates
 
     def enforced(self) -> Steps[None]:
-        """Save the place behind the update that `next` returned.
+        """Mark the update that `next` returned as enforced, and save the position after it.
 
-        It is acknowledged before the next request for more, or after a second: together with others, because each
-        acknowledgement is written by a majority of the nodes.
+        The acknowledgement is sent before the next poll, or after a second. Acknowledgements are batched because each
+        one requires a write on a majority of the nodes.
         """
-        update = self._waiting.popleft()
-        self.position = update.revision if self._waiting else self._fetched
-        if self._events_left is not None:
-            self._events_left -= 1
+        update = self._pending.popleft()
+        self.position = update.revision if self._pending else self._fetched
+        if self._remaining_events is not None:
+            self._remaining_events -= 1
         if self._acknowledges and update.revision > 0:
             first, _ = self._unacknowledged or (update.revision, update.revision)
             self._unacknowledged = (1 if isinstance(update, Snapshot) else first, update.revision)
@@ -165,107 +172,107 @@ class Feed:
             yield from self.acknowledge()
 
     def acknowledge(self) -> Steps[None]:
-        """Try once to tell the cluster what is enforced, if there is anything to tell."""
+        """Try once to send the pending acknowledgements, if there are any."""
         if self._unacknowledged is not None and (yield from self.send_receipt([self._unacknowledged])):
             self._unacknowledged = None
             self._acknowledged_at = time.monotonic()
             self._backoff.reset()
 
     def failed(self, error: Exception) -> Steps[None]:
-        """Try once to tell the cluster why the update that `next` returned could not be handled."""
-        revision = self._waiting[0].revision
+        """Try once to report why the update that `next` returned could not be handled."""
+        revision = self._pending[0].revision
         if self._acknowledges and revision > 0:
             yield from self.send_receipt([(revision, revision)], error)
 
     def poll(self, *, wait: bool = True) -> Steps[None]:
-        """Ask once for what comes next."""
+        """Send one request for the next updates."""
         if self._needs_snapshot:
             yield from self._fetch_snapshot()
             return
-        # The first answer says at once how far the cluster is.
-        is_urgent = not wait or self._until_caught_up or self.heard_at is None or self._unacknowledged is not None
-        seconds = 0 if is_urgent else self._poll_seconds
+        # The first poll does not wait, so that the cluster's current revision is known immediately.
+        skips_wait = not wait or self._until_caught_up or self.refreshed_at is None or self._unacknowledged is not None
+        seconds = 0 if skips_wait else self._poll_seconds
         query = {"after": str(self._fetched), "wait": f"{seconds}s", "limit": str(PAGE_EVENTS)}
-        asked_at = time.monotonic()
-        answer = yield from send(self._request("GET", "/v1/feed", query, timeout=seconds + REQUEST_TIMEOUT))
-        if not isinstance(answer, RevolveError):
-            answer = yield from self._verified(answer)
-        if isinstance(answer, RevolveError) and answer.code != "history_gone":
-            self._retry_or_raise(answer)
+        requested_at = time.monotonic()
+        response = yield from send(self._request("GET", "/v1/feed", query, timeout=seconds + REQUEST_TIMEOUT))
+        if not isinstance(response, RevolveError):
+            response = yield from self._verify_checkpoint(response)
+        if isinstance(response, RevolveError) and response.code != "history_gone":
+            self._retry_or_raise(response)
             return
-        self._note_success()
-        if isinstance(answer, RevolveError) or self._has_new_subscription(answer):
+        self._record_success()
+        if isinstance(response, RevolveError) or self._has_new_subscription(response):
             self._needs_snapshot = True
             return
-        self._take(answer)
-        if self._waiting or time.monotonic() - asked_at >= seconds / 2:
-            self._hurried.reset()
+        self._enqueue_events(response)
+        if self._pending or time.monotonic() - requested_at >= seconds / 2:
+            self._early_return_backoff.reset()
         else:
-            # The server did not wait, so that this side must.
-            self._delay = self._hurried.wait()
-        if not self._waiting:
+            # The server returned early without events, so back off to avoid a busy loop.
+            self._delay = self._early_return_backoff.next_delay()
+        if not self._pending:
             self.position = self._fetched
             yield from self._save()
 
     def _fetch_snapshot(self) -> Steps[None]:
-        answer = yield from send(self._request("GET", "/v1/feed/snapshot"))
-        if isinstance(answer, RevolveError):
-            self._retry_or_raise(answer)
+        response = yield from send(self._request("GET", "/v1/feed/snapshot"))
+        if isinstance(response, RevolveError):
+            self._retry_or_raise(response)
             return
-        self._note_success()
-        snapshot = Snapshot.from_json(answer)
+        self._record_success()
+        snapshot = Snapshot.from_json(response)
         if snapshot.revision < self._fetched:
-            self._move_on("the server is behind")
+            self._fail_over("the server is behind")
             return
         self._needs_snapshot = False
         self._fetched = snapshot.revision
-        self._subscription = answer.get("subscription")
-        self._waiting.append(snapshot)
+        self._subscription = response.get("subscription")
+        self._pending.append(snapshot)
 
-    def _take(self, answer: Document) -> None:
-        for document in answer["events"]:
+    def _enqueue_events(self, response: Document) -> None:
+        for document in response["events"]:
             event = Event.from_json(document)
             if event.revision <= self._fetched:
                 continue
             if event.previous_revision > self._fetched:
-                self._note_gap(event)
+                self._handle_gap(event)
                 return
             self._fetched = event.revision
-            self._waiting.append(event)
+            self._pending.append(event)
         self._gap_at = None
-        self._caught_up = not answer["events"]
-        self._subscription = answer.get("subscription")
-        self._note_instant(parse_instant(answer["at"]), answer["upTo"])
-        self._fetched = max(self._fetched, answer["upTo"])
+        self._caught_up = not response["events"]
+        self._subscription = response.get("subscription")
+        self._check_freshness(parse_timestamp(response["at"]), response["upTo"])
+        self._fetched = max(self._fetched, response["upTo"])
 
-    def _has_new_subscription(self, answer: Document) -> bool:
-        """Whether the consumer is told of other credentials than before, of which the events do not say everything."""
-        return self._subscription is not None and answer.get("subscription") not in {None, self._subscription}
+    def _has_new_subscription(self, response: Document) -> bool:
+        """Whether the consumer's set of credentials has changed. Events alone do not give the state of the new set."""
+        return self._subscription is not None and response.get("subscription") not in {None, self._subscription}
 
-    def _note_instant(self, instant: datetime, revision: int) -> None:
-        if revision >= self._fetched and (self._instant is None or instant > self._instant):
-            self._instant, self.heard_at, self._repeated_instants = instant, time.monotonic(), 0
+    def _check_freshness(self, server_time: datetime, revision: int) -> None:
+        if revision >= self._fetched and (self._server_time is None or server_time > self._server_time):
+            self._server_time, self.refreshed_at, self._stale_responses = server_time, time.monotonic(), 0
             return
-        self._repeated_instants += 1
-        if self._repeated_instants >= REPEATED_INSTANTS:
-            self._repeated_instants = 0
-            self._move_on("the server is cut off from the others")
+        self._stale_responses += 1
+        if self._stale_responses >= MAX_STALE_RESPONSES:
+            self._stale_responses = 0
+            self._fail_over("the server is partitioned from the cluster")
 
-    def _note_gap(self, event: Event) -> None:
+    def _handle_gap(self, event: Event) -> None:
         if self._gap_at == event.revision:
             message = (
                 f"the feed has a gap: event {event.revision} follows {event.previous_revision}, "
-                f"but only {self._fetched} is held"
+                f"but the last revision received is {self._fetched}"
             )
-            raise RevolveError(message, code="gap", remedy="remove the saved place to begin anew")
+            raise RevolveError(message, code="gap", remedy="remove the saved position to start again")
         self._gap_at = event.revision
-        self._move_on("an event is missing")
+        self._fail_over("an event is missing")
 
-    def _verified(self, answer: Document) -> Steps[Document | RevolveError]:
-        """Return the answer, or what is wrong with its checkpoint."""
+    def _verify_checkpoint(self, response: Document) -> Steps[Document | RevolveError]:
+        """Return the response, or an error if its checkpoint is invalid."""
         if self._checkpoints is None:
-            return answer
-        checkpoint = answer.get("checkpoint") or ""
+            return response
+        checkpoint = response.get("checkpoint") or ""
         if not self._checkpoints.knows_key(checkpoint):
             keys = yield from send(self._request("GET", "/.well-known/jwks.json"))
             if isinstance(keys, RevolveError):
@@ -275,28 +282,28 @@ class Feed:
             self._checkpoints.verify(checkpoint)
         except RevolveError as error:
             return error
-        return answer
+        return response
 
     def send_receipt(
         self, ranges: list[tuple[int, int]], error: Exception | None = None, *, basis: str | None = None
     ) -> Steps[bool]:
-        """Report ranges of events as enforced on `basis`, or as failed with `error`. Returns whether that is done."""
+        """Report ranges of events as enforced on `basis`, or as failed with `error`. Returns `False` to retry."""
         body: Document = {"stage": "enforced"} if error is None else {"stage": "failed", "detail": describe(error)}
         if basis is not None:
             body["detail"] = basis
         body["ranges"] = [{"first": first, "last": last} for first, last in ranges]
         if self._instance is not None:
             body["instance"] = self._instance
-        answer = yield from send(self._request("POST", "/v1/feed/acknowledgements", body=body))
+        response = yield from send(self._request("POST", "/v1/feed/acknowledgements", body=body))
         # The subscription may have changed since the event was sent.
-        if isinstance(answer, RevolveError) and answer.code != "not_subscribed":
-            self._retry_or_raise(answer)
+        if isinstance(response, RevolveError) and response.code != "not_subscribed":
+            self._retry_or_raise(response)
             return False
         return True
 
-    def _is_at_end(self) -> bool:
-        is_caught_up = self._until_caught_up and self._caught_up and not self._waiting
-        return self._events_left == 0 or is_caught_up
+    def _is_finished(self) -> bool:
+        is_caught_up = self._until_caught_up and self._caught_up and not self._pending
+        return self._remaining_events == 0 or is_caught_up
 
     def _save(self) -> Steps[None]:
         place = {
@@ -323,40 +330,40 @@ class Feed:
             server=self._servers.current,
             method=method,
             path=path,
-            query={**(query or {}), **self._whose},
+            query={**(query or {}), **self._consumer_query},
             headers=self._headers,
             body=body,
             timeout=timeout,
             delay=delay,
         )
 
-    def _note_success(self) -> None:
-        self._reached_at = time.monotonic()
+    def _record_success(self) -> None:
+        self._last_success_at = time.monotonic()
         self._tls_failures = 0
-        self._has_complained = False
-        # While acknowledgements are refused, only they say when the cluster has recovered.
+        self._has_warned = False
+        # While acknowledgements are failing, a successful poll does not show that the cluster has recovered.
         if self._unacknowledged is None:
             self._backoff.reset()
 
     def _retry_or_raise(self, error: RevolveError) -> None:
-        """Raise what another attempt does not solve."""
+        """Schedule a retry on the next server, or raise `error` if it is permanent or `patience` has run out."""
         is_tls = error.code == TLS
         self._tls_failures = self._tls_failures + 1 if is_tls else 0
         # The files may hold new certificates, which are read again after a failure.
         is_transient = self._tls_failures <= len(self._servers) if is_tls else _is_transient(error)
-        is_patient = self._patience is None or time.monotonic() - self._reached_at < self._patience
-        if not (is_transient and is_patient):
+        has_time_left = self._patience is None or time.monotonic() - self._last_success_at < self._patience
+        if not (is_transient and has_time_left):
             raise error
-        self._move_on(str(error))
+        self._fail_over(str(error))
         self._delay = max(self._delay, error.retry_after)
 
-    def _move_on(self, why: str) -> None:
-        is_silent = time.monotonic() - self._reached_at > SILENCE_SECONDS
-        level = logging.WARNING if is_silent and not self._has_complained else logging.DEBUG
-        self._has_complained |= is_silent
-        logger.log(level, "the feed is lost after revision %d: %s; trying again", self._fetched, why)
-        self._servers.move_on()
-        self._delay = self._backoff.wait()
+    def _fail_over(self, reason: str) -> None:
+        is_long_outage = time.monotonic() - self._last_success_at > WARN_AFTER_SECONDS
+        level = logging.WARNING if is_long_outage and not self._has_warned else logging.DEBUG
+        self._has_warned |= is_long_outage
+        logger.log(level, "failed to follow the feed after revision %d: %s; retrying", self._fetched, reason)
+        self._servers.advance()
+        self._delay = self._backoff.next_delay()
 
 
 def _is_transient(error: RevolveError) -> bool:

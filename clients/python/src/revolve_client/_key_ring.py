@@ -10,12 +10,12 @@ from ._error import RevolveError
 from ._steps import Document
 
 KEY_RING_HEADERS = {"revolve-key-rings": "1"}
-"""Tells the cluster that the application loads a key ring before it acknowledges an event."""
+"""Declares that the application loads a key ring before it acknowledges an event."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class KeyRing:
-    """The keys that verifiers accept, and the one that signers use. No key is shown when it is printed."""
+    """The keys that verifiers accept, and the one that signers use. Its `repr` omits all keys."""
 
     version: int | None
     """The version of the current key; `None` before the first rotation, and just after a revocation."""
@@ -27,13 +27,13 @@ class KeyRing:
     keys: tuple[str, ...] = field(repr=False)
     """The shared secrets to accept, with the current one first."""
     jwks: dict[str, Any] = field(repr=False)
-    """The keys to accept, as a JSON Web Key Set. That of shared secrets is itself secret."""
+    """The keys to accept, as a JSON Web Key Set. For shared secrets, the set is itself secret."""
     pem: str = field(repr=False)
     """The public keys to accept, or the certificates of a trust bundle."""
 
 
 def parse_key_ring(credential: str, response: Document) -> KeyRing:
-    """Convert the value of a credential."""
+    """Parse the value of a credential as a key ring."""
     if "ring" not in response["connection"]:
         raise RevolveError(f"`{credential}` is not a key ring", code="not_a_key_ring", remedy="read it with `secret`")
     fields = {**response["connection"], **response.get("secrets", {})}

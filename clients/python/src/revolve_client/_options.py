@@ -1,4 +1,4 @@
-"""Where the cluster is and how to reach it: arguments, or else the variables that the command line reads too."""
+"""Connection options, from arguments or from the environment variables that the CLI also reads."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ DEFAULT_ADDRESS = "http://127.0.0.1:7800"
 
 @dataclass(frozen=True, kw_only=True)
 class Options:
-    """Checked options of a client."""
+    """Validated client options."""
 
     addresses: tuple[str, ...]
     token: str | None = field(repr=False)
@@ -42,18 +42,18 @@ class Options:
         client_cert: StrPath | None,
         client_key: StrPath | None,
     ) -> Options:
-        """Fill in what is not given from the environment."""
+        """Validate the options, reading omitted ones from the environment."""
         if token is None and token_file is None:
-            token, token_file = _variable("REVOLVE_TOKEN"), _variable("REVOLVE_TOKEN_FILE")
-        addr = addr or _variable("REVOLVE_ADDR") or DEFAULT_ADDRESS
+            token, token_file = _getenv("REVOLVE_TOKEN"), _getenv("REVOLVE_TOKEN_FILE")
+        addr = addr or _getenv("REVOLVE_ADDR") or DEFAULT_ADDRESS
         addresses = addr.split(",") if isinstance(addr, str) else addr
-        cert_file = _path(client_cert or _variable("REVOLVE_CLIENT_CERT"))
-        key_file = _path(client_key or _variable("REVOLVE_CLIENT_KEY"))
+        cert_file = _path(client_cert or _getenv("REVOLVE_CLIENT_CERT"))
+        key_file = _path(client_key or _getenv("REVOLVE_CLIENT_KEY"))
         options = cls(
-            addresses=tuple(_checked_address(address.strip()) for address in addresses),
+            addresses=tuple(_validate_address(address.strip()) for address in addresses),
             token=token,
             token_file=_path(token_file),
-            cacert=_path(cacert or _variable("REVOLVE_CACERT")),
+            cacert=_path(cacert or _getenv("REVOLVE_CACERT")),
             client_cert=cert_file,
             client_key=key_file,
             certificate=None if cert_file is None else ClientCertificate(cert_file, key_file),
@@ -62,37 +62,37 @@ class Options:
         return options
 
     def authorization(self) -> dict[str, str]:
-        """Return the header with the token. Its file is read each time, because the token is replaced there."""
+        """Return the authorization header. The token file is read on every call, so that it can be replaced."""
         token = self.token
         if token is None and self.token_file is not None:
             token = _read_secret(self.token_file)
         if token is None:
             return {}
         if not (token.isascii() and token.isprintable() and token.strip()):
-            raise _invalid("the token holds characters that cannot be sent in a header", "copy it again")
+            raise _invalid("the token contains characters that cannot be sent in a header", "copy it again")
         return {"authorization": f"Bearer {token.strip()}"}
 
     def tls(self) -> ssl.SSLContext:
-        """Return a TLS configuration that trusts the given authority alone, or else those of the system."""
+        """Return a TLS context that trusts only the configured CA, or the system's CAs if there is none."""
         try:
             context = ssl.create_default_context(cafile=self.cacert)
         except OSError as error:
-            raise _invalid(f"the CA certificate cannot be used: {error}", f"look at `{self.cacert}`") from error
+            raise _invalid(f"failed to load the CA certificate: {error}", f"check `{self.cacert}`") from error
         self.load_client_certificate(context)
         return context
 
     def load_client_certificate(self, context: ssl.SSLContext) -> None:
-        """Use the client certificate that is in its file now, for new connections."""
+        """Reload the client certificate from its file, for new connections."""
         if self.certificate is None:
             return
         try:
             self.certificate.load_into(context)
         except OSError as error:
-            files = f"look at `{self.client_cert}` and `{self.client_key}`"
-            raise _invalid(f"the client certificate or its key cannot be used: {error}", files) from error
+            remedy = f"check `{self.client_cert}` and `{self.client_key}`"
+            raise _invalid(f"failed to load the client certificate or its key: {error}", remedy) from error
 
 
-def _checked_address(address: str) -> str:
+def _validate_address(address: str) -> str:
     try:
         url = urlsplit(address)
         host, _ = url.hostname, url.port
@@ -100,16 +100,16 @@ def _checked_address(address: str) -> str:
         host = None
     extras = host and (url.username or url.password or url.path.strip("/") or url.query or url.fragment)
     if not host or extras or url.scheme not in {"http", "https"}:
-        # The address may hold a password, so it is not repeated.
-        raise _invalid("an address is not of the form `https://node-1:7800`", "see REVOLVE_ADDR")
+        # The address may contain a password, so the error omits it.
+        raise _invalid("an address is not of the form `https://node-1:7800`", "check REVOLVE_ADDR")
     if url.scheme == "http" and not is_loopback(host):
         message = f"the token would be sent in plain text to `{address}`"
-        raise RevolveError(message, code="plaintext", remedy="write https:// in the place of http://")
+        raise RevolveError(message, code="plaintext", remedy="use https:// instead of http://")
     return address.rstrip("/")
 
 
 def is_loopback(host: str) -> bool:
-    """Whether `host` is this machine."""
+    """Whether `host` is a loopback address or `localhost`."""
     try:
         return host == "localhost" or ipaddress.ip_address(host).is_loopback
     except ValueError:
@@ -119,22 +119,22 @@ def is_loopback(host: str) -> bool:
 def _read_secret(path: Path) -> str:
     try:
         if os.name == "posix" and path.stat().st_mode & 0o007:
-            message = f"`{path}` holds a secret, and everyone on this machine may read it"
+            message = f"`{path}` holds a secret, and every user of this host can access it"
             raise _invalid(message, f"chmod 600 {path}")
         content = path.read_bytes()
         # Windows editors and PowerShell write a byte order mark.
         encoding = "utf-16" if content.startswith(b"\xff\xfe") else "utf-8-sig"
         return content.decode(encoding, errors="replace").strip()
     except OSError as error:
-        raise _invalid(f"the token file cannot be read: {error}", "see REVOLVE_TOKEN_FILE") from error
+        raise _invalid(f"failed to read the token file: {error}", "check REVOLVE_TOKEN_FILE") from error
 
 
 def _invalid(message: str, remedy: str) -> RevolveError:
     return RevolveError(message, code="invalid_options", remedy=remedy)
 
 
-def _variable(name: str) -> str | None:
-    """Return what an environment variable holds, if that is not empty."""
+def _getenv(name: str) -> str | None:
+    """Return the value of an environment variable, or `None` if it is unset or empty."""
     return os.environ.get(name) or None
 
 

@@ -1,4 +1,4 @@
-"""Where a subscription goes on after a restart."""
+"""Storage for the feed position from which a subscription resumes after a restart."""
 
 from __future__ import annotations
 
@@ -10,23 +10,23 @@ from ._options import StrPath
 
 
 class Place(Protocol):
-    """Anything that keeps a short text."""
+    """Durable storage for the feed position, which is a short string."""
 
     def load(self) -> str | None:
-        """Return the text that was saved last; `None` at first."""
+        """Return the last saved text, or `None` if nothing has been saved."""
 
     def save(self, text: str) -> None:
-        """Keep `text`, also when the machine stops right after."""
+        """Save `text` durably, so that it survives a crash of the host."""
 
 
 class FilePlace:
-    """A place in a file, which is replaced as a whole. Each subscription needs a file of its own."""
+    """Stores the feed position in a file, which is replaced atomically. Each subscription needs its own file."""
 
     def __init__(self, path: StrPath) -> None:
         self._path = Path(path)
 
     def load(self) -> str | None:
-        """Return what the file holds; `None` without a file."""
+        """Return the file's contents, or `None` if it does not exist."""
         try:
             return self._path.read_text()
         except FileNotFoundError:

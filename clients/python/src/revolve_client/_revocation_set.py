@@ -1,4 +1,4 @@
-"""The revocations known here, so that each request can be checked without a call."""
+"""An in-memory cache of revocations, so that requests can be checked without calling the cluster."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ Standing: TypeAlias = Literal["active", "tainted", "held", "revoked", "unknown"]
 WhenStale: TypeAlias = Literal["deny", "allow", "raise"]
 
 REFUSED_BACKOFF = (1.0, 60.0)
-"""Shortest and longest wait after the cluster has refused, for example an expired token, in seconds."""
+"""Minimum and maximum retry delay after a non-transient error, such as an expired token, in seconds."""
 
 
 class RevocationTable:
-    """What the feed has said of each version."""
+    """The state of each credential version, according to the feed."""
 
     def __init__(self) -> None:
         self._has_snapshot = False
@@ -41,26 +41,26 @@ class RevocationTable:
         return self._versions.get(credential, {}).get(version, "unknown")
 
     def is_revoked(self, credential: str, version: int) -> bool:
-        """Whether the version must not be accepted. Once there was a snapshot, one that nobody mentioned must not."""
+        """Whether the version must be rejected. After the first snapshot, unknown versions are rejected too."""
         standing = self.standing(credential, version)
         return self._has_snapshot if standing == "unknown" else standing in {"held", "revoked"}
 
     def has_ended(self, grant: str) -> bool:
-        """Whether a grant has ended since this began."""
+        """Whether a grant has ended since this table was created."""
         return grant in self._ended_grants
 
     def observe(self, update: Update) -> None:
-        """Take in the next update. Other threads see it as a whole or not at all."""
+        """Apply the next update. Other threads never see it partly applied."""
         if isinstance(update, Snapshot):
             versions: dict[str, dict[int, Standing]] = {}
             for row in update.versions:
-                versions.setdefault(row.credential, {})[row.version] = _standing_of(row.state)
+                versions.setdefault(row.credential, {})[row.version] = _parse_standing(row.state)
             self._versions, self._has_snapshot = versions, True
         elif update.kind == "grant-ended":
             self._ended_grants |= {update.grant or ""}
         elif update.credential is not None and update.version is not None:
             versions_before = self._versions.get(update.credential, {})
-            self._versions[update.credential] = _after(versions_before, update, update.version)
+            self._versions[update.credential] = _apply_event(versions_before, update, update.version)
 
 
 @dataclass(frozen=True)
@@ -68,19 +68,19 @@ class Health:
     """Whether a `RevocationSet` can be relied on."""
 
     ready: bool
-    """Whether its last news is younger than `stale_after`."""
+    """Whether the set was refreshed within the last `stale_after` seconds."""
     revision: int
-    """The revision up to which everything is known."""
+    """The revision up to which all updates are applied."""
     age: float | None
-    """Seconds since the last news; `None` before the first."""
+    """Seconds since the last refresh; `None` before the first."""
     problem: str | None
-    """What the cluster refuses, until it answers again."""
+    """The error that interrupted the updates; `None` again after the next refresh."""
 
 
 class RevocationSet:
-    """Answers locally which versions are revoked, and is kept up to date by a thread.
+    """A local cache of revoked versions, which a background thread keeps up to date.
 
-    Make one with `revocation_set` of a client, in the process that uses it: a thread does not survive a fork.
+    Create it with `Client.revocation_set` in the process that uses it, because the thread does not survive a fork.
     """
 
     def __init__(
@@ -99,23 +99,23 @@ class RevocationSet:
         self._instance = instance
         self._table = RevocationTable()
         self._revision = 0
-        self._heard_at: float | None = None
+        self._refreshed_at: float | None = None
         self._problem: str | None = None
         self._is_ready = threading.Event()
         self._is_closed = threading.Event()
-        threading.Thread(target=self._keep_up, name="revolve-revocations", daemon=True).start()
+        threading.Thread(target=self._follow_until_closed, name="revolve-revocations", daemon=True).start()
 
     def is_revoked(self, credential: str, version: int) -> bool:
-        """Whether the version must not be accepted: revoked, held, or not known to the cluster.
+        """Whether the version must be rejected because it is revoked, held, or unknown to the cluster.
 
-        Without news for `stale_after` seconds, `when_stale` decides: everything counts as revoked (`deny`), the last
-        state counts (`allow`, which accepts everything before the first news), or `RevolveError` is raised with the
-        code `stale`.
+        If the set has not been refreshed for `stale_after` seconds, `when_stale` decides the result. `deny` treats
+        every version as revoked. `allow` uses the last known state, and accepts every version before the first refresh.
+        `raise` raises `RevolveError` with the code `stale`.
         """
         if self._when_stale != "allow" and not self.health().ready:
             if self._when_stale == "raise":
-                message = f"no news of revocations for {self._stale_after} seconds"
-                raise RevolveError(message, code="stale", remedy="see whether the cluster is reachable", retryable=True)
+                message = f"revocations have not been refreshed for {self._stale_after} seconds"
+                raise RevolveError(message, code="stale", remedy="check that the cluster is reachable", retryable=True)
             return True
         return self._table.is_revoked(credential, version)
 
@@ -124,12 +124,12 @@ class RevocationSet:
         return self._table.standing(credential, version)
 
     def has_ended(self, grant: str) -> bool:
-        """Whether a break-glass grant has ended since this set was made."""
+        """Whether a break-glass grant has ended since this set was created."""
         return self._table.has_ended(grant)
 
     def health(self) -> Health:
-        """Say how fresh the set is, for a readiness probe."""
-        age = None if self._heard_at is None else time.monotonic() - self._heard_at
+        """Report how fresh the set is, for a readiness probe."""
+        age = None if self._refreshed_at is None else time.monotonic() - self._refreshed_at
         return Health(
             ready=age is not None and age <= self._stale_after,
             revision=self._revision,
@@ -138,11 +138,11 @@ class RevocationSet:
         )
 
     def wait_until_ready(self, timeout: float | None = None) -> bool:
-        """Wait for the first news; `False` when it did not come in time."""
+        """Wait for the first refresh. Returns `False` on timeout."""
         return self._is_ready.wait(timeout)
 
     def close(self) -> None:
-        """Stop the updates. The thread ends with its last request."""
+        """Stop the updates. The thread exits when its current request completes."""
         self._is_closed.set()
 
     def __enter__(self) -> Self:
@@ -153,16 +153,16 @@ class RevocationSet:
     ) -> None:
         self.close()
 
-    def _keep_up(self) -> None:
+    def _follow_until_closed(self) -> None:
         backoff = Backoff(*REFUSED_BACKOFF)
         while not self._is_closed.is_set():
             try:
                 self._follow()
             except Exception as error:
-                # What was refused may be mended meanwhile, such as the token in its file.
+                # The cause may be fixed in the meantime, for example by replacing the token file.
                 logger.exception("revocations are not up to date")
                 self._problem = str(error)
-                self._is_closed.wait(backoff.wait())
+                self._is_closed.wait(backoff.next_delay())
 
     def _follow(self) -> None:
         feed = Feed(
@@ -177,30 +177,30 @@ class RevocationSet:
         try:
             while not self._is_closed.is_set():
                 transport.run(feed.poll())
-                updates = feed.in_hand()
-                # All of them count at once, also while an acknowledgement does not get through.
+                updates = feed.pending_updates()
+                # Apply all updates first, so that a failing acknowledgement does not delay them.
                 for update in updates:
                     self._table.observe(update)
                 for _ in updates:
                     transport.run(feed.enforced())
                 transport.run(feed.acknowledge())
-                self._note_news(feed)
+                self._record_refresh(feed)
         finally:
             transport.close()
 
-    def _note_news(self, feed: Feed) -> None:
-        if feed.heard_at is None:
+    def _record_refresh(self, feed: Feed) -> None:
+        if feed.refreshed_at is None:
             return
-        self._revision, self._heard_at, self._problem = feed.position, feed.heard_at, None
+        self._revision, self._refreshed_at, self._problem = feed.position, feed.refreshed_at, None
         self._is_ready.set()
 
 
-def _standing_of(state: str) -> Standing:
-    # A state of a later version of the cluster: refuse to be safe.
+def _parse_standing(state: str) -> Standing:
+    # Fail closed on a state that only a newer server knows.
     return state if state in {"active", "tainted", "held"} else "revoked"  # type: ignore[return-value]
 
 
-def _after(versions: dict[int, Standing], event: Event, version: int) -> dict[int, Standing]:
+def _apply_event(versions: dict[int, Standing], event: Event, version: int) -> dict[int, Standing]:
     """Return the versions of a credential after an event about one of them."""
     if event.kind == "credential-rotated":
         replaced: dict[int, Standing] = {
@@ -211,6 +211,6 @@ def _after(versions: dict[int, Standing], event: Event, version: int) -> dict[in
         return {**versions, version: "tainted"}
     if event.kind in {"credential-restored", "hold-lifted"}:
         return {**versions, version: "active"}
-    # Also an event of a later version of the cluster: refuse to be safe.
+    # Fail closed on any other kind of event, including one that only a newer server knows.
     is_held = event.kind == "credential-revoked" and event.reason_code == "hold"
     return {**versions, version: "held" if is_held else "revoked"}

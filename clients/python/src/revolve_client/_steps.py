@@ -1,4 +1,7 @@
-"""Calls as steps, which say what to send next and what an answer means. The clients do the sending, blocking or not."""
+"""Request logic without IO, shared by the synchronous and asyncio clients.
+
+A call is a generator of steps. It yields each request, and a transport sends it and passes the response back.
+"""
 
 from __future__ import annotations
 
@@ -14,18 +17,18 @@ from typing import Any, TypeAlias, TypeVar
 from ._error import RevolveError
 
 REQUEST_TIMEOUT = 10.0
-"""Longest wait for an answer, and for a cluster that is electing a leader, in seconds."""
+"""Timeout for a response, and for retries during a leader election, in seconds."""
 BACKOFF_MIN, BACKOFF_MAX = 0.1, 5.0
-"""Shortest and longest wait between attempts, in seconds."""
+"""Minimum and maximum delay between attempts, in seconds."""
 MAX_RETRY_AFTER = 60.0
 """Limits `Retry-After`, in seconds, so that a wrong header cannot delay a revocation for long."""
 
 UNREACHABLE = "unreachable"
 """Nothing was sent."""
 OUTCOME_UNKNOWN = "outcome_unknown"
-"""The connection ended after the request was sent."""
+"""The connection was lost after the request was sent."""
 TLS = "tls"
-"""The client or the server refused the certificate of the other, or does not speak TLS."""
+"""One side rejected the other's certificate, or does not support TLS."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,8 +47,8 @@ class Request:
 
 
 @dataclass(frozen=True)
-class Answer:
-    """A server's answer, whatever its status."""
+class Response:
+    """An HTTP response with any status."""
 
     status: int
     content: bytes = field(repr=False)
@@ -54,7 +57,7 @@ class Answer:
 
 @dataclass(frozen=True)
 class BlockingCall:
-    """Something else to do before the next step, which may take a while. Its result is the answer."""
+    """A step that calls a blocking function. The transport passes its result back to the generator."""
 
     function: Callable[[], object]
 
@@ -65,7 +68,7 @@ Steps: TypeAlias = Generator["Request | BlockingCall", Any, T]
 
 
 class Servers:
-    """The servers of a cluster. Any one answers for all; the one that did so last is asked first."""
+    """The servers of a cluster. Any of them can serve any request, and the last one that responded is tried first."""
 
     def __init__(self, addresses: Sequence[str]) -> None:
         self.addresses = tuple(addresses)
@@ -76,35 +79,35 @@ class Servers:
 
     @property
     def current(self) -> str:
-        """The server to ask."""
+        """The server for the next request."""
         return self.addresses[self._index]
 
-    def move_on(self) -> None:
-        """Ask the next one from now on."""
+    def advance(self) -> None:
+        """Switch to the next server."""
         self._index = (self._index + 1) % len(self)
 
 
 class Backoff:
-    """Growing waits with jitter, so that many clients do not return at once."""
+    """Exponential backoff with jitter, so that clients do not all retry at the same time."""
 
-    def __init__(self, shortest: float = BACKOFF_MIN, longest: float = BACKOFF_MAX) -> None:
-        self._shortest, self._longest = shortest, longest
-        self._next = shortest
+    def __init__(self, minimum: float = BACKOFF_MIN, maximum: float = BACKOFF_MAX) -> None:
+        self._minimum, self._maximum = minimum, maximum
+        self._next = minimum
 
     def reset(self) -> None:
-        """Begin with the shortest wait again."""
-        self._next = self._shortest
+        """Return to the minimum delay."""
+        self._next = self._minimum
 
-    def wait(self) -> float:
-        """Return the next wait in seconds."""
-        longest, self._next = self._next, min(self._next * 2, self._longest)
-        return longest * random.uniform(0.5, 1)  # noqa: S311
+    def next_delay(self) -> float:
+        """Return the next delay in seconds."""
+        maximum, self._next = self._next, min(self._next * 2, self._maximum)
+        return maximum * random.uniform(0.5, 1)  # noqa: S311
 
 
 def send(request: Request) -> Steps[Document | RevolveError]:
-    """Send one request, and return the document or what is wrong."""
-    answer: Answer | RevolveError = yield request
-    return answer if isinstance(answer, RevolveError) else _read(answer, request.server)
+    """Send one request, and return the response document or the error."""
+    response: Response | RevolveError = yield request
+    return response if isinstance(response, RevolveError) else _parse_response(response, request.server)
 
 
 def call(  # noqa: PLR0913
@@ -118,17 +121,17 @@ def call(  # noqa: PLR0913
     is_idempotent: bool = False,
     headers: Mapping[str, str] | None = None,
 ) -> Steps[Document]:
-    """Ask one server after the other, for as long as the call had no effect yet or may be repeated.
+    """Try each server in turn, as long as the call has had no effect or is safe to retry.
 
-    While the cluster elects a leader, they are asked again. A `Retry-After` beyond the timeout fails the call at once.
+    During a leader election, the servers are retried. A `Retry-After` beyond the timeout fails the call immediately.
     """
     headers = dict(headers or {})
     if idempotency_key is not None:
         headers["idempotency-key"] = idempotency_key
-    may_repeat = is_idempotent or idempotency_key is not None or method == "GET"
-    give_up_at = time.monotonic() + REQUEST_TIMEOUT
+    may_retry = is_idempotent or idempotency_key is not None or method == "GET"
+    deadline = time.monotonic() + REQUEST_TIMEOUT
     backoff, delay = Backoff(), 0.0
-    lost: RevolveError | None = None
+    unknown_outcome: RevolveError | None = None
     while True:
         errors = []
         for _ in range(len(servers)):
@@ -141,61 +144,63 @@ def call(  # noqa: PLR0913
                 body=body,
                 delay=delay,
             )
-            answer = yield from send(request)
-            if not isinstance(answer, RevolveError):
-                return answer
-            if not (answer.retryable or answer.code == TLS or (may_repeat and answer.code == OUTCOME_UNKNOWN)):
-                raise answer
-            servers.move_on()
-            errors.append(answer)
+            response = yield from send(request)
+            if not isinstance(response, RevolveError):
+                return response
+            if not (response.retryable or response.code == TLS or (may_retry and response.code == OUTCOME_UNKNOWN)):
+                raise response
+            servers.advance()
+            errors.append(response)
             delay = 0.0
-            # A read has no outcome that could matter.
-            if answer.code == OUTCOME_UNKNOWN and method != "GET":
-                lost = lost or answer
+            # A read has no side effects, so its unknown outcome need not be reported.
+            if response.code == OUTCOME_UNKNOWN and method != "GET":
+                unknown_outcome = unknown_outcome or response
             # A rate limit applies to this client, so it must wait before it tries another node.
-            if answer.status == HTTPStatus.TOO_MANY_REQUESTS:
+            if response.status == HTTPStatus.TOO_MANY_REQUESTS:
                 break
         retry_after = max(error.retry_after for error in errors)
-        answered = [error for error in errors if error.status is not None]
-        if not answered or time.monotonic() + retry_after > give_up_at:
-            raise lost or (answered[-1] if answered else _unanswered(errors))
-        delay = max(backoff.wait(), retry_after)
+        server_errors = [error for error in errors if error.status is not None]
+        if not server_errors or time.monotonic() + retry_after > deadline:
+            raise unknown_outcome or (server_errors[-1] if server_errors else _connection_error(errors))
+        delay = max(backoff.next_delay(), retry_after)
 
 
-def _unanswered(errors: list[RevolveError]) -> RevolveError:
+def _connection_error(errors: list[RevolveError]) -> RevolveError:
     for error in errors:
         if error.code == TLS:
             return error
     causes = "; ".join(error.message for error in errors)
-    return RevolveError(f"no server answers: {causes}", code=UNREACHABLE, remedy="see REVOLVE_ADDR", retryable=True)
+    return RevolveError(
+        f"no server is reachable: {causes}", code=UNREACHABLE, remedy="check REVOLVE_ADDR", retryable=True
+    )
 
 
-def _read(answer: Answer, server: str) -> Document | RevolveError:
-    is_success = answer.status in range(200, 300)
+def _parse_response(response: Response, server: str) -> Document | RevolveError:
+    is_success = response.status in range(200, 300)
     try:
-        document = json.loads(answer.content or b"{}")
+        document = json.loads(response.content or b"{}")
     except ValueError:
         document = None
     if not isinstance(document, dict):
         if is_success:
-            message = f"`{server}` does not answer as a node of Revolve does"
-            return RevolveError(message, code="unexpected_answer", remedy="see REVOLVE_ADDR", status=answer.status)
+            message = f"the response of `{server}` is not that of a Revolve node"
+            return RevolveError(message, code="unexpected_answer", remedy="check REVOLVE_ADDR", status=response.status)
         document = {}
-    return document if is_success else _problem(document, answer, server)
+    return document if is_success else _parse_problem(document, response, server)
 
 
-def _problem(problem: Document, answer: Answer, server: str) -> RevolveError:
-    status = answer.status
-    # Without a code, the answer is of a proxy.
+def _parse_problem(problem: Document, response: Response, server: str) -> RevolveError:
+    status = response.status
+    # A response without a code comes from a proxy.
     code = OUTCOME_UNKNOWN if status in {502, 504} else f"http_{status}"
     return RevolveError(
-        problem.get("detail") or problem.get("title") or f"`{server}` answers with status {status}",
+        problem.get("detail") or problem.get("title") or f"`{server}` responded with status {status}",
         code=problem.get("code") or code,
         remedy=problem.get("remedy") or "",
         status=status,
         request_id=problem.get("requestId"),
         retryable=bool(problem.get("retryable", status in {429, 503})),
-        retry_after=_parse_retry_after(answer.retry_after),
+        retry_after=_parse_retry_after(response.retry_after),
     )
 
 

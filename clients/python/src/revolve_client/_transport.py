@@ -1,4 +1,4 @@
-"""Carries out steps over HTTP: blocking, or in an event loop."""
+"""Runs steps over HTTP, either synchronously or in an event loop."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ import httpx
 
 from ._error import RevolveError
 from ._options import Options
-from ._steps import OUTCOME_UNKNOWN, TLS, UNREACHABLE, Answer, BlockingCall, Request, Steps
+from ._steps import OUTCOME_UNKNOWN, TLS, UNREACHABLE, BlockingCall, Request, Response, Steps
 
 CONNECT_TIMEOUT = 3.0
-"""Longest wait for a connection to one server, in seconds."""
+"""Timeout for connecting to one server, in seconds."""
 
 T = TypeVar("T")
 
 
 class Transport:
-    """Blocks until the steps are done. Threads may share it."""
+    """Runs steps synchronously. It is safe to share between threads."""
 
     def __init__(self, options: Options) -> None:
         self._options = options
@@ -29,32 +29,32 @@ class Transport:
         self._http = httpx.Client(**_connection(options, self._tls))
 
     def run(self, steps: Steps[T]) -> T:
-        """Carry out the steps and return their result."""
-        answer: object = None
+        """Run the steps and return their result."""
+        step_result: object = None
         while True:
             try:
-                step = steps.send(answer)
-            except StopIteration as end:
-                result: T = end.value
+                step = steps.send(step_result)
+            except StopIteration as stop:
+                result: T = stop.value
                 return result
-            answer = step.function() if isinstance(step, BlockingCall) else self._send(step)
+            step_result = step.function() if isinstance(step, BlockingCall) else self._send(step)
 
     def close(self) -> None:
         """Close the connections."""
         self._http.close()
 
-    def _send(self, request: Request) -> Answer | RevolveError:
+    def _send(self, request: Request) -> Response | RevolveError:
         time.sleep(request.delay)
         self.run(_maintain_access(request, self._options))
         try:
             response = self._http.request(**_arguments(request, self._options))
         except httpx.HTTPError as error:
-            return _explain(error, request, self._options, self._tls)
-        return Answer(response.status_code, response.content, response.headers.get("retry-after", ""))
+            return _convert_error(error, request, self._options, self._tls)
+        return Response(response.status_code, response.content, response.headers.get("retry-after", ""))
 
 
 class AsyncTransport:
-    """Leaves the event loop free while it waits."""
+    """Runs steps without blocking the event loop."""
 
     def __init__(self, options: Options) -> None:
         self._options = options
@@ -62,31 +62,31 @@ class AsyncTransport:
         self._http = httpx.AsyncClient(**_connection(options, self._tls))
 
     async def run(self, steps: Steps[T]) -> T:
-        """Carry out the steps and return their result."""
-        answer: object = None
+        """Run the steps and return their result."""
+        step_result: object = None
         while True:
             try:
-                step = steps.send(answer)
-            except StopIteration as end:
-                result: T = end.value
+                step = steps.send(step_result)
+            except StopIteration as stop:
+                result: T = stop.value
                 return result
             if isinstance(step, BlockingCall):
-                answer = await asyncio.to_thread(step.function)
+                step_result = await asyncio.to_thread(step.function)
             else:
-                answer = await self._send(step)
+                step_result = await self._send(step)
 
     async def close(self) -> None:
         """Close the connections."""
         await self._http.aclose()
 
-    async def _send(self, request: Request) -> Answer | RevolveError:
+    async def _send(self, request: Request) -> Response | RevolveError:
         await asyncio.sleep(request.delay)
         await self.run(_maintain_access(request, self._options))
         try:
             response = await self._http.request(**_arguments(request, self._options))
         except httpx.HTTPError as error:
-            return _explain(error, request, self._options, self._tls)
-        return Answer(response.status_code, response.content, response.headers.get("retry-after", ""))
+            return _convert_error(error, request, self._options, self._tls)
+        return Response(response.status_code, response.content, response.headers.get("retry-after", ""))
 
 
 def _maintain_access(request: Request, options: Options) -> Steps[None]:
@@ -96,7 +96,7 @@ def _maintain_access(request: Request, options: Options) -> Steps[None]:
 
 
 def _connection(options: Options, tls: ssl.SSLContext) -> dict[str, Any]:
-    # A proxy of the environment would see the token of plain HTTP, which is for this machine alone.
+    # Plain HTTP is limited to loopback, and a proxy set in the environment would see its token.
     is_encrypted = all(address.startswith("https://") for address in options.addresses)
     return {"verify": tls, "trust_env": is_encrypted}
 
@@ -112,21 +112,21 @@ def _arguments(request: Request, options: Options) -> dict[str, Any]:
     }
 
 
-def _explain(error: httpx.HTTPError, request: Request, options: Options, tls: ssl.SSLContext) -> RevolveError:
-    """Say what went wrong, and whether the server may have carried out the request."""
+def _convert_error(error: httpx.HTTPError, request: Request, options: Options, tls: ssl.SSLContext) -> RevolveError:
+    """Convert an HTTP error, with a code that shows whether the server may have processed the request."""
     message = f"`{request.server}`: {str(error) or type(error).__name__}"
-    if any(_is_of_tls(cause) for cause in _causes(error)):
+    if any(_is_tls_error(cause) for cause in _causes(error)):
         options.load_client_certificate(tls)
-        return RevolveError(message, code=TLS, remedy="look at the certificates, and see REVOLVE_CACERT")
+        return RevolveError(message, code=TLS, remedy="check REVOLVE_CACERT and REVOLVE_CLIENT_CERT")
     if isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError)):
-        return RevolveError(message, code=UNREACHABLE, remedy="see REVOLVE_ADDR", retryable=True)
-    return RevolveError(message, code=OUTCOME_UNKNOWN, remedy="look whether it was done before you repeat it")
+        return RevolveError(message, code=UNREACHABLE, remedy="check REVOLVE_ADDR", retryable=True)
+    return RevolveError(message, code=OUTCOME_UNKNOWN, remedy="check whether it took effect before you repeat it")
 
 
-def _is_of_tls(error: BaseException) -> bool:
-    # These mean that the connection has ended.
-    ended = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)
-    return isinstance(error, ssl.SSLError) and not isinstance(error, ended)
+def _is_tls_error(error: BaseException) -> bool:
+    # These indicate a closed connection rather than a TLS failure.
+    closed = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)
+    return isinstance(error, ssl.SSLError) and not isinstance(error, closed)
 
 
 def _causes(error: BaseException | None) -> Iterator[BaseException]:

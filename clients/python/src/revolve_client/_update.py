@@ -1,4 +1,4 @@
-"""What the feed tells: events, and snapshots in the place of events that are no longer kept."""
+"""The updates in the feed: events, and snapshots that replace events which are no longer retained."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class Event:
 
     revision: int
     previous_revision: int
-    """The event before it that was for this consumer; 0 for the first."""
+    """The revision of this consumer's previous event; 0 for the first."""
     at: datetime
     kind: str
     """`credential-rotated`, `credential-revoked`, `credential-restored`, `hold-lifted` or `grant-ended`.
@@ -26,18 +26,18 @@ class Event:
     grant: str | None
     target: str | None
     reason_code: str | None
-    """Why, by RFC 5280, such as `key-compromise`. A revocation with `hold` can be lifted."""
+    """The RFC 5280 reason, such as `key-compromise`. A revocation with the reason `hold` can be lifted."""
     revocation: str | None
     deadline: datetime | None
-    """Until when it is to be enforced."""
+    """The time by which the event must be enforced."""
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> Event:
-        """Read the document of an event."""
+        """Parse an event from its JSON document."""
         return cls(
             revision=document["revision"],
             previous_revision=document["previousRevision"],
-            at=parse_instant(document["at"]),
+            at=parse_timestamp(document["at"]),
             kind=document["kind"],
             credential=document.get("credential"),
             version=document.get("version"),
@@ -45,7 +45,7 @@ class Event:
             target=document.get("target"),
             reason_code=document.get("reasonCode"),
             revocation=document.get("revocation"),
-            deadline=parse_instant(document["deadline"]) if document.get("deadline") else None,
+            deadline=parse_timestamp(document["deadline"]) if document.get("deadline") else None,
         )
 
 
@@ -56,12 +56,12 @@ class Version:
     credential: str
     version: int
     state: str
-    """`active`, `tainted` (accepted, but replaced or only staged) or `held` (revoked, and may come back)."""
+    """`active`, `tainted` (accepted, but replaced or only staged) or `held` (revoked until the hold is lifted)."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Snapshot:
-    """The whole state at a revision, which replaces what was known before."""
+    """The complete state at a revision. It replaces all earlier state."""
 
     revision: int
     versions: tuple[Version, ...]
@@ -73,7 +73,7 @@ class Snapshot:
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> Snapshot:
-        """Read the document of a snapshot."""
+        """Parse a snapshot from its JSON document."""
         rows = document["versions"]
         versions = (Version(credential=row["credential"], version=row["version"], state=row["state"]) for row in rows)
         return cls(revision=document["revision"], versions=tuple(versions))
@@ -82,6 +82,6 @@ class Snapshot:
 Update: TypeAlias = Event | Snapshot
 
 
-def parse_instant(text: str) -> datetime:
-    """Read an instant of RFC 3339; Python 3.10 does not know the `Z`."""
+def parse_timestamp(text: str) -> datetime:
+    """Parse an RFC 3339 timestamp. Python 3.10 does not accept the `Z` suffix."""
     return datetime.fromisoformat(text.replace("Z", "+00:00"))

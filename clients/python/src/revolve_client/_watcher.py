@@ -129,7 +129,7 @@ class Watcher:
         return ref
 
     def close(self) -> None:
-        """Stop following, and leave the consumer's instances. Close the pools first."""
+        """Stop following, and deregister this instance. Close the pools first."""
         if not self._thread.is_alive():
             return
         # The HTTP library can lose a cancellation that coincides with one of its own.
@@ -169,7 +169,7 @@ class Watcher:
             except Exception as error:
                 # Only the current state matters, so the next snapshot also repairs a gap.
                 logger.warning("failed to follow the feed; keeping the last logins: %s", error)
-                await asyncio.sleep(self._backoff.wait())
+                await asyncio.sleep(self._backoff.next_delay())
 
     async def _follow(self) -> None:
         servers, run = Servers(self._options.addresses), self._transport.run
@@ -189,8 +189,8 @@ class Watcher:
                 else:
                     delays.append(0)
             if retry_afters := [delay for delay in delays if delay is not None]:
-                await asyncio.sleep(max(self._backoff.wait(), *retry_afters))
-            elif feed.heard_at is not None:
+                await asyncio.sleep(max(self._backoff.next_delay(), *retry_afters))
+            elif feed.refreshed_at is not None:
                 self._backoff.reset()
 
     def _apply(self, update: Update) -> None:

@@ -1,4 +1,4 @@
-"""Webhooks of the cluster, signed as Standard Webhooks 1.0 says."""
+"""Verifies the cluster's webhooks, which are signed according to Standard Webhooks 1.0."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from ._update import Event, Snapshot, Update
 logger = logging.getLogger("revolve_client")
 
 TOLERANCE_SECONDS = 300
-"""How far the clocks may differ; an older delivery is refused, because someone may have recorded it."""
-SIGNATURES = 16
-"""Most signatures of one request that are checked."""
+"""Maximum clock skew. An older delivery is rejected, because it may be a replay."""
+MAX_SIGNATURES = 16
+"""Maximum number of signatures that are checked per request."""
 
 
 class Headers(Protocol):
-    """The headers of a request, as any framework has them."""
+    """The request headers of any web framework."""
 
     def items(self) -> Iterable[tuple[str, str]]:
         """Return names and values."""
@@ -35,7 +35,7 @@ class Headers(Protocol):
 
 @dataclass(frozen=True)
 class WebhookAnswer:
-    """What to answer."""
+    """The HTTP response to send for a webhook request."""
 
     status: int
     body: str
@@ -64,84 +64,89 @@ class Webhooks:
             raise RevolveError("a webhook secret is missing, or is not base64 text", code="invalid_options")
 
     def verify(self, headers: Headers, body: bytes) -> Update:
-        """Return what was delivered, or raise `RevolveError` with the code `webhook_refused`.
+        """Return the delivered update, or raise `RevolveError` with the code `webhook_refused`.
 
-        `body` is the request's body as it came: parsing and writing it again would change it.
+        `body` must be the raw request body. Parsing and serializing it again would invalidate the signature.
         """
-        found = {name.lower(): value for name, value in headers.items()}
-        identifier, sent_at = found.get("webhook-id", ""), found.get("webhook-timestamp", "")
+        lowercase_headers = {name.lower(): value for name, value in headers.items()}
+        identifier, sent_at = lowercase_headers.get("webhook-id", ""), lowercase_headers.get("webhook-timestamp", "")
         if not re.fullmatch("[0-9]{1,12}", sent_at) or abs(time.time() - int(sent_at)) > TOLERANCE_SECONDS:
-            raise _refused("it was not sent now")
+            raise _refused("its timestamp is not within five minutes of this host's clock")
         signed = f"{identifier}.{sent_at}.".encode() + body
-        if not self._is_signed(signed, found.get("webhook-signature", "").split(" ")[:SIGNATURES]):
+        if not self._is_signed(signed, lowercase_headers.get("webhook-signature", "").split(" ")[:MAX_SIGNATURES]):
             raise _refused("its signature is wrong")
         delivery = json.loads(body)
         if delivery["type"] == "notification":
-            raise _refused("it is a notification for people")
-        read = Snapshot.from_json if delivery["type"] == "snapshot" else Event.from_json
-        return read(delivery["data"])
+            raise _refused("it is a notification, not an event or a snapshot")
+        parse = Snapshot.from_json if delivery["type"] == "snapshot" else Event.from_json
+        return parse(delivery["data"])
 
     def answer(self, headers: Headers, body: bytes, handler: Callable[[Update], object]) -> WebhookAnswer:
-        """Verify, call `handler`, and return the answer.
+        """Verify the request, call `handler`, and return the HTTP response to send.
 
-        By it the cluster learns that the event is enforced, or else sends it again until it is, before the next one.
+        A successful response acknowledges the event as enforced. Otherwise, the cluster retries the event until it
+        succeeds, and only then delivers the next one.
         """
         try:
             update = self.verify(headers, body)
         except RevolveError as error:
-            return _refusal(error)
+            return _unauthorized_response(error)
         try:
             handler(update)
         except Exception as error:
-            return _failed(update, error)
+            return _failure_response(update, error)
         return _ENFORCED
 
     async def answer_async(
         self, headers: Headers, body: bytes, handler: Callable[[Update], Awaitable[object]]
     ) -> WebhookAnswer:
-        """Do as `answer` does, with an asynchronous handler."""
+        """Like `answer`, but with an asynchronous handler."""
         try:
             if self._published:
                 update = await asyncio.to_thread(self.verify, headers, body)
             else:
                 update = self.verify(headers, body)
         except RevolveError as error:
-            return _refusal(error)
+            return _unauthorized_response(error)
         try:
             await handler(update)
         except Exception as error:
-            return _failed(update, error)
+            return _failure_response(update, error)
         return _ENFORCED
 
-    def _is_signed(self, signed: bytes, given: list[str]) -> bool:
+    def _is_signed(self, signed: bytes, header_values: list[str]) -> bool:
         digests = [hmac.digest(secret, signed, hashlib.sha256) for secret in self._secrets]
-        if any(hmac.compare_digest(digest, other) for digest in digests for other in _of_version("v1,", given)):
+        if any(
+            hmac.compare_digest(digest, other)
+            for digest in digests
+            for other in _decode_signatures("v1,", header_values)
+        ):
             return True
-        signatures = _of_version("v1a,", given)
+        signatures = _decode_signatures("v1a,", header_values)
         if not signatures:
             return False
-        # A key that is new is not in the copy yet.
-        ages = (keys.MAX_AGE_SECONDS, keys.PAUSE_SECONDS)
-        copies = (published.get(age) for age in ages for published in self._published)
-        return any(keys.is_signed(known, signed, signatures) for known in itertools.chain([self._public], copies))
+        # The cache may not have a new key yet, so a failed check is repeated with fresher keys.
+        ages = (keys.MAX_AGE_SECONDS, keys.MIN_REFRESH_SECONDS)
+        cached_keys = (published.get(age) for age in ages for published in self._published)
+        return any(keys.is_signed(known, signed, signatures) for known in itertools.chain([self._public], cached_keys))
 
 
 _ENFORCED = WebhookAnswer(200, json.dumps({"stage": "enforced"}))
 
 
-def _refusal(error: RevolveError) -> WebhookAnswer:
+def _unauthorized_response(error: RevolveError) -> WebhookAnswer:
     return WebhookAnswer(401, json.dumps({"detail": error.message}))
 
 
-def _failed(update: Update, error: Exception) -> WebhookAnswer:
-    logger.error("revision %d could not be handled", update.revision, exc_info=error)
-    # With any 2xx, the cluster would not send it again.
+def _failure_response(update: Update, error: Exception) -> WebhookAnswer:
+    logger.error("failed to handle revision %d", update.revision, exc_info=error)
+    # The cluster would not retry after a 2xx status.
     return WebhookAnswer(500, json.dumps({"stage": "failed", "detail": describe(error)}))
 
 
-def _of_version(prefix: str, signatures: list[str]) -> list[bytes]:
+def _decode_signatures(prefix: str, signatures: list[str]) -> list[bytes]:
     return [keys.decode(text.removeprefix(prefix)) for text in signatures if text.startswith(prefix)]
 
 
-def _refused(why: str) -> RevolveError:
-    return RevolveError(f"the webhook is refused: {why}", code="webhook_refused")
+def _refused(reason: str) -> RevolveError:
+    return RevolveError(f"the webhook is refused: {reason}", code="webhook_refused")

@@ -23,20 +23,20 @@ PREFIX = "whpk_"
 KEY_BYTES = 32
 MAX_AGE_SECONDS = 300.0
 """How long a withdrawn key may still be accepted."""
-PAUSE_SECONDS = 1.0
-"""Least time between two reads, however many forged requests come."""
+MIN_REFRESH_SECONDS = 1.0
+"""Minimum interval between fetches, so that forged requests cannot flood the cluster."""
 TIMEOUT_SECONDS = 5.0
 
 
 class PublishedKeys:
-    """A copy of the keys at one address. It lasts while that does not answer."""
+    """A cache of the keys published at one URL. It keeps the last keys while the URL is unreachable."""
 
     def __init__(self, url: str) -> None:
-        _need_cryptography()
+        _require_cryptography()
         address = urlsplit(url)
         if address.scheme != "https" and not (address.scheme == "http" and is_loopback(address.hostname or "")):
             message = "webhook keys would be read in plain text"
-            raise RevolveError(message, code="plaintext", remedy="write https:// in the place of http://")
+            raise RevolveError(message, code="plaintext", remedy="use https:// instead of http://")
         self._url = url
         self._is_encrypted = address.scheme == "https"
         self._tls = ssl.create_default_context(cafile=os.environ.get("REVOLVE_CACERT") or None)
@@ -45,24 +45,24 @@ class PublishedKeys:
         self._keys: list[bytes] = []
 
     def get(self, max_age: float) -> list[bytes]:
-        """Return the keys, read again if the last attempt is older than `max_age` seconds."""
+        """Return the keys, fetching them again if the last attempt is older than `max_age` seconds."""
         with self._lock:
             if time.monotonic() - self._read_at >= max_age:
                 try:
                     self._keys = self._read()
                 except (httpx.HTTPError, RevolveError, ValueError, LookupError, TypeError) as error:
-                    logger.warning("the webhook keys cannot be read: %s", describe(error))
+                    logger.warning("failed to read the webhook keys: %s", describe(error))
                 self._read_at = time.monotonic()
             return self._keys
 
     def _read(self) -> list[bytes]:
-        answer = httpx.get(self._url, verify=self._tls, timeout=TIMEOUT_SECONDS, trust_env=self._is_encrypted)
-        return [public_key(str(key["whpk"])) for key in answer.raise_for_status().json()["keys"]]
+        response = httpx.get(self._url, verify=self._tls, timeout=TIMEOUT_SECONDS, trust_env=self._is_encrypted)
+        return [public_key(str(key["whpk"])) for key in response.raise_for_status().json()["keys"]]
 
 
 def public_key(text: str) -> bytes:
-    """Read a key as Standard Webhooks writes it."""
-    _need_cryptography()
+    """Parse a public key in the Standard Webhooks format."""
+    _require_cryptography()
     key = decode(text.removeprefix(PREFIX))
     if len(key) != KEY_BYTES:
         raise RevolveError(f"a public webhook key is `{PREFIX}` and 32 bytes in base64", code="invalid_options")
@@ -70,7 +70,7 @@ def public_key(text: str) -> bytes:
 
 
 def decode(text: str) -> bytes:
-    """Return nothing for what is not base64."""
+    """Decode base64. Returns empty bytes for invalid input."""
     try:
         return base64.b64decode(text, validate=True)
     except ValueError:
@@ -78,7 +78,7 @@ def decode(text: str) -> bytes:
 
 
 def is_signed(keys: list[bytes], signed: bytes, signatures: list[bytes]) -> bool:
-    """Whether one of the keys has made one of the signatures."""
+    """Whether any of the signatures is valid for any of the keys."""
     return any(_verifies(key, signed, signature) for key in keys for signature in signatures)
 
 
@@ -93,7 +93,7 @@ def _verifies(key: bytes, signed: bytes, signature: bytes) -> bool:
     return True
 
 
-def _need_cryptography() -> None:
+def _require_cryptography() -> None:
     if importlib.util.find_spec("cryptography") is None:
         message = "Ed25519 signatures need the package `cryptography`"
         raise RevolveError(message, code="invalid_options", remedy="install revolve-client[ed25519]")
