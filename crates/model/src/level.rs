@@ -2,8 +2,6 @@
 //! reaches its level. Below that level a build writes what the older release would, so mixed nodes reach the same
 //! state (docs/internals/storage.md).
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -13,38 +11,7 @@ use crate::{
     table::Row,
     time::Time,
 };
-
-/// A feature level. A cluster's level never decreases.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Level(pub u32);
-
-impl Level {
-    /// The level of builds that predate feature levels.
-    pub const FIRST: Self = Self(1);
-    /// Release 0.2: leases, tasks, policies, sign-in, notifications and webhooks. docs/internals/storage.md has the
-    /// full list for each level.
-    pub const SECOND: Self = Self(2);
-    /// Release 0.3: gates, remote workers, freezes, rolling restarts and usage measurement.
-    pub const THIRD: Self = Self(3);
-    /// Release 0.4: the tagged encoding, generations, running instances and SCIM users.
-    pub const FOURTH: Self = Self(4);
-    /// Release 0.5: the provenance of resources, personal tokens, and the evidence behind refusals and switches.
-    pub const FIFTH: Self = Self(5);
-    /// The highest level that this build supports.
-    pub const NEWEST: Self = Self::FIFTH;
-}
-
-impl Default for Level {
-    fn default() -> Self {
-        Self::FIRST
-    }
-}
-
-impl fmt::Display for Level {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0, f)
-    }
-}
+pub use types::level::Level;
 
 /// The level of the cluster. There is no row at [`Level::FIRST`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

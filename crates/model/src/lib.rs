@@ -7,7 +7,6 @@
 pub mod access;
 pub mod audit;
 pub mod calls;
-pub mod caps;
 pub mod cluster;
 pub mod command;
 pub mod evidence;
@@ -21,23 +20,18 @@ pub mod ledger;
 pub mod level;
 #[doc(hidden)]
 pub mod mutations;
-pub mod name;
 pub mod outcome;
 pub mod process;
 pub mod refusal;
 pub mod resource;
 pub mod restore;
 pub mod retention;
-pub mod sealed;
 pub mod table;
-pub mod time;
 pub mod timing;
-pub mod token_text;
 pub mod usage;
 pub mod watch;
 
 mod apply;
-mod enum_names;
 pub mod history;
 mod index;
 mod load;
@@ -50,3 +44,4 @@ pub use load::{StateLoader, StatePart};
 pub use process::{StepProgress, WorkItem};
 pub use restore::{ReplaySummary, RestoreParams};
 pub use state::{State, StateCounters};
+pub use types::{caps, enum_names, name, sealed, time, token_text};

@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
-use model::process::attempt::FailureClass;
 use serde::{Deserialize, Serialize};
+use types::observation::FailureClass;
 
 /// A failed call to a target or store. Users read the message, so it must not contain secrets or statements.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 //!
 //! The form is public, and the rules in `integrations/scanners` depend on it.
 
-use model::resource::target::Alphabet;
+use types::target::Alphabet;
 
 /// Alphanumeric, so that it fits every alphabet.
 pub const PREFIX: &str = "rv1s";
@@ -26,7 +26,7 @@ pub(crate) fn checksum(body: &[u8]) -> [u8; CHECKSUM_CHARS] {
 
 #[cfg(test)]
 mod tests {
-    use model::resource::target::SecretPolicy;
+    use types::target::SecretPolicy;
 
     use super::*;
     use crate::Password;

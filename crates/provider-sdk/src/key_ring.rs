@@ -7,7 +7,7 @@ use aws_lc_rs::{
     error::KeyRejected,
     signature::{EcdsaKeyPair, EcdsaSigningAlgorithm, KeyPair as _},
 };
-use model::resource::target::Target;
+use types::target::Target;
 
 use crate::{Fault, Login, Material, target::kind_of};
 

@@ -1,11 +1,11 @@
 //! Keys that a target issues, and the rules that services have for them.
 
 use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime, Utc};
-use model::{
-    resource::credential::KeyTimes,
+use serde::{Deserialize, Serialize};
+use types::{
+    observation::KeyTimes,
     time::{Span, Time},
 };
-use serde::{Deserialize, Serialize};
 
 use crate::{KeyRights, Login};
 

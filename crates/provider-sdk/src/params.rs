@@ -289,7 +289,7 @@ impl<'a> Params<'a> {
     /// Reads a duration such as `5s` or `500ms`. It must be from 1 ms to 10 minutes.
     pub fn duration(self, name: &'static str) -> Result<Duration, ParamError> {
         let text = self.required(name)?;
-        let max = Duration::from_millis(model::caps::ATTEMPT_MAX.0);
+        let max = Duration::from_millis(types::caps::ATTEMPT_MAX.0);
         match humantime::parse_duration(text) {
             Ok(span) if (Duration::from_millis(1)..=max).contains(&span) => Ok(span),
             Ok(_) => Err(ParamError::invalid(name, format!("`{text}` is not within 1ms to 10m"))),

@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
-use model::{resource::credential::Strategy, time::Span};
 use serde::{Deserialize, Serialize};
+use types::{strategy::Strategy, time::Span};
 
 use crate::{Fault, KeyRights, Login};
 

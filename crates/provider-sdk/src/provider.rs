@@ -7,12 +7,13 @@ pub mod optional;
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
-use model::{
-    process::attempt::{FailureClass, Liveness},
-    resource::{permissions::LeasePermissions, target::SecretPolicy},
+use serde::{Deserialize, Serialize};
+use types::{
+    observation::{FailureClass, Liveness},
+    permissions::LeasePermissions,
+    target::SecretPolicy,
     time::Time,
 };
-use serde::{Deserialize, Serialize};
 
 use self::optional::{AccountControl, Inspector, KeyIssuer, TemporaryUsers, Topology, Unsupported};
 use crate::{Fault, Login, Password, PreflightIssue, Requirements, preflight::fail_if_blocking};

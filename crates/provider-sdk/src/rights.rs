@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-pub use model::evidence::KeyRights;
 use serde_json::Value;
+pub use types::observation::KeyRights;
 
 /// The most items of a list that a message names, and the length of each.
 const MAX_ITEMS: usize = 8;

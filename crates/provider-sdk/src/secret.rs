@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use model::resource::target::{Alphabet, SecretPolicy};
 use rand::distr::{Distribution, slice::Choose};
 use secrecy::{ExposeSecret, SecretString};
 pub use text::redaction::redact;
+use types::target::{Alphabet, SecretPolicy};
 
 use crate::findable;
 
@@ -212,7 +212,7 @@ mod tests {
         {
             for _ in 0..1_000 {
                 let password = Password::generate(&SecretPolicy {
-                    length: model::caps::SECRET_MIN,
+                    length: types::caps::SECRET_MIN,
                     alphabet,
                     findable: None,
                 });

@@ -1,8 +1,8 @@
 //! What `exec`, `http` and recipe targets share: who creates values, how many an account can hold, and how they
 //! are retired.
 
-use model::resource::{credential::Strategy, target::Target};
 use secrecy::ExposeSecret as _;
+use types::{strategy::Strategy, target::Target};
 
 use crate::{
     Capabilities, Fault, InstallRequest, Login, Material, Probe, Provider, RetireRequest, ValueOrigin,

@@ -27,13 +27,10 @@ use model::{
 use node::{
     auth::bootstrap_token::BootstrapToken,
     keys::Keyring,
-    notification::{cluster_id, open_access},
+    notification::send_audit_records,
     task::{self, TaskError},
 };
-use provider_sdk::{
-    Fault,
-    notify::{AuditBatch, send_audit_batch},
-};
+use provider_sdk::Fault;
 use workers::{
     StepTools,
     steps::{RepairMode, StoreCheckReport},
@@ -217,11 +214,7 @@ impl StepExecutor for NodeExecutor {
         records: Vec<AuditRecord>,
     ) -> BoxFuture<'a, Result<(), Fault>> {
         Box::pin(async move {
-            let access = open_access(state, &*self.keys, stream)?;
-            let batch = AuditBatch { cluster: cluster_id(state), records };
-            send_audit_batch(&stream.kind, &stream.params, &access, &batch, AUDIT_BATCH_TIMEOUT)
-                .await
-                .map(drop)
+            send_audit_records(state, &*self.keys, stream, &records, AUDIT_BATCH_TIMEOUT).await.map(drop)
         })
     }
 

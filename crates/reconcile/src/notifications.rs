@@ -2,6 +2,7 @@
 //! after sending, so a leader change may duplicate a message but never loses one.
 
 pub(crate) mod delivery;
+mod message;
 mod round;
 
 use std::{

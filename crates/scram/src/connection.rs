@@ -3,7 +3,6 @@
 use std::{io, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use model::process::attempt::FailureClass;
 use provider_sdk::{
     Fault, Login,
     certificate::ClientCertificate,
@@ -18,6 +17,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::either::Either;
+use types::observation::FailureClass;
 
 const MAX_RESPONSE_BYTES: u32 = 16 << 20;
 

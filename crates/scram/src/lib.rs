@@ -7,7 +7,6 @@ mod sasl;
 
 use async_trait::async_trait;
 pub use connection::{Connection, Connector};
-use model::resource::{credential::Strategy, target::Target};
 pub use provider::ScramProvider;
 use provider_sdk::{
     Capabilities, Fault, Login, PreflightIssue, ValueOrigin,
@@ -16,6 +15,7 @@ use provider_sdk::{
     target::{AccountNameError, StrategyError},
 };
 pub use sasl::{ScramExchange, ScramMechanism};
+use types::{strategy::Strategy, target::Target};
 
 pub const CAPABILITIES: Capabilities =
     Capabilities { origin: ValueOrigin::Generated, distinguishes_sessions: false, expires_users: false };

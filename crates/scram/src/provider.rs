@@ -4,16 +4,13 @@ use std::{collections::BTreeSet, time::Duration};
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use model::{
-    process::attempt::FailureClass,
-    resource::{credential::Strategy, target::SecretPolicy},
-};
 use provider_sdk::{
     AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, Login, Password, PlaceKind,
     PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology, Verification,
     provider::verify, target::protect_admin, values::ValueSettings,
 };
 use tokio::time::{Instant, sleep};
+use types::{observation::FailureClass, strategy::Strategy, target::SecretPolicy};
 
 use crate::{ClusterMember, ScramCluster};
 

@@ -1,24 +1,10 @@
 //! What a target has reported about the rights of a value. A revocation deletes a key before its replacement is issued,
 //! so the replacement inherits them from this record.
 
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, Serialize};
-
 use crate::{
     State, apply::truncate_str, caps, finding::Kind, name::CredentialName, process::rotation::Rotation,
 };
-
-/// What a value may do. Each aspect, such as `scopes`, is JSON text, and is named after the parameter that declares it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyRights(pub BTreeMap<String, String>);
-
-impl KeyRights {
-    #[must_use]
-    pub fn is_storable(&self) -> bool {
-        self.0.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= caps::RIGHTS_BYTES
-    }
-}
+pub use types::observation::KeyRights;
 
 impl State {
     /// The rights that were last read from a value of this credential.

@@ -8,6 +8,7 @@ use super::{
     lifetime::reissue_command,
     sanitize_line,
 };
+pub use crate::caps::expiry_warning_period;
 use crate::{
     access::{certificate::Certificate, purpose::TokenPurpose, token::Token},
     caps,
@@ -17,12 +18,6 @@ use crate::{
 };
 
 const EXPIRED_CAUSE: &str = "tokens and certificates have expired";
-
-/// How long before its expiry a token with this lifetime is reported. `None` if it is meant to be short-lived.
-#[must_use]
-pub fn expiry_warning_period(lifetime: Span) -> Option<Span> {
-    (lifetime > caps::SHORT_LIVED_ACCESS).then(|| Span(lifetime.0 / 2).min(caps::EXPIRY_WARNING))
-}
 
 /// Like [`expiry_warning_period`], for what clients of earlier releases renew only when a third of its lifetime is left.
 /// The client gets a day to do so.

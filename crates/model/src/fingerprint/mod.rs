@@ -7,13 +7,12 @@ mod commands;
 mod ended;
 mod record;
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 pub use self::commands::{AddFingerprintKey, AttachFingerprints, FingerprintedValue};
 pub use self::ended::EndedValue;
 pub(crate) use self::record::RemovedSubject;
+pub use crate::sealed::Fingerprint;
 use crate::{
     State,
     access::token::Token,
@@ -24,25 +23,6 @@ use crate::{
     table::Row,
     time::Time,
 };
-
-/// The first half of a 256-bit hash of a secret.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Fingerprint(#[serde(with = "serde_bytes")] pub [u8; Fingerprint::BYTES]);
-
-impl Fingerprint {
-    pub const BYTES: usize = 16;
-
-    #[must_use]
-    pub fn from_hash(hash: &[u8; 32]) -> Self {
-        Self(std::array::from_fn(|index| hash[index]))
-    }
-}
-
-impl fmt::Debug for Fingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Fingerprint([redacted])")
-    }
-}
 
 /// What a secret value belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

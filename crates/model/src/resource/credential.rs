@@ -235,7 +235,7 @@ impl State {
             self.require_store(&placement.store)?;
             check::required_text("path", &stored::packed_path(placement), Code::TextRequired)?;
         }
-        command.strategy.check()?;
+        strategy::check_strategy(&command.strategy)?;
         let stored =
             self.credentials.get(&command.name).and_then(|credential| credential.unrotated.as_deref());
         if let Some(exception) = command.unrotated.as_ref().filter(|exception| Some(*exception) != stored) {

@@ -77,41 +77,6 @@ impl Apply for ForgetOldServers {
     }
 }
 
-impl Target {
-    /// Returns the server's address, regardless of the network through which it is reached.
-    fn server_address(&self) -> String {
-        if let Some(url) = self.params.get("url") {
-            return url.split('/').nth(2).unwrap_or(url).to_lowercase();
-        }
-        // Most parameters of a web service, such as a key's scopes, do not lead to another server.
-        let profile = self.profile.filter(|profile| !profile.is_identified_by_params);
-        let (_, host, port) = Self { network: None, profile, ..self.clone() }.server_key();
-        if port.is_empty() { host } else { format!("{host}:{port}") }
-    }
-
-    /// Returns the address and the parameters of what this target reaches and `new` does not.
-    fn server_left_by(&self, new: &Self, level: Level) -> Option<(String, BTreeMap<String, String>)> {
-        let (address, mut params) = (self.server_address(), self.params.clone());
-        if address != new.server_address() {
-            return Some((address, params));
-        }
-        // The hosts may go on reading the former file.
-        if level >= Level::FIFTH && params.get(KEY_FILE_PARAM) != new.params.get(KEY_FILE_PARAM) {
-            let file = params.get(KEY_FILE_PARAM).map_or("the default file", String::as_str);
-            return Some((format!("{} ({file})", Vec::from_iter(self.listed_hosts()).join(",")), params));
-        }
-        let is_removed = |host: &&str| !new.listed_hosts().any(|kept| kept.eq_ignore_ascii_case(host));
-        let removed = self.listed_hosts().filter(is_removed).collect::<Vec<_>>().join(",");
-        params.insert(HOSTS_PARAM.to_owned(), removed.clone());
-        (!removed.is_empty()).then_some((removed, params))
-    }
-
-    fn listed_hosts(&self) -> impl Iterator<Item = &str> {
-        let hosts = self.params.get(HOSTS_PARAM).into_iter().flat_map(|hosts| hosts.split(','));
-        hosts.map(str::trim).filter(|host| !host.is_empty())
-    }
-}
-
 impl State {
     /// Returns the former servers of a target that may still accept a login created at `created`.
     pub fn former_servers_of<'a>(
@@ -136,8 +101,8 @@ impl State {
 
     /// Records the server of `old` as a former server if `new` has a different address, or fewer hosts.
     pub(super) fn record_target_move(&mut self, old: &Target, new: &Target) -> Result<(), Refusal> {
-        let to = new.server_address();
-        let left = old.server_left_by(new, self.level()).filter(|_| !old.is_manual());
+        let to = server_address(new);
+        let left = server_left_by(old, new, self.level()).filter(|_| !old.is_manual());
         // Former servers are recorded from level 4 on.
         if self.level() < Level::FOURTH || left.is_none() && !self.former_servers.contains(&old.name) {
             return Ok(());
@@ -176,4 +141,37 @@ impl State {
         }
         Ok(())
     }
+}
+
+/// Returns the server's address, regardless of the network through which it is reached.
+fn server_address(target: &Target) -> String {
+    if let Some(url) = target.params.get("url") {
+        return url.split('/').nth(2).unwrap_or(url).to_lowercase();
+    }
+    // Most parameters of a web service, such as a key's scopes, do not lead to another server.
+    let profile = target.profile.filter(|profile| !profile.is_identified_by_params);
+    let (_, host, port) = Target { network: None, profile, ..target.clone() }.server_key();
+    if port.is_empty() { host } else { format!("{host}:{port}") }
+}
+
+/// Returns the address and the parameters of what this target reaches and `new` does not.
+fn server_left_by(target: &Target, new: &Target, level: Level) -> Option<(String, BTreeMap<String, String>)> {
+    let (address, mut params) = (server_address(target), target.params.clone());
+    if address != server_address(new) {
+        return Some((address, params));
+    }
+    // The hosts may go on reading the former file.
+    if level >= Level::FIFTH && params.get(KEY_FILE_PARAM) != new.params.get(KEY_FILE_PARAM) {
+        let file = params.get(KEY_FILE_PARAM).map_or("the default file", String::as_str);
+        return Some((format!("{} ({file})", Vec::from_iter(listed_hosts(target)).join(",")), params));
+    }
+    let is_removed = |host: &&str| !listed_hosts(new).any(|kept| kept.eq_ignore_ascii_case(host));
+    let removed = listed_hosts(target).filter(is_removed).collect::<Vec<_>>().join(",");
+    params.insert(HOSTS_PARAM.to_owned(), removed.clone());
+    (!removed.is_empty()).then_some((removed, params))
+}
+
+fn listed_hosts(target: &Target) -> impl Iterator<Item = &str> {
+    let hosts = target.params.get(HOSTS_PARAM).into_iter().flat_map(|hosts| hosts.split(','));
+    hosts.map(str::trim).filter(|host| !host.is_empty())
 }

@@ -30,10 +30,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{State, access::scope::ChangeScope, apply::Apply, table::Row};
 
-/// Defines `ResourceKind` and the macros that add each kind to the lists of names, tables and commands.
+/// Defines `ResourceKind` and the macros that add each kind to the lists of tables and commands.
 /// `$d` is a literal dollar sign, which the inner macros need.
 macro_rules! kinds {
-    ($d:tt $($kind:ident $noun:literal, $name:ident, $table:ident: $module:ident::$row:ident,
+    ($d:tt $($kind:ident $noun:literal, $table:ident: $module:ident::$row:ident,
         $put_tag:literal $put:ident, $remove_tag:literal $remove:ident;)*) => {
         /// Variants are stored by position, so their order must not change.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,9 +76,6 @@ macro_rules! kinds {
             }
         }
 
-        macro_rules! names_with_resources {
-            ($d($d others:tt)*) => { names! { $d($d others)* $($name = $noun;)* } };
-        }
         macro_rules! tables_with_resources {
             ($d($d others:tt)*) => { tables! { $d($d others)* $(pub $table: crate::resource::$module::$row;)* } };
         }
@@ -88,24 +85,24 @@ macro_rules! kinds {
                 $remove_tag (concat!($noun, ".remove")) $remove in resource::$module;
             )* } };
         }
-        pub(crate) use {commands_with_resources, names_with_resources, tables_with_resources};
+        pub(crate) use {commands_with_resources, tables_with_resources};
     };
 }
 
-// Columns: kind and noun, name type, table and row type, then the persisted tags and types of the put and remove
+// Columns: kind and noun, table and row type, then the persisted tags and types of the put and remove
 // commands.
 kinds! { $
-    Identity "identity", IdentityName, identities: identity::Identity, 2 PutIdentity, 3 RemoveIdentity;
-    Target "target", TargetName, targets: target::Target, 4 PutTarget, 5 RemoveTarget;
-    Store "store", StoreName, stores: store::Store, 6 PutStore, 7 RemoveStore;
-    Credential "credential", CredentialName, credentials: credential::Credential, 8 PutCredential, 9 RemoveCredential;
-    Schedule "schedule", ScheduleName, schedules: schedule::Schedule, 10 PutSchedule, 11 RemoveSchedule;
-    Consumer "consumer", ConsumerName, consumers: consumer::Consumer, 40 PutConsumer, 41 RemoveConsumer;
-    Notification "notification", NotificationName, notifications: notification::Notification, 160 PutNotification, 161 RemoveNotification;
-    Template "template", TemplateName, templates: template::LeaseTemplate, 180 PutLeaseTemplate, 181 RemoveLeaseTemplate;
-    Policy "policy", PolicyName, policies: policy::Policy, 190 PutPolicy, 191 RemovePolicy;
-    SignIn "sign-in", SignInName, sign_ins: sign_in::SignIn, 192 PutSignIn, 193 RemoveSignIn;
-    Freeze "freeze", FreezeName, freezes: freeze::Freeze, 208 PutFreeze, 209 RemoveFreeze;
+    Identity "identity", identities: identity::Identity, 2 PutIdentity, 3 RemoveIdentity;
+    Target "target", targets: target::Target, 4 PutTarget, 5 RemoveTarget;
+    Store "store", stores: store::Store, 6 PutStore, 7 RemoveStore;
+    Credential "credential", credentials: credential::Credential, 8 PutCredential, 9 RemoveCredential;
+    Schedule "schedule", schedules: schedule::Schedule, 10 PutSchedule, 11 RemoveSchedule;
+    Consumer "consumer", consumers: consumer::Consumer, 40 PutConsumer, 41 RemoveConsumer;
+    Notification "notification", notifications: notification::Notification, 160 PutNotification, 161 RemoveNotification;
+    Template "template", templates: template::LeaseTemplate, 180 PutLeaseTemplate, 181 RemoveLeaseTemplate;
+    Policy "policy", policies: policy::Policy, 190 PutPolicy, 191 RemovePolicy;
+    SignIn "sign-in", sign_ins: sign_in::SignIn, 192 PutSignIn, 193 RemoveSignIn;
+    Freeze "freeze", freezes: freeze::Freeze, 208 PutFreeze, 209 RemoveFreeze;
 }
 
 impl State {

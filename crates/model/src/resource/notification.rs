@@ -34,6 +34,9 @@ pub use audit_stream::{
 pub use recurrence::Recurrence;
 pub(crate) use sent::SentFinding;
 
+/// Most keys that a notification's own row holds. Release 0.3 enforces this value, so it must not change.
+const MAX_SENT_FINDINGS: usize = 102 * finding::Kind::RolloutHalted as usize;
+
 /// A channel for findings. It remembers what it has sent, so that a new leader can resume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notification {
@@ -352,7 +355,7 @@ impl Apply for RecordNotificationDelivery {
             state.record_sent_findings(&mut notification, self);
         } else {
             notification.sent.extend(self.sent.iter().map(|key| (key.clone(), now)));
-            check::max_count("told", notification.sent.len(), caps::MAX_SENT_FINDINGS)?;
+            check::max_count("told", notification.sent.len(), MAX_SENT_FINDINGS)?;
         }
         // Flapping findings are tracked from level 3 on.
         if state.level() >= Level::THIRD {

@@ -1,6 +1,4 @@
-//! Stores: where consumers read the current value of a credential.
-
-use std::collections::BTreeMap;
+//! The commands that declare and remove a store.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,18 +13,7 @@ use crate::{
     sealed::Ciphertext,
     table::Row,
 };
-
-/// A system from which consumers read the current value. The store `builtin` always exists and is not declared.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Store {
-    pub name: StoreName,
-    /// The kind of store, such as `aws-secrets-manager`.
-    pub kind: String,
-    /// Settings for that kind, such as `region`. Never contains a secret.
-    pub params: BTreeMap<String, String>,
-    /// The store's access secret, bound with [`crate::sealed::associated::store`]. `None` uses ambient credentials.
-    pub access: Option<Ciphertext>,
-}
+pub use types::store::Store;
 
 impl Row for Store {
     type Key = StoreName;

@@ -1,6 +1,4 @@
-//! Targets: systems that accept credentials, reached through a provider.
-
-use std::{collections::BTreeMap, fmt};
+//! The commands that declare and remove a target.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,71 +9,14 @@ use crate::{
     caps,
     finding::Kind,
     level::Level,
-    name::{NetworkName, TargetName},
+    name::TargetName,
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
-    resource::{credential::ManagedSystem, permissions::ObjectNaming},
+    resource::credential::ManagedSystem,
     sealed::Ciphertext,
-    stored,
     table::Row,
-    time::Span,
 };
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Target {
-    pub name: TargetName,
-    /// Which provider reaches it, such as `postgres`.
-    pub provider: String,
-    /// Settings for the provider, such as `host` and `port`. Never contains a secret.
-    pub params: BTreeMap<String, String>,
-    /// The administrative secret, bound with [`crate::sealed::associated::target`].
-    pub admin: Option<Ciphertext>,
-    pub secrets: SecretPolicy,
-    /// The roles that break-glass may grant at this target. Any other role is refused.
-    pub break_glass_roles: Vec<String>,
-    /// The private network whose remote workers connect to it. If `None`, the nodes connect directly.
-    pub network: Option<NetworkName>,
-    /// Access it through [`Target::profile`] and [`Target::set_profile`].
-    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
-    pub profile: Option<ProviderProfile>,
-    /// The break-glass access that needs no approver. If `None`, every grant needs one.
-    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
-    pub without_approver: Option<Box<WithoutApproverPolicy>>,
-}
-
-/// The limits within which a target allows break-glass without an approver.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WithoutApproverPolicy {
-    /// Each of them is also one of the target's break-glass roles.
-    pub roles: Vec<String>,
-    pub max_ttl: Span,
-}
-
-impl fmt::Display for WithoutApproverPolicy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "break-glass without an approver as {} for up to {}", self.roles.join(", "), self.max_ttl)
-    }
-}
-
-/// What the state machine must know of a target's provider. It is stored with the target, so that nodes with
-/// different sets of providers decide alike.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProviderProfile {
-    /// Whether a person applies each change, because the target cannot be automated.
-    pub is_manual: bool,
-    pub naming: ObjectNaming,
-    /// The port of a target that has no `port` parameter.
-    pub default_port: Option<u16>,
-    /// Whether the parameters as a whole identify the system, as with a project at a web service, and not `host` and `port`.
-    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
-    pub is_identified_by_params: bool,
-    /// Whether consumers verify the values themselves, so that they need a new one before it is used.
-    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
-    pub has_key_ring: bool,
-    /// Whether the values are certificates.
-    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
-    pub is_certificate: bool,
-}
+pub use types::target::{Alphabet, ProviderProfile, SecretPolicy, ServerKey, Target, WithoutApproverPolicy};
 
 impl Row for Target {
     type Key = TargetName;
@@ -84,121 +25,6 @@ impl Row for Target {
 
     fn sealed_secret(&self) -> Option<&Ciphertext> {
         self.admin.as_ref()
-    }
-}
-
-impl Target {
-    #[must_use]
-    pub fn profile(&self) -> ProviderProfile {
-        self.profile.unwrap_or_else(|| stored::implied_profile(&self.provider))
-    }
-
-    /// Stores the profile only if the provider's name does not imply it, so that earlier releases can read the target.
-    pub fn set_profile(&mut self, profile: ProviderProfile) {
-        self.profile = (profile != stored::implied_profile(&self.provider)).then_some(profile);
-    }
-
-    #[must_use]
-    pub fn is_manual(&self) -> bool {
-        self.profile().is_manual
-    }
-
-    /// Returns the policy if it allows something without an approver that `old` did not: another role, a longer time,
-    /// or the same roles under other connection settings, which may lead to other data.
-    #[must_use]
-    pub fn widened_without_approver(&self, old: Option<&Self>) -> Option<&WithoutApproverPolicy> {
-        let same_place = old.filter(|old| old.params == self.params && old.network == self.network);
-        let before = same_place.and_then(|old| old.without_approver.as_deref());
-        self.without_approver.as_deref().filter(|policy| {
-            before.is_none_or(|before| {
-                policy.max_ttl > before.max_ttl
-                    || policy.roles.iter().any(|role| !before.roles.contains(role))
-            })
-        })
-    }
-
-    /// Identifies the target's server. Two targets may point to the same one.
-    #[must_use]
-    pub fn server_key(&self) -> ServerKey {
-        let param = |name: &str| self.params.get(name).map(|value| value.trim().to_lowercase());
-        let host = if self.profile().is_identified_by_params {
-            self.params.iter().flat_map(|(name, value)| [name, "=", value.trim(), "\n"]).collect()
-        } else {
-            param("host").unwrap_or_default()
-        };
-        let is_local = host == "localhost" || host == "::1" || host.starts_with("127.");
-        let host = if is_local { "localhost".to_owned() } else { host };
-        // Private networks reuse names and addresses.
-        let host = self.network.as_ref().map(|network| format!("{network}/{host}")).unwrap_or(host);
-        let default_port = self.profile().default_port.map(|port| port.to_string());
-        (self.provider.clone(), host, param("port").or(default_port).unwrap_or_default())
-    }
-}
-
-/// A provider, a host and a port.
-pub type ServerKey = (String, String, String);
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SecretPolicy {
-    pub length: u16,
-    /// The characters to draw from.
-    pub alphabet: Alphabet,
-    /// Whether values have a prefix and a checksum for secret scanners. If `None`, they have not.
-    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
-    pub findable: Option<bool>,
-}
-
-impl SecretPolicy {
-    #[must_use]
-    pub fn is_findable(&self) -> bool {
-        self.findable == Some(true)
-    }
-
-    fn check(&self) -> Result<(), Refusal> {
-        let (length, max) = (self.length, caps::SECRET_MAX);
-        let (min, reason) = if self.is_findable() {
-            (caps::FINDABLE_SECRET_MIN, ", which `secrets.findable` needs")
-        } else {
-            (caps::SECRET_MIN, "")
-        };
-        if (min..=max).contains(&length) {
-            return Ok(());
-        }
-        refuse(Code::OutOfRange, format!("a secret length of {length} is outside {min} to {max}{reason}"))
-    }
-}
-
-impl Default for SecretPolicy {
-    fn default() -> Self {
-        Self { length: 40, alphabet: Alphabet::Alphanumeric, findable: None }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Alphabet {
-    /// `A-Z a-z 0-9`.
-    Alphanumeric,
-    /// Alphanumeric and `-._~`, safe in URLs (RFC 3986, unreserved).
-    UrlSafe,
-    /// Alphanumeric, plus symbols that have no special meaning in shells, env files and most configuration formats.
-    Symbols,
-}
-
-impl Alphabet {
-    crate::enum_names! {
-        Alphanumeric = "alphanumeric",
-        UrlSafe = "url-safe",
-        Symbols = "symbols",
-    }
-
-    /// The characters, all ASCII.
-    #[must_use]
-    pub const fn characters(self) -> &'static str {
-        match self {
-            Self::Alphanumeric => "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789",
-            Self::UrlSafe => "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~",
-            Self::Symbols => "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789!%*+,-.=?^_",
-        }
     }
 }
 
@@ -229,8 +55,8 @@ impl Apply for PutTarget {
         check::required_text("provider", &self.provider, Code::TextRequired)?;
         check::params(state.level(), &self.params)?;
         state.check_data_key_usable(self.admin.as_ref())?;
-        self.check_break_glass()?;
-        self.secrets.check()?;
+        check_break_glass(self)?;
+        check_secret_policy(&self.secrets)?;
         let old = state.targets.get(&self.name).cloned();
         let old = old.as_ref();
         if let Some(old) = old.filter(|old| old.provider != self.provider) {
@@ -250,7 +76,7 @@ impl Apply for PutTarget {
             profile: self.profile,
             without_approver: self.without_approver.clone(),
         };
-        let added_roles = self.added_break_glass_roles(state);
+        let added_roles = added_break_glass_roles(self, state);
         if let Some(old) = old {
             state.record_target_move(old, &target)?;
             state.index.remove_target(old);
@@ -274,45 +100,6 @@ impl Apply for PutTarget {
         let effect = put_if_changed(&mut state.targets, self.name.clone(), target);
         state.sync_networks(self.network.as_ref());
         Ok(effect)
-    }
-}
-
-impl Target {
-    fn check_break_glass(&self) -> Result<(), Refusal> {
-        check::max_count("breakGlassRoles", self.break_glass_roles.len(), caps::MAX_LIST_ENTRIES)?;
-        for role in &self.break_glass_roles {
-            check::required_text("breakGlassRoles", role, Code::TextRequired)?;
-        }
-        let Some(policy) = &self.without_approver else { return Ok(()) };
-        let field = "breakGlassWithoutApprover.roles";
-        check::max_count(field, policy.roles.len(), caps::MAX_LIST_ENTRIES)?;
-        if policy.roles.is_empty() {
-            return refuse(Code::TextRequired, format!("`{field}` must name at least one role"));
-        }
-        if let Some(role) = policy.roles.iter().find(|role| !self.break_glass_roles.contains(role)) {
-            let message = format!("`{field}` names `{role}`, which is not in `breakGlassRoles`");
-            return refuse(Code::InvalidRequest, message);
-        }
-        let (min, max) = (caps::GRANT_MIN, caps::UNAPPROVED_GRANT_MAX);
-        check::span_in_range("breakGlassWithoutApprover.maxTtl", policy.max_ttl, min, max)
-    }
-
-    /// Returns the break-glass roles that this declaration adds. A new target is compared with the other targets on
-    /// the same server, if there are any.
-    fn added_break_glass_roles(&self, state: &State) -> Vec<&str> {
-        // Targets on the same server are compared from level 4 on.
-        let is_comparable = state.level() >= Level::FOURTH && self.params.contains_key("host");
-        let before: Vec<&Self> = match state.targets.get(&self.name) {
-            Some(old) => vec![old],
-            None if is_comparable && !self.break_glass_roles.is_empty() => {
-                state.index.targets_on_same_server(self).filter_map(|name| state.targets.get(name)).collect()
-            }
-            None => Vec::new(),
-        };
-        let is_added = |role: &&String| {
-            !before.is_empty() && before.iter().all(|other| !other.break_glass_roles.contains(role))
-        };
-        self.break_glass_roles.iter().filter(is_added).map(String::as_str).collect()
     }
 }
 
@@ -352,4 +139,54 @@ impl Apply for RemoveTarget {
         state.sync_networks(None);
         Ok(CommandEffect::Changed)
     }
+}
+
+fn check_secret_policy(policy: &SecretPolicy) -> Result<(), Refusal> {
+    let (length, max) = (policy.length, caps::SECRET_MAX);
+    let (min, reason) = if policy.is_findable() {
+        (caps::FINDABLE_SECRET_MIN, ", which `secrets.findable` needs")
+    } else {
+        (caps::SECRET_MIN, "")
+    };
+    if (min..=max).contains(&length) {
+        return Ok(());
+    }
+    refuse(Code::OutOfRange, format!("a secret length of {length} is outside {min} to {max}{reason}"))
+}
+
+fn check_break_glass(target: &Target) -> Result<(), Refusal> {
+    check::max_count("breakGlassRoles", target.break_glass_roles.len(), caps::MAX_LIST_ENTRIES)?;
+    for role in &target.break_glass_roles {
+        check::required_text("breakGlassRoles", role, Code::TextRequired)?;
+    }
+    let Some(policy) = &target.without_approver else { return Ok(()) };
+    let field = "breakGlassWithoutApprover.roles";
+    check::max_count(field, policy.roles.len(), caps::MAX_LIST_ENTRIES)?;
+    if policy.roles.is_empty() {
+        return refuse(Code::TextRequired, format!("`{field}` must name at least one role"));
+    }
+    if let Some(role) = policy.roles.iter().find(|role| !target.break_glass_roles.contains(role)) {
+        let message = format!("`{field}` names `{role}`, which is not in `breakGlassRoles`");
+        return refuse(Code::InvalidRequest, message);
+    }
+    let (min, max) = (caps::GRANT_MIN, caps::UNAPPROVED_GRANT_MAX);
+    check::span_in_range("breakGlassWithoutApprover.maxTtl", policy.max_ttl, min, max)
+}
+
+/// Returns the break-glass roles that this declaration adds. A new target is compared with the other targets on
+/// the same server, if there are any.
+fn added_break_glass_roles<'a>(target: &'a Target, state: &State) -> Vec<&'a str> {
+    // Targets on the same server are compared from level 4 on.
+    let is_comparable = state.level() >= Level::FOURTH && target.params.contains_key("host");
+    let before: Vec<&Target> = match state.targets.get(&target.name) {
+        Some(old) => vec![old],
+        None if is_comparable && !target.break_glass_roles.is_empty() => {
+            state.index.targets_on_same_server(target).filter_map(|name| state.targets.get(name)).collect()
+        }
+        None => Vec::new(),
+    };
+    let is_added = |role: &&String| {
+        !before.is_empty() && before.iter().all(|other| !other.break_glass_roles.contains(role))
+    };
+    target.break_glass_roles.iter().filter(is_added).map(String::as_str).collect()
 }

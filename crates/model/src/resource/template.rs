@@ -236,7 +236,7 @@ impl Apply for PutLeaseTemplate {
 
     fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
         let naming = state.require_target(&self.target)?.profile().naming;
-        self.may.as_ref().map_or(Ok(()), |permissions| permissions.check(naming))?;
+        self.may.as_ref().map_or(Ok(()), |may| super::permissions::check_permissions(may, naming))?;
         check::required_text("role", &self.role, Code::TextRequired)?;
         check::span_in_range("maxTtl", self.max_ttl, caps::GRANT_MIN, caps::LEASE_MAX)?;
         if self.identities.is_empty() {

@@ -12,6 +12,7 @@ use crate::{
     table::Row,
     time::Time,
 };
+pub use types::observation::KeyTimes;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Version {
@@ -38,25 +39,6 @@ pub struct Version {
     pub times: KeyTimes,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
     pub evidence: Option<Box<VersionEvidence>>,
-}
-
-/// What a target has reported about a value. A time is `None` if it is unknown.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyTimes {
-    /// When the target itself stops accepting the value.
-    pub expires: Option<Time>,
-    pub last_used: Option<Time>,
-    /// When a certificate should be renewed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub renew_at: Option<Time>,
-}
-
-impl KeyTimes {
-    /// When to renew a certificate if its issuer suggests no time: after two thirds of its lifetime.
-    #[must_use]
-    pub fn default_renewal(starts: Time, expires: Time) -> Time {
-        Time(expires.0 - expires.since(starts).0 / 3)
-    }
 }
 
 impl Row for Version {

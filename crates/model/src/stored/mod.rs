@@ -17,23 +17,18 @@ mod tagged_reader;
 #[cfg(test)]
 mod tests;
 
-use std::{any::Any, cell::Cell};
+use std::any::Any;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-pub(crate) use self::{
-    placement::{PackedPlacement, packed_path},
-    positional::implied_profile,
-};
+use types::added_fields::highest_level;
+pub(crate) use types::added_fields::{is_default, level_4, level_5};
+
+pub(crate) use self::placement::{PackedPlacement, packed_path};
 use crate::level::Level;
 
 /// Precedes a tagged value. It is an overlong zero, which the positional format never writes for a number or length.
 const TAGGED: [u8; 2] = [0x80, 0x00];
-
-thread_local! {
-    /// The highest level among the fields written since it was reset. Serde gives a field no other way to report it.
-    static HIGHEST_LEVEL: Cell<Level> = const { Cell::new(Level::FIRST) };
-}
 
 /// Encodes a value of a type that feature level `since` introduced.
 pub(crate) fn encode<T: Serialize + Any>(value: &T, since: Level) -> Vec<u8> {
@@ -53,15 +48,7 @@ pub(crate) fn decode<T: Serialize + DeserializeOwned + Any>(bytes: &[u8], since:
 
 /// The lowest feature level that knows every field that the value uses.
 pub(crate) fn required_level<T: Serialize + Any>(value: &T) -> Level {
-    positional::required_level(value).unwrap_or_else(|| {
-        HIGHEST_LEVEL.set(Level::FOURTH);
-        encode_tagged(value);
-        HIGHEST_LEVEL.get()
-    })
-}
-
-pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
+    positional::required_level(value).unwrap_or_else(|| highest_level(|| drop(encode_tagged(value))))
 }
 
 /// Added fields tell the two formats apart by serde's "human readable" flag, which only the tagged format sets.
@@ -71,33 +58,3 @@ fn encode_tagged(value: &impl Serialize) -> Vec<u8> {
     value.serialize(&mut serializer).expect("plain data always encodes into memory");
     bytes
 }
-
-/// Defines the serde adapter for the fields that one feature level added.
-macro_rules! fields_of_level {
-    ($module:ident = $level:expr) => {
-        pub(crate) mod $module {
-            use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::Error as _};
-
-            use crate::{level::Level, stored::HIGHEST_LEVEL};
-
-            pub(crate) fn serialize<S: Serializer>(value: &impl Serialize, to: S) -> Result<S::Ok, S::Error> {
-                if !to.is_human_readable() {
-                    return Err(S::Error::custom("the positional format cannot hold this field"));
-                }
-                HIGHEST_LEVEL.set(HIGHEST_LEVEL.get().max($level));
-                value.serialize(to)
-            }
-
-            pub(crate) fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
-            where
-                T: Deserialize<'de> + Default,
-                D: Deserializer<'de>,
-            {
-                if from.is_human_readable() { T::deserialize(from) } else { Ok(T::default()) }
-            }
-        }
-    };
-}
-
-fields_of_level!(level_4 = Level::FOURTH);
-fields_of_level!(level_5 = Level::FIFTH);

@@ -40,7 +40,6 @@ use crate::state::StateCounters;
 use crate::{
     ledger::{LedgerFact, LedgerStatement},
     level::Level,
-    resource::{permissions::ObjectNaming, target::ProviderProfile},
 };
 
 /// Stands in for omitted bytes. The appended fields of any type fit in it at their defaults.
@@ -72,16 +71,6 @@ pub(super) fn required_level<T: Serialize + Any>(value: &T) -> Option<Level> {
     postcard::experimental::serialized_size(value).ok()?;
     let used = appended_fields(value).into_iter().filter(|(_, bytes)| bytes.iter().any(|byte| *byte != 0));
     Some(used.map(|(level, _)| level).max().unwrap_or_default())
-}
-
-/// Targets stored no profile in this format, because these providers were recognized by name.
-pub(crate) fn implied_profile(provider: &str) -> ProviderProfile {
-    ProviderProfile {
-        is_manual: provider == "manual",
-        naming: if provider == "redis" { ObjectNaming::KeyPatterns } else { ObjectNaming::Tables },
-        default_port: (provider == "postgres").then_some(5432),
-        ..ProviderProfile::default()
-    }
 }
 
 fn encoded_len(field: &impl Serialize) -> usize {

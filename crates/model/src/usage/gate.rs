@@ -1,7 +1,6 @@
 //! A lease's requests as seen by its gate. This supplements the target's counters, which miss some statements.
 
-use serde::{Deserialize, Serialize};
-
+use super::{ForwardedRequest, GateEvidence};
 use crate::{
     State,
     calls::{CallGroup, CallOutcome, TaskCalls, with_databases},
@@ -12,26 +11,6 @@ use crate::{
 
 /// How long the measurement of a lease waits for its gate's last calls. The login is already refused by then.
 const GATE_CALLS_TIMEOUT: Span = Span::seconds(3);
-
-/// The requests that a gate forwarded for the task of a lease. It is sent to workers and never stored.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GateEvidence {
-    pub requests: Vec<ForwardedRequest>,
-    /// Why the login may have made requests that are not listed.
-    pub gap: Option<String>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ForwardedRequest {
-    pub protocol: String,
-    /// The database in which the SQL ran. Empty if the gate did not report it.
-    pub database: String,
-    /// The text without literals. `None` if the gate did not parse it, or if the summary has only part of it.
-    pub text: Option<String>,
-    /// How often the request certainly ran with this login. 0 means that it may have run: it failed, or another login
-    /// of the task may have sent it.
-    pub runs: u64,
-}
 
 impl State {
     /// `None` unless the lease was issued to a gate, which is then the only holder of its password.
@@ -67,7 +46,7 @@ impl State {
             None
         };
         let requests =
-            forwarded().map(|(group, database)| ForwardedRequest::new(group, database, is_shared)).collect();
+            forwarded().map(|(group, database)| forwarded_request(group, database, is_shared)).collect();
         Some(GateEvidence { requests, gap })
     }
 
@@ -91,20 +70,18 @@ impl State {
     }
 }
 
-impl ForwardedRequest {
-    fn new(group: &CallGroup, database: &str, is_shared: bool) -> Self {
-        // The gate marks a text that it has shortened. The summary does not, and cuts at a character boundary.
-        let is_truncated =
-            group.what.ends_with('…') || group.what.len() + char::MAX.len_utf8() > caps::CALL_TEXT_BYTES;
-        let was_parsed = group.outcome == CallOutcome::Done || !group.what.is_empty();
-        let runs = match group.outcome {
-            _ if is_shared => 0,
-            CallOutcome::Done => group.count,
-            // If several requests failed or were interrupted, the rows may all have come from one of them.
-            CallOutcome::Failed | CallOutcome::Interrupted => u64::from(group.rows > 0),
-            CallOutcome::Refused | CallOutcome::Unchecked => 0,
-        };
-        let text = (was_parsed && !is_truncated).then(|| group.what.clone());
-        Self { protocol: group.protocol.clone(), database: database.to_owned(), text, runs }
-    }
+fn forwarded_request(group: &CallGroup, database: &str, is_shared: bool) -> ForwardedRequest {
+    // The gate marks a text that it has shortened. The summary does not, and cuts at a character boundary.
+    let is_truncated =
+        group.what.ends_with('…') || group.what.len() + char::MAX.len_utf8() > caps::CALL_TEXT_BYTES;
+    let was_parsed = group.outcome == CallOutcome::Done || !group.what.is_empty();
+    let runs = match group.outcome {
+        _ if is_shared => 0,
+        CallOutcome::Done => group.count,
+        // If several requests failed or were interrupted, the rows may all have come from one of them.
+        CallOutcome::Failed | CallOutcome::Interrupted => u64::from(group.rows > 0),
+        CallOutcome::Refused | CallOutcome::Unchecked => 0,
+    };
+    let text = (was_parsed && !is_truncated).then(|| group.what.clone());
+    ForwardedRequest { protocol: group.protocol.clone(), database: database.to_owned(), text, runs }
 }

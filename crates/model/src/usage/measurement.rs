@@ -7,11 +7,6 @@ use serde::{Deserialize, Serialize};
 use super::{AccessRight, ObservedUsage, UsageCoverage, sum_by_right};
 use crate::{apply::truncate_str, caps};
 
-/// Release 0.3 claims full coverage from this source alone, although it misses statements that do not end normally.
-const UNCONFIRMED_SOURCE: &str = "pg_stat_statements";
-pub(super) const UNCONFIRMED_GAP: &str =
-    "it was measured by Revolve 0.3, which overlooks statements that fail, are cut or are never committed";
-
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageMeasurement {
     pub granted: BTreeSet<AccessRight>,
@@ -65,23 +60,5 @@ impl UsageMeasurement {
         };
         let granted = &worse.granted | &better.granted;
         Self { granted, unlisted: worse.unlisted.max(better.unlisted), usage }.truncated()
-    }
-}
-
-impl ObservedUsage {
-    /// Downgrades the full coverage that a node or worker of release 0.3 has claimed.
-    #[must_use]
-    pub fn downgrade_legacy_coverage(mut self) -> Self {
-        if self.source == UNCONFIRMED_SOURCE {
-            self.record_gap(UNCONFIRMED_GAP);
-        }
-        self
-    }
-
-    /// Marks the coverage as partial. If a gap is already recorded, it is kept.
-    pub fn record_gap(&mut self, gap: &str) {
-        if self.coverage == UsageCoverage::Whole {
-            (self.coverage, self.gap) = (UsageCoverage::Partial, gap.to_owned());
-        }
     }
 }

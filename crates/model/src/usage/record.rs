@@ -4,10 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    AccessRight, AccessSource, ObservedUsage, UsageCoverage, UsageMeasurement, UsageSum,
-    measurement::UNCONFIRMED_GAP,
-};
+use super::{AccessRight, AccessSource, ObservedUsage, UsageCoverage, UsageMeasurement, UsageSum};
 use crate::{
     State,
     apply::{Apply, refuse, truncate_str},
@@ -24,6 +21,7 @@ use crate::{
     table::Row,
     time::Time,
 };
+use types::usage::UNCONFIRMED_GAP;
 
 /// The usage of one lease's login. It is kept for as long as its grant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,6 +18,7 @@ use crate::{
     process::grant::GrantStage,
     time::{Span, Time},
 };
+pub use types::observation::TargetSession;
 
 /// A session that has been idle for longer than this does not count as activity.
 const ACTIVE_WITHIN: Span = Span::minutes(2);
@@ -30,15 +31,6 @@ pub struct TargetSurvey {
     pub sessions: Vec<TargetSession>,
     /// `None` if only sessions were requested.
     pub accounts: Option<TargetAccounts>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct TargetSession {
-    pub user: String,
-    /// The client's address, without the port.
-    pub client: String,
-    /// The time since the last statement, or since the session was opened if the target does not report that.
-    pub idle: Span,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

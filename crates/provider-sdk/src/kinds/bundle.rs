@@ -5,11 +5,11 @@ mod in_place;
 
 use std::collections::BTreeMap;
 
-use model::{name::CredentialName, resource::target::Target};
 use secrecy::{ExposeSecret, SecretString};
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use serde_json::{Map, Value};
 use text::placeholder::{self, PlaceholderError};
+use types::{name::CredentialName, target::Target};
 
 pub use self::address::AddressSource;
 use self::address::KEPT_KEYS;

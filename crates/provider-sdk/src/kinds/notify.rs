@@ -7,10 +7,10 @@ pub mod text;
 use std::{collections::BTreeMap, time::Duration};
 
 use async_trait::async_trait;
-use model::audit::AuditRecord;
 use tokio::time::timeout;
+use types::time::Time;
 
-pub use self::message::{FindingNote, NotificationMessage, SenderInfo};
+pub use self::message::{FindingNote, NotificationMessage, message_id};
 use crate::{
     Fault, Material,
     kinds::registry,
@@ -33,7 +33,7 @@ pub trait NotifierKind: Send + Sync {
         Ok(())
     }
 
-    /// Set if the kind streams audit records instead of findings. [`Self::send`] then only receives test messages.
+    /// Set if the kind streams audit records instead of findings. Any other kind implements [`Self::send`].
     fn audit_sink(&self) -> Option<&dyn AuditSink> {
         None
     }
@@ -52,10 +52,26 @@ pub trait NotifierKind: Send + Sync {
     /// message with different content might be accepted.
     async fn send(
         &self,
-        params: &NotifierParams,
-        access: &Material,
-        message: &NotificationMessage,
-    ) -> Result<String, Fault>;
+        _params: &NotifierParams,
+        _access: &Material,
+        _message: &NotificationMessage,
+    ) -> Result<String, Fault> {
+        Err(Fault::permanent("this kind of notification sends only audit records"))
+    }
+}
+
+/// A record of the audit log, with the fields that a protocol may need beside its JSON.
+#[derive(Clone, Debug, Default)]
+pub struct StreamedRecord {
+    pub sequence: u64,
+    pub at: Time,
+    pub actor: String,
+    pub action: String,
+    pub object: String,
+    pub is_refused: bool,
+    pub hash: [u8; 32],
+    /// One line, as `revolve audit list -o json` prints the record, with the cluster that it comes from.
+    pub json: String,
 }
 
 /// Consecutive records of the audit log.
@@ -63,7 +79,7 @@ pub trait NotifierKind: Send + Sync {
 pub struct AuditBatch {
     /// See [`NotificationMessage::cluster`].
     pub cluster: String,
-    pub records: Vec<AuditRecord>,
+    pub records: Vec<StreamedRecord>,
 }
 
 /// A kind of notification that streams the audit log, such as syslog.
@@ -143,6 +159,3 @@ async fn await_response(
         Err(fault) => Err(Fault { message: redact_secrets(&fault.message, [access]), ..fault }),
     }
 }
-
-#[cfg(test)]
-mod tests;

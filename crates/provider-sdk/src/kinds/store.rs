@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use model::{
-    resource::store::Store as DeclaredStore,
+use secrecy::{ExposeSecret as _, SecretString};
+use types::{
+    store::Store as DeclaredStore,
     time::{Span, Time},
 };
-use secrecy::{ExposeSecret as _, SecretString};
 
 use crate::{
     Fault, KindDocs, KindSource, Material, NodeSettings,

@@ -6,14 +6,12 @@ use std::{
     fmt::Display,
 };
 
-use model::{
-    process::attempt::FailureClass,
-    resource::{
-        credential::Strategy,
-        target::{ProviderProfile, Target},
-    },
-};
 use secrecy::SecretString;
+use types::{
+    observation::FailureClass,
+    strategy::Strategy,
+    target::{ProviderProfile, Target},
+};
 
 use crate::{
     Fault, KeyRights, KeyRules, KindDocs, KindSource, Login, Material, NodeSettings, Provider, RetireRequest,

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use model::{
-    resource::permissions::LeasePermissions,
+use types::{
+    observation::TargetSession,
+    permissions::LeasePermissions,
     time::Time,
     usage::{AccessRight, GateEvidence, ObservedUsage},
-    watch::TargetSession,
 };
 
 use super::{

@@ -12,7 +12,6 @@ use std::{collections::HashMap, fmt::Write as _};
 
 use async_trait::async_trait;
 use aws_sdk_secretsmanager::{Client, config, operation::describe_secret::DescribeSecretOutput};
-use model::{resource::store::Store as DeclaredStore, time::Span};
 use provider_sdk::{
     Fault, KindDocs, NodeSettings,
     bundle::Bundle,
@@ -21,6 +20,7 @@ use provider_sdk::{
 };
 use secrecy::{ExposeSecret, SecretString};
 use sha2::{Digest, Sha256};
+use types::{store::Store as DeclaredStore, time::Span};
 
 use crate::{
     client,

@@ -16,14 +16,14 @@ use instant_acme::{
     RetryPolicy, RevocationReason, RevocationRequest,
 };
 pub use kind::ACME;
-use model::{
-    caps,
-    time::{Span, Time},
-};
 use provider_sdk::{Fault, PreflightIssue, http::OutboundHttpClient, parse_timestamp};
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use serde_json::Value;
 use transport::{AcmeTransport, problem_type, to_fault};
+use types::{
+    caps,
+    time::{Span, Time},
+};
 
 use crate::{authority::RootCa, chain::CertificateChain, kind::CertificateIssuer, order::CertificateOrder};
 

@@ -10,13 +10,13 @@ use aws_lc_rs::{
     },
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use model::time::{Span, Time};
 use provider_sdk::{Fault, Login, Material, key_ring::read_ecdsa, tls::KeyFamily};
 use rcgen::{KeyPair, PublicKeyData as _};
 use rustls_pki_types::{
     CertificateDer, PrivateKeyDer, UnixTime,
     pem::{self, PemObject as _},
 };
+use types::time::{Span, Time};
 use x509_parser::{
     error::X509Error,
     parse_x509_certificate,

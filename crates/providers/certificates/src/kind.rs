@@ -1,13 +1,6 @@
 //! The kinds of target that issue certificates. They differ only in their [`CertificateIssuer`].
 
 use async_trait::async_trait;
-use model::{
-    resource::{
-        credential::Strategy,
-        target::{ProviderProfile, Target},
-    },
-    time::Time,
-};
 use provider_sdk::{
     Capabilities, Fault, KeyRights, KindDocs, Material, NodeSettings, PreflightIssue, Provider,
     RightsComparison, TargetAddress, ValueOrigin,
@@ -17,6 +10,11 @@ use provider_sdk::{
 };
 use secrecy::{ExposeSecret as _, SecretString};
 use std::sync::Arc;
+use types::{
+    strategy::Strategy,
+    target::{ProviderProfile, Target},
+    time::Time,
+};
 
 use crate::{
     authority::RootCa,

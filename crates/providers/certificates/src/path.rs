@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use model::time::Time;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
+use types::time::Time;
 use webpki::{EndEntityCert, Error, KeyUsage, anchor_from_trusted_cert};
 use x509_parser::prelude::{GeneralName, X509Certificate};
 

@@ -5,7 +5,6 @@ use std::{io, sync::Arc};
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use model::resource::credential::KeyTimes;
 use provider_sdk::{
     ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey, KeyInfo, KeyIssuer, KeyRights,
     Login, PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology,
@@ -15,6 +14,7 @@ use provider_sdk::{
 };
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::TlsConnector;
+use types::observation::KeyTimes;
 
 use crate::{
     authority::RootCa,

@@ -10,7 +10,7 @@ use rcgen::{CertificateParams, CertificateSigningRequest, DistinguishedName, Key
 use rustls_pki_types::{DnsName, ServerName};
 
 /// The issuer is recorded as one more place.
-const MAX_ADDRESSES: usize = model::caps::MAX_PLACES - 1;
+const MAX_ADDRESSES: usize = types::caps::MAX_PLACES - 1;
 
 pub const DOMAINS: Param = Param::required(
     "domains",

@@ -4,10 +4,6 @@ mod provider;
 
 use std::sync::LazyLock;
 
-use model::resource::{
-    credential::Strategy,
-    target::{ProviderProfile, Target},
-};
 use provider_sdk::{
     Capabilities, Fault, KindDocs, Material, NodeSettings, Provider, RightsComparison, TargetAddress, Tested,
     ValueOrigin,
@@ -23,6 +19,10 @@ use provider_vault::{
 use rcgen::{CertificateParams, DnType, KeyPair};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::{Value, json};
+use types::{
+    strategy::Strategy,
+    target::{ProviderProfile, Target},
+};
 
 use self::provider::{BundleProvider, RootSource};
 use crate::{authority::RootCa, settings::TIMEOUT};

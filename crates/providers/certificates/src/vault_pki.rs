@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use model::time::Time;
 use provider_sdk::{
     Fault, KindDocs, Material, PreflightIssue, Tested,
     params::{KindDescription, Param, ParamError, ParamType, Params},
@@ -16,6 +15,7 @@ use provider_vault::{
 };
 use serde::Deserialize;
 use serde_json::json;
+use types::time::Time;
 
 use crate::{
     authority::RootCa,

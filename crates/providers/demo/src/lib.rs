@@ -6,7 +6,6 @@ mod service;
 use std::{collections::BTreeMap, time::Duration};
 
 use async_trait::async_trait;
-use model::resource::{credential::Strategy, target::Target};
 use provider_sdk::{
     Capabilities, ClosedSessions, Fault, InstallRequest, KindDocs, Login, Material, NodeSettings,
     PreflightIssue, Probe, Provider, Requirements, RetireRequest, RightsComparison, TEMPORARY_PREFIX,
@@ -19,6 +18,7 @@ use tokio::{
     net::TcpStream,
     time::timeout,
 };
+use types::{strategy::Strategy, target::Target};
 use zeroize::Zeroizing;
 
 pub use self::service::DemoService;

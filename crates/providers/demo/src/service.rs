@@ -23,7 +23,6 @@ use std::{
 };
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
-use model::time::Time;
 use provider_sdk::Login;
 use sha2::{Digest as _, Sha256};
 use tokio::{
@@ -32,6 +31,7 @@ use tokio::{
     sync::Semaphore,
     task::{AbortHandle, JoinSet},
 };
+use types::time::Time;
 use zeroize::Zeroizing;
 
 /// Maximum line length, in bytes.

@@ -12,7 +12,6 @@ use std::{
     process::{ExitStatus, Stdio},
 };
 
-use model::process::attempt::FailureClass;
 use nix::{
     sys::signal::{Signal, killpg},
     unistd::{Pid, geteuid},
@@ -30,6 +29,7 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
     process::{Child, Command},
 };
+use types::observation::FailureClass;
 use zeroize::Zeroizing;
 
 /// More output than this fails the call.

@@ -2,7 +2,6 @@
 //! `exec_folder` (see `program.rs`).
 
 use async_trait::async_trait;
-use model::resource::store::Store as DeclaredStore;
 use provider_sdk::{
     Fault, KindDocs, NodeSettings,
     bundle::Bundle,
@@ -12,6 +11,7 @@ use provider_sdk::{
 use secrecy::SecretString;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+use types::store::Store as DeclaredStore;
 
 use crate::{
     program,

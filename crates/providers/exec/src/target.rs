@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use model::resource::{credential::Strategy, target::Target};
 use provider_sdk::{
     AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey,
     KeyInfo, KeyIssuer, KindDocs, Login, Material, NodeSettings, PreflightIssue, Probe, Provider,
@@ -18,6 +17,7 @@ use provider_sdk::{
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 use serde_json::json;
+use types::{strategy::Strategy, target::Target};
 
 use crate::{
     program,

@@ -1,9 +1,9 @@
 //! Issues and lists the values of a web API.
 
 use async_trait::async_trait;
-use model::time::Time;
 use provider_sdk::{Fault, IssueRequest, IssuedKey, KeyInfo, KeyIssuer, Login, Password, parse_timestamp};
 use serde_json::Value;
+use types::time::Time;
 
 use crate::{HttpProvider, requests::RequestSpec, scalar_to_string, verb::RequestVerb};
 

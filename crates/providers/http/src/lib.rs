@@ -17,13 +17,6 @@ use std::{
 
 use async_trait::async_trait;
 use call::TargetApiClient;
-use model::{
-    process::attempt::FailureClass,
-    resource::{
-        credential::Strategy,
-        target::{SecretPolicy, Target},
-    },
-};
 use provider_sdk::{
     AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyIssuer, KindDocs,
     Login, Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
@@ -40,6 +33,11 @@ use provider_sdk::{
 use requests::{RequestSpec, RequestSpecs};
 use reqwest::{StatusCode, Url};
 use serde_json::Value;
+use types::{
+    observation::FailureClass,
+    strategy::Strategy,
+    target::{SecretPolicy, Target},
+};
 use verb::RequestVerb;
 
 static DESCRIPTION: KindDescription = KindDescription {

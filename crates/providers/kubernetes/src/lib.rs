@@ -11,7 +11,6 @@ mod settings;
 
 use api::{ApplyMode, SecretsClient};
 use async_trait::async_trait;
-use model::resource::store::Store as DeclaredStore;
 use provider_sdk::{
     Fault, KindDocs, NodeSettings,
     bundle::Bundle,
@@ -20,6 +19,7 @@ use provider_sdk::{
 };
 use secrecy::SecretString;
 use settings::{DESCRIPTION, Settings};
+use types::store::Store as DeclaredStore;
 
 pub struct KubernetesSecret;
 

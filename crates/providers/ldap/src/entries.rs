@@ -3,8 +3,8 @@
 use std::{collections::HashSet, time::Duration};
 
 use ldap3::{LdapResult, Mod};
-use model::{resource::target::SecretPolicy, time::Time};
 use provider_sdk::{Fault, Login, Password, TemporaryUser, secret::contains_name_part};
+use types::{target::SecretPolicy, time::Time};
 
 use crate::errors::CONSTRAINT_VIOLATION;
 use crate::errors::ENTRY_EXISTS;

@@ -139,7 +139,7 @@ fn describe_result(result: &LdapResult) -> String {
 #[cfg(test)]
 mod tests {
     use ldap3::controls::{Control, RawControl};
-    use model::process::attempt::FailureClass;
+    use types::observation::FailureClass;
 
     use super::*;
 

@@ -18,7 +18,6 @@ mod server;
 mod session;
 mod settings;
 
-use model::resource::{credential::Strategy, target::Target};
 use provider_sdk::{
     Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, RightsComparison, TargetAddress,
     ValueOrigin,
@@ -28,6 +27,7 @@ use provider_sdk::{
 use server::LdapProvider;
 use session::LdapConnector;
 use settings::{DESCRIPTION, DirectoryKind, LdapSettings};
+use types::{strategy::Strategy, target::Target};
 
 pub struct Ldap;
 

@@ -4,8 +4,8 @@ use std::time::UNIX_EPOCH;
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA384, SHA512, digest};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use model::time::Time;
 use sha2::{Digest as _, Sha256};
+use types::time::Time;
 use zeroize::Zeroizing;
 
 const SHA1_BYTES: usize = 20;

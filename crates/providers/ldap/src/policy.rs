@@ -4,11 +4,11 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ldap3::{Scope, SearchEntry};
-use model::{
-    resource::credential::Strategy,
+use provider_sdk::{Fault, PreflightIssue, Requirements};
+use types::{
+    strategy::Strategy,
     time::{Span, Time},
 };
-use provider_sdk::{Fault, PreflightIssue, Requirements};
 
 use crate::{
     must_change, names, password,

@@ -30,7 +30,7 @@ pub async fn check_entry(
     }
     // Removing a value that does not exist changes nothing, but the server checks the permission first.
     let random_hash =
-        password::ssha_hash(Password::generate(&model::resource::target::SecretPolicy::default()).expose());
+        password::ssha_hash(Password::generate(&types::target::SecretPolicy::default()).expose());
     let change = Mod::Delete(b"userPassword".to_vec(), HashSet::from([random_hash]));
     let result = session.modify(dn, vec![change]).await?;
     match result.rc {

@@ -4,7 +4,6 @@ mod optional;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use model::process::attempt::FailureClass;
 use provider_sdk::{
     AccountControl, ClosedSessions, Effect, Fault, Inspector, InstallRequest, IssueSeverity, Login,
     PreflightIssue, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, TemporaryUser,
@@ -12,6 +11,7 @@ use provider_sdk::{
     target::protect_admin,
 };
 use tokio::sync::OnceCell;
+use types::observation::FailureClass;
 
 use crate::{
     check_strategy, entries, errors, groups, must_change, names, password, policy, preflight, replicas,

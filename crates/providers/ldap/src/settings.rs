@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use model::resource::target::Target;
 use provider_sdk::{
     TEMPORARY_PREFIX,
     certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
@@ -14,6 +13,7 @@ use provider_sdk::{
     target::AccountNameError,
     tls::{CA_CERT, CA_FILE, TLS},
 };
+use types::target::Target;
 
 use crate::names;
 
@@ -180,7 +180,7 @@ fn temporary_base_dn(people_dn: Option<&str>, roles: &[String]) -> Result<Option
 
 #[cfg(test)]
 mod tests {
-    use model::resource::target::SecretPolicy;
+    use types::target::SecretPolicy;
 
     use super::*;
 

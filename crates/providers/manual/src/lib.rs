@@ -4,16 +4,16 @@
 mod docs;
 
 use async_trait::async_trait;
-use model::resource::{
-    credential::Strategy,
-    target::{ProviderProfile, Target},
-};
 use provider_sdk::{
     Capabilities, ClosedSessions, Fault, InstallRequest, IssueRequest, IssuedKey, KeyInfo, KeyIssuer,
     KindDocs, Login, Material, NodeSettings, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
     TargetAddress, TemporaryUser, TemporaryUsers, ValueOrigin,
     params::{KindDescription, Param, ParamError, ParamType, Params},
     target::{StrategyError, TargetKind},
+};
+use types::{
+    strategy::Strategy,
+    target::{ProviderProfile, Target},
 };
 
 const NAME: &str = "manual";

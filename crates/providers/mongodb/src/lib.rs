@@ -5,10 +5,6 @@ mod preflight;
 mod session;
 
 use cluster::MongoCluster;
-use model::resource::{
-    credential::Strategy,
-    target::{ProviderProfile, Target},
-};
 use provider_sdk::{
     Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, RightsComparison, TargetAddress,
     Tested,
@@ -19,6 +15,10 @@ use provider_sdk::{
     tls::{CA_CERT, CA_FILE, TLS},
 };
 use scram::{Connector, ScramProvider};
+use types::{
+    strategy::Strategy,
+    target::{ProviderProfile, Target},
+};
 
 const DEFAULT_PORT: u16 = 27_017;
 

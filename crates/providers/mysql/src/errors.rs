@@ -1,8 +1,8 @@
 //! Classifies MySQL errors by number, never by message, which the server may translate.
 
-use model::process::attempt::FailureClass;
 use mysql_async::{DriverError, Error, IoError, ServerError};
 use provider_sdk::{Effect, Fault, Probe, tls::with_certificate_advice};
+use types::observation::FailureClass;
 
 /// The login was refused, or no account matches.
 const ACCESS_DENIED: [u16; 2] = [1045, 1698];

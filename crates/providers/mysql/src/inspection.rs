@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use model::{time::Span, watch};
 use provider_sdk::{Fault, RightsByName, network::Endpoint, provider::merge_server_lists};
+use types::{observation, time::Span};
 
 use crate::{
     MySqlProvider,
@@ -16,13 +16,13 @@ use crate::{
 };
 
 impl MySqlProvider {
-    pub(super) async fn list_all_sessions(&self) -> Result<Vec<watch::TargetSession>, Fault> {
+    pub(super) async fn list_all_sessions(&self) -> Result<Vec<observation::TargetSession>, Fault> {
         let discovered = self.discover_members().await?.endpoints;
         let servers = self.connector.servers().iter().chain(&discovered);
         merge_server_lists(join_all(servers.map(|server| self.sessions_at(server))).await)
     }
 
-    async fn sessions_at(&self, server: &Endpoint) -> Result<Vec<watch::TargetSession>, Fault> {
+    async fn sessions_at(&self, server: &Endpoint) -> Result<Vec<observation::TargetSession>, Fault> {
         const OPEN: &str = "SELECT USER, HOST, CAST(IF(COMMAND = 'Sleep', GREATEST(TIME, 0), 0) AS UNSIGNED) \
             FROM information_schema.PROCESSLIST WHERE HOST <> ''";
         let mut session = self.connector.open_admin_session(server, &self.admin).await?;
@@ -31,7 +31,7 @@ impl MySqlProvider {
         }
         let rows: Vec<(String, String, u64)> =
             session.query(OPEN).await.map_err(|error| errors::classify_read_error(&error))?;
-        let sessions = rows.into_iter().map(|(user, client, idle)| watch::TargetSession {
+        let sessions = rows.into_iter().map(|(user, client, idle)| observation::TargetSession {
             user,
             client: strip_port(&client).to_owned(),
             idle: Span::seconds(idle),

@@ -30,16 +30,6 @@ use std::collections::BTreeSet;
 
 use accounts::Dialect;
 use async_trait::async_trait;
-use model::{
-    process::attempt::FailureClass,
-    resource::{
-        credential::Strategy,
-        permissions::LeasePermissions,
-        target::{SecretPolicy, Target},
-    },
-    time::Time,
-    usage::{AccessRight, ObservedUsage},
-};
 use permissions::TableGrant;
 use preflight::ConnectionSecurity;
 use provider_sdk::{
@@ -59,6 +49,14 @@ use quoting::quote_identifier;
 use second_user::UserComparison;
 use session::{MySqlConnector, MySqlSession};
 use settings::{DESCRIPTION, MySqlSettings};
+use types::{
+    observation::FailureClass,
+    permissions::LeasePermissions,
+    strategy::Strategy,
+    target::{SecretPolicy, Target},
+    time::Time,
+    usage::{AccessRight, ObservedUsage},
+};
 use users::UserManager;
 
 /// Maximum length of a user name in characters. Every MariaDB version accepts this many; MySQL accepts fewer.
@@ -460,7 +458,7 @@ impl AccountControl for MySqlProvider {
 
 #[async_trait]
 impl Inspector for MySqlProvider {
-    async fn list_sessions(&self) -> Result<Option<Vec<model::watch::TargetSession>>, Fault> {
+    async fn list_sessions(&self) -> Result<Option<Vec<types::observation::TargetSession>>, Fault> {
         self.list_all_sessions().await.map(Some)
     }
 

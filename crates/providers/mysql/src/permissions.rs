@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::resource::permissions::LeasePermissions;
 use provider_sdk::{Fault, PreflightIssue};
+use types::permissions::LeasePermissions;
 
 use crate::{
     accounts::Dialect,

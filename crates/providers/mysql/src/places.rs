@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use model::{process::attempt::FailureClass, time::Time};
 use provider_sdk::{
     ClosedSessions, Fault, Login, LoginActivity, PlaceKind, Probe, TEMPORARY_PREFIX, TargetPlace,
     clients::SamplingGoal, network::Endpoint,
 };
 use tokio::time::sleep;
+use types::{observation::FailureClass, time::Time};
 
 use crate::{
     MySqlProvider, accounts, accounts::MySqlAccount, activity, activity::SessionsByAddress, members,

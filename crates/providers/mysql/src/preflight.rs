@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use model::{resource::credential::Strategy, time::Span};
 use provider_sdk::{Fault, PreflightIssue};
+use types::{strategy::Strategy, time::Span};
 
 use crate::{
     accounts,

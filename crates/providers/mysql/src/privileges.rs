@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use model::usage::{AccessAction, AccessRight};
 use mysql_async::{Error, Row};
 use provider_sdk::Fault;
+use types::usage::{AccessAction, AccessRight};
 
 use crate::accounts::Dialect;
 use crate::errors;

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use model::usage::{AccessAction, AccessRight, ObservedUsage, UsageCoverage, sum_by_right};
 use provider_sdk::{Fault, TEMPORARY_PREFIX, network::Endpoint};
+use types::usage::{AccessAction, AccessRight, ObservedUsage, UsageCoverage, sum_by_right};
 
 use crate::{
     MySqlProvider, accounts, accounts::Dialect, members::none_if_rejected, privileges,

@@ -1,8 +1,8 @@
 //! Changes MySQL passwords, locks accounts and manages temporary users.
 
-use model::time::Time;
 use mysql_async::Error;
 use provider_sdk::{Fault, InstallRequest, Login, TEMPORARY_PREFIX, TemporaryUser};
+use types::time::Time;
 use zeroize::Zeroizing;
 
 use crate::{

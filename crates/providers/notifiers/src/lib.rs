@@ -10,7 +10,6 @@ pub mod webhook;
 
 use std::time::Duration;
 
-use model::process::attempt::FailureClass;
 use provider_sdk::{
     Fault, Material,
     http::{OutboundHttpClient, check_url, one_line_excerpt},
@@ -21,6 +20,7 @@ use provider_sdk::{
 use reqwest::Method;
 use serde_json::Value;
 use tokio::{net::TcpStream, time::timeout};
+use types::observation::FailureClass;
 
 /// Timeout for one HTTP request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);

@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn an_alert_is_resolved_under_the_key_that_it_was_raised_with() {
-        let message = NotificationMessage::test(&"ops".parse().unwrap(), "c1".into(), model::time::Time(7));
+        let message = NotificationMessage::test(&"ops".parse().unwrap(), "c1".into(), types::time::Time(7));
         let [raised, resolved] = &build_events(&message, "info")[..] else { panic!("two events") };
         assert_eq!(
             (&raised["event_action"], &resolved["event_action"]),
@@ -139,7 +139,7 @@ mod tests {
         assert_eq!(raised["payload"]["severity"], "info");
         assert_eq!(raised["payload"]["custom_details"]["severity"], "notice");
         assert_eq!(raised["payload"]["custom_details"]["cause"], "test");
-        let other = NotificationMessage::test(&"ops".parse().unwrap(), "c2".into(), model::time::Time(7));
+        let other = NotificationMessage::test(&"ops".parse().unwrap(), "c2".into(), types::time::Time(7));
         assert_ne!(
             build_events(&other, "info")[0]["dedup_key"],
             raised["dedup_key"],

@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn user_text_cannot_mention_a_channel() {
         let mut message =
-            NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), model::time::Time(0));
+            NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), types::time::Time(0));
         message.notes[0].text = "<!channel> *now* & <https://evil|here>".into();
         let body = render_body(&message);
         assert_eq!(body["text"], "Revolve: &lt;!channel&gt; *now* &amp; &lt;https://evil|here&gt;");
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn a_long_message_stays_within_the_block_limit() {
         let mut message =
-            NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), model::time::Time(0));
+            NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), types::time::Time(0));
         message.notes[0].owners = vec!["somebody".into(); 90];
         message.notes = vec![message.notes[0].clone(); 200];
         let body = render_body(&message);

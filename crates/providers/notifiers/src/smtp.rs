@@ -237,7 +237,7 @@ mod tests {
     #[test]
     fn user_text_cannot_inject_mail_headers() {
         let mut message =
-            NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), model::time::Time(1_000));
+            NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), types::time::Time(1_000));
         message.notes[0].text = "stuck\r\nBcc: eve@example.com\r\n\r\n<b>ä</b>".into();
         let SmtpSettings { from, to, .. } = parse(&[]).unwrap();
         let mail = String::from_utf8(build_mail(from, to, &message).unwrap().formatted()).unwrap();

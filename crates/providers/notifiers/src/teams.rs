@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn user_text_is_not_rendered_as_markdown() {
         let mut message =
-            NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), model::time::Time(0));
+            NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), types::time::Time(0));
         message.notes[0].text = "[here](https://evil) **now**".into();
         let body = render_body(&message);
         let first = &body["attachments"][0]["content"]["body"][0];

@@ -1,11 +1,11 @@
 use std::time::Duration;
 
-use model::{process::attempt::FailureClass, time::Time};
 use provider_sdk::{
     Material,
     notify::{NotificationMessage, NotifierKind, NotifierParams, check_access, send},
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use types::{observation::FailureClass, time::Time};
 
 use crate::{pagerduty::PagerDuty, slack::Slack, smtp::Smtp, teams::Teams, webhook::WebhookNotifier};
 

@@ -164,7 +164,7 @@ mod tests {
         let body = render_body(&NotificationMessage::test(
             &"ops".parse().unwrap(),
             "c".into(),
-            model::time::Time(0),
+            types::time::Time(0),
         ));
         assert_eq!(body["data"]["conditions"][0]["severity"], "notice");
         assert_eq!(body["data"]["conditions"][0]["cause"], "test");

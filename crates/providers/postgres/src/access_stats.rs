@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::usage::{
+use provider_sdk::{Fault, PlaceKind, TEMPORARY_PREFIX};
+use types::usage::{
     AccessAction, AccessRight, ForwardedRequest, GateEvidence, ObservedUsage, UsageCoverage, sum_by_right,
 };
-use provider_sdk::{Fault, PlaceKind, TEMPORARY_PREFIX};
 
 use crate::{
     PostgresProvider,

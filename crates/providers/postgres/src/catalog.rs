@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::usage::{AccessAction, AccessRight};
 use provider_sdk::Fault;
 use tokio_postgres::{Row, types::ToSql};
+use types::usage::{AccessAction, AccessRight};
 
 use crate::admin_session::AdminSession;
 use crate::errors;

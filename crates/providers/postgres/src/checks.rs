@@ -1,10 +1,10 @@
 //! Checks that `credential check` and the preflight of a rotation have in common.
 
-use model::{process::attempt::FailureClass, resource::credential::Strategy};
 use provider_sdk::{
     Fault, Login, Password, PreflightIssue, Requirements, preflight::fail_if_blocking,
     provider::check_wrong_password_refused,
 };
+use types::{observation::FailureClass, strategy::Strategy};
 
 use crate::PostgresProvider;
 use crate::check_strategy;

@@ -3,12 +3,12 @@
 
 use std::error::Error as _;
 
-use model::process::attempt::FailureClass;
 use provider_sdk::{Fault, Probe, tls::with_certificate_advice};
 use tokio_postgres::{
     Error,
     error::{DbError, Severity, SqlState},
 };
+use types::observation::FailureClass;
 
 /// The routine that reports a role as missing, unable to log in or over its connection limit. It runs after the
 /// password check.

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use model::{time::Span, watch::TargetSession};
 use provider_sdk::{Fault, RightsByName};
 use tokio_postgres::Row;
+use types::{observation::TargetSession, time::Span};
 
 use crate::admin_session::AdminSession;
 use crate::errors;

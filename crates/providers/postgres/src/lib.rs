@@ -39,16 +39,6 @@ mod verifier;
 use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
-use model::{
-    process::attempt::FailureClass,
-    resource::{
-        credential::Strategy,
-        permissions::LeasePermissions,
-        target::{ProviderProfile, SecretPolicy, Target},
-    },
-    time::Time,
-    usage::{AccessRight, GateEvidence, ObservedUsage},
-};
 use provider_sdk::{
     AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KindDocs, Login,
     LoginActivity, Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements,
@@ -68,6 +58,14 @@ use session::PostgresConnector;
 use settings::{DESCRIPTION, PostgresSettings};
 use tokio::sync::Mutex;
 use topology::{ServerTopology, SessionSource};
+use types::{
+    observation::FailureClass,
+    permissions::LeasePermissions,
+    strategy::Strategy,
+    target::{ProviderProfile, SecretPolicy, Target},
+    time::Time,
+    usage::{AccessRight, GateEvidence, ObservedUsage},
+};
 
 pub struct Postgres;
 
@@ -406,7 +404,7 @@ impl AccountControl for PostgresProvider {
 
 #[async_trait]
 impl Inspector for PostgresProvider {
-    async fn list_sessions(&self) -> Result<Option<Vec<model::watch::TargetSession>>, Fault> {
+    async fn list_sessions(&self) -> Result<Option<Vec<types::observation::TargetSession>>, Fault> {
         let results =
             self.run_at_all_servers(|client| async move { inspection::list_sessions(&client).await }).await?;
         provider::merge_server_lists(results.into_iter().map(|(_, result)| result)).map(Some)

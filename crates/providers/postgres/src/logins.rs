@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use model::process::attempt::FailureClass;
 use provider_sdk::{Fault, Login, Probe, certificate::ClientCertificate, network::is_loopback};
 use tokio::time::{Instant, sleep};
+use types::observation::FailureClass;
 
 use crate::PostgresProvider;
 use crate::errors;

@@ -4,10 +4,10 @@ mod public_rights;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::resource::permissions::LeasePermissions;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use provider_sdk::{Fault, PreflightIssue};
 use tokio_postgres::Row;
+use types::permissions::LeasePermissions;
 
 use crate::{
     admin_session::AdminSession,

@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeSet, num::NonZeroU32, time::Duration};
 
-use model::time::Time;
 use postgres_protocol::{
     escape::{escape_identifier, escape_literal},
     password::md5,
 };
 use provider_sdk::{Fault, Login};
+use types::time::Time;
 use zeroize::Zeroizing;
 
 use crate::admin_session::AdminSession;

@@ -1,12 +1,12 @@
 //! Predicts problems before anything changes: whether the server accepts a new password at all, and what depends on the
 //! roles that are to be rotated.
 
-use model::{
-    resource::credential::Strategy,
-    time::{Span, Time},
-};
 use postgres_protocol::escape::escape_identifier;
 use provider_sdk::{Fault, Login, PreflightIssue};
+use types::{
+    strategy::Strategy,
+    time::{Span, Time},
+};
 use zeroize::Zeroizing;
 
 use crate::admin_session::AdminSession;

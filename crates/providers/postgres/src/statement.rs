@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use model::usage::AccessAction;
+use types::usage::AccessAction;
 
 use crate::tokens::{SqlToken, tokenize};
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use model::resource::permissions::LeasePermissions;
 use postgres_protocol::escape::escape_literal;
 use provider_sdk::{Fault, TEMPORARY_PREFIX, TemporaryUser, preflight::fail_if_blocking};
+use types::permissions::LeasePermissions;
 use zeroize::Zeroizing;
 
 use crate::{

@@ -4,9 +4,9 @@
 use std::{iter, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use model::process::attempt::FailureClass;
 use provider_sdk::{Fault, network::Endpoint};
 use tokio::time::{Instant, timeout_at};
+use types::observation::FailureClass;
 
 use crate::PostgresProvider;
 use crate::admin_session::AdminSession;

@@ -5,11 +5,11 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use model::time::Time;
 use provider_sdk::{
     Fault, Login, LoginActivity,
     clients::{ClientCounts, SamplingGoal, SessionSampler},
 };
+use types::time::Time;
 
 use crate::PostgresProvider;
 use crate::admin_session::AdminSession;

@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use model::{process::attempt::FailureClass, time::Time};
 use provider_sdk::{Fault, LoginActivity, clients::ClientCounts};
 use tokio::time::{Instant, sleep};
+use types::{observation::FailureClass, time::Time};
 
 use crate::api::{ConnectionStats, ManagementApi};
 

@@ -5,8 +5,8 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use model::{time::Span, watch::TargetSession};
 use provider_sdk::{Fault, RightsByName};
+use types::{observation::TargetSession, time::Span};
 
 use crate::{api::ManagementApi, connections::OWN_CONNECTION_NAME};
 

@@ -17,7 +17,6 @@ mod transport;
 use std::sync::Arc;
 
 use api::ManagementApi;
-use model::resource::{credential::Strategy, target::Target};
 use provider::RabbitMqProvider;
 use provider_sdk::{
     Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, RightsComparison, TargetAddress,
@@ -27,6 +26,7 @@ use provider_sdk::{
     target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
 };
 use settings::{DESCRIPTION, RabbitMqSettings};
+use types::{strategy::Strategy, target::Target};
 
 /// Maximum length of a user name. AMQP encodes the length in one byte.
 const MAX_NAME_BYTES: usize = 255;

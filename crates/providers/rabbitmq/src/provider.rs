@@ -3,12 +3,6 @@
 use std::{collections::BTreeSet, iter, sync::Arc};
 
 use async_trait::async_trait;
-use model::{
-    process::attempt::FailureClass,
-    resource::{credential::Strategy, target::SecretPolicy},
-    time::Time,
-    usage::{AccessRight, ObservedUsage},
-};
 use provider_sdk::{
     AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, Login, LoginActivity, Material,
     Password, PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest, RightsByName,
@@ -20,6 +14,13 @@ use provider_sdk::{
     target::protect_admin,
 };
 use rustls::ClientConfig;
+use types::{
+    observation::FailureClass,
+    strategy::Strategy,
+    target::SecretPolicy,
+    time::Time,
+    usage::{AccessRight, ObservedUsage},
+};
 
 use crate::{
     amqp, api::ManagementApi, check_strategy, connections, inspection, preflight, settings::RabbitMqSettings,
@@ -263,7 +264,7 @@ impl AccountControl for RabbitMqProvider {
 
 #[async_trait]
 impl Inspector for RabbitMqProvider {
-    async fn list_sessions(&self) -> Result<Option<Vec<model::watch::TargetSession>>, Fault> {
+    async fn list_sessions(&self) -> Result<Option<Vec<types::observation::TargetSession>>, Fault> {
         inspection::list_sessions(&self.api).await.map(Some)
     }
 
@@ -316,12 +317,12 @@ mod tests {
         time::Duration,
     };
 
-    use model::resource::target::Target;
     use provider_sdk::{NodeSettings, target::TargetKind as _};
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::TcpListener,
     };
+    use types::target::Target;
 
     use super::*;
     use crate::{RabbitMq, connections::STATISTICS_DELAY};

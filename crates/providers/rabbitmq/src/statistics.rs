@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use model::{
-    process::attempt::FailureClass,
+use provider_sdk::Fault;
+use types::{
+    observation::FailureClass,
     usage::{AccessAction, AccessRight, ObservedUsage, UsageCoverage, sum_by_right},
 };
-use provider_sdk::Fault;
 
 use crate::api::{ManagementApi, VhostPermission};
 

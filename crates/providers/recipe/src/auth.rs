@@ -11,9 +11,9 @@ use aws_sigv4::{
 };
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use http_auth::{PasswordClient, PasswordParams};
-use model::process::attempt::FailureClass;
 use provider_sdk::{Fault, http::ParsedResponse};
 use secrecy::{ExposeSecret as _, SecretString};
+use types::observation::FailureClass;
 
 use crate::{
     connection::Request,

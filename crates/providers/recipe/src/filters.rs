@@ -10,8 +10,8 @@ use minijinja::{
     Environment, Error, ErrorKind, Value,
     value::{Object, Serde, merge_maps},
 };
-use model::time::Time;
 use sha2::{Digest as _, Sha256};
+use types::time::Time;
 
 use crate::{
     schema::Period,

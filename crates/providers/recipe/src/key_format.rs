@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use model::time::Span;
 use provider_sdk::{Fault, Material, params::ParamError};
 use tokio::time::{Instant, sleep};
+use types::time::Span;
 
 use crate::{
     all_names,

@@ -3,13 +3,13 @@
 use std::{sync::LazyLock, time::Duration};
 
 use minijinja::Value;
-use model::process::attempt::FailureClass;
 use provider_sdk::{Fault, http::ParsedResponse};
 use regex::Regex;
 use reqwest::{
     Method, Url,
     header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue},
 };
+use types::observation::FailureClass;
 
 use crate::{
     auth::DigestLogin,

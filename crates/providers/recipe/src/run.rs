@@ -3,10 +3,10 @@
 use std::time::{Duration, SystemTime};
 
 use minijinja::Value;
-use model::time::Time;
 use provider_sdk::{Effect, Fault};
 use reqwest::Url;
 use tokio::time::{Instant, sleep};
+use types::time::Time;
 
 use crate::{
     connection::{Connection, Request},

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use model::time::Span;
 use provider_sdk::TestedAgainst;
 use regex::Regex;
 use serde::Deserialize;
+use types::time::Span;
 
 use crate::{
     template::{Expression, Template},

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use model::{resource::store::Store as DeclaredStore, time::Time};
 use provider_sdk::{
     Effect, Fault, KindDocs, NodeSettings,
     bundle::{Bundle, parse_json_object},
@@ -11,6 +10,7 @@ use provider_sdk::{
     store::{SecretPathError, Store, StoreKind, StoredSecret, invalid_store_fault, parse_access},
 };
 use secrecy::{ExposeSecret as _, SecretString};
+use types::{store::Store as DeclaredStore, time::Time};
 
 use crate::{
     connection::Connection,

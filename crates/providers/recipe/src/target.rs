@@ -4,14 +4,6 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use minijinja::Value;
-use model::{
-    process::attempt::FailureClass,
-    resource::{
-        credential::Strategy,
-        target::{ProviderProfile, SecretPolicy, Target},
-    },
-    time::{Span, Time},
-};
 use provider_sdk::{
     AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey,
     KeyInfo, KeyIssuer, KeyRights, KeyRules, KindDocs, Login, Material, NodeSettings, Password,
@@ -23,6 +15,12 @@ use provider_sdk::{
     values::{ValueSettings, explain_not_found, protect_access},
 };
 use secrecy::ExposeSecret as _;
+use types::{
+    observation::FailureClass,
+    strategy::Strategy,
+    target::{ProviderProfile, SecretPolicy, Target},
+    time::{Span, Time},
+};
 
 use crate::{
     connection::Connection,

@@ -6,11 +6,11 @@ use std::{
 };
 
 use futures::future::join_all;
-use model::time::{Span, Time};
 use provider_sdk::{
     Fault, Login, LoginActivity,
     clients::{SamplingGoal, SessionSampler},
 };
+use types::time::{Span, Time};
 
 use crate::errors;
 use crate::servers::RedisServer;

@@ -4,9 +4,9 @@
 use std::{error::Error as _, io, sync::Arc};
 
 use ::redis::RedisError;
-use model::process::attempt::FailureClass;
 use provider_sdk::{Fault, Probe, tls::with_certificate_advice};
 use rustls::AlertDescription;
+use types::observation::FailureClass;
 
 type ErrorCause = Arc<dyn std::error::Error + Send + Sync>;
 

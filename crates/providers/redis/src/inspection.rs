@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use model::{usage::AccessRight, watch::TargetSession};
 use provider_sdk::{Fault, RightsByName, provider::merge_server_lists};
+use types::{observation::TargetSession, usage::AccessRight};
 
 use crate::{clients, permissions, servers::RedisServer, user::AclUser};
 

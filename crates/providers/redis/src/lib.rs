@@ -17,10 +17,6 @@ mod statistics;
 mod topology;
 mod user;
 
-use model::resource::{
-    credential::Strategy,
-    target::{ProviderProfile, Target},
-};
 use provider::RedisProvider;
 use provider_sdk::{
     Capabilities, Fault, KindDocs, Login, Material, NodeSettings, Provider, RightsComparison, TargetAddress,
@@ -31,6 +27,10 @@ use provider_sdk::{
 };
 use session::RedisConnector;
 use settings::{DESCRIPTION, RedisSettings};
+use types::{
+    strategy::Strategy,
+    target::{ProviderProfile, Target},
+};
 
 pub struct Redis;
 
@@ -82,7 +82,7 @@ impl TargetKind for Redis {
 
     fn profile(&self) -> ProviderProfile {
         ProviderProfile {
-            naming: model::resource::permissions::ObjectNaming::KeyPatterns,
+            naming: types::permissions::ObjectNaming::KeyPatterns,
             ..ProviderProfile::default()
         }
     }

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use model::{
-    resource::permissions::LeasePermissions,
+use provider_sdk::PreflightIssue;
+use types::{
+    permissions::LeasePermissions,
     usage::{AccessAction, AccessRight},
 };
-use provider_sdk::PreflightIssue;
 
 /// Commands that touch no key.
 const CONNECTION_COMMANDS: &str = "ping echo hello quit reset client|setname multi exec discard unwatch";

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use ::redis::RedisError;
-use model::resource::credential::Strategy;
 use provider_sdk::{Fault, IssueSeverity, PreflightIssue, Requirements, network::MANAGE_SECOND_USER_HINT};
+use types::strategy::Strategy;
 
 use crate::clients;
 use crate::errors;

@@ -4,16 +4,17 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use model::{
-    resource::{permissions::LeasePermissions, target::SecretPolicy},
-    time::Time,
-    usage::{AccessRight, ObservedUsage},
-};
 use provider_sdk::{
     AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, IssueSeverity, Login, LoginActivity,
     Password, PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest, RightsByName,
     TEMPORARY_PREFIX, TargetPlace, TemporaryUser, TemporaryUsers, Topology, Verification,
     clients::SamplingGoal, preflight::fail_if_blocking, target::protect_admin,
+};
+use types::{
+    permissions::LeasePermissions,
+    target::SecretPolicy,
+    time::Time,
+    usage::{AccessRight, ObservedUsage},
 };
 
 use crate::{
@@ -386,7 +387,7 @@ impl AccountControl for RedisProvider {
 
 #[async_trait]
 impl Inspector for RedisProvider {
-    async fn list_sessions(&self) -> Result<Option<Vec<model::watch::TargetSession>>, Fault> {
+    async fn list_sessions(&self) -> Result<Option<Vec<types::observation::TargetSession>>, Fault> {
         inspection::list_sessions(&self.discover_servers().await).await.map(Some)
     }
 

@@ -2,11 +2,11 @@
 //! changes to them are not replicated.
 
 use futures::future::join_all;
-use model::{caps, process::attempt::FailureClass};
 use provider_sdk::{
     Fault, Login, Probe,
     network::{Endpoint, is_loopback},
 };
+use types::{caps, observation::FailureClass};
 
 use crate::session::RedisConnector;
 use crate::session::RedisSession;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use ::redis::{Value, from_redis_value_ref};
 use futures::future::join_all;
-use model::usage::{AccessAction, AccessRight, ObservedUsage, UsageCoverage, sum_by_right};
 use provider_sdk::Fault;
+use types::usage::{AccessAction, AccessRight, ObservedUsage, UsageCoverage, sum_by_right};
 
 use crate::errors;
 use crate::permissions;

@@ -6,10 +6,6 @@ mod ring;
 mod verifiers;
 
 use aws_lc_rs::rsa::KeySize;
-use model::resource::{
-    credential::Strategy,
-    target::{ProviderProfile, SecretPolicy, Target},
-};
 use provider_sdk::{
     Capabilities, Fault, KindDocs, Material, NodeSettings, Password, Provider, RightsComparison,
     TargetAddress, Tested, ValueOrigin,
@@ -19,6 +15,10 @@ use provider_sdk::{
     target::{StrategyError, TargetKind, invalid_target_fault},
 };
 use secrecy::{ExposeSecret as _, SecretString};
+use types::{
+    strategy::Strategy,
+    target::{ProviderProfile, SecretPolicy, Target},
+};
 
 use crate::{
     key::{Algorithm, Scheme},

@@ -6,7 +6,6 @@ use async_trait::async_trait;
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64_URL};
 use futures::{StreamExt as _, stream};
 use http::Method;
-use model::resource::target::Target;
 use provider_sdk::{
     ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, PlaceKind, PreflightIssue, Probe,
     Provider, Requirements, RetireRequest, TargetPlace, Topology, Verification,
@@ -15,6 +14,7 @@ use provider_sdk::{
 };
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::json;
+use types::target::Target;
 
 use crate::key::{self, ALG, Algorithm, KID, Scheme};
 

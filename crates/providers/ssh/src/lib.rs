@@ -12,10 +12,6 @@ mod settings;
 use std::collections::{BTreeMap, BTreeSet};
 
 use key::{PRIVATE_KEY, PUBLIC_KEY, SshKey};
-use model::resource::{
-    credential::Strategy,
-    target::{ProviderProfile, Target},
-};
 use provider::SshProvider;
 use provider_sdk::{
     Capabilities, Fault, KeyRights, KeyRules, KindDocs, Login, Material, NodeSettings, Provider,
@@ -26,6 +22,10 @@ use provider_sdk::{
 };
 use secrecy::{ExposeSecret as _, SecretString};
 use settings::{DESCRIPTION, SshSettings, check_user_name};
+use types::{
+    strategy::Strategy,
+    target::{ProviderProfile, Target},
+};
 
 pub struct Ssh;
 

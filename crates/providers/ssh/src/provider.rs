@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use model::process::attempt::FailureClass;
 use provider_sdk::{
     AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, KeyRights, Login, PlaceKind,
     PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology, Verification,
     preflight::fail_if_blocking, provider::unknown_password_fault, rights::describe,
 };
+use types::observation::FailureClass;
 
 use crate::{
     authorized_keys::{find_by_fingerprint, find_entries, with_key, without_key},

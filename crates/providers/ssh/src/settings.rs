@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use aws_lc_rs::hmac;
-use model::caps;
 use provider_sdk::{
     network::{self, Endpoint},
     params::{KindDescription, Param, ParamError, ParamType, Params},
@@ -13,6 +12,7 @@ use russh::keys::{
     Algorithm, EcdsaCurve, PublicKey,
     ssh_key::known_hosts::{Entry, HostPatterns, Marker},
 };
+use types::caps;
 
 use crate::{authorized_keys::is_options_field, key::PRIVATE_KEY};
 

@@ -2,10 +2,6 @@
 
 use std::time::Duration;
 
-use model::{
-    finding::expiry_warning_period,
-    time::{Span, Time},
-};
 use provider_sdk::{
     Fault, Material,
     http::{OutboundHttpClient, ParsedResponse},
@@ -17,6 +13,10 @@ use secrecy::{ExposeSecret as _, SecretString};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use text::placeholder::percent_encode;
+use types::{
+    caps::expiry_warning_period,
+    time::{Span, Time},
+};
 use zeroize::Zeroizing;
 
 use crate::{
@@ -413,7 +413,7 @@ impl VaultClient {
         }
         let fault = reply.to_fault(&format!("the login at `{api_path}` was refused"));
         Err(match reply.status.as_u16() {
-            400 | 403 => Fault { class: model::process::attempt::FailureClass::WrongCredential, ..fault },
+            400 | 403 => Fault { class: types::observation::FailureClass::WrongCredential, ..fault },
             _ => fault,
         })
     }

@@ -14,7 +14,6 @@ mod transit;
 
 pub use api::VaultClient;
 use async_trait::async_trait;
-use model::resource::store::Store as DeclaredStore;
 use provider_sdk::{
     Fault, KindDocs, NodeSettings,
     bundle::Bundle,
@@ -26,6 +25,7 @@ use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
 use settings::{DESCRIPTION, VaultAuth, VaultSettings};
 pub use transit::VaultTransit;
+use types::store::Store as DeclaredStore;
 
 /// How many versions Vault keeps by default.
 const DEFAULT_MAX_VERSIONS: usize = 10;

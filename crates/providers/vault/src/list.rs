@@ -2,11 +2,11 @@
 
 use async_trait::async_trait;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use model::process::attempt::FailureClass;
 use provider_sdk::{
     Fault,
     store::{ListedSecret, SecretPage, StaticRole, StoreLister},
 };
+use types::observation::FailureClass;
 
 use crate::{KvStore, settings::check_path, static_roles};
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use model::time::Span;
 use provider_sdk::{Fault, store::StaticRole};
 use reqwest::Url;
 use serde::Deserialize;
 use serde_json::Value;
+use types::time::Span;
 
 use crate::{api::VaultClient, settings::check_mount_path};
 

@@ -12,8 +12,9 @@ use node::{
     notification::{cluster_id, send_message},
     task::SecretCipher,
 };
-use provider_sdk::{notify::SenderInfo, outbound::OutboundSettings};
+use provider_sdk::outbound::OutboundSettings;
 
+use super::message::SenderInfo;
 use super::round::DeliveryRound;
 
 const TIMEOUT: Duration = Duration::from_secs(30);

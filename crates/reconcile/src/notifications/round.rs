@@ -11,9 +11,11 @@ use model::{
 };
 use provider_sdk::{
     Fault, notify,
-    notify::{NotificationMessage, NotifierKind, SenderInfo},
+    notify::{NotificationMessage, NotifierKind},
 };
 use workers::retry;
+
+use super::message::{SenderInfo, build_message, sort_findings};
 
 /// Maximum number of messages about findings per round, which is enough to bisect the largest batch. The remaining
 /// findings wait for the next round.
@@ -55,7 +57,7 @@ impl<'a> DeliveryRound<'a> {
         let (resolved, cleared_keys): (Vec<_>, Vec<_>) = changes.cleared.into_iter().partition(is_reported);
         let mut parts: Vec<MessagePart> =
             resolved.into_iter().take(MAX_RESOLVED).map(MessagePart::Resolved).collect();
-        NotificationMessage::sort(&mut changes.to_send);
+        sort_findings(&mut changes.to_send);
         // New findings go first and in messages of their own, so that reminders do not hide them.
         let (repeated, new): (Vec<_>, Vec<_>) =
             changes.to_send.into_iter().partition(|finding| notification.sent.contains_key(&finding.key()));
@@ -121,7 +123,7 @@ impl<'a> DeliveryRound<'a> {
 
     fn build_message(&self, part: &MessagePart) -> NotificationMessage {
         let new = |to_send, cleared_keys| {
-            NotificationMessage::new(self.notification, to_send, cleared_keys, &self.sender, self.now)
+            build_message(self.notification, to_send, cleared_keys, &self.sender, self.now)
         };
         match part {
             MessagePart::Findings(findings) => new(findings, &[]),

@@ -17,6 +17,7 @@ use crate::{
 
 pub use super::{BeginAttempt, FinishAttempt, Job, StepProgress};
 pub use place::{PlaceObservation, PlaceStatus, VersionObservation};
+pub use types::observation::{FailureClass, Liveness};
 pub use unfinished::{PlaceholderKey, UnfinishedStep};
 
 /// The prefix of the note for [`StepOutcome::StillLive`].
@@ -187,39 +188,6 @@ pub struct StepFailure {
     pub class: FailureClass,
     /// A human-readable description. Contains no secret.
     pub message: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FailureClass {
-    /// Retried up to the policy's number of attempts.
-    Retryable,
-    /// The target understood the request and rejected the value or statement.
-    RejectedByTarget,
-    /// The administrative login was refused. Retrying could lock it out.
-    WrongCredential,
-    /// The target could not be reached. Retried indefinitely.
-    Unreachable,
-    /// No retry can succeed.
-    Permanent,
-}
-
-impl FailureClass {
-    /// Whether a retry may succeed without manual intervention.
-    #[must_use]
-    pub const fn is_transient(self) -> bool {
-        match self {
-            Self::Retryable | Self::Unreachable => true,
-            Self::RejectedByTarget | Self::WrongCredential | Self::Permanent => false,
-        }
-    }
-
-    crate::enum_names! {
-        Retryable = "retryable",
-        RejectedByTarget = "rejected-by-target",
-        WrongCredential = "wrong-credential",
-        Unreachable = "unreachable",
-        Permanent = "permanent",
-    }
 }
 
 /// The outcome of a step, as reported by a worker.
@@ -404,22 +372,4 @@ pub struct ProbeResult {
     pub current: Liveness,
     /// How long to wait before the next probe if this one was inconclusive.
     pub retry_after: Span,
-}
-
-/// Whether a target accepts a version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Liveness {
-    Live,
-    Refused,
-    Absent,
-    Unknown,
-}
-
-impl Liveness {
-    crate::enum_names! {
-        Live = "live",
-        Refused = "refused",
-        Absent = "absent",
-        Unknown = "unknown",
-    }
 }

@@ -71,7 +71,7 @@ impl Notification {
         for (key, was_sent) in sent.chain(delivery.counted.iter().map(|key| (key, false))) {
             let kind = key.split(' ').next();
             let has_room =
-                self.recurrences.len() < caps::MAX_SENT_FINDINGS || self.recurrences.contains_key(key);
+                self.recurrences.len() < super::MAX_SENT_FINDINGS || self.recurrences.contains_key(key);
             if !has_room || !SUPPRESSIBLE_KINDS.iter().any(|suppressible| Some(suppressible.as_str()) == kind)
             {
                 continue;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::{resource::Kind, v1};
-use model::command::RecordNotificationDelivery;
+use model::{audit::AuditRecord, command::RecordNotificationDelivery, name::NotificationName, time::Time};
 use provider_sdk::notify::NotificationMessage;
 
 use super::resource;
@@ -20,8 +20,13 @@ pub(super) async fn test_notification(
     let (state, keys) = (call.current_state().await?, &*call.context.keys);
     let notifier = state.notifications().get(&api::parse("name", &request.name)?);
     let notifier = notifier.ok_or_else(|| resource::unknown_resource(Kind::Notification, &request.name))?;
-    let message = NotificationMessage::test(&notifier.name, notification::cluster_id(&state), call.now());
-    let result = notification::send_message(&state, keys, notifier, &message, TIMEOUT).await;
+    let result = if notifier.settings.streams_audit {
+        let records = [test_record(&notifier.name, call.now())];
+        notification::send_audit_records(&state, keys, notifier, &records, TIMEOUT).await
+    } else {
+        let message = NotificationMessage::test(&notifier.name, notification::cluster_id(&state), call.now());
+        notification::send_message(&state, keys, notifier, &message, TIMEOUT).await
+    };
     if result.is_ok() && notifier.failure.is_some() {
         let recovered = RecordNotificationDelivery::empty(notifier.name.clone(), notifier.since);
         // Records that the notification works again. If this fails, the next delivery records it.
@@ -31,4 +36,22 @@ pub(super) async fn test_notification(
         Ok(answer) => v1::TestNotificationResponse { delivered: true, answer },
         Err(fault) => v1::TestNotificationResponse { delivered: false, answer: fault.message },
     })
+}
+
+/// It has the sequence number 0, which no real record has.
+fn test_record(stream: &NotificationName, now: Time) -> AuditRecord {
+    let record = AuditRecord {
+        sequence: 0,
+        at: now,
+        actor: "system".to_owned(),
+        action: "notification.test".to_owned(),
+        object: format!("notification/{stream}"),
+        detail: "a test, which is not part of the audit log".to_owned(),
+        refused: None,
+        before: [0; 32],
+        after: [0; 32],
+        previous: [0; 32],
+        hash: [0; 32],
+    };
+    AuditRecord { hash: record.expected_hash(), ..record }
 }

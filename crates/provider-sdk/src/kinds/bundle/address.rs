@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use model::resource::target::Target;
 use secrecy::SecretString;
 use serde_json::{Map, Value};
+use types::target::Target;
 
 use super::{Bundle, parse_json_object};
 use crate::{Fault, TargetAddress};
@@ -144,8 +144,8 @@ fn quote_if_plain(value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use model::resource::target::SecretPolicy;
     use serde_json::json;
+    use types::target::SecretPolicy;
 
     use super::*;
     use crate::Login;

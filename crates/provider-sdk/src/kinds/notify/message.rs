@@ -1,12 +1,7 @@
 //! The content of a notification, which each kind renders in its own format.
 
-use model::{
-    finding::{Finding, Severity},
-    name::NotificationName,
-    resource::notification::Notification,
-    time::Time,
-};
 use sha2::{Digest as _, Sha256};
+use types::{name::NotificationName, time::Time};
 
 use super::text::truncate_line;
 
@@ -16,17 +11,6 @@ const MAX_LISTED_OWNERS: usize = 3;
 const MAX_SUBJECT_BYTES: usize = 200;
 const MAX_TEXT_BYTES: usize = 1_024;
 const MAX_DETAIL_BYTES: usize = 800;
-
-/// The cluster that sends a message.
-#[derive(Clone, Debug, Default)]
-pub struct SenderInfo {
-    /// See [`NotificationMessage::cluster`].
-    pub cluster: String,
-    /// Bytes that no other cluster has, not even a restored copy. They go into the message id.
-    pub unique_id: Vec<u8>,
-    /// See [`NotificationMessage::link`].
-    pub link: Option<String>,
-}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotificationMessage {
@@ -62,61 +46,7 @@ pub struct FindingNote {
     pub next_command: String,
 }
 
-impl From<&Finding> for FindingNote {
-    fn from(finding: &Finding) -> Self {
-        Self {
-            event: finding.kind.as_str(),
-            severity: finding.severity.as_str(),
-            cause: finding.cause.clone(),
-            key: finding.key(),
-            object: finding.object.clone(),
-            since: finding.since,
-            text: finding.text.clone(),
-            owners: finding.owners.clone(),
-            next_command: finding.next_step.clone(),
-        }
-    }
-}
-
 impl NotificationMessage {
-    /// Lists the findings in the order of [`NotificationMessage::sort`].
-    #[must_use]
-    pub fn new(
-        notification: &Notification,
-        active: &[Finding],
-        resolved: &[String],
-        sender: &SenderInfo,
-        now: Time,
-    ) -> Self {
-        let mut findings = active.to_vec();
-        Self::sort(&mut findings);
-        let mut hash = Sha256::new().chain_update(&sender.unique_id);
-        hash.update(format!("\0{}\0{}\0{}\0", sender.cluster, notification.name, notification.since.0));
-        for finding in &findings {
-            let key = finding.key();
-            let last_sent_at = notification
-                .sent
-                .get(&key)
-                .or(notification.recurrences.get(&key).map(|recurrence| &recurrence.changed));
-            hash.update(format!("{key}\0{}\0{}\0", finding.since.0, last_sent_at.map_or(0, |time| time.0)));
-        }
-        resolved.iter().for_each(|key| hash.update(format!("{key}\0over\0")));
-        Self {
-            id: message_id(hash),
-            name: notification.name.clone(),
-            cluster: sender.cluster.clone(),
-            link: sender.link.clone(),
-            created_at: now,
-            notes: findings.iter().map(FindingNote::from).collect(),
-            resolved: resolved.to_vec(),
-        }
-    }
-
-    /// Sorts the most severe findings first, and groups them by cause.
-    pub fn sort(findings: &mut [Finding]) {
-        findings.sort_by_cached_key(|finding| (finding.severity, finding.kind, finding.cause.clone()));
-    }
-
     /// Removes all text that users or other systems wrote, for a service that has rejected the message.
     #[must_use]
     pub fn without_details(mut self) -> Self {
@@ -134,7 +64,7 @@ impl NotificationMessage {
         let object = format!("notification/{name}");
         let note = FindingNote {
             event: "test",
-            severity: Severity::Notice.as_str(),
+            severity: "notice",
             cause: "test".to_owned(),
             key: format!("test {object} {}", now.0),
             object,
@@ -201,7 +131,9 @@ fn and_others(count: usize) -> String {
     format!("and {count} other{}", if count == 1 { "" } else { "s" })
 }
 
-fn message_id(hash: Sha256) -> String {
+/// The id of a message, from the hash of what identifies it.
+#[must_use]
+pub fn message_id(hash: Sha256) -> String {
     let digest = hash.finalize();
     let digits: String = hex::encode(&digest[..16]);
     format!("msg_{digits}")

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use model::time::Time;
 use provider_sdk::{Fault, Login, PreflightIssue, Probe, TEMPORARY_PREFIX, TemporaryUser};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
+use types::time::Time;
 
 use super::{
     IamProvider,

@@ -3,13 +3,13 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use chrono::{DateTime, Utc};
-use model::{
-    process::attempt::FailureClass,
-    usage::{AccessAction, AccessRight, ObservedUsage, UsageCoverage},
-};
 use provider_sdk::{Fault, TEMPORARY_PREFIX};
 use serde::Deserialize;
 use tokio::time::sleep;
+use types::{
+    observation::FailureClass,
+    usage::{AccessAction, AccessRight, ObservedUsage, UsageCoverage},
+};
 
 use super::{
     IamProvider,

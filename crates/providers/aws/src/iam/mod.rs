@@ -13,11 +13,6 @@ use aws_sdk_sts::{
     Client as StsClient, config as sts_config, error::SdkError,
     operation::get_caller_identity::GetCallerIdentityError,
 };
-use model::{
-    resource::{credential::Strategy, target::Target},
-    time::{Span, Time},
-    usage::{AccessRight, ObservedUsage},
-};
 use provider_sdk::{
     Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey, KeyInfo,
     KeyIssuer, KindDocs, Login, LoginActivity, Material, NodeSettings, PreflightIssue, Probe, Provider,
@@ -30,6 +25,12 @@ use provider_sdk::{
 use secrecy::SecretString;
 use serde::Deserialize;
 use tokio::sync::OnceCell;
+use types::{
+    strategy::Strategy,
+    target::Target,
+    time::{Span, Time},
+    usage::{AccessRight, ObservedUsage},
+};
 
 use self::query::{IamClient, XmlList, ignore_missing};
 use crate::{
@@ -380,12 +381,12 @@ impl Inspector for IamProvider {
 
 #[cfg(test)]
 mod tests {
-    use model::{process::attempt::FailureClass, resource::target::SecretPolicy};
     use provider_sdk::Effect;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::TcpListener,
     };
+    use types::{observation::FailureClass, target::SecretPolicy};
 
     use super::*;
 

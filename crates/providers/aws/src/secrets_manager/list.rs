@@ -3,11 +3,11 @@
 use async_trait::async_trait;
 use aws_sdk_secretsmanager::types::SecretListEntry;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use model::time::Time;
 use provider_sdk::{
     Fault,
     store::{ListedSecret, SecretPage, StoreLister},
 };
+use types::time::Time;
 
 use super::{CURRENT, NOT_FOUND, SecretsManager};
 use crate::client;

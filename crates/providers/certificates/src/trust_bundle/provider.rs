@@ -2,13 +2,13 @@
 //! nothing at its source, and works while that is down.
 
 use async_trait::async_trait;
-use model::resource::credential::KeyTimes;
 use provider_sdk::{
     ClosedSessions, Fault, InstallRequest, IssueRequest, IssuedKey, KeyInfo, KeyIssuer, Login,
     PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology, Verification,
 };
 use provider_vault::VaultClient;
 use serde_json::Value;
+use types::observation::KeyTimes;
 
 use crate::authority::RootCa;
 

@@ -2,8 +2,8 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, time::Duration};
 
-use model::{process::attempt::FailureClass, resource::target::SecretPolicy};
 use tempfile::TempDir;
+use types::{observation::FailureClass, target::SecretPolicy};
 
 use super::*;
 

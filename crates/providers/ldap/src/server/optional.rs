@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use model::time::{Span, Time};
 use provider_sdk::{
     AccountControl, Fault, Inspector, Login, LoginActivity, PlaceKind, Probe, TargetPlace, TemporaryUser,
     TemporaryUsers, Topology, network::Endpoint,
 };
+use types::time::{Span, Time};
 
 use super::LdapProvider;
 use crate::{entries, groups, password, preflight, session::first_value, settings::DESCRIPTION};

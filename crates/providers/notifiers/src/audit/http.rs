@@ -5,7 +5,7 @@ use provider_sdk::{
     Fault, Material,
     certificate::{CLIENT_CERTIFICATE, CLIENT_KEY, ClientCertificate},
     http::{OutboundHttpClient, ParsedResponse, check_url},
-    notify::{AuditBatch, AuditSink, NotificationMessage, NotifierKind, NotifierParams},
+    notify::{AuditBatch, AuditSink, NotifierKind, NotifierParams},
     params::{AccessError, KindDescription, Param, ParamError, ParamType, Params},
     secret::{redact, redact_secrets},
     tls::{CA_CERT, CA_FILE, TargetTls, TlsMode, TrustedCa},
@@ -15,7 +15,7 @@ use reqwest::{
     header::{HeaderName, HeaderValue},
 };
 
-use super::{StreamedRecord, check_client_certificate, test_batch};
+use super::check_client_certificate;
 use crate::REQUEST_TIMEOUT;
 
 /// Most bytes of records in one request, unless a single record is larger. nginx accepts 1 MiB by default.
@@ -55,7 +55,6 @@ static DESCRIPTION: KindDescription = KindDescription {
 /// The kind `http`.
 pub struct HttpAuditSink;
 
-#[async_trait]
 impl NotifierKind for HttpAuditSink {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
@@ -72,15 +71,6 @@ impl NotifierKind for HttpAuditSink {
     fn audit_sink(&self) -> Option<&dyn AuditSink> {
         Some(self)
     }
-
-    async fn send(
-        &self,
-        params: &NotifierParams,
-        access: &Material,
-        message: &NotificationMessage,
-    ) -> Result<String, Fault> {
-        self.send_records(params, access, &test_batch(message)).await
-    }
 }
 
 #[async_trait]
@@ -92,8 +82,7 @@ impl AuditSink for HttpAuditSink {
         batch: &AuditBatch,
     ) -> Result<String, Fault> {
         let (endpoint, format) = parse_settings(params).map_err(Fault::permanent)?;
-        let records =
-            batch.records.iter().map(|record| StreamedRecord::new(&batch.cluster, record).to_json());
+        let records = batch.records.iter().map(|record| record.json.clone());
         endpoint.post_records(access, &records.collect::<Vec<_>>(), &format).await
     }
 }

@@ -1,21 +1,16 @@
 //! Exports audit records as OpenTelemetry logs, by OTLP/HTTP in its JSON encoding.
 
 use async_trait::async_trait;
-use model::audit::AuditRecord;
 use provider_sdk::{
     Fault, Material,
     http::ParsedResponse,
-    notify::{AuditBatch, AuditSink, NotificationMessage, NotifierKind, NotifierParams},
+    notify::{AuditBatch, AuditSink, NotifierKind, NotifierParams, StreamedRecord},
     params::{AccessError, KindDescription, Param, ParamError, ParamType, Params},
     tls::{CA_CERT, CA_FILE},
 };
 use serde_json::{Value, json};
 
-use super::{
-    StreamedRecord,
-    http::{ACCESS, AUTH_HEADER, BodyFormat, HttpEndpoint, check_http_access},
-    test_batch,
-};
+use super::http::{ACCESS, AUTH_HEADER, BodyFormat, HttpEndpoint, check_http_access};
 
 static DESCRIPTION: KindDescription = KindDescription {
     name: "otlp",
@@ -37,7 +32,6 @@ static DESCRIPTION: KindDescription = KindDescription {
 /// The kind `otlp`.
 pub struct OtlpAuditSink;
 
-#[async_trait]
 impl NotifierKind for OtlpAuditSink {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
@@ -53,15 +47,6 @@ impl NotifierKind for OtlpAuditSink {
 
     fn audit_sink(&self) -> Option<&dyn AuditSink> {
         Some(self)
-    }
-
-    async fn send(
-        &self,
-        params: &NotifierParams,
-        access: &Material,
-        message: &NotificationMessage,
-    ) -> Result<String, Fault> {
-        self.send_records(params, access, &test_batch(message)).await
     }
 }
 
@@ -84,7 +69,7 @@ impl AuditSink for OtlpAuditSink {
             suffix: "]}]}]}",
             check_response,
         };
-        let records = batch.records.iter().map(|record| to_log_record(&batch.cluster, record).to_string());
+        let records = batch.records.iter().map(|record| to_log_record(record).to_string());
         let endpoint = parse_endpoint(params).map_err(Fault::permanent)?;
         endpoint.post_records(access, &records.collect::<Vec<_>>(), &format).await
     }
@@ -98,19 +83,18 @@ fn parse_endpoint(params: &NotifierParams) -> Result<HttpEndpoint, ParamError> {
     Ok(endpoint)
 }
 
-fn to_log_record(cluster: &str, record: &AuditRecord) -> Value {
-    let streamed = StreamedRecord::new(cluster, record);
-    let (severity_number, severity) = if record.refused.is_some() { (13, "WARN") } else { (9, "INFO") };
+fn to_log_record(record: &StreamedRecord) -> Value {
+    let (severity_number, severity) = if record.is_refused { (13, "WARN") } else { (9, "INFO") };
     // The JSON encoding of Protocol Buffers writes 64-bit integers as strings.
     json!({
         "timeUnixNano": record.at.0.saturating_mul(1_000_000).to_string(),
         "severityNumber": severity_number,
         "severityText": severity,
-        "body": { "stringValue": streamed.to_json() },
+        "body": { "stringValue": record.json },
         "attributes": [
             attribute("log.record.uid", &hex::encode(record.hash)),
             { "key": "revolve.audit.sequence", "value": { "intValue": record.sequence.to_string() } },
-            attribute("revolve.audit.actor", &streamed.record.actor),
+            attribute("revolve.audit.actor", &record.actor),
             attribute("revolve.audit.action", &record.action),
             attribute("revolve.audit.object", &record.object),
         ],

@@ -5,12 +5,11 @@ mod relp;
 use std::{io, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use model::audit::AuditRecord;
 use provider_sdk::{
     Fault, Material,
     certificate::{CLIENT_CERTIFICATE, CLIENT_KEY, ClientCertificate},
     network::{HOST, check_host},
-    notify::{AuditBatch, AuditSink, NotificationMessage, NotifierKind, NotifierParams},
+    notify::{AuditBatch, AuditSink, NotifierKind, NotifierParams, StreamedRecord},
     params::{AccessError, KindDescription, Param, ParamError, ParamType, Params},
     tls::{CA_CERT, CA_FILE, TLS, TargetTls, with_certificate_advice},
 };
@@ -21,7 +20,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::{StreamedRecord, check_client_certificate, test_batch};
+use super::check_client_certificate;
 use crate::{REQUEST_TIMEOUT, connect_tcp};
 
 /// The priorities of the facility "log audit" with the severities "informational" and "warning".
@@ -109,7 +108,6 @@ impl<'a> SyslogSettings<'a> {
     }
 }
 
-#[async_trait]
 impl NotifierKind for SyslogAuditSink {
     fn description(&self) -> &'static KindDescription {
         &DESCRIPTION
@@ -126,15 +124,6 @@ impl NotifierKind for SyslogAuditSink {
     fn audit_sink(&self) -> Option<&dyn AuditSink> {
         Some(self)
     }
-
-    async fn send(
-        &self,
-        params: &NotifierParams,
-        access: &Material,
-        message: &NotificationMessage,
-    ) -> Result<String, Fault> {
-        self.send_records(params, access, &test_batch(message)).await
-    }
 }
 
 #[async_trait]
@@ -146,8 +135,7 @@ impl AuditSink for SyslogAuditSink {
         batch: &AuditBatch,
     ) -> Result<String, Fault> {
         let settings = SyslogSettings::parse(params).map_err(Fault::permanent)?;
-        let messages: Vec<_> =
-            batch.records.iter().map(|record| to_message(&batch.cluster, record)).collect();
+        let messages: Vec<_> = batch.records.iter().map(to_message).collect();
         let connection = settings.connect(access).await?;
         let result = match settings.framing {
             Framing::Relp => relp::send_messages(connection, &messages).await,
@@ -166,13 +154,9 @@ impl AuditSink for SyslogAuditSink {
 }
 
 /// The header has no host name, because the records belong to the cluster and not to the node that sends them.
-fn to_message(cluster: &str, record: &AuditRecord) -> String {
-    let priority = if record.refused.is_some() { PRIORITY_WARNING } else { PRIORITY_INFO };
-    format!(
-        "<{priority}>1 {} - revolve - audit - {}",
-        record.at,
-        StreamedRecord::new(cluster, record).to_json()
-    )
+fn to_message(record: &StreamedRecord) -> String {
+    let priority = if record.is_refused { PRIORITY_WARNING } else { PRIORITY_INFO };
+    format!("<{priority}>1 {} - revolve - audit - {}", record.at, record.json)
 }
 
 /// Plain syslog has no acknowledgements. The nearest thing is a server that keeps the connection open until the client

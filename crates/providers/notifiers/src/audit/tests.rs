@@ -2,21 +2,25 @@
 
 use std::sync::{Arc, Mutex};
 
-use model::time::Time;
-use provider_sdk::notify::{AuditSink, NotifierKind, NotifierParams, check_access};
+use provider_sdk::notify::{
+    AuditBatch, AuditSink, NotifierKind, NotifierParams, StreamedRecord, check_access,
+};
 use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::TcpListener,
 };
+use types::time::Time;
 
 use super::{http::HttpAuditSink, otlp::OtlpAuditSink, syslog::SyslogAuditSink, *};
 
 fn batch(count: u64) -> AuditBatch {
-    let mut batch = test_batch(&NotificationMessage::test(&"siem".parse().unwrap(), "c".into(), Time(1)));
-    let record = AuditRecord { detail: "two\nlines".into(), ..batch.records.remove(0) };
-    batch.records.extend((1..=count).map(|sequence| AuditRecord { sequence, ..record.clone() }));
-    batch
+    let record = |sequence| {
+        let json =
+            serde_json::json!({ "cluster": "c", "sequence": sequence, "detail": "two\nlines" }).to_string();
+        StreamedRecord { sequence, at: Time(1), json, ..StreamedRecord::default() }
+    };
+    AuditBatch { cluster: "c".into(), records: (1..=count).map(record).collect() }
 }
 
 fn params(pairs: &[(&str, &str)]) -> NotifierParams {

@@ -1,12 +1,12 @@
 //! Tests messages against the services' own limits, rather than against this crate's constants.
 
-use model::time::Time;
 use provider_sdk::notify::{
     FindingNote, NotifierKind as _,
     text::{truncate_escaped, truncate_line},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::Value;
+use types::time::Time;
 
 use super::*;
 use crate::{pagerduty, slack, smtp, teams, webhook};

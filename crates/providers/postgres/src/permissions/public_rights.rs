@@ -1,8 +1,8 @@
 //! Finds the rights that `PUBLIC` gives a login beyond its permissions. They cannot be revoked from a single role, and
 //! Revolve does not change the rights of other roles.
 
-use model::resource::permissions::LeasePermissions;
 use provider_sdk::{Fault, IssueSeverity, PreflightIssue};
+use types::permissions::LeasePermissions;
 
 use crate::{
     admin_session::AdminSession,

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use model::process::attempt::FailureClass;
 use provider_sdk::{Fault, PreflightIssue, Probe};
+use types::observation::FailureClass;
 
 use super::{UserPair, UserSwitch};
 use crate::{admin_session::AdminSession, catalog::query, random_login};

@@ -1,12 +1,12 @@
 use std::collections::BTreeMap;
 
-use model::resource::store::Store as DeclaredStore;
 use provider_sdk::{
     Login, Material, NodeSettings, TargetAddress,
     bundle::Bundle,
     store::{Store, StoreKind as _},
 };
 use secrecy::SecretString;
+use types::store::Store as DeclaredStore;
 
 use super::*;
 

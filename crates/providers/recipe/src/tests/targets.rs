@@ -1,13 +1,13 @@
-use model::{
-    process::attempt::FailureClass,
-    resource::target::{SecretPolicy, Target},
-    time::{Span, Time},
-};
 use provider_sdk::{
     Effect, Fault, InstallRequest, IssueRequest, IssuedKey, Login, Material, NodeSettings, Probe, Provider,
     RetireRequest, target::TargetKind as _,
 };
 use secrecy::SecretString;
+use types::{
+    observation::FailureClass,
+    target::{SecretPolicy, Target},
+    time::{Span, Time},
+};
 
 use super::*;
 

@@ -85,7 +85,18 @@ impl<T: FromStr<Err = NameError>> Visitor<'_> for NameVisitor<T> {
     }
 }
 
-crate::resource::names_with_resources! {
+names! {
+    IdentityName = "identity";
+    TargetName = "target";
+    StoreName = "store";
+    CredentialName = "credential";
+    ScheduleName = "schedule";
+    ConsumerName = "consumer";
+    NotificationName = "notification";
+    TemplateName = "template";
+    PolicyName = "policy";
+    SignInName = "sign-in";
+    FreezeName = "freeze";
     TokenName = "token";
     JoinTokenName = "join token";
     CertificateName = "certificate";
@@ -160,7 +171,8 @@ pub struct IdError {
 
 impl IdError {
     /// Creates an error for the input `given`, with an `example` of the expected form.
-    pub(crate) fn new(given: &str, example: &'static str) -> Self {
+    #[must_use]
+    pub fn new(given: &str, example: &'static str) -> Self {
         Self { given: redact_token(given).chars().take(80).collect(), example }
     }
 }

@@ -343,8 +343,6 @@ pub const MAX_STREAM_EVENT_TYPES: usize = 64;
 pub const MAX_NOTIFICATIONS: usize = 256;
 /// Most findings that one delivery reports as sent, as cleared or as counted. The rest follow in the next one.
 pub const MAX_FINDINGS_PER_DELIVERY: usize = 1_000;
-/// Most keys that a notification's own row holds. Release 0.3 enforces this value, so it must not change.
-pub const MAX_SENT_FINDINGS: usize = 102 * crate::finding::Kind::RolloutHalted as usize;
 /// Most findings that a notification sends below feature level 4, which is within the limit of every release.
 pub const MAX_SENT_FINDINGS_BELOW_LEVEL_4: usize = 2_000;
 /// How long a flapping finding is counted instead of sent, and how long it is remembered after it clears.
@@ -433,3 +431,9 @@ pub const APPROVAL_CALL_BYTES: usize = 8 * 1_024;
 pub const MAX_APPROVALS_PER_IDENTITY: usize = 16;
 /// Most approvals that have not expired.
 pub const MAX_APPROVALS: usize = 1_024;
+
+/// How long before its expiry a token with this lifetime is reported. `None` if it is meant to be short-lived.
+#[must_use]
+pub fn expiry_warning_period(lifetime: Span) -> Option<Span> {
+    (lifetime > SHORT_LIVED_ACCESS).then(|| Span(lifetime.0 / 2).min(EXPIRY_WARNING))
+}

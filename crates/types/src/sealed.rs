@@ -7,7 +7,6 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{
     caps,
-    fingerprint::Fingerprint,
     name::{ConsumerName, CredentialName, GrantId, NotificationName, SignInName, StoreName, TargetName},
 };
 
@@ -39,11 +38,12 @@ impl Ciphertext {
         Self([&[FINGERPRINTS_MARKER, count][..], &attached, self.as_bytes()].concat())
     }
 
-    pub(crate) fn has_fingerprints(&self) -> bool {
+    #[must_use]
+    pub fn has_fingerprints(&self) -> bool {
         self.split_fingerprints().is_some()
     }
 
-    pub(crate) fn fingerprints(&self) -> impl Iterator<Item = Fingerprint> {
+    pub fn fingerprints(&self) -> impl Iterator<Item = Fingerprint> {
         let (attached, _) = self.split_fingerprints().unwrap_or_default();
         attached.as_chunks().0.iter().copied().map(Fingerprint)
     }
@@ -173,5 +173,24 @@ pub mod associated {
     #[must_use]
     pub fn signing_key(id: u32) -> Vec<u8> {
         format!("signing-key/{id}").into_bytes()
+    }
+}
+
+/// The first half of a 256-bit hash of a secret.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Fingerprint(#[serde(with = "serde_bytes")] pub [u8; Fingerprint::BYTES]);
+
+impl Fingerprint {
+    pub const BYTES: usize = 16;
+
+    #[must_use]
+    pub fn from_hash(hash: &[u8; 32]) -> Self {
+        Self(std::array::from_fn(|index| hash[index]))
+    }
+}
+
+impl fmt::Debug for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Fingerprint([redacted])")
     }
 }
