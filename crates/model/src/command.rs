@@ -1,13 +1,8 @@
 //! The commands that change the state, with the numbers under which they are persisted.
 
+pub use crate::actor::{actor_with_token, split_actor};
 use crate::{
-    State,
-    access::{decision::strip_decision, scope::ChangeScope},
-    apply::Apply,
-    level::Level,
-    name::TokenName,
-    outcome::CommandOutcome,
-    stored,
+    Actor, State, access::scope::ChangeScope, apply::Apply, level::Level, outcome::CommandOutcome, stored,
     time::Time,
 };
 
@@ -19,39 +14,8 @@ const ENCODING_VERSION: u8 = 1;
 pub struct StampedCommand {
     /// The leader's clock when it accepted the command.
     pub at: Time,
-    /// The sender: a principal, `node-N` or `system`. See [`actor_with_token`].
-    pub actor: String,
+    pub actor: Actor,
     pub command: Command,
-}
-
-/// Separates a principal from its token name. Neither can contain this character.
-const TOKEN_SEPARATOR: char = '\u{1f}';
-
-/// Joins a principal and its token into an actor. Needs feature level 2.
-#[must_use]
-pub fn actor_with_token(principal: &str, token: &TokenName) -> String {
-    format!("{principal}{TOKEN_SEPARATOR}{token}")
-}
-
-/// Splits an actor into the principal and its token, if recorded.
-#[must_use]
-pub fn split_actor(actor: &str) -> (&str, Option<&str>) {
-    let actor = strip_decision(actor);
-    actor.split_once(TOKEN_SEPARATOR).map_or((actor, None), |(principal, token)| (principal, Some(token)))
-}
-
-/// Precedes the idempotency key.
-const IDEMPOTENCY_KEY_SEPARATOR: char = '\u{1e}';
-
-/// Appends an idempotency key to an actor. Needs feature level 2.
-#[must_use]
-pub fn with_idempotency_key(actor: &str, key: &str) -> String {
-    format!("{actor}{IDEMPOTENCY_KEY_SEPARATOR}{key}")
-}
-
-/// Splits an actor from its idempotency key, if any.
-pub(crate) fn split_idempotency_key(actor: &str) -> Option<(&str, &str)> {
-    actor.split_once(IDEMPOTENCY_KEY_SEPARATOR)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -81,7 +45,7 @@ impl StampedCommand {
     /// The persisted form: version, number, time and actor, then the fields as the `stored` module encodes them.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let header = (ENCODING_VERSION, self.command.tag().to_le_bytes(), self.at, &self.actor);
+        let header = (ENCODING_VERSION, self.command.tag().to_le_bytes(), self.at, self.actor.encode());
         [crate::table::encode(&header), self.command.encode_body()].concat()
     }
 
@@ -94,14 +58,15 @@ impl StampedCommand {
         if *version != ENCODING_VERSION {
             return Err(DecodeError::UnknownVersion(*version));
         }
-        let ((at, actor), body) = postcard::take_from_bytes(rest).map_err(|_| DecodeError::Damaged)?;
+        let ((at, actor), body): ((_, &str), _) =
+            postcard::take_from_bytes(rest).map_err(|_| DecodeError::Damaged)?;
         let command = Command::decode_body(u16::from_le_bytes([*low, *high]), body)?;
         if let Command::RaiseLevel(RaiseLevel { to }) = command
             && to > Level::NEWEST
         {
             return Err(DecodeError::UnknownLevel(to));
         }
-        Ok(Self { at, actor, command })
+        Ok(Self { at, actor: actor.into(), command })
     }
 }
 
@@ -168,14 +133,7 @@ macro_rules! commands {
                     || match self { $(Self::$name(_) => <$name as Apply>::CHANGES_DECLARATION,)* }
             }
 
-            pub(crate) fn needs_requester(&self) -> bool {
-                fn of<C: Apply>(_: &C) -> bool {
-                    C::NEEDS_REQUESTER
-                }
-                match self { $(Self::$name(body) => of(body),)* }
-            }
-
-            pub(crate) fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+            pub(crate) fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
                 match self { $(Self::$name(body) => body.apply(state, actor),)* }
             }
 

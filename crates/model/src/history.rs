@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, put_if_changed, refuse, truncate_str},
     audit::AuditRecord,
     caps,
@@ -146,7 +146,7 @@ impl Apply for RecordArchiveProgress {
         }
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.check_restore_confirmed("nothing is archived")?;
         let mut progress = state.archive_progress(self.chain);
         let problem = progress.problem.take();

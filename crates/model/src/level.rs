@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::Apply,
     outcome::{CommandEffect, CommandOutcome},
     table::Row,
@@ -48,7 +48,7 @@ impl Apply for RaiseLevel {
         format!("feature level {}", self.to)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         if self.to <= state.level() {
             return Ok(CommandEffect::Unchanged);
         }

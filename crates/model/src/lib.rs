@@ -31,6 +31,7 @@ pub mod timing;
 pub mod usage;
 pub mod watch;
 
+mod actor;
 mod apply;
 pub mod history;
 mod index;
@@ -39,6 +40,7 @@ mod state;
 mod stored;
 mod view;
 
+pub use actor::Actor;
 pub use index::ReviewSubject;
 pub use load::{StateLoader, StatePart};
 pub use process::{StepProgress, WorkItem};

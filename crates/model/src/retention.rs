@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::token::{Role, Token, TokenTerms},
     apply::Apply,
     caps,
@@ -71,7 +71,7 @@ impl Apply for PruneHistory {
         )
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.check_restore_confirmed("nothing is pruned")?;
         let now = state.now();
         let mut pruned = Vec::new();

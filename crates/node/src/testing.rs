@@ -13,7 +13,7 @@ use cluster::{NodeOperationError, RaftProgress};
 use futures::future::BoxFuture;
 use history::History;
 use model::{
-    State,
+    Actor, State,
     access::token::Role,
     command::{AdoptedSecret, Command, IssueToken, PutCredential, PutIdentity, PutTarget, StampedCommand},
     name::{CredentialName, NodeId},
@@ -62,12 +62,16 @@ impl FakeCluster {
     }
 
     pub fn apply(&self, actor: &str, command: Command) -> CommandOutcome {
+        self.apply_as(actor.into(), command)
+    }
+
+    fn apply_as(&self, actor: Actor, command: Command) -> CommandOutcome {
         let at = Time(self.clock.fetch_add(STEP.0, Ordering::SeqCst));
-        self.proposed.lock().unwrap().push((actor.to_owned(), command.clone()));
+        self.proposed.lock().unwrap().push((actor.audit_name(), command.clone()));
         let outcome = {
             let mut state = self.state.lock().unwrap();
             let audited = state.audit_head().sequence;
-            let outcome = state.apply(&StampedCommand { at, actor: actor.to_owned(), command });
+            let outcome = state.apply(&StampedCommand { at, actor, command });
             state.drain_changes();
             self.history.audit.append(state.audit().range(audited + 1..).collect());
             self.history.ledger.append(state.drain_ledger());
@@ -99,12 +103,12 @@ impl FakeCluster {
 impl Consensus for FakeCluster {
     fn propose(
         &self,
-        actor: String,
+        actor: Actor,
         command: Command,
     ) -> BoxFuture<'_, Result<CommandOutcome, ConsensusError>> {
         Box::pin(async move {
             self.check_leader()?;
-            Ok(self.apply(&actor, command))
+            Ok(self.apply_as(actor, command))
         })
     }
 

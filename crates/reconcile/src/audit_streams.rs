@@ -94,7 +94,7 @@ async fn send_backlog(
             tracing::warn!(notification = %name, after, error, "failed to stream audit records");
         }
         let record = RecordAuditDelivery { name: name.clone(), since: stream.since, after, outcome };
-        let result = context.consensus.propose(SYSTEM_ACTOR.to_owned(), record.into()).await;
+        let result = context.consensus.propose(SYSTEM_ACTOR.into(), record.into()).await;
         if !matches!(result, Ok(Ok(_))) {
             tracing::info!(notification = %name, ?result, "failed to record a delivery; the batch will be sent again");
             // A cluster that cannot write would otherwise send the same batch every second.

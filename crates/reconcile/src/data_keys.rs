@@ -123,7 +123,7 @@ fn reseal_batch(
 /// Returns `None` if the command was refused or not committed.
 pub(crate) async fn propose(context: &ReconcileContext, command: Command) -> Option<Duration> {
     let action = command.action();
-    match context.consensus.propose(SYSTEM_ACTOR.to_owned(), command).await {
+    match context.consensus.propose(SYSTEM_ACTOR.into(), command).await {
         Ok(Ok(_)) => Some(Duration::ZERO),
         Ok(Err(refusal)) => {
             tracing::info!(action, code = refusal.code.as_str(), %refusal, "the command was refused; retrying");

@@ -84,7 +84,7 @@ fn level_raise(view: &ClusterView, state: &State) -> Option<Command> {
 
 async fn propose(context: &ReconcileContext, command: Command) {
     let action = command.action();
-    match context.consensus.propose(SYSTEM_ACTOR.to_owned(), command).await {
+    match context.consensus.propose(SYSTEM_ACTOR.into(), command).await {
         Ok(Ok(_)) => {}
         Ok(Err(refusal)) => {
             tracing::warn!(action, code = refusal.code.as_str(), %refusal, "the leader's command was refused")

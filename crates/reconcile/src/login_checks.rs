@@ -95,7 +95,7 @@ async fn check_next_batch(
     let checks: Vec<_> = checks.buffer_unordered(concurrency).collect().await;
     let (login_checks, stores): (Vec<_>, Vec<_>) = checks.into_iter().unzip();
     let command = RecordLoginChecks { login_checks, stores: stores.into_iter().flatten().collect() };
-    match context.consensus.propose(SYSTEM_ACTOR.to_owned(), command.into()).await {
+    match context.consensus.propose(SYSTEM_ACTOR.into(), command.into()).await {
         Ok(Ok(_)) => *cursor = Some(last),
         Ok(Err(refusal)) => {
             tracing::info!(code = refusal.code.as_str(), %refusal, "recording the login checks was refused")

@@ -23,7 +23,7 @@ async fn report_workers(context: &ReconcileContext, networks: &WorkerRegistry) {
         return;
     }
     let command = ReportWorkers { node: context.node, workers };
-    match context.consensus.propose(context.actor(), command.into()).await {
+    match context.consensus.propose(context.actor().into(), command.into()).await {
         Ok(Ok(_)) => {}
         Ok(Err(refusal)) => tracing::warn!(%refusal, "the cluster refused this node's workers"),
         Err(error) => tracing::debug!(%error, "failed to report the workers; retrying"),

@@ -139,7 +139,7 @@ impl NotificationDispatcher {
         }
         let command = Command::from(record);
         for _ in 0..COMMIT_ATTEMPTS {
-            match self.context.consensus.propose(SYSTEM_ACTOR.to_owned(), command.clone()).await {
+            match self.context.consensus.propose(SYSTEM_ACTOR.into(), command.clone()).await {
                 Ok(Ok(_)) => return,
                 Ok(Err(refusal)) => return tracing::info!(%refusal, "recording the delivery was refused"),
                 Err(error) => tracing::debug!(%error, "failed to record the delivery; retrying"),

@@ -252,7 +252,7 @@ async fn commit_intent(
     measured: Option<Box<UsageMeasurement>>,
 ) -> Option<u64> {
     let command = BeginAttempt { job: work.job, step: work.step, node: context.node, measured };
-    match context.consensus.propose(context.actor(), command.into()).await {
+    match context.consensus.propose(context.actor().into(), command.into()).await {
         Ok(Ok(CommandEffect::Begun { fence })) => Some(fence),
         Ok(Ok(_)) => None,
         Ok(Err(refusal)) => {
@@ -348,7 +348,7 @@ async fn wait_for_archive(context: &ReconcileContext, job: Job, fence: u64) -> R
 async fn commit_outcome(context: &ReconcileContext, finish: FinishAttempt, deadline: Time) -> Option<u64> {
     let (job, fence, command) = (finish.job, finish.fence, Command::from(finish));
     loop {
-        match context.consensus.propose(context.actor(), command.clone()).await {
+        match context.consensus.propose(context.actor().into(), command.clone()).await {
             Ok(outcome) => {
                 log_outcome(job, fence, &outcome);
                 let Ok(CommandEffect::Begun { fence }) = outcome else { return None };

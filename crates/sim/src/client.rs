@@ -70,7 +70,7 @@ impl SimClient {
         self.requests_sent += 1;
         let actor = format!("client-{}-{}", self.number, self.requests_sent);
         let action = command.action();
-        let response = node.propose(actor.clone(), command).await;
+        let response = node.propose(actor.as_str().into(), command).await;
         match &response {
             Ok(outcome) => self.checker.on_write_acknowledged(&actor, outcome),
             Err(ProposeError::Unknown) => {}

@@ -112,7 +112,7 @@ impl SimConsumer {
     async fn send_receipt(&self, node: &SimNode, receipt: Receipt, ranges: Vec<(u64, u64)>) -> bool {
         let ack = ConsumerAck { basis: AckBasis::Unstated, consumer: self.name.clone(), receipt, ranges };
         let command = AcknowledgeEvents { acks: vec![ack], instances: Vec::new() };
-        let response = node.propose(self.name.to_string(), command.into()).await;
+        let response = node.propose(self.name.to_string().into(), command.into()).await;
         matches!(response, Ok(Ok(_)))
     }
 }

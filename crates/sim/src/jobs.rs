@@ -53,5 +53,5 @@ pub(crate) async fn run(world: Arc<World>, runner: u64, mut rng: SeededRng) {
 /// Returns whether the command is known to have succeeded.
 async fn propose(world: &World, rng: &mut SeededRng, command: Command) -> bool {
     let Some(node) = any_node(&world.members, rng) else { return false };
-    matches!(node.propose(setup::CONSUMERS[0].to_owned(), command).await, Ok(Ok(_)))
+    matches!(node.propose(setup::CONSUMERS[0].into(), command).await, Ok(Ok(_)))
 }

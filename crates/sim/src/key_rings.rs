@@ -194,7 +194,7 @@ impl KeyInstance {
     }
 
     async fn propose(&self, node: &SimNode, command: impl Into<Command>) -> Option<()> {
-        matches!(node.propose(self.name.clone(), command.into()).await, Ok(Ok(_))).then_some(())
+        matches!(node.propose(self.name.as_str().into(), command.into()).await, Ok(Ok(_))).then_some(())
     }
 }
 

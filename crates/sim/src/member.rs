@@ -16,7 +16,7 @@ use cluster::{
 };
 use futures::future::BoxFuture;
 use model::{
-    State,
+    Actor, State,
     command::{AnnounceNode, Command},
     name::NodeId,
     outcome::CommandOutcome,
@@ -172,7 +172,7 @@ async fn announce(node: SimNode) {
     let command =
         AnnounceNode { id: node.id(), client_address: format!("{}:2", node.id()), version: "1".to_owned() };
     while !node.is_dead() {
-        if node.propose(node.id().to_string(), command.clone().into()).await.is_ok() {
+        if node.propose(node.id().to_string().into(), command.clone().into()).await.is_ok() {
             return;
         }
         time::sleep(ANNOUNCE_RETRY_DELAY).await;
@@ -194,7 +194,7 @@ struct SimConsensus {
 impl Consensus for SimConsensus {
     fn propose(
         &self,
-        actor: String,
+        actor: Actor,
         command: Command,
     ) -> BoxFuture<'_, Result<CommandOutcome, ConsensusError>> {
         Box::pin(async move { Ok(self.node.propose(actor, command).await?) })

@@ -10,7 +10,9 @@ use std::{
 
 use futures::future::BoxFuture;
 use history::History;
-use model::{State, command::Command, level::Level, name::NodeId, outcome::CommandOutcome, time::Time};
+use model::{
+    Actor, State, command::Command, level::Level, name::NodeId, outcome::CommandOutcome, time::Time,
+};
 use tokio::{
     net::TcpListener,
     sync::{broadcast, watch},
@@ -88,7 +90,7 @@ impl Cluster {
     ///
     /// # Errors
     /// With any error except [`ProposeError::Unknown`], the command was not committed.
-    pub async fn propose(&self, actor: String, command: Command) -> Result<CommandOutcome, ProposeError> {
+    pub async fn propose(&self, actor: Actor, command: Command) -> Result<CommandOutcome, ProposeError> {
         let timeout = self.context().settings.timeout;
         let deadline = Instant::now() + timeout;
         self.wait_for_level(command.level(), deadline).await?;

@@ -10,6 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use model::{
+    Actor,
     command::{Command, StampedCommand},
     outcome::CommandOutcome,
     time::Time,
@@ -119,7 +120,7 @@ impl Proposer {
     /// Proposes a command for a local caller. Returns the outcome and the index of the entry.
     pub(crate) async fn propose(
         &self,
-        actor: String,
+        actor: Actor,
         command: Command,
         timeout: Duration,
     ) -> Result<(CommandOutcome, u64), ProposeError> {

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use model::{
-    State,
+    Actor, State,
     command::{Command, StampedCommand},
     mutations::{Mutation, is_mutated},
     name::NodeId,
@@ -171,7 +171,7 @@ impl SimNode {
     ///
     /// # Errors
     /// With any error except [`ProposeError::Unknown`], the command was not committed.
-    pub async fn propose(&self, actor: String, command: Command) -> Result<CommandOutcome, ProposeError> {
+    pub async fn propose(&self, actor: Actor, command: Command) -> Result<CommandOutcome, ProposeError> {
         let stamped = StampedCommand { at: Time::default(), actor, command };
         let deadline = elapsed() + TIMEOUT;
         while elapsed() < deadline {

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
@@ -163,7 +163,7 @@ impl Apply for RecordCertificate {
         Vec::new()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         if self.expires <= state.now() {
             return refuse(Code::OutOfRange, "the certificate would have ended already");
         }
@@ -198,7 +198,7 @@ impl Apply for RevokeCertificate {
         format!("{}: {}", self.code.as_str(), self.reason)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         if matches!(self.code, ReasonCode::Hold | ReasonCode::BreakGlassEnded) {
             let message = format!("a certificate is not revoked for `{}`", self.code.as_str());

@@ -14,8 +14,6 @@ use crate::{
     time::Time,
 };
 
-/// Separates the actor and the parts of the decision. It cannot occur in a name or in JSON.
-const DECISION_SEPARATOR: char = '\u{1d}';
 const HOUR_MS: u64 = 3_600_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,40 +51,7 @@ impl Row for RecordedRequest {
     const TAG: u8 = 78;
 }
 
-pub(crate) fn strip_decision(actor: &str) -> &str {
-    actor.split_once(DECISION_SEPARATOR).map_or(actor, |(actor, _)| actor)
-}
-
 impl PolicyDecision {
-    #[must_use]
-    pub fn attach(&self, actor: &str) -> String {
-        let (sign, text) = match &self.verdict {
-            DecisionVerdict::Allowed { by } => ('+', by),
-            DecisionVerdict::Denied { reason } => ('-', reason),
-        };
-        let text: String = text.chars().filter(|c| !c.is_control()).collect();
-        format!(
-            "{actor}{DECISION_SEPARATOR}{:x}{DECISION_SEPARATOR}{sign}{text}{DECISION_SEPARATOR}{}",
-            self.policy_version, self.request
-        )
-    }
-
-    /// Splits an actor from its attached decision, if any.
-    pub(crate) fn detach(actor: &str) -> (&str, Option<Self>) {
-        let Some((actor, rest)) = actor.split_once(DECISION_SEPARATOR) else { return (actor, None) };
-        let parse = || {
-            let mut parts = rest.splitn(3, DECISION_SEPARATOR);
-            let policy_version = u64::from_str_radix(parts.next()?, 16).ok()?;
-            let text = parts.next()?;
-            let verdict = match text.split_at_checked(1)? {
-                ("+", by) => DecisionVerdict::Allowed { by: by.to_owned() },
-                (_, reason) => DecisionVerdict::Denied { reason: reason.to_owned() },
-            };
-            Some(Self { policy_version, verdict, request: parts.next()?.to_owned() })
-        };
-        (actor, parse())
-    }
-
     /// Refuses the command if the request was denied or the policies have changed since the evaluation.
     pub(crate) fn check(&self, state: &State) -> Result<(), Refusal> {
         if self.policy_version != state.policy_version() {
@@ -139,23 +104,4 @@ impl State {
 
 fn leading_u64(bytes: &[u8; 32]) -> u64 {
     bytes.as_chunks().0.first().map_or(0, |first| u64::from_le_bytes(*first))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_decision_round_trips_through_the_actor() {
-        for verdict in [
-            DecisionVerdict::Allowed { by: "a, b".into() },
-            DecisionVerdict::Denied { reason: "`night` forbids it".into() },
-        ] {
-            let decision = PolicyDecision { policy_version: 0xbeef, verdict, request: r#"{"a":1}"#.into() };
-            let actor = "ada\u{1f}laptop";
-            assert_eq!(PolicyDecision::detach(&decision.attach(actor)), (actor, Some(decision)));
-        }
-        assert_eq!(PolicyDecision::detach("ada"), ("ada", None));
-        assert_eq!(PolicyDecision::detach("ada\u{1d}damaged"), ("ada", None));
-    }
 }

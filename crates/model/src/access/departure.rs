@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::{directory::is_same_name, leaver::DepartedPerson, token::Token},
     apply::{Apply, check, refuse},
     caps,
@@ -86,7 +86,8 @@ impl Apply for RecordDeparture {
         format!("{}: {}", if self.has_left { "has left" } else { "is back" }, self.reason)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         check::required_text("owner", &self.owner, Code::OwnerRequired)?;
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let leaver = state.resolve_leaver(&self.owner, state.directory_user_known_as(&self.owner));

@@ -7,7 +7,7 @@ use super::{
     scope::ChangeScope,
 };
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, check, refuse},
     caps,
     level::Level,
@@ -149,7 +149,8 @@ impl Apply for ChangeDirectoryUser {
         vec![ChangeScope::Directory]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         let before = self.user_before(state)?;
         let user = self.user_after(before.clone(), state)?;
         let is_renamed = !is_same_name(&before.name, &user.name);

@@ -9,9 +9,8 @@ use super::{
     token::{Role, Token, TokenTerms},
 };
 use crate::{
-    State,
+    Actor, State,
     apply::SYSTEM_ACTOR_NAME,
-    command::split_actor,
     name::{ConsumerName, GrantId, IdentityName},
     table::Row,
 };
@@ -75,16 +74,14 @@ pub(crate) struct Requester<'a> {
     pub(crate) has_token: bool,
     /// Also `None` if the token expired and was removed while the command was in flight.
     token: Option<Token>,
-    decision: Option<PolicyDecision>,
+    decision: Option<&'a PolicyDecision>,
 }
 
 impl<'a> Requester<'a> {
-    /// Parses the full actor of a command, including its token and policy decision.
-    pub(crate) fn from_actor(state: &State, actor: &'a str) -> Self {
-        let (actor, decision) = PolicyDecision::detach(actor);
-        let (principal, name) = split_actor(actor);
-        let token = name.and_then(|name| state.tokens.get(&name.parse().ok()?)).cloned();
-        Self { principal, has_token: name.is_some(), token, decision }
+    pub(crate) fn from_actor(state: &State, actor: &'a Actor) -> Self {
+        let token = actor.token.as_ref().and_then(|name| state.tokens.get(&name.parse().ok()?)).cloned();
+        let decision = actor.decision.as_deref();
+        Self { principal: &actor.principal, has_token: actor.token.is_some(), token, decision }
     }
 
     /// The cluster itself, which is bound to no run.
@@ -120,7 +117,7 @@ impl<'a> Requester<'a> {
             by: self.principal.to_owned(),
             proof: self.token.as_ref().map_or_else(|| "not recorded".to_owned(), describe_proof),
             claims: claims.collect(),
-            policies: self.decision.as_ref().map(PolicyDecision::policy_names).unwrap_or_default(),
+            policies: self.decision.map(PolicyDecision::policy_names).unwrap_or_default(),
             gate: None,
         }
     }

@@ -3,9 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::Apply,
-    command::split_actor,
     name::{ConsumerName, CredentialName},
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
@@ -58,8 +57,6 @@ impl RecordSecretRead {
 }
 
 impl Apply for RecordSecretRead {
-    const NEEDS_REQUESTER: bool = true;
-
     fn object(&self) -> String {
         format!("credential/{}", self.credential)
     }
@@ -68,9 +65,9 @@ impl Apply for RecordSecretRead {
         format!("version {}", self.version)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         self.check(state)?;
-        let (principal, token) = split_actor(actor);
+        let (principal, token) = (actor.principal.as_str(), actor.token.as_deref());
         if let Some(reader) = &self.reader {
             let token = token.and_then(|name| state.tokens.get(&name.parse().ok()?)).cloned();
             state.record_read_address(&self.credential, reader, &self.address, token.as_ref());
@@ -98,7 +95,7 @@ impl Apply for RecordRefusals {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let digest = state.content_digest();
         for refusal in &self.refusals {
             let times = if refusal.count > 1 { format!("{} times", refusal.count) } else { String::new() };

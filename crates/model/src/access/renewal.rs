@@ -12,7 +12,7 @@ use super::{
     worker::{REPLICA_IDLE_TIMEOUT, REPLICA_USE_RECORD_INTERVAL},
 };
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, refuse},
     caps,
     level::Level,
@@ -204,7 +204,7 @@ impl Apply for RenewToken {
         format!("token/{}", self.name)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let now = state.now();
         let Some(token) = state.tokens.get(&self.name) else {
             return refuse(Code::UnknownToken, format!("there is no token `{}`", self.name));
@@ -229,7 +229,7 @@ impl Apply for RefreshToken {
         if is_replaced { "its holder got a new secret".to_owned() } else { String::new() }
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let Some(token) = state.tokens.get(&self.name) else {
             return refuse(Code::UnknownToken, format!("there is no token `{}`", self.name));
         };

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::RecordSecretRead;
 use crate::{
-    State,
+    Actor, State,
     apply::Apply,
     command::split_actor,
     level::Level,
@@ -148,7 +148,7 @@ impl Apply for RecordRepeatedReads {
     }
 
     /// Refuses nothing: the reads have happened, even if the version or the token is gone by now.
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let digest = state.content_digest();
         for RepeatedReads { actor, credential, version, count, first, last } in &self.reads {
             let detail = match count {

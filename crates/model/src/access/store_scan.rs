@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, check, refuse},
     caps,
     level::Level,
@@ -73,7 +73,7 @@ impl Apply for RecordStoreScan {
         self.summary.clone()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("summary", &self.summary, Code::TextRequired)?;
         state.require_store(&self.store)?;
         Ok(CommandEffect::Unchanged)
@@ -97,7 +97,7 @@ impl Apply for RecordScanLogin {
         .to_owned()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("account", &self.account, Code::TextRequired)?;
         let now = state.now();
         let mut row = state.scan_failures.get(&self.account).cloned().unwrap_or_default();
@@ -190,7 +190,7 @@ mod tests {
     fn refused_and_unfinished_logins_count_until_they_expire() {
         let mut state = State::default();
         let record = |state: &mut State, value_id, stage| {
-            RecordScanLogin { account: "app".into(), value_id, stage }.apply(state, "ann").is_ok()
+            RecordScanLogin { account: "app".into(), value_id, stage }.apply(state, &"ann".into()).is_ok()
         };
         let started = ScanLoginStage::Started { max_failures: 2 };
         assert!(record(&mut state, 1, started) && record(&mut state, 1, ScanLoginStage::Cleared));

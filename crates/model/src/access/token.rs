@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::renewal::TokenSecret;
 pub use super::role::{Role, UnknownRoleError};
 use crate::{
-    State,
+    Actor, State,
     access::person::ProviderAccount,
     apply::{Apply, check, refuse},
     caps,
@@ -208,7 +208,8 @@ impl Apply for IssueToken {
         format!("{} for {}{network}{reusable}{reason}", self.role.as_str(), self.principal)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         check::required_text("principal", &self.principal, Code::TextRequired)?;
         check::optional_text("reason", &self.reason)?;
         // Below level 4 even a refused command prunes, and replaying a log must give the same state.
@@ -422,7 +423,7 @@ impl Apply for RecoverAdmin {
         format!("the root key gave {} admin access: {}", self.principal, self.reason)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         if state.tokens.get(&self.name).is_some_and(|token| token.hash == self.hash) {
             return Ok(CommandEffect::Unchanged);
@@ -450,7 +451,7 @@ impl Apply for RevokeToken {
         self.reason.clone()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let now = state.now();
         let Some(token) = state.tokens.get(&self.name) else {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::token::{IssueToken, RevokeToken, Role, Token, TokenTerms};
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, SYSTEM_ACTOR_NAME, join_with_spaces, refuse},
     caps,
     command::StampedCommand,
@@ -70,7 +70,7 @@ impl Apply for EnrollWorker {
         format!("token/{}", self.name)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let now = state.now();
         if let Some((replica, invitation)) = self.replica_token(state) {
             state.make_room_for_replica(&invitation)?;
@@ -129,7 +129,7 @@ impl Apply for ReportWorkers {
         join_with_spaces(self.workers.values().flatten())
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         if state.workers_at(self.node) == self.workers {
             return Ok(CommandEffect::Unchanged);
         }
@@ -232,7 +232,7 @@ impl State {
             return Ok(());
         }
         let command = RevokeToken { name: name.clone(), reason: reason.to_owned() }.into();
-        self.apply_follow_up(&StampedCommand { at: self.now(), actor: actor.to_owned(), command }).map(drop)
+        self.apply_follow_up(&StampedCommand { at: self.now(), actor: actor.into(), command }).map(drop)
     }
 
     /// Prunes expired and revoked replicas. If the invitation is at its limit, first revokes the disconnected replica

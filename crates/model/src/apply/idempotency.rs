@@ -5,8 +5,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::refuse;
 use crate::{
-    State,
-    command::{StampedCommand, split_actor},
+    Actor, State,
+    command::StampedCommand,
     outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
     table::Row,
@@ -34,10 +34,10 @@ impl Row for IdempotencyRecord {
 impl State {
     /// Applies a command unless its caller has already sent it with the same key. A refused command may be retried.
     pub(super) fn apply_idempotent(&mut self, stamped: &StampedCommand, key: &str) -> CommandOutcome {
-        let (day, caller) = (day_number(self.now()), split_actor(&stamped.actor).0);
+        let (day, caller) = (day_number(self.now()), &stamped.actor.principal);
         let command: [u8; 32] = {
             let unstamped =
-                StampedCommand { at: Time(0), actor: String::new(), command: stamped.command.clone() };
+                StampedCommand { at: Time(0), actor: Actor::default(), command: stamped.command.clone() };
             Sha256::digest(unstamped.encode()).into()
         };
         let row_key = |day| (day, caller.to_owned(), key.to_owned());
@@ -67,7 +67,7 @@ const fn day_number(at: Time) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{PutStore, with_idempotency_key};
+    use crate::{actor::with_idempotency_key, command::PutStore};
 
     fn put(state: &mut State, at: u64, actor: &str, name: &str) -> CommandOutcome {
         let command = PutStore {

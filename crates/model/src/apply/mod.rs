@@ -3,11 +3,11 @@
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    State,
+    Actor, State,
     access::{decision::PolicyDecision, scope::ChangeScope},
     audit::{AuditHead, AuditRecord},
     caps,
-    command::{Command, StampedCommand, split_actor, split_idempotency_key},
+    command::{Command, StampedCommand},
     level::Level,
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
@@ -35,9 +35,6 @@ pub(crate) trait Apply: Serialize + DeserializeOwned + 'static {
 
     /// Whether the command removes the resource that it refers to.
     const REMOVES: bool = false;
-
-    /// Whether `apply` receives the full actor, with token and policy decision, instead of only the principal.
-    const NEEDS_REQUESTER: bool = false;
 
     /// Whether the command changes the declaration of the resource that it refers to. Every `put` does so anyway.
     const CHANGES_DECLARATION: bool = false;
@@ -72,18 +69,16 @@ pub(crate) trait Apply: Serialize + DeserializeOwned + 'static {
     }
 
     /// Performs the transition, or refuses and leaves the state unchanged.
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome;
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome;
 
-    /// Writes further audit records when one is not enough.
+    /// Writes further audit records when one is not enough. The actor is in the form of [`Actor::audit_name`].
     fn record_more(&self, _: &mut State, _: &str, _: &CommandOutcome) {}
 }
 
 pub(crate) fn apply(state: &mut State, stamped: &StampedCommand) -> CommandOutcome {
     state.counters.now = state.counters.now.max(stamped.at);
-    let outcome = match split_idempotency_key(&stamped.actor) {
-        Some((actor, key)) => {
-            state.apply_idempotent(&StampedCommand { actor: actor.to_owned(), ..stamped.clone() }, key)
-        }
+    let outcome = match &stamped.actor.idempotency_key {
+        Some(key) => state.apply_idempotent(stamped, key),
         None => apply_without_key(state, stamped),
     };
     if outcome.is_ok() && !state.index.open_leaks().is_empty() {
@@ -120,15 +115,14 @@ impl State {
     /// Applies a declaration to a scratch copy of the state, to learn its outcome and the resulting resources. It leaves
     /// out the audit record and the ledger entries, and records the provenance at every level, so the copy must not be
     /// stored.
-    pub fn simulate(&mut self, at: Time, actor: &str, command: &Command) -> CommandOutcome {
+    pub fn simulate(&mut self, at: Time, actor: &Actor, command: &Command) -> CommandOutcome {
         self.counters.now = self.counters.now.max(at);
         self.transition(command, actor, true)
     }
 
-    fn transition(&mut self, command: &Command, actor: &str, records_provenance: bool) -> CommandOutcome {
+    fn transition(&mut self, command: &Command, actor: &Actor, records_provenance: bool) -> CommandOutcome {
         let provenance = records_provenance.then(|| self.plan_provenance(command, actor)).flatten();
-        let effect =
-            command.apply(self, if command.needs_requester() { actor } else { split_actor(actor).0 })?;
+        let effect = command.apply(self, actor)?;
         if let Some(update) = provenance {
             self.update_provenance(update);
         }
@@ -144,16 +138,16 @@ impl State {
 
     fn apply_and_audit(&mut self, stamped: &StampedCommand) -> CommandOutcome {
         let command = &stamped.command;
-        let (actor, decision) = PolicyDecision::detach(&stamped.actor);
+        let decision = stamped.actor.decision.as_deref();
         if !command.is_audited() {
-            let outcome = command.apply(self, actor);
+            let outcome = command.apply(self, &stamped.actor);
             // From feature level 3 on, a refusal is audited even if the command is not.
             if outcome.is_ok() || self.level().max(command.level()) < Level::THIRD {
                 return outcome;
             }
         }
         let before = self.content_digest();
-        let authorized = decision.as_ref().map_or(Ok(()), |decision| decision.check(self));
+        let authorized = decision.map_or(Ok(()), |decision| decision.check(self));
         let outcome =
             authorized.and_then(|()| self.transition(command, &stamped.actor, self.level() >= Level::FIFTH));
         let mut detail = command.detail();
@@ -161,7 +155,7 @@ impl State {
             Ok(effect) => {
                 append_detail(&mut detail, &command.context(self));
                 append_detail(&mut detail, &describe_effect(effect));
-                append_detail(&mut detail, decision.as_ref().map_or("", PolicyDecision::allowed_by));
+                append_detail(&mut detail, decision.map_or("", PolicyDecision::allowed_by));
                 None
             }
             Err(refusal) => {
@@ -169,9 +163,10 @@ impl State {
                 Some(refusal.code.as_str())
             }
         };
+        let actor = &stamped.actor.audit_name();
         self.append_audit_record(before, actor, command.action(), command.object(), detail, refusal_code);
         if let Some(decision) = decision {
-            self.record_request(decision);
+            self.record_request(decision.clone());
         }
         command.record_more(self, actor, &outcome);
         outcome

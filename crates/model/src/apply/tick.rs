@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::Apply,
     outcome::{CommandEffect, CommandOutcome},
     state::Timer,
@@ -23,7 +23,7 @@ impl Apply for Tick {
     }
 
     /// The loop terminates because each timer moves or ends when it fires.
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let now = state.now();
         let due: Vec<(Time, Timer)> = state.timers.iter().take_while(|(at, _)| *at <= now).cloned().collect();
         for (_, timer) in &due {

@@ -9,7 +9,7 @@ use super::{
     with_databases,
 };
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, refuse, truncate_str},
     caps,
     level::Level,
@@ -69,7 +69,7 @@ impl Apply for CommitSegment {
         false
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         state.require_consumer(&self.gate)?;
         let key = (self.gate.clone(), self.chain);
         let (number, hash) = state.chains.get(&key).map_or((0, [0; 32]), |chain| (chain.number, chain.hash));
@@ -97,7 +97,14 @@ impl Apply for CommitSegment {
         if !notes.is_empty() {
             let chain: String = self.chain.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
             let detail = format!("chain {chain}, segment {}: {}", self.number, notes.join("; "));
-            state.append_audit_record(before, actor, "gate.record", self.object(), detail, None);
+            state.append_audit_record(
+                before,
+                &actor.audit_name(),
+                "gate.record",
+                self.object(),
+                detail,
+                None,
+            );
         }
         Ok(CommandEffect::Changed)
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, check, join_with_spaces, refuse},
     level::Level,
     name::NodeId,
@@ -107,7 +107,7 @@ impl Apply for AnnounceNode {
         format!("{} at {}", self.version, self.client_address)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::optional_text("clientAddress", &self.client_address)?;
         check::optional_text("version", &self.version)?;
         if let Some(removal) = state.removal_of(self.id) {
@@ -138,7 +138,7 @@ impl Apply for ReportReachable {
         join_with_spaces(self.nodes.iter())
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let changed: Vec<_> = state
             .nodes
             .values()
@@ -167,7 +167,7 @@ impl Apply for ChangeCluster {
     }
 
     /// Only audits the request. The nodes carry it out.
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         if !state.nodes.contains(&self.node) && state.admission_of(self.node).is_none() {
             return refuse(Code::UnknownNode, format!("there is no `{}`", self.node));
@@ -189,7 +189,7 @@ impl Apply for RecordDebugCollection {
     }
 
     /// Only audits the request.
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         if !state.nodes.contains(&self.node) {
             return refuse(Code::UnknownNode, format!("there is no `{}`", self.node));

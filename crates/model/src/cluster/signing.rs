@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, check, refuse},
     caps,
     level::Level,
@@ -45,7 +45,7 @@ impl Apply for AddSigningKey {
     }
 
     /// If several nodes create a key at once, the first wins.
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         if !state.signing_keys.is_empty() {
             return Ok(CommandEffect::Unchanged);
         }
@@ -76,7 +76,7 @@ impl Apply for RotateSigningKey {
         self.reason.clone()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         state.check_data_key_usable(Some(&self.sealed))?;
         if self.id != state.next_signing_key() {

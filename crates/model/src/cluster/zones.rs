@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, join_with_spaces},
     level::Level,
     outcome::{CommandEffect, CommandOutcome},
@@ -81,7 +81,7 @@ impl Apply for SetZones {
     }
 
     /// Newer rules move future fire times, but none that is already due.
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let (release, now) = (&self.release, state.now());
         let has_changed = |state: &State, zone: &String, data: &Vec<u8>| {
             state.zones.get(zone).is_none_or(|old| old.release < *release && old.data != *data)

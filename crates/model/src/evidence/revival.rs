@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::PlaceTest;
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, check},
     caps,
     finding::Kind,
@@ -63,7 +63,7 @@ impl Apply for RecordRevivedLogins {
         format!("enabled again: {}", names.collect::<Vec<_>>().join(", "))
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::max_count("logins", self.logins.len(), caps::MAX_LIST_ENTRIES)?;
         state.check_restore_confirmed("nothing is disabled")?;
         // A rotation may have given the user a new password since the target was asked.

@@ -9,7 +9,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, check},
     caps,
     level::Level,
@@ -64,7 +64,7 @@ impl Apply for ReportDelivery {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::max_length("instance", &self.instance, caps::INSTANCE_BYTES)?;
         check::optional_text("problem", &self.problem)?;
         if self.is_locked_out {

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, check},
     caps,
     feed::event::EventSubject,
@@ -72,7 +72,7 @@ impl Apply for ReportInstance {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check_instance_name(&self.instance)?;
         check::max_count("credentials", self.credentials.len(), caps::MAX_INSTANCE_CREDENTIALS)?;
         let consumer = state.require_consumer(&self.consumer)?;
@@ -103,7 +103,7 @@ impl Apply for RemoveInstance {
         format!("instance {}", self.instance)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check_instance_name(&self.instance)?;
         let mut consumer = state.require_consumer(&self.consumer)?.clone();
         if !state.drop_instance(&(self.consumer.clone(), self.instance.clone())) {

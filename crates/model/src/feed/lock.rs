@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::revocation::{CreateRevocation, LiftRevocation};
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     feed::event::{ReasonCode, Revocation, RevocationSubject},
@@ -45,7 +45,8 @@ impl Apply for LockIdentity {
     }
 
     /// A hold ends and blocks leases but leaves standing logins working, so this also revokes those.
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         state.require_identity(&self.name)?;
         let revocation = |code| CreateRevocation {
@@ -89,7 +90,8 @@ impl Apply for UnlockIdentity {
     }
 
     /// The credentials get new values, because the lock revoked the old ones permanently.
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         state.require_identity(&self.name)?;
         let holds: Vec<RevocationId> = state.identity_holds(&self.name).map(|hold| hold.id).collect();
@@ -97,7 +99,7 @@ impl Apply for UnlockIdentity {
             return refuse(Code::NotLocked, format!("identity `{}` is not locked", self.name));
         };
         for id in holds {
-            LiftRevocation { id, reason: self.reason.clone() }.apply(state, actor)?;
+            LiftRevocation { id, reason: self.reason.clone() }.apply(state, &actor.into())?;
         }
         let credentials = state.credentials.values().filter(|credential| credential.identity == self.name);
         let credentials: Vec<CredentialName> =

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, check, join_with_spaces, refuse},
     caps,
     evidence::AckBasis,
@@ -79,7 +79,7 @@ impl Apply for RecordDelivery {
         join_with_spaces(self.upto.iter().map(|(consumer, upto)| format!("{consumer}:{upto}")))
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         for (name, upto) in &self.upto {
             state.require_consumer(name)?;
             if *upto > state.revision() {
@@ -122,7 +122,7 @@ impl Apply for AcknowledgeEvents {
     }
 
     /// Applies the acknowledgements one by one. A refused one does not block the others.
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let mut refused = Vec::new();
         let announced = state.awaited_announcements();
         let instances = self.instances.iter().map(String::as_str).chain(std::iter::repeat(""));

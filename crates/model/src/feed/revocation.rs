@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
@@ -58,7 +58,8 @@ impl Apply for CreateRevocation {
         state.scopes_of_subject(&self.subject)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         state.revoke(actor, self, false)
     }
 }
@@ -79,7 +80,8 @@ impl Apply for LiftRevocation {
             .map_or_else(Vec::new, |revocation| state.scopes_of_subject(&revocation.subject))
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let Some(revocation) = state.revocations.get(&self.id).cloned() else {
             return refuse(Code::UnknownRevocation, format!("there is no revocation {}", self.id));

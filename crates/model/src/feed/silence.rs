@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
@@ -89,7 +89,8 @@ impl Apply for WaiveReceipt {
         state.scopes_of_consumer(&self.consumer)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         check::span_in_range("lasts", self.lasts, Span(0), caps::ACK_WITHIN_MAX)?;
         let consumer = state.require_consumer(&self.consumer)?;

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, check, refuse},
     caps,
     feed::{
@@ -81,7 +81,7 @@ impl Apply for TakeTurn {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("instance", &self.instance, Code::TextRequired)?;
         if self.instance.len() > caps::INSTANCE_BYTES {
             let message = format!("`instance` is longer than {} bytes", caps::INSTANCE_BYTES);

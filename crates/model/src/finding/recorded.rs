@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Kind, Severity};
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, check, join_with_spaces, refuse, truncate_str},
     caps,
     level::Level,
@@ -60,7 +60,7 @@ impl Apply for CloseFinding {
         self.reason.clone()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         match state.findings.remove(&self.id) {
             Some(_) => Ok(CommandEffect::Changed),
@@ -87,7 +87,7 @@ impl Apply for CloseMatchingFindings {
         format!("{}; closed {}: {}", self.reason, self.ids.len(), join_with_spaces(self.ids.iter()))
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let closed = self.ids.iter().filter_map(|id| state.findings.remove(id)).count();
         Ok(if closed == 0 { CommandEffect::Unchanged } else { CommandEffect::Changed })

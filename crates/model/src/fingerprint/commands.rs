@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Fingerprint, FingerprintKey};
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, check},
     caps,
     level::Level,
@@ -43,7 +43,7 @@ impl Apply for AddFingerprintKey {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         if state.fingerprint_key().is_some() {
             return Ok(CommandEffect::Unchanged);
         }
@@ -67,7 +67,7 @@ impl Apply for AttachFingerprints {
         format!("{} values", self.values.len())
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::max_count("values", self.values.len(), caps::MAX_RESEALED_VALUES)?;
         let mut effect = CommandEffect::Unchanged;
         for value in &self.values {

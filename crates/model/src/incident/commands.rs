@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Leak, LeakAction, LeakEscalation, SecretStatus};
 use crate::{
-    State,
+    Actor, State,
     access::{scope::ChangeScope, token::Token},
     apply::{Apply, join_with_spaces},
     caps,
@@ -59,7 +59,7 @@ impl Apply for RecordIssuerRevocation {
         vec![ChangeScope::Shared("an unmanaged value")]
     }
 
-    fn apply(&self, _: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, _: &mut State, _: &Actor) -> CommandOutcome {
         Ok(CommandEffect::Unchanged)
     }
 }
@@ -82,7 +82,8 @@ impl Apply for ReportLeak {
     }
 
     /// Only writes the incident. [`State::advance_leaks`] responds to it within the same log entry.
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         if let Some(id) = state.repeated_leak(self) {
             return Ok(CommandEffect::Reported(id));
         }
@@ -166,7 +167,7 @@ impl Apply for RecordLeakCheck {
         Vec::new()
     }
 
-    fn apply(&self, _: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, _: &mut State, _: &Actor) -> CommandOutcome {
         Ok(CommandEffect::Unchanged)
     }
 }

@@ -97,7 +97,7 @@ impl State {
             LeakSubject::Token { name, .. } => RevokeToken { name: name.clone(), reason }.into(),
             LeakSubject::GatePassword(..) | LeakSubject::Admin(_) => return,
         };
-        match self.apply_follow_up(&StampedCommand { at: self.now(), actor, command }) {
+        match self.apply_follow_up(&StampedCommand { at: self.now(), actor: actor.into(), command }) {
             Ok(CommandEffect::Revoked { id, .. }) => {
                 self.update_leak(leak.id, |leak| leak.revocation = Some(id))
             }

@@ -6,7 +6,7 @@ use crate::{
     State,
     access::renewal::RefreshedToken,
     caps,
-    command::{StampedCommand, split_actor},
+    command::StampedCommand,
     fingerprint::LeakSubject,
     level::Level,
     process::{attempt::StepProgress, grant::Grant},
@@ -36,7 +36,7 @@ impl State {
         }
         let reason = reason();
         let reason = reason.get(..reason.floor_char_boundary(caps::LEDGER_TEXT_BYTES)).unwrap_or_default();
-        let (actor, _) = split_actor(&stamped.actor);
+        let actor = &stamped.actor.principal;
         let actor = actor.get(..actor.floor_char_boundary(caps::LEDGER_TEXT_BYTES)).unwrap_or_default();
         let mut head = self.ledger_head();
         for fact in facts {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
@@ -115,7 +115,8 @@ impl Apply for SealEnvelope {
         vec![ChangeScope::Target(&self.target)]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         state.check_restore_confirmed("break-glass")?;
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         state.check_role(&self.target, &self.role)?;
@@ -175,7 +176,7 @@ impl Apply for PrintEnvelope {
         state.scopes_of_grant(self.id)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let (grant, envelope) = state.sealed_envelope(self.id)?;
         if let Some(problem) = state.envelope_problem(&grant.target, &grant.role, envelope) {
             return refuse(Code::WrongStage, format!("{} needs replacing: {problem}", self.id));
@@ -199,7 +200,7 @@ impl Apply for DrillEnvelope {
         state.scopes_of_grant(self.id)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.update_envelope(self.id, |envelope, now| {
             envelope.last_tested_at = now;
             envelope.drilled = self.has_passed.then_some(now).or(envelope.drilled);
@@ -220,7 +221,7 @@ impl Apply for RecordEnvelopeOpening {
 
     /// Ends the login after a grace period, so that an ongoing repair is not interrupted, and creates a replacement
     /// envelope for the same holders.
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let (grant, envelope) = state.sealed_envelope(self.id)?;
         if envelope.last_tested_at != self.last_tested_at {
             return refuse(Code::Conflict, format!("{} was drilled meanwhile", self.id));
@@ -272,7 +273,7 @@ impl Apply for RecordExpiringKey {
         format!("the key of {} expires at {}", self.key.holder, self.key.expires)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::max_length("holder", &self.key.holder, caps::PLACE_BYTES)?;
         let (grant, _) = state.sealed_envelope(self.id)?;
         state.write_grant(Grant { expiring_key: Some(Box::new(self.key.clone())), ..grant.clone() });

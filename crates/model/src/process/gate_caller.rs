@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::origin::Requester,
     apply::{Apply, check, refuse},
     caps,
@@ -52,7 +52,6 @@ pub struct AdmitCaller {
 
 impl Apply for AdmitCaller {
     const SINCE: Level = Level::THIRD;
-    const NEEDS_REQUESTER: bool = true;
 
     fn object(&self) -> String {
         format!("identity/{}", self.identity)
@@ -67,7 +66,7 @@ impl Apply for AdmitCaller {
         state.describe_task_chain(&self.task)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         state.check_restore_confirmed("a session at a gate")?;
         state.check_gate(&self.gate)?;
         check::required_text("task", &self.task, Code::TextRequired)?;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::Apply,
     caps,
     feed::event::{CreateRevocation, EventSubject, ReasonCode, Revocation, RevocationSubject},
@@ -117,7 +117,7 @@ impl Apply for ReportPasswords {
         if descriptions.is_empty() { "no fixed password".to_owned() } else { descriptions.join("; ") }
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.check_gate(&self.gate)?;
         if !self.changes_state(state) {
             return Ok(CommandEffect::Unchanged);

@@ -6,7 +6,7 @@ mod eligibility;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::{origin::Requester, scope::ChangeScope},
     apply::{Apply, SYSTEM_ACTOR_NAME, check, refuse},
     caps,
@@ -84,7 +84,6 @@ pub struct EndLeases {
 
 impl Apply for IssueLease {
     const SINCE: Level = Level::SECOND;
-    const NEEDS_REQUESTER: bool = true;
 
     fn object(&self) -> String {
         format!("identity/{}", self.identity)
@@ -104,7 +103,7 @@ impl Apply for IssueLease {
         state.describe_task_chain(&self.task)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         state.check_restore_confirmed("a lease")?;
         check::required_text("task", &self.task, Code::TextRequired)?;
         check::optional_text("step", &self.step)?;
@@ -172,7 +171,6 @@ impl Apply for IssueLease {
 
 impl Apply for RenewLease {
     const SINCE: Level = Level::SECOND;
-    const NEEDS_REQUESTER: bool = true;
 
     fn object(&self) -> String {
         format!("lease/{}", self.id)
@@ -182,7 +180,7 @@ impl Apply for RenewLease {
         state.scopes_of_lease(self.id)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         state.check_restore_confirmed("a lease")?;
         let (mut grant, lease) = state.known_lease(self.id)?;
         let (requester, gate) = (Requester::from_actor(state, actor), state.gate_of(self.id));
@@ -237,7 +235,7 @@ impl Apply for RevealLease {
         state.scopes_of_lease(self.id)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let (grant, _) = state.known_lease(self.id)?;
         if grant.ended.is_some() {
             return refuse(Code::WrongStage, format!("{} has ended meanwhile", self.id));
@@ -252,7 +250,6 @@ impl Apply for RevealLease {
 
 impl Apply for EndLeases {
     const SINCE: Level = Level::SECOND;
-    const NEEDS_REQUESTER: bool = true;
 
     fn object(&self) -> String {
         match (&self.id, &self.identity) {
@@ -272,7 +269,7 @@ impl Apply for EndLeases {
         self.matching_leases(state).flat_map(|id| state.scopes_of_lease(id)).chain(callers).collect()
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         if self.id.is_none() && self.task.is_empty() && self.identity.is_none() {
             return refuse(
@@ -352,7 +349,7 @@ impl State {
             ack_within: RotationPolicy::default().ack_within,
         };
         let stamped =
-            StampedCommand { at: self.now(), actor: SYSTEM_ACTOR_NAME.to_owned(), command: command.into() };
+            StampedCommand { at: self.now(), actor: SYSTEM_ACTOR_NAME.into(), command: command.into() };
         // Either the identity has at least one lease to end, or it is already on hold.
         drop(self.apply_follow_up(&stamped));
     }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::declared::{DeclareTask, TaskDeclaration};
 use crate::{
-    State,
+    Actor, State,
     access::{
         origin::{RequestOrigin, Requester},
         scope::ChangeScope,
@@ -108,7 +108,6 @@ pub struct EnterStep {
 
 impl Apply for StartTask {
     const SINCE: Level = Level::SECOND;
-    const NEEDS_REQUESTER: bool = true;
 
     fn object(&self) -> String {
         format!("task/{}", self.name)
@@ -127,7 +126,7 @@ impl Apply for StartTask {
         vec![ChangeScope::Identity(&self.identity)]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         let requester = Requester::from_actor(state, actor);
         let declaration = self.declaration(state, &requester)?;
         self.begin(state, &requester, declaration)
@@ -243,7 +242,6 @@ impl StartTask {
 
 impl Apply for EnterStep {
     const SINCE: Level = Level::SECOND;
-    const NEEDS_REQUESTER: bool = true;
 
     fn object(&self) -> String {
         format!("task/{}", self.task)
@@ -257,7 +255,7 @@ impl Apply for EnterStep {
         state.tasks.get(&self.task).map(|task| ChangeScope::Identity(&task.identity)).into_iter().collect()
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         let requester = Requester::from_actor(state, actor);
         state.check_task_access(&requester, self.task.as_str())?;
         let mut task = state.open_task(&self.task)?.clone();

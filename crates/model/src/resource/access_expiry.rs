@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::credential::ManagedSystem;
 use crate::{
-    State,
+    Actor, State,
     apply::Apply,
     caps,
     level::Level,
@@ -68,7 +68,7 @@ impl Apply for RecordAccessExpiry {
             .map_or_else(|| "no expiry to watch".to_owned(), |at| format!("its access expires at {at}"))
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         if !self.changes_state(state) {
             return Ok(CommandEffect::Unchanged);
         }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
@@ -117,7 +117,8 @@ impl Apply for ReviewIdentity {
         vec![ChangeScope::Identity(&self.name)]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         let identity = state.require_identity(&self.name)?.clone();
         let ReviewAnswers { may, when, ends, owner, used } = &self.answers;
         for (field, answer) in
@@ -150,7 +151,8 @@ impl Apply for SetRisk {
         vec![ChangeScope::Identity(&self.name)]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         state.require_identity(&self.name)?;
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let (risk, reason) = (self.risk, format!("{actor}: {}", self.reason));

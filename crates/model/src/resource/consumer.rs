@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::{ChangeScope, scopes_of_subscription},
     apply::{Apply, check, put_if_changed, refuse},
     caps,
@@ -302,7 +302,8 @@ impl Apply for PutConsumer {
         scopes
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         self.check(state)?;
         let (subscription, by_label) = state.resolve_subscription(&self.subscription, &self.labels);
         let old = state.consumers.get(&self.name);
@@ -366,7 +367,8 @@ impl Apply for RemoveConsumer {
         state.scopes_of_consumer(&self.name)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         let is_gate = state.require_consumer(&self.name)?.settings.gate;
         state.check_no_template_refers_to(|template| template.gates.contains(&self.name))?;
         let is_consumer_token = |token: &&crate::access::token::Token| {
@@ -411,7 +413,7 @@ impl Apply for ReplayConsumer {
     }
 
     /// Rewinds the `received` cursor so that the events are sent again. Enforced events stay enforced.
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let mut consumer = state.require_consumer(&self.name)?.clone();
         let (name, after) = (&self.name, self.after);
         if !consumer.channel.has_server_cursor() {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, put_if_changed, refuse},
     caps,
@@ -171,7 +171,7 @@ impl Apply for PutCredential {
         vec![ChangeScope::Identity(&self.identity), ChangeScope::Credential(&self.name)]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let workloads = state.check_credential(self)?;
         let old = state.credentials.get(&self.name);
         if let Some(old) = old {

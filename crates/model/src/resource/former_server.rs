@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
@@ -69,7 +69,7 @@ impl Apply for ForgetOldServers {
         vec![ChangeScope::Shared("a target")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         state.require_target(&self.name)?;
         let removed = state.former_servers.remove(&self.name);

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, put_if_changed, refuse},
     caps,
@@ -89,7 +89,7 @@ impl Apply for PutFreeze {
         vec![ChangeScope::Shared("a freeze")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         self.check()?;
         if !state.freezes.contains(&self.name) {
             check::max_count("freezes", state.freezes.len() + 1, caps::MAX_FREEZES)?;
@@ -137,7 +137,7 @@ impl Apply for RemoveFreeze {
         vec![ChangeScope::Shared("a freeze")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         if state.freezes.remove(&self.name).is_none() {
             return refuse(Code::UnknownFreeze, format!("there is no freeze `{}`", self.name));
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check},
     command::Command,
@@ -59,7 +59,7 @@ impl Apply for RecordSources {
         self.sources.keys().flat_map(|resource| state.resource_scopes(resource).unwrap_or_default()).collect()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         self.sources.values().try_for_each(|source| check::optional_text("source", source))?;
         for (resource, source) in self.sources.iter().filter(|(resource, _)| *resource != REMOVED_KEY) {
             // The resource may have been removed since it was applied.
@@ -99,7 +99,7 @@ impl Apply for IfGeneration {
     }
 
     /// Reached only when the check fails. Otherwise the inner command is applied and audited in place of this one.
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         Err(state.generation_conflict(&self.resource, self.generation))
     }
 }

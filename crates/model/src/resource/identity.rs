@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::{
         scope::ChangeScope,
         token::{Role, Token},
@@ -199,7 +199,8 @@ impl Apply for PutIdentity {
         vec![ChangeScope::Declared(self), ChangeScope::Identity(&self.name)]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         check::required_text("owner", &self.owner, Code::OwnerRequired)?;
         if self.owner.contains([',', ';']) {
             return refuse(Code::OwnerRequired, format!("`{}` names more than one owner", self.owner));
@@ -323,7 +324,7 @@ impl Apply for RemoveIdentity {
         vec![ChangeScope::Identity(&self.name)]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.require_identity(&self.name)?;
         if let Some(user) = state.index.credentials_of(&self.name).next() {
             return refuse(Code::InUse, format!("identity `{}` has the credential `{user}`", self.name));

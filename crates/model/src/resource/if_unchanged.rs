@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::generation::inner_command;
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, refuse},
     command::Command,
     level::Level,
@@ -70,7 +70,7 @@ impl Apply for IfUnchanged {
     }
 
     /// Reached only when the condition fails. Otherwise the inner command is applied and audited in place of this one.
-    fn apply(&self, _: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, _: &mut State, _: &Actor) -> CommandOutcome {
         refuse(Code::Conflict, "another request changed a declaration after this one was authorized")
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
@@ -66,7 +66,7 @@ impl Apply for SetLabels {
         state.resource_scopes(&self.resource).unwrap_or_default()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check_labels(&self.labels)?;
         if state.resource_scopes(&self.resource).is_none() {
             return refuse(Code::InvalidRequest, format!("there is no `{}` to be labelled", self.resource));

@@ -12,7 +12,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::{ChangeScope, matches_filter},
     apply::{Apply, check, join_with_spaces, refuse, truncate_str},
     caps,
@@ -267,7 +267,7 @@ impl Apply for PutNotification {
         vec![ChangeScope::Shared("a notification")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.check_notification(self)?;
         let (now, old) = (state.now(), state.notifications.get(&self.name));
         // A new destination has received nothing yet.
@@ -313,7 +313,7 @@ impl Apply for RemoveNotification {
         vec![ChangeScope::Shared("a notification")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.require_notification(&self.name)?;
         state.notifications.remove(&self.name);
         state.audit_stream_positions.remove(&self.name);
@@ -341,7 +341,7 @@ impl Apply for RecordNotificationDelivery {
         !self.sent.is_empty()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let old = state.require_notification(&self.name)?;
         if old.since != self.since {
             let message = format!("notification `{}` leads elsewhere now", self.name);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, put_if_changed, refuse, truncate_str},
     caps,
@@ -53,7 +53,8 @@ impl Apply for PutPolicy {
         vec![ChangeScope::Shared("a policy")]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         if self.text.trim().is_empty() {
             return refuse(Code::TextRequired, "`policy` is empty");
         }
@@ -81,7 +82,8 @@ impl Apply for RemovePolicy {
         vec![ChangeScope::Shared("a policy")]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         let Some(before) = state.policies.get(&self.name).map(|old| old.text.clone()) else {
             return refuse(Code::UnknownPolicy, format!("there is no policy `{}`", self.name));
         };

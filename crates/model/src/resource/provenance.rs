@@ -13,11 +13,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::token::Role,
     apply::{Apply, check},
     caps,
-    command::{Command, split_actor},
+    command::Command,
     level::Level,
     name::{CredentialName, StoreName, TargetName},
     outcome::{CommandEffect, CommandOutcome},
@@ -76,7 +76,7 @@ impl Apply for RecordProvenance {
         format!("{} resources", self.resources.len())
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::max_count("resources", self.resources.len(), caps::MAX_RESEALED_VALUES)?;
         let mut effect = CommandEffect::Unchanged;
         for (resource, (generation, provenance)) in &self.resources {
@@ -167,7 +167,7 @@ impl State {
     }
 
     /// `actor` includes the token, whose role distinguishes an operator from an admin.
-    pub(crate) fn plan_provenance(&self, command: &Command, actor: &str) -> Option<ProvenanceUpdate> {
+    pub(crate) fn plan_provenance(&self, command: &Command, actor: &Actor) -> Option<ProvenanceUpdate> {
         if command.removes() {
             return Some(self.plan_removal(command.object()));
         }
@@ -256,9 +256,8 @@ impl State {
     }
 
     /// The principal of an actor whose token is not an admin's.
-    fn operator_behind(&self, actor: &str) -> Option<String> {
-        let (principal, token) = split_actor(actor);
-        let token = token?.parse().ok().and_then(|name| self.tokens.get(&name));
-        token.is_none_or(|token| token.role != Role::Admin).then(|| principal.to_lowercase())
+    fn operator_behind(&self, actor: &Actor) -> Option<String> {
+        let token = actor.token.as_ref()?.parse().ok().and_then(|name| self.tokens.get(&name));
+        token.is_none_or(|token| token.role != Role::Admin).then(|| actor.principal.to_lowercase())
     }
 }

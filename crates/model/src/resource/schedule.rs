@@ -8,7 +8,7 @@ mod forecast;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
@@ -259,7 +259,7 @@ impl Apply for PutSchedule {
         vec![ChangeScope::Credential(&self.credential)]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.require_credential(&self.credential)?;
         check_rotation_policy(&self.policy)?;
         check::span_in_range("overlapMin", self.settings.overlap_min, Span(0), self.policy.overlap_max)?;
@@ -348,7 +348,7 @@ impl Apply for RemoveSchedule {
         state.scopes_of_schedule(&self.name)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.require_schedule(&self.name)?;
         let removed = state
             .write_with_timer(Timer::Schedule(self.name.clone()), |state| state.schedules.remove(&self.name));
@@ -373,7 +373,7 @@ impl Apply for PauseSchedule {
         state.scopes_of_schedule(&self.name)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let mut schedule = state.require_schedule(&self.name)?.clone();
         if schedule.paused.is_some() && schedule.paused_until == self.until {
@@ -401,7 +401,7 @@ impl Apply for ResumeSchedule {
         state.scopes_of_schedule(&self.name)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let mut schedule = state.require_schedule(&self.name)?.clone();
         if schedule.paused.take().is_none() {
             return Ok(CommandEffect::Unchanged);
@@ -422,7 +422,7 @@ impl Apply for TriggerSchedule {
         state.scopes_of_schedule(&self.name)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.check_restore_confirmed("rotate")?;
         let schedule = state.require_schedule(&self.name)?;
         let credential = state.require_credential(&schedule.credential)?;

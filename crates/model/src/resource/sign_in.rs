@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::{scope::ChangeScope, token::Role},
     apply::{Apply, check, put_if_changed, refuse},
     caps,
@@ -118,7 +118,7 @@ impl Apply for PutSignIn {
         vec![ChangeScope::Shared("a way to sign in")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         for (field, text) in [
             ("issuer", &self.issuer),
             ("clientId", &self.client_id),
@@ -160,7 +160,7 @@ impl Apply for RemoveSignIn {
     }
 
     /// Tokens already issued stay valid until they expire.
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         match state.sign_ins.remove(&self.name) {
             Some(_) => Ok(CommandEffect::Changed),
             None => refuse(Code::UnknownSignIn, format!("there is no sign-in `{}`", self.name)),

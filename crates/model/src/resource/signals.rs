@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, put_if_changed, refuse},
     caps,
@@ -147,7 +147,7 @@ impl Apply for ChangeStream {
         state.scopes_of_consumer(&self.consumer)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let mut consumer = state.require_consumer(&self.consumer)?.clone();
         match &self.change {
             StreamChange::Put(settings) => {

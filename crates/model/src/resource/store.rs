@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, put_if_changed, refuse},
     name::StoreName,
@@ -46,7 +46,7 @@ impl Apply for PutStore {
         vec![ChangeScope::Shared("a store")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("kind", &self.kind, Code::TextRequired)?;
         check::params(state.level(), &self.params)?;
         state.check_data_key_usable(self.access.as_ref())?;
@@ -78,7 +78,7 @@ impl Apply for RemoveStore {
         vec![ChangeScope::Shared("a store")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.require_store(&self.name)?;
         state.check_has_no_access_credential(&ManagedSystem::Store(self.name.clone()))?;
         let uses_store =

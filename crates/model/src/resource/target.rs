@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, put_if_changed, refuse},
     caps,
@@ -51,7 +51,8 @@ impl Apply for PutTarget {
         vec![ChangeScope::Shared("a target")]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         check::required_text("provider", &self.provider, Code::TextRequired)?;
         check::params(state.level(), &self.params)?;
         state.check_data_key_usable(self.admin.as_ref())?;
@@ -114,7 +115,7 @@ impl Apply for RemoveTarget {
         vec![ChangeScope::Shared("a target")]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.require_target(&self.name)?;
         state.check_has_no_access_credential(&ManagedSystem::Target(self.name.clone()))?;
         if let Some(credential) = state.credentials.values().find(|credential| credential.target == self.name)

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, put_if_changed, refuse, truncate_str},
     caps,
@@ -234,7 +234,8 @@ impl Apply for PutLeaseTemplate {
         identities.chain([ChangeScope::Target(&self.target)]).collect()
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         let naming = state.require_target(&self.target)?.profile().naming;
         self.may.as_ref().map_or(Ok(()), |may| super::permissions::check_permissions(may, naming))?;
         check::required_text("role", &self.role, Code::TextRequired)?;
@@ -292,7 +293,7 @@ impl Apply for RemoveLeaseTemplate {
     }
 
     /// The template's leases are revoked when the leader next evaluates them.
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         match state.templates.remove(&self.name) {
             Some(_) => Ok(CommandEffect::Changed),
             None => refuse(Code::UnknownTemplate, format!("there is no template `{}`", self.name)),

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, put_if_changed, refuse, truncate_str},
     caps,
     cluster::key::RootKeyId,
@@ -117,7 +117,7 @@ impl Apply for RecordBackupProgress {
         !matches!(self.step, BackupStep::LogStored { .. })
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let mut progress = match (state.backup_progress().cloned(), &self.step) {
             (Some(progress), _) => progress,
             (None, BackupStep::Started) => BackupProgress::default(),

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, check, refuse, truncate_str},
     caps,
     evidence::KeyRights,
@@ -80,7 +80,7 @@ impl Apply for RecordBackupStarted {
     }
 
     /// Audits who takes the backup, and why, before it is sent.
-    fn apply(&self, _: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, _: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         Ok(CommandEffect::Unchanged)
     }
@@ -96,7 +96,8 @@ impl Apply for RecordBackupCompleted {
     }
 
     /// Several backups may be taken concurrently. The one with the newest state is kept.
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         if state.backups.get(&0).is_some_and(|last| last.at >= self.at) {
             return Ok(CommandEffect::Unchanged);
@@ -130,7 +131,7 @@ impl Apply for RecordLoginChecks {
         detail
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::max_count("looks", self.login_checks.len(), caps::MAX_LOGIN_CHECKS)?;
         check::max_count("stores", self.stores.len(), caps::MAX_LOGIN_CHECKS)?;
         // Level 1 checks logins only after a restore. Periodic checks need level 2.

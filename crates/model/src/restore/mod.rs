@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, check, refuse},
     caps,
     command::StampedCommand,
@@ -126,7 +126,8 @@ impl Apply for RecordRestore {
         }
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         if state.is_observing() {
             return refuse(Code::Observing, "the state was put back already, and is not confirmed yet");
         }
@@ -162,7 +163,8 @@ impl Apply for ConfirmRestore {
     }
 
     /// Resumes normal operation. Scheduled runs that were missed in the meantime are skipped.
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         if !state.is_observing() {
             return refuse(Code::NotObserving, "nothing waits to be confirmed: everything fires");

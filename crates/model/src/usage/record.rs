@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AccessRight, AccessSource, ObservedUsage, UsageCoverage, UsageMeasurement, UsageSum};
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, refuse, truncate_str},
     caps,
     finding::Kind,
@@ -69,7 +69,7 @@ impl Apply for RecordUsage {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let name = &self.credential;
         let Some(credential) = state.credentials.get(name) else {
             return refuse(Code::UnknownCredential, format!("there is no credential `{name}`"));

@@ -72,7 +72,7 @@ impl State {
         }
         let template =
             LeaseTemplate { may: Some(build_permissions(&to_keep, current.may.as_ref())), ..current.clone() };
-        if let Err(refusal) = template.apply(&mut self.clone(), SYSTEM_ACTOR_NAME) {
+        if let Err(refusal) = template.apply(&mut self.clone(), &SYSTEM_ACTOR_NAME.into()) {
             notes.push(format!("`apply` refuses it as it is: {}", refusal.message));
         }
         let runs =

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ControlReport;
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, check},
     caps,
     finding::Kind,
@@ -71,7 +71,7 @@ impl Apply for RecordAccounts {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let target = &self.target;
         state.require_target(target)?;
         check::max_count("reports", self.reports.len(), caps::MAX_REPORTED_ACCOUNTS)?;

@@ -180,8 +180,7 @@ impl Authenticator {
             let used_tokens =
                 std::mem::take(&mut *self.pending_renewals.lock().unwrap_or_else(PoisonError::into_inner));
             for name in used_tokens {
-                if let Err(error) =
-                    self.consensus.propose("system".to_owned(), RenewToken { name }.into()).await
+                if let Err(error) = self.consensus.propose("system".into(), RenewToken { name }.into()).await
                 {
                     tracing::debug!(%error, "failed to renew a token in use");
                 }

@@ -76,7 +76,7 @@ impl RefusalBatcher {
         });
         let command = RecordRefusals { refusals: refusals.collect() }.into();
         let actor = consensus.view().node.to_string();
-        if let Err(error) = consensus.propose(actor, command).await {
+        if let Err(error) = consensus.propose(actor.into(), command).await {
             // If the proposal was committed after all, they are counted twice, which is better than losing them.
             tracing::warn!(kinds = batch.len(), "failed to audit refusals, will retry: {error}");
             for (key, count) in batch {

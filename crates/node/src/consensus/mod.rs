@@ -9,7 +9,7 @@ use std::sync::Arc;
 use cluster::{Cluster, NodeOperationError, ProposeError, RaftProgress, ReadError};
 use futures::future::BoxFuture;
 use history::History;
-use model::{State, command::Command, name::NodeId, outcome::CommandOutcome, time::Time};
+use model::{Actor, State, command::Command, name::NodeId, outcome::CommandOutcome, time::Time};
 use tokio::sync::watch;
 pub use view::{ClusterMemberView, ClusterView};
 
@@ -18,7 +18,7 @@ pub trait Consensus: Send + Sync + 'static {
     /// Commits `command` on behalf of `actor` and returns the outcome of applying it.
     fn propose(
         &self,
-        actor: String,
+        actor: Actor,
         command: Command,
     ) -> BoxFuture<'_, Result<CommandOutcome, ConsensusError>>;
 
@@ -88,7 +88,7 @@ pub enum ConsensusError {
 impl Consensus for Cluster {
     fn propose(
         &self,
-        actor: String,
+        actor: Actor,
         command: Command,
     ) -> BoxFuture<'_, Result<CommandOutcome, ConsensusError>> {
         Box::pin(async move { Ok(Self::propose(self, actor, command).await?) })

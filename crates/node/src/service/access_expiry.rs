@@ -55,7 +55,7 @@ async fn record(
     let (command, state) = (RecordAccessExpiry { system, expires }, context.consensus.local());
     let warning = command.warning(state.now());
     if state.keeps_evidence() && command.changes_state(&state) {
-        context.consensus.propose("system".to_owned(), command.into()).await??;
+        context.consensus.propose("system".into(), command.into()).await??;
     }
     Ok(warning)
 }

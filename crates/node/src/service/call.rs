@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use model::{
-    State,
+    Actor, State,
     access::token::Role,
-    command::{Command, IfGeneration, IfUnchanged, actor_with_token, with_idempotency_key},
+    command::{Command, IfGeneration, IfUnchanged, actor_with_token},
     level::Level,
     outcome::CommandEffect,
     refusal::Code,
@@ -181,16 +181,15 @@ impl ApiCall {
             if !state.policies().is_empty() {
                 state = self.current_state().await?;
             }
-            let mut actor = self.audit_actor(&state);
             let evaluator = &self.context.policy_evaluator;
-            if let Some(decision) =
-                evaluator.evaluate_command(&state, &self.caller, &self.address, &command, self.now())
-            {
-                actor = decision.attach(&actor);
-            }
-            if !key.is_empty() {
-                actor = with_idempotency_key(&actor, key);
-            }
+            let decision =
+                evaluator.evaluate_command(&state, &self.caller, &self.address, &command, self.now());
+            let actor = Actor {
+                principal: self.caller.principal.clone(),
+                token: (state.level() >= Level::SECOND).then(|| self.caller.token.to_string()),
+                decision: decision.map(Box::new),
+                idempotency_key: (!key.is_empty()).then(|| key.to_owned()),
+            };
             match self.context.consensus.propose(actor, conditions.wrap(command.clone())).await? {
                 Err(refusal) if refusal.code == Code::PoliciesChanged => state = self.current_state().await?,
                 outcome => return outcome.map_err(CallError::RefusedByModel),

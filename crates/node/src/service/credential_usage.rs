@@ -127,7 +127,7 @@ async fn measure_credential(
         return Ok(());
     };
     let command = RecordUsage { credential: credential.name.clone(), measured };
-    let outcome = context.consensus.propose("system".to_owned(), command.into()).await;
+    let outcome = context.consensus.propose("system".into(), command.into()).await;
     let outcome = outcome.map_err(|error| Fault::retryable(error.to_string()))?;
     outcome.map(drop).map_err(|refusal| Fault::permanent(refusal.message))
 }

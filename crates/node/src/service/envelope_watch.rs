@@ -87,8 +87,7 @@ async fn record_expiring_key(context: &ServiceContext, state: &State, id: GrantI
     let keys = expiring_keys(&envelope.holders, expires_at).await;
     let keys = keys.map_err(|error| CallError::Internal(error.to_string()))?;
     let Some(key) = keys.into_iter().next() else { return Ok(()) };
-    let outcome =
-        context.consensus.propose("system".to_owned(), RecordExpiringKey { id, key }.into()).await?;
+    let outcome = context.consensus.propose("system".into(), RecordExpiringKey { id, key }.into()).await?;
     outcome.map(drop).map_err(CallError::RefusedByModel)
 }
 
@@ -111,7 +110,7 @@ pub(super) async fn check_for_opening(
     let found = found.map_err(|fault| CallError::refused(Code::TargetUnready, fault.message))?;
     let Some(evidence) = found else { return Ok(()) };
     let command = RecordEnvelopeOpening { id, last_tested_at, evidence };
-    let outcome = context.consensus.propose("system".to_owned(), command.into()).await?;
+    let outcome = context.consensus.propose("system".into(), command.into()).await?;
     outcome.map(drop).map_err(CallError::RefusedByModel)
 }
 

@@ -210,7 +210,7 @@ impl FeedBatches {
 
     async fn propose(&self, command: Command) -> Result<CommandOutcome, ConsensusError> {
         let actor = self.consensus.view().node.to_string();
-        self.consensus.propose(actor, command).await
+        self.consensus.propose(actor.into(), command).await
     }
 
     async fn follow_revisions(&self) {

@@ -79,7 +79,7 @@ impl JoinHandler {
             learner: request.learner,
             highest: self.context.consensus.view().highest_id(),
         };
-        let effect = self.context.consensus.propose(actor, command.into()).await?;
+        let effect = self.context.consensus.propose(actor.into(), command.into()).await?;
         let effect = effect.map_err(CallError::RefusedByModel)?;
         let CommandEffect::Admitted(node) = effect else { return Err(CallError::unexpected_effect(&effect)) };
         tracing::info!(%node, address = request.peer_address, "admitted a new node");
@@ -105,7 +105,7 @@ impl JoinHandler {
         } else {
             RecoverAdmin { name, principal, hash, reason: reason.clone() }.into()
         };
-        let outcome = self.context.consensus.propose(ROOT_KEY_ACTOR.to_owned(), command).await?;
+        let outcome = self.context.consensus.propose(ROOT_KEY_ACTOR.into(), command).await?;
         outcome.map_err(CallError::RefusedByModel)?;
         tracing::warn!(token, reason, "issued an admin token to a holder of the root key");
         Ok(())

@@ -65,7 +65,7 @@ fn decision_inputs(state: &State) -> [StateDigest; 4] {
 /// Checks whether the lease's template would still allow it, by simulating a renewal.
 fn check_template_allows(state: &State, id: GrantId, now: Time) -> Result<(), Refusal> {
     let renewal = RenewLease { id, ttl: Span(0), from: String::new() };
-    let stamped = StampedCommand { at: now, actor: SYSTEM_ACTOR.to_owned(), command: renewal.into() };
+    let stamped = StampedCommand { at: now, actor: SYSTEM_ACTOR.into(), command: renewal.into() };
     match state.clone().apply(&stamped) {
         Err(
             refusal @ Refusal {
@@ -103,7 +103,7 @@ async fn end_undelivered_leases(context: &ServiceContext, state: &State) {
 async fn end_lease(context: &ServiceContext, id: GrantId, reason: String) {
     let (task, step) = (String::new(), String::new());
     let command = EndLeases { id: Some(id), task, step, identity: None, reason: reason.clone() };
-    match context.consensus.propose(SYSTEM_ACTOR.to_owned(), command.into()).await {
+    match context.consensus.propose(SYSTEM_ACTOR.into(), command.into()).await {
         Ok(Ok(_)) => tracing::info!(lease = %id, reason, "ended"),
         Ok(Err(refusal)) => tracing::debug!(lease = %id, %refusal, "the lease has already ended"),
         Err(error) => {

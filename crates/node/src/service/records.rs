@@ -107,7 +107,8 @@ async fn commit_segment(
 /// Database names make the command use the larger, tagged encoding. A segment that would then exceed a log entry is
 /// committed without them, because refusing it would block the chain permanently. The gate's records keep the names.
 fn fit_into_log_entry(mut segment: CommitSegment) -> CommitSegment {
-    let stamped = StampedCommand { at: segment.sent, actor: String::new(), command: segment.clone().into() };
+    let stamped =
+        StampedCommand { at: segment.sent, actor: model::Actor::default(), command: segment.clone().into() };
     if stamped.encode().len() > MAX_COMMIT_BYTES {
         tracing::warn!(gate = %segment.gate, "a segment is too large to be summarized with its databases");
         segment.databases.clear();

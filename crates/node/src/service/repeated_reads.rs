@@ -55,7 +55,7 @@ impl SharedReadCounter {
         let batches = self.lock().take_batches();
         for batch in batches {
             let actor = consensus.view().node.to_string();
-            if let Err(error) = consensus.propose(actor, batch.to_command().into()).await {
+            if let Err(error) = consensus.propose(actor.into(), batch.to_command().into()).await {
                 tracing::warn!(reads = batch.pending(), "failed to audit repeated reads: {error}");
                 self.lock().put_back(batch);
             }

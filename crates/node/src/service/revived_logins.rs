@@ -90,7 +90,7 @@ async fn report(
     for part in logins.chunks(MAX_LOGINS_PER_COMMAND) {
         context
             .consensus
-            .propose("system".to_owned(), RecordRevivedLogins { logins: part.to_vec() }.into())
+            .propose("system".into(), RecordRevivedLogins { logins: part.to_vec() }.into())
             .await??;
     }
     Ok(())

@@ -139,7 +139,7 @@ pub(super) async fn survey_target(
     let survey = workers::survey_target(check, watched_principals, Arc::clone(&context.tools), timeout).await;
     let Some(survey) = survey? else { return Ok(()) };
     for command in run_blocking(|| state.account_changes(name, &survey, context.consensus.now())) {
-        context.consensus.propose("system".to_owned(), command.into()).await??;
+        context.consensus.propose("system".into(), command.into()).await??;
     }
     Ok(())
 }

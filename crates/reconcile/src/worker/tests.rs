@@ -3,6 +3,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use cluster::RaftProgress;
 use futures::future::BoxFuture;
 use model::{
+    Actor,
     command::{
         AnnounceNode, PutCredential, PutIdentity, PutSchedule, PutTarget, ReportReachable, TriggerSchedule,
     },
@@ -66,7 +67,7 @@ struct LaggingConsensus {
 }
 
 impl Consensus for LaggingConsensus {
-    fn propose(&self, _: String, _: Command) -> BoxFuture<'_, Result<CommandOutcome, ConsensusError>> {
+    fn propose(&self, _: Actor, _: Command) -> BoxFuture<'_, Result<CommandOutcome, ConsensusError>> {
         self.proposals.fetch_add(1, Ordering::SeqCst);
         Box::pin(async { Ok(Err(Refusal::new(Code::WrongStep, "it was done"))) })
     }

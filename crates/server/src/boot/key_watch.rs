@@ -120,7 +120,7 @@ async fn announce_root_keys(node: &NodeContext, state: &State) {
     {
         return;
     }
-    match node.cluster.propose(node.actor(), AnnounceKeys { node: id, held }.into()).await {
+    match node.cluster.propose(node.actor().into(), AnnounceKeys { node: id, held }.into()).await {
         Ok(Ok(_)) => {}
         Ok(Err(refusal)) => tracing::warn!(%refusal, "the cluster refused this node's root keys"),
         Err(error) => tracing::debug!(%error, "failed to announce the root keys; retrying"),

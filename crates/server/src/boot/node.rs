@@ -302,7 +302,7 @@ async fn announce_node(node: Arc<NodeContext>, shutdown: CancellationToken) {
         version: node::version::current_version().to_owned(),
     };
     while !shutdown.is_cancelled() {
-        match node.cluster.propose(node.actor(), command.clone().into()).await {
+        match node.cluster.propose(node.actor().into(), command.clone().into()).await {
             Ok(Ok(_)) => return,
             Ok(Err(refusal)) => {
                 return tracing::warn!(%refusal, "the cluster refused this node's address");

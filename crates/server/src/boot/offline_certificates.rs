@@ -43,7 +43,7 @@ async fn record(node: &NodeContext, chain: CertificateChain) {
     if is_due(&consensus.local())
         && chain.is_issued_by(&node.client_tls.authorities_pem(), now)
         && consensus.read().await.is_ok_and(|state| is_due(&state))
-        && let Err(error) = consensus.propose(node.actor(), command.into()).await
+        && let Err(error) = consensus.propose(node.actor().into(), command.into()).await
     {
         tracing::debug!(%error, "failed to record a client certificate");
     }

@@ -79,7 +79,7 @@ fn advance(history: &mut CheckerHistory, trace: &Trace, entry: &CommittedEntry) 
         // Only the nodes need the record of touched rows.
         history.reference.drain_changes();
         history.commands += 1;
-        let (action, actor) = (stamped.command.action(), &stamped.actor);
+        let (action, actor) = (stamped.command.action(), &stamped.actor.principal);
         match &outcome {
             Ok(applied) => {
                 trace.line(format_args!("{} {} {action} {actor} {applied:?}", entry.term, entry.index))
@@ -89,7 +89,7 @@ fn advance(history: &mut CheckerHistory, trace: &Trace, entry: &CommittedEntry) 
                 trace.line(format_args!("{} {} {action} {actor} refused {code}", entry.term, entry.index));
             }
         }
-        record_write(history, &stamped.actor, &stamped.command, &outcome)?;
+        record_write(history, &stamped.actor.principal, &stamped.command, &outcome)?;
         let after = history.reference.clone();
         step::check(history, &before, &after, stamped, &outcome)?;
     }

@@ -180,5 +180,5 @@ fn consumer() -> ConsumerName {
 }
 
 async fn propose(node: &SimNode, command: Command) -> Option<CommandEffect> {
-    node.propose(CONSUMER.to_owned(), command).await.ok()?.ok()
+    node.propose(CONSUMER.into(), command).await.ok()?.ok()
 }

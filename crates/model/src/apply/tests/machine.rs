@@ -100,7 +100,7 @@ impl Machine {
     }
 
     pub(super) fn send(&mut self, actor: &str, command: impl Into<Command>) -> CommandOutcome {
-        let stamped = StampedCommand { at: self.now, actor: actor.to_owned(), command: command.into() };
+        let stamped = StampedCommand { at: self.now, actor: actor.into(), command: command.into() };
         let (content, records) = (self.state.content_digest(), self.state.audit_head().sequence);
         let outcome = self.state.apply(&stamped);
         self.sent.push(stamped);

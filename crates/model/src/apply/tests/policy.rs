@@ -3,8 +3,9 @@
 use super::{Machine, lease::machine, name};
 use crate::{
     access::decision::{DecisionVerdict, PolicyDecision},
+    actor::with_idempotency_key,
     caps,
-    command::{PutPolicy, RemovePolicy, with_idempotency_key},
+    command::{PutPolicy, RemovePolicy},
     outcome::CommandEffect,
     refusal::Code,
     time::Span,
@@ -58,7 +59,7 @@ fn a_decision_from_outdated_policies_is_refused() {
     machine.ok(policy("forbid (principal, action, resource);"));
     let stale = machine.state.apply(&crate::command::StampedCommand {
         at: machine.now,
-        actor: with_idempotency_key(&allowed, "k1"),
+        actor: with_idempotency_key(&allowed, "k1").into(),
         command: super::lease::issue("nightly").into(),
     });
     assert_eq!(stale.unwrap_err().code, Code::PoliciesChanged);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, check, join_with_spaces, refuse},
     caps,
     cluster::key::{DataKey, DataKeyState, RootKey, RootKeyId, RootKeyState},
@@ -90,7 +90,7 @@ impl Apply for AddDataKey {
         self.reason.clone()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         check_wrapped(&self.wrapped)?;
         if let Some(old) = state.retiring_data_key() {
@@ -149,7 +149,7 @@ impl Apply for ResealValues {
         format!("{} values sealed anew", self.values.len())
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::max_count("values", self.values.len(), caps::MAX_RESEALED_VALUES)?;
         if state.retiring_data_key().map(|key| key.id) != Some(self.from) {
             return refuse(Code::Conflict, format!("data key {} is not being replaced", self.from));
@@ -175,7 +175,7 @@ impl Apply for DestroyDataKey {
         format!("data-key/{}", self.id)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let id = self.id;
         let Some(key) = state.data_keys.get(&id) else {
             return refuse(Code::Conflict, format!("data key {id} is not being replaced"));
@@ -212,7 +212,7 @@ impl Apply for RewrapDataKeys {
         format!("in place of {}: {}", self.from, self.reason)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         self.keys.iter().try_for_each(|(_, wrapped)| check_wrapped(wrapped))?;
         if let Some(old) = state.leaving_root_key() {
@@ -252,7 +252,7 @@ impl Apply for AnnounceKeys {
         format!("holds root keys {}", join_with_spaces(self.held.iter()))
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::max_count("held", self.held.len(), caps::MAX_ROOT_KEYS)?;
         let stored = state.root_keys.iter().map(|(id, _)| *id).collect::<BTreeSet<_>>();
         let mut effect = CommandEffect::Unchanged;
@@ -288,7 +288,7 @@ impl Apply for FinishRootKey {
         self.reason.clone()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let (Some(leaving), Some(active)) = (state.leaving_root_key(), state.active_root_key()) else {
             return refuse(Code::Conflict, "no root key is being replaced");

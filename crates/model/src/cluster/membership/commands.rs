@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, check, refuse},
     caps,
     cluster::membership::{JoinToken, Membership, NodeAdmission, NodeRemoval},
@@ -75,7 +75,7 @@ impl Apply for AdmitNode {
     }
 
     /// A node that retries because it missed the response gets the same id.
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("peerAddress", &self.peer_address, Code::InvalidRequest)?;
         let has_same_storage = |membership: &&Membership| {
             membership.admission.as_ref().is_some_and(|admission| admission.storage == self.storage)
@@ -120,7 +120,7 @@ impl Apply for RemoveNode {
     }
 
     /// No leader counts the node from now on, and the current one removes it from Raft.
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let id = self.node;
         if id == NodeId(0) || id > state.highest_node_id(self.highest) {
@@ -147,7 +147,8 @@ impl Apply for CreateJoinToken {
         format!("for {}: {}", self.ttl, self.reason)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         check::span_in_range("expires", self.ttl, caps::JOIN_TOKEN_MIN, caps::JOIN_TOKEN_MAX)?;
         if state.join_tokens.contains(&self.name) {
@@ -178,7 +179,7 @@ impl Apply for RevokeJoinToken {
         self.reason.clone()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let now = state.now();
         let Some(token) = state.join_tokens.get(&self.name) else {

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Approval, ApprovalStage, GatedCall};
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
@@ -99,7 +99,7 @@ impl Apply for RequestApproval {
             .unwrap_or_default()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let now = state.now();
         self.check(state, now)?;
         if state.open_approval_for(&self.call, now).is_some() {
@@ -143,7 +143,8 @@ impl Apply for ApproveCall {
         state.approvals.get(&self.id).map(|approval| describe_call(&approval.call)).unwrap_or_default()
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         state.check_approval(self.id, &[ApprovalStage::Waiting])?;
         Ok(state.decide_approval(self.id, ApprovalStage::Approved, actor, ""))
     }
@@ -164,7 +165,8 @@ impl Apply for DenyCall {
         state.scopes_of_approval(self.id)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         state.check_approval(self.id, &[ApprovalStage::Waiting, ApprovalStage::Approved])?;
         Ok(state.decide_approval(self.id, ApprovalStage::Denied, actor, &self.reason))
@@ -190,7 +192,7 @@ impl Apply for UseApproval {
             .unwrap_or_default()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.check_approval(self.id, &[ApprovalStage::Approved])?;
         state.close_approval(self.id);
         Ok(CommandEffect::Changed)

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{Attempt, PlaceStatus, Step, StepFailure, StepOutcome, UnfinishedStep};
 use crate::process::{Job, JobProcess};
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, refuse, truncate_str},
     caps,
     level::Level,
@@ -50,7 +50,7 @@ impl Apply for BeginAttempt {
         format!("{} on {}", self.step.as_str(), self.node)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let job = self.job;
         let process = state.job_process(job).ok_or_else(|| State::unknown_job(job))?;
         let Some(step) = process.step() else {
@@ -129,7 +129,7 @@ impl Apply for FinishAttempt {
         next.map(|next| format!("next: {} on {}", next.step.as_str(), next.node)).unwrap_or_default()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let process = state.job_process(self.job).filter(|process| process.step().is_some());
         let progress = process.map(JobProcess::progress).cloned().unwrap_or_default();
         if progress.attempt.is_none() && progress.retry.cancelled_fence == Some(self.fence) {
@@ -171,7 +171,7 @@ impl State {
         if work.failures > 0 || self.lease_to_measure(job).is_some() {
             return None;
         }
-        BeginAttempt { job, step: work.step, node, measured: None }.apply(self, "").ok()
+        BeginAttempt { job, step: work.step, node, measured: None }.apply(self, &Actor::default()).ok()
     }
 
     /// Handles the end of a cancelled attempt. Its outcome is ignored, but a new attempt may now begin.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ConsumerJob, job_object};
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
@@ -58,7 +58,7 @@ impl Apply for StartJob {
             .unwrap_or_default()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let ttl = if self.ttl == Span(0) { caps::JOB_TTL } else { self.ttl };
         check::span_in_range("ttl", ttl, Span::seconds(1), caps::JOB_MAX)?;
         let credential = state.subscribed_credential(&self.consumer, &self.credential)?;
@@ -102,7 +102,7 @@ impl Apply for RenewJob {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.subscribed_credential(&self.consumer, &self.credential)?;
         let job = state.known_job(&self.credential, &self.name, Some(&self.consumer))?.clone();
         state.check_job_login(&job)?;
@@ -126,7 +126,7 @@ impl Apply for EndJob {
         vec![ChangeScope::Credential(&self.credential)]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         match self.consumer {
             Some(_) => check::optional_text("reason", &self.reason)?,
             None => check::required_text("reason", &self.reason, Code::TextRequired)?,

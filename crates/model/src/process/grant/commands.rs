@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse, truncate_str},
     caps,
@@ -84,7 +84,8 @@ impl Apply for RequestGrant {
         vec![ChangeScope::Target(&self.target)]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         state.check_restore_confirmed("break-glass")?;
         check::required_text("ticket", &self.ticket, Code::TextRequired)?;
         check::required_text("reason", &self.reason, Code::TextRequired)?;
@@ -125,7 +126,8 @@ impl Apply for ApproveGrant {
         state.scopes_of_grant(self.id)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         state.check_restore_confirmed("break-glass")?;
         let mut grant = state.grant_of_other_requester(actor, self.id, "approves")?;
         if grant.stage == GrantStage::Requested {
@@ -156,7 +158,8 @@ impl Apply for DenyGrant {
         state.scopes_of_grant(self.id)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let mut grant = state.grant_of_other_requester(actor, self.id, "denies")?;
         state.transition_grant(&mut grant, GrantEvent::Denied)?;
@@ -180,7 +183,8 @@ impl Apply for EndGrant {
         state.scopes_of_grant(self.id)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let mut grant = state.known_grant(self.id)?.clone();
         state.add_grant_note(&mut grant, &format!("ended: {}", self.reason));
@@ -198,7 +202,8 @@ impl Apply for RevealGrant {
     }
 
     /// Records the one permitted reveal. The caller decrypts the secret after this command is committed.
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         state.check_restore_confirmed("break-glass")?;
         let mut grant = state.known_grant(self.id)?.clone();
         if let Some(envelope) = &grant.envelope {
@@ -252,7 +257,8 @@ impl Apply for ReviewGrant {
         state.scopes_of_grant(self.id)
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         check::required_text("note", &self.note, Code::TextRequired)?;
         let mut grant = state.grant_of_other_requester(actor, self.id, "reviews")?;
         let mut holders = grant.envelope.iter().flat_map(|envelope| &envelope.holders);

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse, truncate_str},
     caps,
@@ -48,7 +48,7 @@ impl Apply for AbortRotation {
         state.scopes_of_rotation(self.id)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let mut rotation = state.open_rotation(self.id)?;
         if rotation.stage == RotationStage::Rollback || rotation.is_reverted() {
@@ -95,7 +95,7 @@ impl Apply for RetryRotation {
         state.scopes_of_rotation(self.id)
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let mut rotation = state.open_rotation(self.id)?;
         if rotation.deferred_until.is_some() {
             state.override_deferral(rotation);

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     level::Level,
@@ -47,7 +47,8 @@ impl Apply for ConfirmStep {
 
     /// One confirmation covers all steps up to the next manual change: installing includes verifying, and retiring
     /// includes checking that the login is refused.
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
         check::required_text("evidence", &self.evidence, Code::TextRequired)?;
         let rotation = state.open_rotation(self.id)?;
         let job = Job::Rotation(self.id);

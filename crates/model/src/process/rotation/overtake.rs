@@ -3,7 +3,7 @@
 
 use super::{RetryRotation, Rotation, RotationCause, RotationOrder, RotationStage, gates::is_held_in_drain};
 use crate::{
-    State,
+    Actor, State,
     apply::Apply as _,
     level::Level,
     name::{CredentialName, RotationId},
@@ -29,7 +29,7 @@ impl State {
             return None;
         }
         if rotation.stage == RotationStage::Quarantined && rotation.from == credential.current {
-            return RetryRotation { id: blocking }.apply(self, "").ok().map(|_| blocking);
+            return RetryRotation { id: blocking }.apply(self, &Actor::default()).ok().map(|_| blocking);
         }
         // With two users, the next value takes the place of the oldest. An account may have no room for a third key
         // either, so that is tried only as a last resort.

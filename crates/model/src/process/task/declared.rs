@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{StartTask, Task, TaskStep};
 use crate::{
-    State,
+    Actor, State,
     access::{origin::Requester, scope::ChangeScope},
     apply::{Apply, check, refuse},
     caps,
@@ -47,7 +47,6 @@ pub struct DeclareTask {
 
 impl Apply for DeclareTask {
     const SINCE: Level = Level::THIRD;
-    const NEEDS_REQUESTER: bool = true;
 
     fn object(&self) -> String {
         format!("task/{}", self.name)
@@ -68,7 +67,7 @@ impl Apply for DeclareTask {
         vec![ChangeScope::Identity(&self.identity)]
     }
 
-    fn apply(&self, state: &mut State, actor: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         let requester = Requester::from_actor(state, actor);
         let by = state.resolve_declarer(&requester, &self.identity, false)?;
         self.check_claims(state)?;

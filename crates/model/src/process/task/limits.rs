@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     apply::Apply,
     calls::{RunKey, RunKind},
     caps,
@@ -76,7 +76,7 @@ impl Apply for ReportLimitUse {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let now = state.now();
         for ReportedUse { task, counter: id, used } in &self.counters {
             let mut counters = state.live_counters(task, now).to_vec();

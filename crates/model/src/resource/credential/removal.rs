@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     level::Level,
@@ -35,7 +35,7 @@ impl Apply for RemoveCredential {
         vec![ChangeScope::Credential(&self.name)]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let credential = state.require_credential(&self.name)?;
         state.check_not_webhook_signer(&self.name)?;
         state.check_not_access_credential(&self.name)?;
@@ -90,7 +90,7 @@ impl Apply for ReleaseCredential {
 
     /// Stops managing the credential. The login keeps working at the target; its versions are dropped without being
     /// declared dead.
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         state.require_credential(&self.name)?;
         state.check_not_webhook_signer(&self.name)?;
@@ -106,7 +106,7 @@ impl Apply for ReleaseCredential {
         state.abandon_pending_retirements(&self.name);
         if let Some(schedule) = state.index.schedule_of(&self.name).cloned() {
             let removal = RemoveSchedule { name: schedule };
-            removal.apply(state, "")?;
+            removal.apply(state, &Actor::default())?;
             state.remove_generation(&removal.object());
         }
         let now = state.now();

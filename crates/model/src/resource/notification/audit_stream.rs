@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Notification, PutNotification};
 use crate::{
-    State,
+    Actor, State,
     apply::{Apply, refuse, truncate_str},
     caps, finding,
     level::Level,
@@ -98,7 +98,7 @@ impl Apply for RecordAuditDelivery {
         self.skipped_records().is_some()
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let mut progress = state.audit_stream_progress(&self.name);
         let stream = state.notifications.get(&self.name).filter(|stream| stream.settings.streams_audit);
         // The stream may have been removed, redirected or advanced while the batch was in flight.

@@ -30,7 +30,7 @@ pub(super) async fn test_notification(
     if result.is_ok() && notifier.failure.is_some() {
         let recovered = RecordNotificationDelivery::empty(notifier.name.clone(), notifier.since);
         // Records that the notification works again. If this fails, the next delivery records it.
-        drop(call.context.consensus.propose(call.audit_actor(&state), recovered.into()).await);
+        drop(call.context.consensus.propose(call.audit_actor(&state).into(), recovered.into()).await);
     }
     Ok(match result {
         Ok(answer) => v1::TestNotificationResponse { delivered: true, answer },

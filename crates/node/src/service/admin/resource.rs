@@ -77,7 +77,9 @@ async fn check_keeps_data_keys(call: &ApiCall, removal: &Command) -> Result<(), 
     let before = call.current_state().await?;
     let mut after = State::clone(&before);
     // The proposal meets these refusals again, and audits them.
-    if call.check_token_scope(&before, removal).is_err() || after.simulate(call.now(), "", removal).is_err() {
+    if call.check_token_scope(&before, removal).is_err()
+        || after.simulate(call.now(), &model::Actor::default(), removal).is_err()
+    {
         return Ok(());
     }
     match after.key_losses_since(&before).into_iter().find(|loss| loss.is_imminent) {

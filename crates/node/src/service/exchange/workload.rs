@@ -287,7 +287,7 @@ pub(super) async fn issue_token(
         identity,
         terms,
     };
-    let outcome = context.consensus.propose(actor, command.into()).await?;
+    let outcome = context.consensus.propose(actor.into(), command.into()).await?;
     outcome.map_err(CallError::RefusedByModel)?;
     Ok(ExchangedToken { token: bearer.to_text(), lifetime: Duration::from_millis(ttl.0) })
 }

@@ -33,6 +33,6 @@ pub(super) async fn create_or_rotate_key(
         }
         None | Some(_) => return Ok(()),
     };
-    let outcome = consensus.propose(consensus.view().node.to_string(), command).await?;
+    let outcome = consensus.propose(consensus.view().node.to_string().into(), command).await?;
     outcome.map(drop).map_err(CallError::RefusedByModel)
 }

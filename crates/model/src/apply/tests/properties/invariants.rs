@@ -59,7 +59,10 @@ fn check_refusal(before: &State, after: &State, stamped: &StampedCommand, outcom
     let record = after.audit().values().next_back().unwrap();
     assert_eq!(record.sequence, before.audit_head().sequence + 1);
     assert_eq!(record.refused.as_deref(), Some(refusal.code.as_str()));
-    assert_eq!((&record.actor, record.action.as_str()), (&stamped.actor, stamped.command.action()));
+    assert_eq!(
+        (&record.actor, record.action.as_str()),
+        (&stamped.actor.audit_name(), stamped.command.action())
+    );
     assert!(!refusal.message.is_empty());
 }
 

@@ -138,7 +138,7 @@ impl Move {
             state.active_data_key().map_or(0, |key| key.id)
         };
         let command = if matches!(command, Command::ResealValues(_)) { command } else { keyed(command, key) };
-        StampedCommand { at: *now, actor, command }
+        StampedCommand { at: *now, actor: actor.into(), command }
     }
 
     /// Begins, waits for or finishes a pending step, occasionally with invalid input.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
+    Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     level::Level,
@@ -42,7 +42,7 @@ impl Apply for ReportReencryption {
         vec![ChangeScope::Credential(&self.credential)]
     }
 
-    fn apply(&self, state: &mut State, _: &str) -> CommandOutcome {
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         self.check(state)?;
         let rotation =
             state.require_credential(&self.credential)?.rotation.and_then(|id| state.rotations.get(&id));

@@ -2,12 +2,7 @@
 
 use std::sync::Arc;
 
-use model::{
-    State,
-    command::{Command, actor_with_token},
-    level::Level,
-    outcome::CommandEffect,
-};
+use model::{Actor, State, command::Command, level::Level, outcome::CommandEffect};
 
 use super::plan::{PlannedChange, with_position};
 use crate::{cooperative::YieldTimer, error::CallError, service::call::ApiCall};
@@ -69,7 +64,8 @@ pub(super) async fn simulate_on_state(
 ) -> Result<ApplySimulation, CallError> {
     // The provenance follows from the token, so the actor names it at every level.
     let (mut state, at) = (before.clone(), call.now());
-    let actor = actor_with_token(&call.caller.principal, &call.caller.token);
+    let token = Some(call.caller.token.to_string());
+    let actor = Actor { principal: call.caller.principal.clone(), token, ..Actor::default() };
     let (mut outcomes, mut expected) = (Vec::with_capacity(planned.len()), Vec::with_capacity(planned.len()));
     let (mut between_kinds, mut previous_kind) = (Vec::new(), None);
     let mut yield_timer = YieldTimer::new();

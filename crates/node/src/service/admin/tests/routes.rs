@@ -167,7 +167,7 @@ async fn no_parameter_of_any_kind_redirects_an_admins_secret_unless_it_is_marked
                 .into()
             };
             let mut state = state.clone();
-            state.simulate(state.now(), actor, &command).unwrap();
+            state.simulate(state.now(), &actor.into(), &command).unwrap();
             state
         };
         let before = declared(&node.context.consensus.local(), "admin", [].into(), sealed());

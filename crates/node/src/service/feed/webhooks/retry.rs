@@ -177,7 +177,7 @@ impl PushSender {
         let change = StreamChange::Status { status: StreamStatus::Disabled, reason: GONE_DETAIL.to_owned() };
         let command = ChangeStream { consumer: self.consumer.clone(), stream, change };
         let consensus = &self.context.consensus;
-        let outcome = consensus.propose(consensus.view().node.to_string(), command.into()).await?;
+        let outcome = consensus.propose(consensus.view().node.to_string().into(), command.into()).await?;
         outcome.map(drop).map_err(CallError::RefusedByModel)
     }
 

@@ -97,7 +97,7 @@ impl PushSender {
             .await?;
             let change = StreamChange::Verified { numbers: vec![*number] };
             let command = ChangeStream { consumer: self.consumer.clone(), stream: stream.id.clone(), change };
-            let outcome = consensus.propose(consensus.view().node.to_string(), command.into()).await?;
+            let outcome = consensus.propose(consensus.view().node.to_string().into(), command.into()).await?;
             outcome.map_err(CallError::RefusedByModel)?;
         }
         Ok(())
