@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use api::{
     document::Change,
+    note::{NoteCode, coded_notes},
     v1::{self, resource::Kind as Message},
 };
 use model::{
@@ -99,9 +100,9 @@ impl KeyAdoption {
 
     /// Refuses a key that the dry run could not test, which `apply` only notes.
     pub fn check_dry_run(changes: &[Change]) -> Result<(), AdoptError> {
-        let mut notes = changes.iter().flat_map(|change| &change.notes);
-        let reason = notes.find_map(|note| note.strip_prefix("the adopted password was not tested: "));
-        reason.map_or(Ok(()), |reason| Err(AdoptError::Untested(reason.to_owned())))
+        let mut notes = changes.iter().flat_map(|change| coded_notes(&change.notes, &change.note_codes));
+        let Some((_, note)) = notes.find(|(code, _)| *code == NoteCode::UntestedValue) else { return Ok(()) };
+        Err(AdoptError::Untested(note.split_once(": ").map_or(note, |(_, reason)| reason).to_owned()))
     }
 
     /// The command line that starts the application with the key in `API_KEY`.

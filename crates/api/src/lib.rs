@@ -45,6 +45,7 @@ pub mod document;
 pub mod endpoint;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+pub mod note;
 pub mod records;
 pub mod released;
 #[cfg(feature = "documents")]

@@ -13,6 +13,20 @@ pub struct Fault {
     pub class: FailureClass,
     pub message: String,
     pub effect: Effect,
+    /// Set for the few causes that callers treat specially. A worker of release 0.4 or earlier sends none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<FaultCause>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FaultCause {
+    /// A replica refuses a login that it will accept once it has caught up.
+    ReplicaLag,
+    /// The HTTP status 403.
+    Forbidden,
+    /// A cause that a later release has added.
+    #[serde(other)]
+    Other,
 }
 
 /// Whether a failed operation may have taken effect.
@@ -26,7 +40,7 @@ pub enum Effect {
 
 impl Fault {
     pub fn new(class: FailureClass, message: impl Display) -> Self {
-        Self { class, message: message.to_string(), effect: Effect::None }
+        Self { class, message: message.to_string(), effect: Effect::None, cause: None }
     }
 
     /// A transient failure.
@@ -56,7 +70,7 @@ impl Fault {
 
     /// The response was lost, so the operation may have taken effect.
     pub fn response_lost(message: impl Display) -> Self {
-        Self { class: FailureClass::Unreachable, message: message.to_string(), effect: Effect::Unknown }
+        Self { effect: Effect::Unknown, ..Self::unreachable(message) }
     }
 
     /// Returns the message without its `place: ` prefix, for a text that already names the place.

@@ -28,7 +28,7 @@ mod transport;
 mod url_error;
 pub mod values;
 
-pub use fault::{Effect, Fault};
+pub use fault::{Effect, Fault, FaultCause};
 pub use keys::{IssueRequest, IssuedKey, KeyInfo, KeyRules, parse_timestamp};
 pub use kinds::{
     bundle,

@@ -24,7 +24,7 @@ const VERIFY_LOGIN_COUNT: u32 = 2;
 /// The prefix of temporary users' names. A user without it is never removed.
 pub const TEMPORARY_PREFIX: &str = "revolve_bg_";
 
-/// The prefix of the message of [`Probe::lagging`].
+/// Starts the message of [`Probe::lagging`]. Nodes and workers of release 0.4 recognize the lag by it.
 const LAGGING_PREFIX: &str = "the change has not been replicated there yet";
 
 /// The result of a login attempt.
@@ -48,12 +48,18 @@ impl Probe {
     /// nodes and workers of the previous release could not deserialize it.
     #[must_use]
     pub fn lagging(reason: &str) -> Self {
-        Self::Unknown(Fault::unreachable(format!("{LAGGING_PREFIX}: {reason}")))
+        let fault = Fault::unreachable(format!("{LAGGING_PREFIX}: {reason}"));
+        Self::Unknown(Fault { cause: Some(crate::FaultCause::ReplicaLag), ..fault })
     }
 
     #[must_use]
     pub fn is_lagging(&self) -> bool {
-        matches!(self, Self::Unknown(fault) if fault.message.starts_with(LAGGING_PREFIX))
+        let Self::Unknown(fault) = self else { return false };
+        match fault.cause {
+            Some(cause) => cause == crate::FaultCause::ReplicaLag,
+            // Fallback for a worker of release 0.4.
+            None => fault.message.starts_with(LAGGING_PREFIX),
+        }
     }
 
     #[must_use]

@@ -25,6 +25,9 @@ document! {
         next: Vec<Fire>,
         /// Results of checking the target, and their consequences
         notes: Vec<String>,
+        /// The code of each note, such as `fix-needed`
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        note_codes: Vec<String>,
     }
 }
 

@@ -99,8 +99,8 @@ pub async fn run_plan(app: &App, args: PlanArgs) -> CommandResult {
     let mode =
         if args.compare_only || limitation.is_some() { SendMode::CompareOnly } else { SendMode::DryRun };
     let changes = match send_resources(app, &client, &declared, mode).await {
-        Err(CommandError::Client(revolve_client::Error::PermissionDenied(refused)))
-            if is_role_refusal(&refused) && mode == SendMode::DryRun =>
+        Err(CommandError::Client(revolve_client::Error::PermissionDenied(_)))
+            if mode == SendMode::DryRun && lacks_role_to_apply(&client).await =>
         {
             limitation = Some("this token may not apply".to_owned());
             send_resources(app, &client, &declared, SendMode::CompareOnly).await?
@@ -130,8 +130,9 @@ pub async fn run_plan(app: &App, args: PlanArgs) -> CommandResult {
 }
 
 /// Whether the caller's role may not apply at all, as opposed to a refusal of one resource.
-fn is_role_refusal(refused: &revolve_client::Refused) -> bool {
-    refused.message.contains("may not perform resource.apply")
+async fn lacks_role_to_apply(client: &revolve_client::Client) -> bool {
+    let nothing = v1::ApplyRequest { dry_run: true, ..Default::default() };
+    matches!(client.apply_resources(nothing).await, Err(revolve_client::Error::PermissionDenied(_)))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -7,6 +7,7 @@ mod plan;
 
 use std::{collections::BTreeMap, time::Duration};
 
+use api::note::{NoteCode, coded_notes};
 use api::{
     document::{Obstacle, Span},
     resource::Kind,
@@ -112,12 +113,13 @@ impl CredentialSplit<'_> {
         let changes = self.client.apply_resources(request).await?.changes;
         let users: Vec<&String> = plan.moves.iter().flat_map(|migration| &migration.usernames).collect();
         // Other notes are only advice, or also turn up in the check of the shared credential.
-        let is_blocker = |note: &String| {
-            note.starts_with("the target was not asked")
-                || (note.contains("; run: ") && users.iter().any(|user| note.contains(user.as_str())))
+        let is_blocker = |(code, note): &(NoteCode, &str)| {
+            *code == NoteCode::TargetUnchecked
+                || (*code == NoteCode::FixNeeded && users.iter().any(|user| note.contains(user.as_str())))
         };
+        let notes = changes.iter().flat_map(|change| coded_notes(&change.notes, &change.note_codes));
         let mut missing = self.blocking_issues(&self.args.name).await?;
-        missing.extend(changes.into_iter().flat_map(|change| change.notes).filter(is_blocker));
+        missing.extend(notes.filter(is_blocker).map(|(_, note)| note.to_owned()));
         missing.dedup();
         Ok(missing)
     }

@@ -100,7 +100,7 @@ impl<'a> FindingSearch<'a> {
     fn grant_still_live(self, grant: &Grant) -> Option<Finding> {
         let is_ending =
             matches!(grant.stage, GrantStage::Retire | GrantStage::Sever | GrantStage::ProveRefused);
-        let still_live = || grant.notes.iter().rfind(|note| note.starts_with(STILL_LIVE_PREFIX)).cloned();
+        let still_live = || grant.still_live_note().cloned();
         let reason = is_ending.then(|| last_failure_message(&grant.progress.retry).or_else(still_live))??;
         let owners = self.selected_owners_at(&grant.target)?;
         let is_unproven =
@@ -188,8 +188,10 @@ fn describe_still_live(rotation: &Rotation) -> Option<String> {
     if rotation.failed_retirements < if is_overlap_end { STILL_LIVE_ROUNDS } else { 1 } {
         return None;
     }
-    let still_live_index =
-        rotation.history.iter().rposition(|entry| entry.note.starts_with(STILL_LIVE_PREFIX))?;
+    let still_live_index = rotation
+        .history
+        .iter()
+        .rposition(|entry| entry.is_still_live || entry.note.starts_with(STILL_LIVE_PREFIX))?;
     let retired =
         rotation.history[..still_live_index].iter().rfind(|entry| entry.stage == RotationStage::Retire);
     let retired = retired.map_or_else(String::new, |entry| format!(" (`retire` was {})", entry.note));

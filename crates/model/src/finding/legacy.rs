@@ -15,6 +15,11 @@ use crate::{
 };
 
 impl State {
+    #[must_use]
+    pub fn lacks_schedule_and_exception(&self, name: &CredentialName) -> bool {
+        self.credentials.get(name).is_some_and(|row| self.is_legacy(row) && row.unrotated.is_none())
+    }
+
     /// Warnings about what a credential without a schedule lacks. These are not refusals, because declarations written
     /// for earlier releases lack the same things.
     #[must_use]

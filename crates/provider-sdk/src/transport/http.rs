@@ -286,6 +286,7 @@ impl ParsedResponse {
         let message = format!("HTTP {}: {}", self.status.as_u16(), one_line_excerpt(detail));
         match self.status.as_u16() {
             401 => Fault::wrong_credential(message),
+            403 => Fault { cause: Some(crate::FaultCause::Forbidden), ..Fault::rejected(message) },
             408 | 409 | 423 | 425 | 429 => Fault::retryable(message),
             500..=599 => Fault { effect: crate::Effect::Unknown, ..Fault::retryable(message) },
             _ => Fault::rejected(message),

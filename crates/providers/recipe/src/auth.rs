@@ -11,7 +11,7 @@ use aws_sigv4::{
 };
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use http_auth::{PasswordClient, PasswordParams};
-use provider_sdk::{Fault, http::ParsedResponse};
+use provider_sdk::{Fault, FaultCause, http::ParsedResponse};
 use secrecy::{ExposeSecret as _, SecretString};
 use types::observation::FailureClass;
 
@@ -47,7 +47,7 @@ impl Run<'_> {
                 // A token can predate the permissions that an administrator has just granted.
                 Err(Stop::Failed(fault))
                     if fault.class == FailureClass::WrongCredential
-                        || fault.message.starts_with("HTTP 403") =>
+                        || fault.cause == Some(FaultCause::Forbidden) =>
                 {
                     self.connection.forget_token();
                 }

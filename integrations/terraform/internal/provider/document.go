@@ -39,6 +39,8 @@ type resourceChange struct {
 	Action string
 	After  document
 	Notes  []string
+	// NoteCodes has the code of each note. Nodes of release 0.4 send none.
+	NoteCodes []string
 }
 
 // baseline is the private state of a resource. It holds no secret.

@@ -148,7 +148,14 @@ func (r *kindResource) write(
 	reportError(diagnostics, "apply "+r.label(name), r.translateError(err, remedies))
 	if generation == 0 {
 		// Terraform can create a schedule only after its credential.
-		change.Notes = slices.DeleteFunc(change.Notes, func(note string) bool { return strings.HasPrefix(note, "no schedule rotates") })
+		index := slices.Index(change.NoteCodes, "no-schedule")
+		if len(change.NoteCodes) == 0 {
+			// Fallback for a node of release 0.4.
+			index = slices.IndexFunc(change.Notes, func(note string) bool { return strings.HasPrefix(note, "no schedule rotates") })
+		}
+		if index >= 0 {
+			change.Notes = slices.Delete(change.Notes, index, index+1)
+		}
 	}
 	if len(change.Notes) > 0 {
 		detail := r.root.renameFields(strings.Join(change.Notes, "\n"))

@@ -20,7 +20,7 @@ pub use place::{PlaceObservation, PlaceStatus, VersionObservation};
 pub use types::observation::{FailureClass, Liveness};
 pub use unfinished::{PlaceholderKey, UnfinishedStep};
 
-/// The prefix of the note for [`StepOutcome::StillLive`].
+/// Starts the note for [`StepOutcome::StillLive`]. Rows from before feature level 5 have no other mark of that outcome.
 pub(crate) const STILL_LIVE_PREFIX: &str = "still live: ";
 
 /// One action that a worker performs at a target or store.

@@ -85,6 +85,9 @@ pub struct Grant {
     pub without_approver: bool,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
     pub evidence: Option<Box<crate::evidence::GrantEvidence>>,
+    /// The first report that the ended login still works. Read it with [`Grant::still_live_note`].
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub still_live: Option<String>,
 }
 
 impl Row for Grant {
@@ -129,6 +132,12 @@ impl JobProcess for Grant {
 }
 
 impl Grant {
+    pub(crate) fn still_live_note(&self) -> Option<&String> {
+        let before_level_5 =
+            || self.notes.iter().rfind(|note| note.starts_with(super::attempt::STILL_LIVE_PREFIX));
+        self.still_live.as_ref().or_else(before_level_5)
+    }
+
     pub(super) fn new_request(
         id: GrantId,
         requester: &str,

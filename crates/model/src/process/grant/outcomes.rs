@@ -9,9 +9,7 @@ use crate::{
     name::GrantId,
     outcome::{CommandEffect, CommandOutcome},
     process::{
-        attempt::{
-            Liveness, ProbeResult, RetryState, STILL_LIVE_PREFIX, StepOutcome, commands::truncate_failure,
-        },
+        attempt::{Liveness, ProbeResult, RetryState, StepOutcome, commands::truncate_failure},
         grant::{Grant, GrantEnd, GrantEvent, GrantStage},
     },
     refusal::Code,
@@ -85,10 +83,9 @@ impl State {
 
     /// Records the first report that an ended login still works. The note raises a finding, from feature level 4 on.
     fn add_still_live_note(&self, grant: &mut Grant, outcome: &StepOutcome) {
-        if self.level() >= Level::FOURTH
-            && !grant.notes.iter().any(|note| note.starts_with(STILL_LIVE_PREFIX))
-        {
+        if self.level() >= Level::FOURTH && grant.still_live_note().is_none() {
             self.add_grant_note(grant, &outcome.to_string());
+            grant.still_live = grant.notes.last().filter(|_| self.level() >= Level::FIFTH).cloned();
         }
     }
 

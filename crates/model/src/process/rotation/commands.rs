@@ -267,7 +267,12 @@ impl State {
             rotation.history.remove(0);
         }
         let note = truncate_str(&note, caps::TEXT_BYTES).to_owned();
-        rotation.history.push(HistoryEntry { at: self.now(), stage: rotation.stage, note });
+        rotation.history.push(HistoryEntry {
+            at: self.now(),
+            stage: rotation.stage,
+            note,
+            is_still_live: false,
+        });
     }
 
     pub(crate) fn write_rotation(&mut self, rotation: Rotation) {

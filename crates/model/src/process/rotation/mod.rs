@@ -498,6 +498,9 @@ pub struct HistoryEntry {
     pub at: Time,
     pub stage: RotationStage,
     pub note: String,
+    /// Whether it records that the retired version could still log in.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub is_still_live: bool,
 }
 
 #[cfg(test)]

@@ -336,6 +336,9 @@ impl State {
         if !is_repeat {
             self.add_history_entry(rotation, note);
         }
+        if let (StepOutcome::StillLive { .. }, Some(entry)) = (outcome, rotation.history.last_mut()) {
+            entry.is_still_live = self.level() >= crate::level::Level::FIFTH;
+        }
     }
 }
 

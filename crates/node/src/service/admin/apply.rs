@@ -7,6 +7,7 @@
 mod adoption_checks;
 mod commit;
 mod findable;
+mod notes;
 mod pending_changes;
 mod permissions;
 mod plan;
@@ -103,7 +104,8 @@ async fn compare(
     let before = call.current_state().await?;
     let planned = plan_changes(call, &before, resources, SecretUse::Ignore).await?;
     let simulation = simulate_on_state(call, &before, &planned).await?;
-    let (effects, mut notes) = (simulation.effects_with_labels().collect(), vec![Vec::new(); planned.len()]);
+    let (effects, mut notes) =
+        (simulation.effects_with_labels().collect(), vec![notes::ChangeNotes::default(); planned.len()]);
     permissions::add_notes([&before, &simulation.after], &planned, dry_run, &mut notes);
     build_response(call, planned, effects, notes, (!brief).then_some([&before, &simulation.after]))
 }
@@ -128,7 +130,7 @@ fn build_response(
     call: &ApiCall,
     planned: Vec<(PlannedChange, Command)>,
     effects: Vec<CommandEffect>,
-    notes: Vec<Vec<String>>,
+    notes: Vec<notes::ChangeNotes>,
     states: Option<[&State; 2]>,
 ) -> Result<v1::ApplyResponse, CallError> {
     let results: Vec<_> = planned.into_iter().map(|(planned, _)| planned).zip(effects).collect();
@@ -138,7 +140,8 @@ fn build_response(
             None => brief_change(planned, &effect),
             Some([before, after]) => full_change(planned, &effect, before, after, now)?,
         };
-        Ok::<_, CallError>(v1::ResourceChange { notes, ..change })
+        let (note_codes, notes) = notes.into_codes_and_texts();
+        Ok::<_, CallError>(v1::ResourceChange { notes, note_codes, ..change })
     });
     let mut changes: Vec<_> = changes.collect::<Result<_, _>>()?;
     if let Some([_, after]) = states {

@@ -9,6 +9,7 @@ use model::{
 };
 use provider_sdk::{Material, target};
 
+use super::notes::ChangeNotes;
 use super::{
     PlannedChange,
     route_check::{Operator, can_test_values},
@@ -42,7 +43,7 @@ pub(super) fn check(
     [before, after]: [&State; 2],
     planned: &[(PlannedChange, Command)],
     retired: Vec<Option<String>>,
-    notes: &mut [Vec<String>],
+    notes: &mut [ChangeNotes],
 ) -> Result<(), CallError> {
     for (((change, command), retired), notes) in planned.iter().zip(retired).zip(notes) {
         let Command::PutCredential(put) = command else { continue };

@@ -2,6 +2,7 @@
 
 use model::{State, command::Command, outcome::CommandEffect, refusal::Code};
 
+use super::notes::ChangeNotes;
 use super::{ApplySimulation, PlannedChange, route_check::Operator};
 use crate::{error::CallError, service::call::ApiCall};
 
@@ -52,7 +53,7 @@ pub(super) fn add_notes(
     [before, after]: [&State; 2],
     planned: &[(PlannedChange, Command)],
     dry_run: bool,
-    notes: &mut [Vec<String>],
+    notes: &mut [ChangeNotes],
 ) {
     let index_of = |resource: &str| {
         let resource = resource.split_once('/');
@@ -65,13 +66,14 @@ pub(super) fn add_notes(
             && !needs_approval(after, resource)
             && let Some(index) = index_of(resource)
         {
-            notes[index].push(
+            notes[index].add(
+                api::note::NoteCode::Other,
                 "applying it as an admin approves where an operator has chosen to send secrets".to_owned(),
             );
         }
     }
     for loss in after.key_losses_since(before) {
         let advice = if dry_run { "; this needs an admin's `--accept-loss`" } else { "" };
-        notes[index_of(&loss.resource).unwrap_or(0)].insert(0, format!("{}{advice}", loss.description));
+        notes[index_of(&loss.resource).unwrap_or(0)].add_first(format!("{}{advice}", loss.description));
     }
 }

@@ -20,6 +20,7 @@ use provider_sdk::{IssueSeverity, store};
 use tokio::time::{Instant, timeout_at};
 use workers::steps::{RepairMode, StoreCheckReport};
 
+use super::notes::ChangeNotes;
 use super::{ApplySimulation, PlannedChange, target_checks::describe_issue};
 use crate::{error::CallError, service::call::ApiCall, task};
 
@@ -32,7 +33,7 @@ pub(super) async fn check_stores(
     call: &ApiCall,
     simulation: &ApplySimulation,
     planned: &[(PlannedChange, Command)],
-    notes: &mut [Vec<String>],
+    notes: &mut [ChangeNotes],
 ) -> Result<(), CallError> {
     let after = &simulation.after;
     let changed = planned.iter().zip(&simulation.outcomes).map(|((change, command), outcome)| {
@@ -58,7 +59,7 @@ pub(super) async fn check_stores(
             let problem = format!("credential `{}`: {}", change.name, refused.message);
             return Err(CallError::refused(Code::TakenByAnother, problem));
         }
-        notes.extend(inspection.issues.iter().map(describe_issue));
+        notes.add_issues(&inspection.issues);
     }
     Ok(())
 }

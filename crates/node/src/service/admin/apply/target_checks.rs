@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use api::note::NoteCode;
 use api::resource::Kind;
 use futures::{
     StreamExt as _,
@@ -16,6 +17,7 @@ use model::{
     outcome::CommandEffect,
     process::{attempt::Liveness, grant::Grant},
     refusal::Code,
+    resource::credential::NO_SCHEDULE_WARNING,
     resource::{
         credential::{Credential, KeyTimes, ManagedSystem, Strategy, Version},
         target::Target,
@@ -30,6 +32,7 @@ use provider_sdk::{
 use tokio::time::{Instant, timeout_at};
 use workers::task::{LoginProbeRequest, TargetCheck};
 
+use super::notes::ChangeNotes;
 use super::{ApplySimulation, PlannedChange, pending_changes};
 use crate::{
     error::CallError,
@@ -44,7 +47,7 @@ const KEY_ADOPTION_TIMEOUT: Duration = Duration::from_secs(6);
 const MAX_CONCURRENT_CHECKS: usize = 8;
 
 /// The notes of each command, in command order.
-type NotesByCommand = Vec<Vec<String>>;
+type NotesByCommand = Vec<ChangeNotes>;
 
 /// Tests the adopted passwords. If a credential has two users, corrects the username to the one that logs in.
 pub(super) async fn try_adopted_passwords(
@@ -66,17 +69,17 @@ pub(super) async fn try_adopted_passwords(
     });
     let attempts: Vec<_> = attempts.collect();
     let login_results: Vec<_> = stream::iter(attempts).buffered(MAX_CONCURRENT_CHECKS).collect().await;
-    let mut notes = NotesByCommand::with_capacity(planned.len());
-    for ((change, command), login_result) in planned.iter_mut().zip(login_results) {
-        notes.push(match login_result {
-            None => Vec::new(),
+    let mut notes = vec![ChangeNotes::default(); planned.len()];
+    for (((change, command), login_result), notes) in planned.iter_mut().zip(login_results).zip(&mut notes) {
+        match login_result {
+            None => {}
             Some(LoginResult::Accepted(username, times, rights)) => {
                 if let Command::PutCredential(PutCredential { adopt: Some(adopt), .. }) = command {
                     adopt.username.clone_from(&username);
-(adopt.times, adopt.rights) = (times, rights.clone().unwrap_or_default());
+                    (adopt.times, adopt.rights) = (times, rights.clone().unwrap_or_default());
                 }
                 change.verified_username = Some(username);
-                Vec::from_iter(rights.err().map(|fault| fault.message))
+                notes.extend(rights.err().map(|fault| fault.message));
             }
             Some(LoginResult::Refused(reason)) => {
                 call.record_object(change.kind.as_str(), &change.name);
@@ -96,9 +99,10 @@ pub(super) async fn try_adopted_passwords(
                 return Err(CallError::refused(Code::InvalidRequest, problem));
             }
             Some(LoginResult::Unknown(reason)) => {
-                vec![format!("the adopted password was not tested: {reason}")]
+                // Clients of release 0.4 recognize this note by its start.
+                notes.add(NoteCode::UntestedValue, format!("the adopted password was not tested: {reason}"));
             }
-        });
+        }
     }
     Ok(notes)
 }
@@ -226,15 +230,16 @@ pub(super) async fn check_targets(
     notes.iter_mut().zip(pending).for_each(|(notes, pending)| notes.extend(pending));
     for (((change, command), result), notes) in planned.iter().zip(results).zip(&mut notes) {
         match result {
-            // The CLI matches the start of this note.
-            Err(fault) => notes.push(format!("the target was not asked what it lacks: {fault}")),
+            // Clients of release 0.4 recognize this note by its start.
+            Err(fault) => notes
+                .add(NoteCode::TargetUnchecked, format!("the target was not asked what it lacks: {fault}")),
             Ok(issues) => {
                 if let Some(refused) = issues.iter().find(|issue| issue.severity == IssueSeverity::Refused) {
                     call.record_object(change.kind.as_str(), &change.name);
                     let problem = format!("{} `{}`: {}", change.kind, change.name, describe_issue(refused));
                     return Err(CallError::refused(Code::InvalidRequest, problem));
                 }
-                notes.extend(issues.iter().map(describe_issue));
+                notes.add_issues(&issues);
             }
         }
         if let Command::PutSchedule(put) = command
@@ -245,12 +250,16 @@ pub(super) async fn check_targets(
             notes.extend(rotation_frequency_warning(after, put));
         }
         if let Command::PutCredential(put) = command {
-            notes.extend(after.legacy_warnings(&put.name));
+            if after.lacks_schedule_and_exception(&put.name) {
+                notes.add(NoteCode::NoSchedule, NO_SCHEDULE_WARNING.to_owned());
+            } else {
+                notes.extend(after.legacy_warnings(&put.name));
+            }
             let shared = after
                 .credentials()
                 .get(&put.name)
                 .map(|credential| shared_admin_issues(after, &*call.context.keys, credential));
-            notes.extend(shared.iter().flatten().map(describe_issue));
+            notes.add_issues(shared.iter().flatten());
         }
         if let Command::PutConsumer(put) = command {
             notes.extend(after.sharing_warning(put));

@@ -202,9 +202,12 @@ impl OpenedLogin {
                 Probe::Refused(reason) => {
                     (ScanLoginStage::Refused, Ok(Some(format!("the target refuses the password: {reason}"))))
                 }
-                Probe::Unknown(Fault { class: FailureClass::Unreachable, effect: Effect::None, message }) => {
-                    (ScanLoginStage::Cleared, untested(message))
-                }
+                Probe::Unknown(Fault {
+                    class: FailureClass::Unreachable,
+                    effect: Effect::None,
+                    message,
+                    ..
+                }) => (ScanLoginStage::Cleared, untested(message)),
                 // The server may have counted a failure.
                 Probe::Unknown(Fault { message, .. }) | Probe::Untestable(message) => {
                     return untested(message);
