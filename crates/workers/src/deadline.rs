@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use provider_sdk::Fault;
 use tokio::time::{Instant, error::Elapsed, timeout_at};
 
 tokio::task_local! {
@@ -12,6 +13,12 @@ tokio::task_local! {
 pub(crate) async fn timeout<T>(within: Duration, work: impl Future<Output = T>) -> Result<T, Elapsed> {
     let deadline = Instant::now() + within;
     timeout_at(deadline, DEADLINE.scope(deadline, work)).await
+}
+
+/// Like [`timeout`], for a request that changes nothing.
+pub(crate) async fn respond_within<T>(within: Duration, work: impl Future<Output = T>) -> Result<T, Fault> {
+    let outcome = timeout(within, work).await;
+    outcome.map_err(|_| Fault::unreachable(format!("no response within {} ms", within.as_millis())))
 }
 
 /// Gives up optional work after `within`. The simulation has no Tokio runtime, and limits only the whole step.

@@ -111,8 +111,11 @@ impl TextView for RestoreDrill {
 impl TextView for Backup {
     fn render_text(&self, _output: &Output) -> String {
         let root_key = self.root_key.as_ref().map(|id| format!("root key  {id}\n")).unwrap_or_default();
-        let checked =
-            if self.opened { "opened, whole and as its header says" } else { "checksum right; not opened" };
+        let checked = if self.opened {
+            "opened; complete, and matches its header"
+        } else {
+            "checksum valid; not opened"
+        };
         format!(
             "backup    {}\ncluster   {}\ncreated   {}\napplied   {}\nrevision  {}\nledger    entry {} {}\ndata key  {}\n{root_key}records   {}\nchecked   {checked}\n",
             self.file,
@@ -140,21 +143,20 @@ impl TextView for RestoreSummary {
         }
         text.push_str(&format!("complete  until {}\n", time_format::format_utc(Time(self.complete_until.0))));
         if self.archive.is_none() || self.entries > 0 {
-            let ledger =
-                self.ledger.as_deref().unwrap_or("NONE: what was stated since the backup may be lost");
-            text.push_str(&format!("ledger    {ledger}\nentries   {} carried out\n", self.entries));
+            let ledger = self.ledger.as_deref().unwrap_or("NONE: revocations since the backup may be lost");
+            text.push_str(&format!("ledger    {ledger}\nentries   {} replayed\n", self.entries));
         }
         text.push_str(&format!("revision  {}\n", self.revision));
         if self.told_by_consumers > 0 {
             text.push_str(&format!(
-                "consumers {} events behind the ledger's end carried out; they know nothing of tokens and of what was removed\n",
+                "consumers {} events after the ledger's end replayed; they do not cover tokens or removed resources\n",
                 self.told_by_consumers
             ));
         }
         let lists = [
             ("secret not in the backup, to be rotated", &self.lost_secrets),
             ("retired again once confirmed", &self.to_retire),
-            ("ended, never proven dead, and not in the backup", &self.unproven),
+            ("ended, not proven refused, and not in the backup", &self.unproven),
             ("temporary users that end by themselves", &self.temporary_users),
             ("changed after the backup, to be applied again", &self.lost_declarations),
             ("reported as leaked after the backup", &self.lost_incidents),

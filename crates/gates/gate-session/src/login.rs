@@ -91,12 +91,6 @@ impl UpstreamLogin {
         std::iter::once(password).chain(secrets.values()).filter(|secret| !secret.expose_secret().is_empty())
     }
 
-    /// Whether both are the same version, or the same lease.
-    #[must_use]
-    pub fn is_same_as(&self, other: &Self) -> bool {
-        self.has_version(&other.0.version)
-    }
-
     /// Whether a newer version is ready. If so, connections should move to it when idle.
     #[must_use]
     pub fn is_superseded(&self) -> bool {

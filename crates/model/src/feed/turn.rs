@@ -1,5 +1,16 @@
-//! Rolling restarts: while the old version still works, a consumer's instances take turns, so that some stay
-//! available. An instance that fails on the new version, or never finishes its turn, halts the rollout.
+//! Rolling restarts: a consumer's instances take turns to switch to a new version, so that some stay available.
+//!
+//! - Turns apply only while the old version still works. Otherwise every instance switches at once, except to a version
+//!   that an abort has withdrawn.
+//! - One instance in [`caps::INSTANCES_PER_TURN`] may hold a turn, and at least one may. The turn ends when the instance
+//!   reports that it enforces the event.
+//! - The rollout halts if an instance fails on the new version, exceeds [`caps::TURN_TIMEOUT`], or is declared but not
+//!   running. A failure on an earlier version counts too, if it happened in this rotation or the instance still runs.
+//! - A halt is ignored when the old version is about to expire, because waiting would then stop every instance.
+//! - An unknown instance that enforces the event without a turn has just started. It replaces one failed or stuck
+//!   instance, which ends that halt.
+//!
+//! Halts exist from feature level 4 on, and the rules about earlier versions and missing instances from level 5 on.
 
 use serde::{Deserialize, Serialize};
 
@@ -184,7 +195,7 @@ impl State {
         instance: &str,
         announced: impl Iterator<Item = u64>,
     ) {
-        let covers =
+        let is_acknowledged =
             |revision: u64| ack.ranges.iter().any(|(first, last)| (*first..=*last).contains(&revision));
         // Failed instances are tracked from level 4 on.
         let is_rolling_out = |revision: &u64| self.level() >= Level::FOURTH && self.is_in_overlap(*revision);
@@ -204,20 +215,21 @@ impl State {
             self.record_failure(consumer, instance, (revision, self.now()), detail);
         }
         // A range also spans the events of other consumers.
-        let is_own =
-            |revision: &u64| covers(*revision) && !self.is_about_unsubscribed_credential(consumer, *revision);
+        let is_own = |revision: &u64| {
+            is_acknowledged(*revision) && !self.is_about_unsubscribed_credential(consumer, *revision)
+        };
         let rolling_out = Vec::from_iter(announced.filter(is_own).filter(is_rolling_out));
         for &revision in &rolling_out {
             let has_enforced =
                 consumer.instance_enforced.get(instance).is_some_and(|enforced| enforced.contains(revision));
             let failed_at = self.failure_of(consumer, instance, revision).map(|failure| failure.at);
             let has_failed = consumer.failures().any(|(name, _)| name == instance);
-            let is_known = has_enforced || consumer.turns.contains_key(instance) || has_failed;
+            let took_part = has_enforced || consumer.turns.contains_key(instance) || has_failed;
             if let Receipt::Failed { detail } = &ack.receipt
                 && consumer.instance_failures.len() < caps::MAX_INSTANCES
             {
                 self.record_failure(consumer, instance, (revision, failed_at.unwrap_or(self.now())), detail);
-            } else if ack.receipt == Receipt::Enforced && !is_known {
+            } else if ack.receipt == Receipt::Enforced && !took_part {
                 // After an abort, the instances that never switched need no turn either.
                 let is_rollback = self
                     .events
@@ -232,10 +244,10 @@ impl State {
             }
         }
         if ack.receipt == Receipt::Enforced {
-            consumer.turns.retain(|name, turn| name != instance || !covers(turn.revision));
+            consumer.turns.retain(|name, turn| name != instance || !is_acknowledged(turn.revision));
             consumer.retain_failures(|name, failure| {
-                let is_past =
-                    covers(failure.revision) || rolling_out.iter().any(|it| self.precedes(failure, *it));
+                let is_past = is_acknowledged(failure.revision)
+                    || rolling_out.iter().any(|it| self.precedes(failure, *it));
                 name != instance || !is_past
             });
         }

@@ -18,7 +18,7 @@ use provider_sdk::{
 use secrecy::{ExposeSecret as _, SecretString};
 
 use super::{EnvelopeError, EnvelopeHeader, invalid};
-use crate::{deadline::timeout, steps::StepTools, task::LoginProbeRequest, thread_pool};
+use crate::{deadline::respond_within, steps::StepTools, task::LoginProbeRequest, thread_pool};
 
 const CA_FILE: &str = "ca_file";
 const CA_CERT: &str = "ca_cert";
@@ -158,13 +158,12 @@ pub async fn find_opening(
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<Option<String>, Fault> {
-    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = request.access.iter().chain([&request.login.material]).cloned().collect();
     let search = async move {
         let provider = tools.provider(&request.target, request.access.as_ref())?;
         find_evidence(&*provider, &request, last_probed_at, now).await
     };
-    thread_pool::run(secrets, async move { timeout(within, search).await.map_err(timed_out)? }).await?
+    thread_pool::run(secrets, async move { respond_within(within, search).await? }).await?
 }
 
 async fn find_evidence(

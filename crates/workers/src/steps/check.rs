@@ -14,7 +14,7 @@ use provider_sdk::{
 
 use super::{StepTools, keys, rights};
 use crate::{
-    deadline::timeout,
+    deadline::respond_within,
     placement::StorePlacement,
     remote::none_if_unknown,
     task::{LoginProbeRequest, TargetCheck, TemplateAccess},
@@ -27,12 +27,9 @@ pub async fn check(
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<Vec<PreflightIssue>, Fault> {
-    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = check.secrets();
-    thread_pool::run(secrets, async move {
-        timeout(within, run_checks(&check, &*tools)).await.map_err(timed_out)?
-    })
-    .await?
+    thread_pool::run(secrets, async move { respond_within(within, run_checks(&check, &*tools)).await? })
+        .await?
 }
 
 /// Asks a target when the administrative secret expires.
@@ -41,10 +38,9 @@ pub async fn read_access_expiry(
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<Option<Time>, Fault> {
-    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     thread_pool::run(check.secrets(), async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
-        none_if_unknown(timeout(within, provider.inspector().access_expiry()).await.map_err(timed_out)?)
+        none_if_unknown(respond_within(within, provider.inspector().access_expiry()).await?)
     })
     .await?
 }
@@ -55,10 +51,9 @@ pub async fn read_store_access_expiry(
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<Option<Time>, Fault> {
-    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = Vec::from_iter(placement.access.clone().map(Material::from));
     let read = async move { tools.store(&placement).await?.access_expiry().await };
-    thread_pool::run(secrets, async move { timeout(within, read).await.map_err(timed_out)? }).await?
+    thread_pool::run(secrets, async move { respond_within(within, read).await? }).await?
 }
 
 /// Lists the users that may log in at a target, except temporary ones. Fails if the kind cannot list them.
@@ -67,11 +62,10 @@ pub async fn list_logins(
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<Vec<String>, Fault> {
-    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = check.secrets();
     let list = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
-        let mut logins = timeout(within, provider.inspector().list_logins()).await.map_err(timed_out)??;
+        let mut logins = respond_within(within, provider.inspector().list_logins()).await??;
         logins.retain(|name| !name.starts_with(TEMPORARY_PREFIX));
         Ok(logins)
     };
@@ -84,10 +78,9 @@ pub async fn list_user_databases(
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<Vec<(String, String)>, Fault> {
-    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     thread_pool::run(check.secrets(), async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
-        let pairs = timeout(within, provider.inspector().list_user_databases()).await.map_err(timed_out)?;
+        let pairs = respond_within(within, provider.inspector().list_user_databases()).await?;
         Ok(none_if_unknown(pairs.map(Some))?.unwrap_or_default())
     })
     .await?
@@ -101,7 +94,6 @@ pub async fn survey_target(
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<Option<TargetSurvey>, Fault> {
-    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = check.secrets();
     let collect = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
@@ -124,7 +116,7 @@ pub async fn survey_target(
         let accounts = TargetAccounts { logins: logins.collect(), rights, are_sessions_hidden };
         Ok(Some(TargetSurvey { sessions, accounts: Some(accounts) }))
     };
-    thread_pool::run(secrets, async move { timeout(within, collect).await.map_err(timed_out)? }).await?
+    thread_pool::run(secrets, async move { respond_within(within, collect).await? }).await?
 }
 
 async fn run_checks(check: &TargetCheck, tools: &dyn StepTools) -> Result<Vec<PreflightIssue>, Fault> {
@@ -229,11 +221,10 @@ pub async fn try_login(
 
 /// Like [`try_login`], for a caller that must know whether the password may have reached the target.
 pub async fn probe_login(request: LoginProbeRequest, tools: Arc<dyn StepTools>, within: Duration) -> Probe {
-    let timed_out = move |_| Fault::response_lost(format!("no answer within {} ms", within.as_millis()));
     let result = thread_pool::run(request.secrets(), async move {
         let provider =
             tools.provider(&request.target, request.access.as_ref()).map_err(Fault::unreachable)?;
-        timeout(within, provider.probe(&request.login)).await.map_err(timed_out)
+        respond_within(within, provider.probe(&request.login)).await.map_err(Fault::response_lost)
     });
     result.await.flatten().unwrap_or_else(Probe::Unknown)
 }

@@ -9,7 +9,7 @@ use model::{evidence::RefusalControl, time::Time};
 use provider_sdk::{Fault, Login, Probe, Provider, RetireRequest};
 
 use super::StepTools;
-use crate::{deadline::timeout, task::LoginProbeRequest, thread_pool};
+use crate::{deadline::respond_within, task::LoginProbeRequest, thread_pool};
 
 /// A login that must no longer work on a former server.
 #[derive(Clone, Debug)]
@@ -47,13 +47,10 @@ pub async fn end_at_former_server(
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<FormerRefusal, Fault> {
-    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let logins = former.survivors.iter().chain([&former.probe_request.login]).map(|login| &login.material);
     let secrets = former.probe_request.access.iter().chain(logins).cloned().collect();
-    thread_pool::run(secrets, async move {
-        timeout(within, retire_login(&former, &*tools)).await.map_err(timed_out)?
-    })
-    .await?
+    thread_pool::run(secrets, async move { respond_within(within, retire_login(&former, &*tools)).await? })
+        .await?
 }
 
 async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<FormerRefusal, Fault> {

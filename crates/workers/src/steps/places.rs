@@ -1,4 +1,14 @@
 //! Checks at each place of a target whether a version works, and records where sessions were closed.
+//!
+//! A place is a server, an account or the address that consumers connect to. These rules decide what a result means:
+//!
+//! - A new version must work at the consumers' address. If this node cannot reach that address, the step only notes it,
+//!   unless a version has worked there before.
+//! - A lagging replica delays the step while the old version still works, because waiting then costs nothing.
+//! - An independent place that is up and fails its test stops a rotation. An unreachable one is recorded and stays
+//!   pending.
+//! - One place never delays the replacement of a revoked value for the others, provided that it gets the value later.
+//! - A version stays pending at each place where its sessions could not be closed.
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
@@ -21,7 +31,7 @@ use super::{
     rotation::{candidate, install_request},
 };
 use crate::{
-    deadline::timeout,
+    deadline::respond_within,
     task::{OpenedVersion, RotationContext, StepTask, TargetCheck},
     thread_pool,
 };
@@ -38,11 +48,10 @@ pub async fn list_places(
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<Vec<TargetPlace>, Fault> {
-    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = check.secrets();
     let list = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
-        timeout(within, provider.places()).await.map_err(timed_out)?
+        respond_within(within, provider.places()).await?
     };
     thread_pool::run(secrets, list).await?
 }
@@ -143,8 +152,8 @@ pub(super) async fn probe_for_consumers(login: &Login, provider: &dyn Provider) 
 
 fn refused_for_consumers(version: &OpenedVersion, place: &str, reason: &str) -> StepOutcome {
     let message = format!(
-        "`{}` is refused at {place}, where consumers connect: {reason}; what stands there has to take passwords from the target, not from a \
-         list of its own",
+        "`{}` is refused at {place}, where consumers connect: {reason}; configure the pooler or proxy there to look \
+         passwords up at the target",
         version.login.principal
     );
     let failure = StepFailure { class: FailureClass::RejectedByTarget, message };
@@ -204,7 +213,7 @@ pub(super) fn sever_outcome(
     let missed = |version: &OpenedVersion| {
         let number = version.number;
         let not_reached = |(place, reason): &(String, String)| {
-            let note = format!("what was open may go on: {}", strip_place_prefix(reason, place));
+            let note = format!("its open sessions may still work: {}", strip_place_prefix(reason, place));
             PlaceObservation::new(place, PlaceStatus::NotReached, note)
         };
         closed

@@ -8,7 +8,7 @@ use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, ValueOrigin};
 
 use super::{StepTools, keys::list_key_ids};
 use crate::{
-    deadline::timeout,
+    deadline::respond_within,
     remote::none_if_unknown,
     task::{RotationContext, StepTask, TargetCheck},
     thread_pool,
@@ -22,7 +22,6 @@ pub async fn find_revived(
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<Option<Vec<EndedLogin>>, Fault> {
-    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = check.secrets();
     let query = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
@@ -44,7 +43,7 @@ pub async fn find_revived(
         Ok(enabled
             .map(|enabled| logins.into_iter().filter(|login| enabled.contains(&login.principal)).collect()))
     };
-    thread_pool::run(secrets, async move { timeout(within, query).await.map_err(timed_out)? }).await?
+    thread_pool::run(secrets, async move { respond_within(within, query).await? }).await?
 }
 
 /// Returns the name of a retired login if the target shows it as disabled. Some can show that only with certain rights or

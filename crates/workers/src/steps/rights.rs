@@ -15,7 +15,7 @@ use provider_sdk::{
 
 use super::{StepTools, rotation::candidate};
 use crate::{
-    deadline::timeout,
+    deadline::respond_within,
     remote::none_if_unknown,
     task::{LoginProbeRequest, RotationContext, StepTask, TargetCheck},
     thread_pool,
@@ -30,10 +30,9 @@ pub async fn read_rights(
     if !comparison_at(&request.target).is_described() {
         return Ok(None);
     }
-    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     thread_pool::run(request.secrets(), async move {
         let provider = tools.provider(&request.target, request.access.as_ref())?;
-        timeout(within, describe(&request.login, &*provider)).await.map_err(timed_out)?
+        respond_within(within, describe(&request.login, &*provider)).await?
     })
     .await?
 }

@@ -13,7 +13,7 @@ use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::{Map, Value};
 
 use super::{StepTools, key_ring};
-use crate::{deadline::timeout, placement::StorePlacement, task::Publication, thread_pool};
+use crate::{deadline::respond_within, placement::StorePlacement, task::Publication, thread_pool};
 
 /// A secret of this length is never part of another value by coincidence.
 const LONG_SECRET_BYTES: usize = 32;
@@ -63,12 +63,13 @@ pub async fn check_stores(
         let mut report = StoreCheckReport::default();
         for placement in &published.stores {
             let mut notices = Vec::new();
-            let status =
-                timeout(per_store, check_store(&published, placement, &*tools, repair_mode, &mut notices))
-                    .await;
-            let timed_out = |_| Fault::unreachable(format!("no answer within {} ms", per_store.as_millis()));
+            let status = respond_within(
+                per_store,
+                check_store(&published, placement, &*tools, repair_mode, &mut notices),
+            )
+            .await;
             let location = format!("store `{}`, secret `{}`", placement.store.name, placement.path);
-            match status.map_err(timed_out).flatten() {
+            match status.flatten() {
                 Ok(StoreStatus::InSync) => {}
                 Ok(StoreStatus::Repaired(description)) => {
                     report.repaired.push(format!("{location}: {description}"))

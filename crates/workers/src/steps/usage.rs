@@ -6,7 +6,7 @@ use model::usage::{GateEvidence, UsageMeasurement};
 use provider_sdk::Fault;
 
 use super::StepTools;
-use crate::{deadline::timeout, task::TargetCheck, thread_pool};
+use crate::{deadline::respond_within, task::TargetCheck, thread_pool};
 
 /// Read-only, with `within` as the timeout.
 pub async fn measure_usage(
@@ -16,7 +16,6 @@ pub async fn measure_usage(
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<UsageMeasurement, Fault> {
-    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = check.secrets();
     let query = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
@@ -41,5 +40,5 @@ pub async fn measure_usage(
         }
         Ok(measured.truncated())
     };
-    thread_pool::run(secrets, async move { timeout(within, query).await.map_err(timed_out)? }).await?
+    thread_pool::run(secrets, async move { respond_within(within, query).await? }).await?
 }
