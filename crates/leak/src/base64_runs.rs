@@ -75,8 +75,9 @@ pub(crate) fn wrapped_lines(text: &[u8], first: Range<usize>) -> Vec<Range<usize
             return lines;
         }
         let is_full = |run: &Range<usize>| padded_length(text, run) - glued_prefix(text, run) == width;
-        let is_hex =
-            |run: &Range<usize>| run.len() % 2 == 0 && text[run.clone()].iter().all(u8::is_ascii_hexdigit);
+        let is_hex = |run: &Range<usize>| {
+            run.len().is_multiple_of(2) && text[run.clone()].iter().all(u8::is_ascii_hexdigit)
+        };
         let next = next_line(text, &previous, is_full)
             .filter(|next| !is_hex_line(&text[lines[0].clone()]) || is_hex(next));
         let Some(next) = next else { return lines };

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use api::{document, v1};
 use model::{State, audit::AuditRecord, resource::notification::Notification, sealed::associated};
-use provider_sdk::{Fault, Material, NotificationMessage, StreamedRecord, notify, notify::AuditBatch};
+use provider_sdk::{
+    Fault, Material,
+    notify::{self, AuditBatch, NotificationMessage, StreamedRecord},
+};
 use serde::Serialize;
 
 use crate::task::SecretCipher;

@@ -131,7 +131,7 @@ pub async fn run_plan(app: &App, args: PlanArgs) -> CommandResult {
 
 /// Whether the caller's role may not apply at all, as opposed to a refusal of one resource.
 async fn lacks_role_to_apply(client: &revolve_client::Client) -> bool {
-    let nothing = v1::ApplyRequest { dry_run: true, ..Default::default() };
+    let nothing = api::v1::ApplyRequest { dry_run: true, ..Default::default() };
     matches!(client.apply_resources(nothing).await, Err(revolve_client::Error::PermissionDenied(_)))
 }
 

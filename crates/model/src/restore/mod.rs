@@ -247,8 +247,11 @@ impl State {
             accepted_loss: options.accepted_loss.clone(),
             is_from_archive: options.is_from_archive,
         };
-        let outcome =
-            self.apply(&StampedCommand { at: now, actor: options.by.clone(), command: command.into() });
+        let outcome = self.apply(&StampedCommand {
+            at: now,
+            actor: options.by.as_str().into(),
+            command: command.into(),
+        });
         debug_assert!(outcome.is_ok(), "a mark is never refused: {outcome:?}");
         Ok(summary)
     }

@@ -106,7 +106,7 @@ impl State {
             };
             let result = undo.unwrap_or_else(|| Err("it cannot be read".to_owned())).and_then(
                 |(command, remainder)| {
-                    let stamped = StampedCommand { at: self.now(), actor: params.by.to_owned(), command };
+                    let stamped = StampedCommand { at: self.now(), actor: params.by.into(), command };
                     self.apply(&stamped).map(|_| remainder).map_err(|refusal| refusal.message)
                 },
             );

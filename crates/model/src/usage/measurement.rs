@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AccessRight, ObservedUsage, UsageCoverage, sum_by_right};
+use super::{AccessRight, ObservedUsage, sum_by_right};
 use crate::{apply::truncate_str, caps};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_message_lists_the_worst_first_and_groups_by_cause() {
-        let finding_with = |object: &str, kind: Event, cause: &str| Finding {
+        let finding_with = |object: &str, kind: Kind, cause: &str| Finding {
             kind,
             severity: kind.severity(),
             cause: cause.into(),

@@ -36,7 +36,7 @@ fn a_refusal_by_policy_names_it_and_changes_nothing() {
     let before = machine.state.content_digest();
     let refusal = machine.state.apply(&crate::command::StampedCommand {
         at: machine.now,
-        actor,
+        actor: actor.into(),
         command: stamped.clone().into(),
     });
     assert_eq!(refusal.unwrap_err().code, Code::DeniedByPolicy);

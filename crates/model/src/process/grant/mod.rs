@@ -147,6 +147,7 @@ impl Grant {
         requested: Time,
     ) -> Self {
         Self {
+            still_live: None,
             id,
             requester: requester.to_owned(),
             target: target.clone(),

@@ -267,7 +267,8 @@ impl State {
     /// Raises a finding when a workload's request is refused for going outside its declared task.
     pub(crate) fn raise_outside_task_finding(&mut self, actor: &str, task: &str, outcome: &CommandOutcome) {
         let Err(refusal) = outcome else { return };
-        let requester = Requester::from_actor(self, actor);
+        let actor = Actor::from(actor);
+        let requester = Requester::from_actor(self, &actor);
         let Some(identity) = requester.identity() else { return };
         let is_declared = self.needs_declared_tasks(identity) || self.declared_task(task).is_some();
         if refusal.code == Code::OutsideTask || is_declared && OUTSIDE_TASK_CODES.contains(&refusal.code) {

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use workers::steps::{RepairMode, StoreCheckReport};
 
 use super::notes::ChangeNotes;
-use super::{ApplySimulation, PlannedChange, target_checks::describe_issue};
+use super::{ApplySimulation, PlannedChange};
 use crate::{error::CallError, service::call::ApiCall, task};
 
 /// Time limit for all stores together, because the caller waits for it.

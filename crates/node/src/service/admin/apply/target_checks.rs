@@ -250,11 +250,7 @@ pub(super) async fn check_targets(
             notes.extend(rotation_frequency_warning(after, put));
         }
         if let Command::PutCredential(put) = command {
-            if after.lacks_schedule_and_exception(&put.name) {
-                notes.add(NoteCode::NoSchedule, NO_SCHEDULE_WARNING.to_owned());
-            } else {
-                notes.extend(after.legacy_warnings(&put.name));
-            }
+            add_legacy_notes(after, put, notes);
             let shared = after
                 .credentials()
                 .get(&put.name)
@@ -282,6 +278,14 @@ pub(super) async fn check_targets(
         }
     }
     Ok(notes)
+}
+
+fn add_legacy_notes(state: &State, put: &PutCredential, notes: &mut ChangeNotes) {
+    if state.lacks_schedule_and_exception(&put.name) {
+        notes.add(NoteCode::NoSchedule, NO_SCHEDULE_WARNING.to_owned());
+    } else {
+        notes.extend(state.legacy_warnings(&put.name));
+    }
 }
 
 /// Returns no issues if `check` is `None`.
