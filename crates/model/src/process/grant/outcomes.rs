@@ -84,8 +84,11 @@ impl State {
     /// Records the first report that an ended login still works. The note raises a finding, from feature level 4 on.
     fn add_still_live_note(&self, grant: &mut Grant, outcome: &StepOutcome) {
         if self.level() >= Level::FOURTH && grant.still_live_note().is_none() {
-            self.add_grant_note(grant, &outcome.to_string());
-            grant.still_live = grant.notes.last().filter(|_| self.level() >= Level::FIFTH).cloned();
+            let note = outcome.to_string();
+            self.add_grant_note(grant, &note);
+            // The list of notes may be full.
+            grant.still_live = (self.level() >= Level::FIFTH)
+                .then(|| crate::apply::truncate_str(&note, caps::TEXT_BYTES).to_owned());
         }
     }
 
