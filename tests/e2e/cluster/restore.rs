@@ -144,7 +144,7 @@ async fn revocations_that_only_a_consumer_recorded_survive_a_restore() {
 
     let restored = env.restore(&backup, &["--ledger", early, "--consumer", &format!("edge={kept}")]);
     assert_eq!(restored.status.code(), Some(2), "{}", output_text(&restored));
-    let summary = format!("{} events behind the ledger's end", before.revision - known);
+    let summary = format!("{} events after the ledger's end", before.revision - known);
     assert!(output_text(&restored).contains(&summary), "{}", output_text(&restored));
     env.start_all().await;
     let status = env.status().await;
