@@ -282,8 +282,9 @@ impl App<'_> {
 
     /// The warnings and critical findings about the credential or its consumer, as `SEVERITY KIND: TEXT`.
     pub async fn findings(&self) -> Vec<String> {
-        let findings =
-            self.world.admin.findings(proto::ListFindingsRequest::default()).await.unwrap().findings;
+        // All scenarios run at once, so on a busy host a connection can take longer than the client waits.
+        let list = async || self.world.admin.findings(proto::ListFindingsRequest::default()).await;
+        let findings = eventually("the list of findings", WITHIN, list).await.findings;
         let own = findings
             .iter()
             .filter(|it| it.severity != "notice" && it.text.contains(&format!("`{}`", self.name)));

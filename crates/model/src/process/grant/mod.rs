@@ -85,7 +85,7 @@ pub struct Grant {
     pub without_approver: bool,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
     pub evidence: Option<Box<crate::evidence::GrantEvidence>>,
-    /// The first report that the ended login still works. Read it with [`Grant::still_live_note`].
+    /// The first report that the ended login still works. Below feature level 5, only its notes have that.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
     pub still_live: Option<String>,
 }
