@@ -45,7 +45,9 @@ impl World {
         let ((control_plane, api), postgres, server) =
             tokio::join!(start_api_server(&directory), Postgres::start(), node.start(""));
         let (api, metrics) = (api.with_token(ADMIN_TOKEN), Curl::new("http", probe_port));
+        // The scenarios share one task and block it with commands, which would make a later connection time out.
         let admin = node.admin();
+        admin.findings(proto::ListFindingsRequest::default()).await.unwrap();
         let mut world = Self {
             operator: None,
             api,
@@ -282,9 +284,8 @@ impl App<'_> {
 
     /// The warnings and critical findings about the credential or its consumer, as `SEVERITY KIND: TEXT`.
     pub async fn findings(&self) -> Vec<String> {
-        // All scenarios run at once, so on a busy host a connection can take longer than the client waits.
-        let list = async || self.world.admin.findings(proto::ListFindingsRequest::default()).await;
-        let findings = eventually("the list of findings", WITHIN, list).await.findings;
+        let findings =
+            self.world.admin.findings(proto::ListFindingsRequest::default()).await.unwrap().findings;
         let own = findings
             .iter()
             .filter(|it| it.severity != "notice" && it.text.contains(&format!("`{}`", self.name)));
