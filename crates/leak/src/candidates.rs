@@ -29,12 +29,12 @@ pub(crate) enum CandidateKind {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Place {
+pub(crate) enum InputPlace {
     Finding(usize),
     Text { input: usize, line: usize },
 }
 
-impl Place {
+impl InputPlace {
     /// `None` for all findings of scanners.
     pub(crate) const fn input(self) -> Option<usize> {
         if let Self::Text { input, .. } = self { Some(input) } else { None }
@@ -45,20 +45,20 @@ pub(crate) struct Candidate {
     pub value: SecretText,
     /// False if it was only cut out of the text to fit a shape.
     pub is_whole: bool,
-    pub first_seen: Place,
+    pub first_seen: InputPlace,
     /// The places after the first. Beyond [`MAX_LOCATIONS`], they are only counted.
-    pub repeats: Vec<Place>,
+    pub repeats: Vec<InputPlace>,
     pub unlisted_count: usize,
-    furthest: Place,
+    furthest: InputPlace,
     pub findings: Vec<usize>,
 }
 
 #[derive(Default)]
-pub(crate) struct Candidates {
+pub(crate) struct CandidateSet {
     pub digests: Vec<[u8; 32]>,
     pub entries: Vec<Candidate>,
     /// The places of each gap.
-    pub gaps: BTreeMap<SearchGap, Vec<Place>>,
+    pub gaps: BTreeMap<SearchGap, Vec<InputPlace>>,
     /// Whether the cluster has a working value that only a guess can find.
     pub needs_guesses: bool,
     index_by_digest: HashMap<[u8; 32], usize>,
@@ -80,7 +80,7 @@ impl KindUsage {
     }
 }
 
-impl Candidates {
+impl CandidateSet {
     pub(crate) fn has_room_for(&self, kind: CandidateKind) -> bool {
         let is_crowded = self.entries.len() >= CROWDED_CANDIDATES || self.value_bytes >= CROWDED_BYTES;
         let has_room = match kind {
@@ -101,7 +101,7 @@ impl Candidates {
         kind: CandidateKind,
         value: &str,
         digest: fn(&str) -> Option<[u8; 32]>,
-        place: Place,
+        place: InputPlace,
     ) -> Option<usize> {
         if !self.has_room_for(kind) {
             self.skip(kind, place);
@@ -134,14 +134,14 @@ impl Candidates {
     }
 
     /// Records that a candidate of this kind was left out.
-    pub(crate) fn skip(&mut self, kind: CandidateKind, place: Place) {
+    pub(crate) fn skip(&mut self, kind: CandidateKind, place: InputPlace) {
         if kind != CandidateKind::Speculative && (kind != CandidateKind::Guessed || self.needs_guesses) {
             self.gaps.entry(SearchGap::TooManyCandidates).or_insert_with(|| vec![place]);
         }
     }
 
     /// Two places in each input are enough to name the first, and to say that there are more.
-    pub(crate) fn add_gap(&mut self, gap: SearchGap, place: Place) {
+    pub(crate) fn add_gap(&mut self, gap: SearchGap, place: InputPlace) {
         let places = self.gaps.entry(gap).or_default();
         let mut in_same_input = places.iter().rev().take_while(|known| known.input() == place.input());
         if in_same_input.clone().count() < 2 && !in_same_input.any(|known| *known == place) {
@@ -151,7 +151,7 @@ impl Candidates {
 }
 
 impl Candidate {
-    fn new(value: &str, place: Place) -> Self {
+    fn new(value: &str, place: InputPlace) -> Self {
         let (value, repeats, findings) = (value.to_owned().into(), Vec::new(), Vec::new());
         Self {
             value,
@@ -164,8 +164,8 @@ impl Candidate {
         }
     }
 
-    fn add_place(&mut self, place: Place) {
-        if let Place::Finding(finding) = place
+    fn add_place(&mut self, place: InputPlace) {
+        if let InputPlace::Finding(finding) = place
             && self.findings.last() != Some(&finding)
         {
             self.findings.push(finding);

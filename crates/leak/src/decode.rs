@@ -42,7 +42,7 @@ pub(crate) type SearchFlow = ControlFlow<()>;
 /// Maps a position in a text to the line of the input that it came from.
 pub(crate) type LineOf<'a> = &'a dyn Fn(usize) -> usize;
 
-pub(crate) enum Decoded<'a> {
+pub(crate) enum DecodedPart<'a> {
     Text(&'a str, LineOf<'a>),
     /// The secret number of a key, and its line.
     PrivateKey(&'a [u8], usize),
@@ -69,8 +69,8 @@ impl WorkBudget {
     }
 }
 
-pub(crate) struct Decoder<'a> {
-    visit: &'a mut dyn FnMut(Decoded<'_>) -> SearchFlow,
+pub(crate) struct InputDecoder<'a> {
+    visit: &'a mut dyn FnMut(DecodedPart<'_>) -> SearchFlow,
     budget: &'a WorkBudget,
     piece_overlap_bytes: usize,
     /// How many more bytes may be decompressed.
@@ -84,11 +84,11 @@ pub(crate) struct Decoder<'a> {
     gzip_results: BTreeSet<(usize, bool)>,
 }
 
-impl<'a> Decoder<'a> {
+impl<'a> InputDecoder<'a> {
     pub(crate) fn new(
         budget: &'a WorkBudget,
         longest_value_bytes: usize,
-        visit: &'a mut dyn FnMut(Decoded<'_>) -> SearchFlow,
+        visit: &'a mut dyn FnMut(DecodedPart<'_>) -> SearchFlow,
     ) -> Self {
         Self {
             visit,
@@ -106,7 +106,7 @@ impl<'a> Decoder<'a> {
     /// A decoder for a stored value or a location, which has no reason to expand much.
     pub(crate) fn for_short_text(
         budget: &'a WorkBudget,
-        visit: &'a mut dyn FnMut(Decoded<'_>) -> SearchFlow,
+        visit: &'a mut dyn FnMut(DecodedPart<'_>) -> SearchFlow,
     ) -> Self {
         Self { expansion_bytes: PART_OVERLAP_BYTES, ..Self::new(budget, 0, visit) }
     }
@@ -124,7 +124,7 @@ impl<'a> Decoder<'a> {
         self.decode_text(text, &line_of)?;
         let results = std::mem::take(&mut self.gzip_results);
         let mut broken = results.iter().filter(|(line, _)| !results.contains(&(*line, true)));
-        broken.try_for_each(|(line, _)| (self.visit)(Decoded::Gap(SearchGap::BrokenGzip, *line)))
+        broken.try_for_each(|(line, _)| (self.visit)(DecodedPart::Gap(SearchGap::BrokenGzip, *line)))
     }
 
     fn decode_text(&mut self, text: &str, line_of: LineOf<'_>) -> SearchFlow {
@@ -199,7 +199,11 @@ impl<'a> Decoder<'a> {
     }
 
     fn report_gap(&mut self, gap: SearchGap, line: usize) -> SearchFlow {
-        if self.is_in_fragment() { ControlFlow::Continue(()) } else { (self.visit)(Decoded::Gap(gap, line)) }
+        if self.is_in_fragment() {
+            ControlFlow::Continue(())
+        } else {
+            (self.visit)(DecodedPart::Gap(gap, line))
+        }
     }
 
     fn is_in_fragment(&self) -> bool {
@@ -217,7 +221,7 @@ impl<'a> Decoder<'a> {
 
     fn visit_text(&mut self, text: &str, line_of: LineOf<'_>) -> SearchFlow {
         self.budget.spend(text.len())?;
-        (self.visit)(Decoded::Text(text, line_of))
+        (self.visit)(DecodedPart::Text(text, line_of))
     }
 
     fn decode_nested(&mut self, text: &str, line_of: LineOf<'_>) -> SearchFlow {
@@ -237,7 +241,7 @@ impl<'a> Decoder<'a> {
             let (run, line_of_run) = (&text[range.clone()], |_| line_of(range.start));
             if private_key::is_jwk_number(text, &range) {
                 base64_runs::decode_into(run, &mut bytes);
-                (self.visit)(Decoded::PrivateKey(&bytes, line_of(range.start)))?;
+                (self.visit)(DecodedPart::PrivateKey(&bytes, line_of(range.start)))?;
             }
             let is_continuation = continuations.remove(&range.end);
             let lines =
@@ -328,8 +332,9 @@ impl<'a> Decoder<'a> {
             return unescape::with_file_text(&inflated, |text| self.decode_nested(text, &|_| line_of(0)));
         }
         if bytes.len() > MIN_NUMBER_BYTES {
-            private_key::binary_keys(bytes)
-                .try_for_each(|(start, number)| (self.visit)(Decoded::PrivateKey(number, line_of(start))))?;
+            private_key::binary_keys(bytes).try_for_each(|(start, number)| {
+                (self.visit)(DecodedPart::PrivateKey(number, line_of(start)))
+            })?;
         }
         let mut start = 0;
         for chunk in bytes.utf8_chunks() {
@@ -355,7 +360,7 @@ impl<'a> Decoder<'a> {
         unescape::with_file_text(&bytes, |text| {
             match gap.or(binary_gap(text).map(|(gap, _)| gap)) {
                 Some(SearchGap::BrokenGzip) | None => {}
-                Some(gap) => (self.visit)(Decoded::Gap(gap, line))?,
+                Some(gap) => (self.visit)(DecodedPart::Gap(gap, line))?,
             }
             // Data that is complete has passed its checksum, wherever it was found.
             let outer = std::mem::replace(&mut self.fragment_depth, is_broken.then_some(self.depth));

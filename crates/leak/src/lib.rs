@@ -27,7 +27,7 @@ use std::ops::ControlFlow;
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 pub use coverage::LookupCoverage;
-use decode::{Decoded, Decoder, WorkBudget};
+use decode::{DecodedPart, InputDecoder, WorkBudget};
 pub use report::Report;
 pub use scrub::{Locations, Scrubber};
 use sha2::{Digest as _, Sha256};
@@ -111,14 +111,14 @@ fn token_digest(secret: &str) -> Option<[u8; 32]> {
 #[must_use]
 pub fn private_key_digests(value: &str) -> Vec<[u8; 32]> {
     let mut digests = Vec::new();
-    let mut visit = |decoded: Decoded<'_>| {
-        if let Decoded::PrivateKey(number, _) = decoded {
+    let mut visit = |decoded: DecodedPart<'_>| {
+        if let DecodedPart::PrivateKey(number, _) = decoded {
             digests.push(key_digest(&Zeroizing::new(hex::encode(number))));
         }
         ControlFlow::Continue(())
     };
     // The budget covers far more than a key, so the keys that were found before it ended are all there are.
-    let _ = Decoder::for_short_text(&WorkBudget::for_input(value.len()), &mut visit).run(value);
+    let _ = InputDecoder::for_short_text(&WorkBudget::for_input(value.len()), &mut visit).run(value);
     digests.sort_unstable();
     digests.dedup();
     digests

@@ -7,7 +7,7 @@ use std::{
 
 use crate::{
     KnownValues, MAX_FINDINGS, MAX_INPUT_BYTES, MIN_SHAPE_BYTES, ReportError, Scrubber,
-    candidates::{CandidateKind, MAX_LOCATIONS, Place},
+    candidates::{CandidateKind, InputPlace, MAX_LOCATIONS},
     decode::{self, WorkBudget},
     gap::SearchGap,
     guess::MIN_EMBEDDED_BYTES,
@@ -235,10 +235,10 @@ impl Report {
         (listed.collect(), total.saturating_sub(MAX_LOCATIONS))
     }
 
-    fn describe_place(&self, place: Place) -> SecretText {
+    fn describe_place(&self, place: InputPlace) -> SecretText {
         match place {
-            Place::Finding(finding) => self.findings[finding].location.clone(),
-            Place::Text { input, line } => format!("{}:{line}", *self.text_names[input]).into(),
+            InputPlace::Finding(finding) => self.findings[finding].location.clone(),
+            InputPlace::Text { input, line } => format!("{}:{line}", *self.text_names[input]).into(),
         }
     }
 
@@ -252,8 +252,8 @@ impl Report {
         if self.input_bytes > MAX_INPUT_BYTES { Err(ReportError::TooManyBytes) } else { Ok(()) }
     }
 
-    fn line_of_last_input(&self, line: usize) -> Place {
-        Place::Text { input: self.text_names.len() - 1, line }
+    fn line_of_last_input(&self, line: usize) -> InputPlace {
+        InputPlace::Text { input: self.text_names.len() - 1, line }
     }
 
     fn add_text_gap(&mut self, gap: SearchGap, text: &str, position: usize) {
@@ -287,7 +287,7 @@ impl Report {
             self.add_text_gap(gap, text, position);
         }
         let input = self.text_names.len() - 1;
-        let place_of = |line| Place::Text { input, line };
+        let place_of = |line| InputPlace::Text { input, line };
         self.search.search(text, budget, &place_of, &mut |done| progress(100 * done / text.len()));
         Ok(())
     }
@@ -305,7 +305,7 @@ impl Report {
             return Err(ReportError::Redacted);
         }
         for finding in findings {
-            let place = Place::Finding(self.findings.len());
+            let place = InputPlace::Finding(self.findings.len());
             let location = finding.location().into();
             let ScannerFinding { values, context, leaked_at_ms, .. } = finding;
             if values.is_empty() || values.iter().any(|value| is_masked(value)) {

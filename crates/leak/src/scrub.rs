@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use crate::{
     Report,
-    decode::{Decoded, Decoder, WorkBudget},
+    decode::{DecodedPart, InputDecoder, WorkBudget},
 };
 
 const MASK: &str = "[secret]";
@@ -121,16 +121,16 @@ impl<'a> Scrubber<'a> {
 
     /// A word that is too long to decode counts as a value.
     fn encodes_value(&self, word: &str, budget: &WorkBudget) -> bool {
-        let mut visit = |decoded: Decoded<'_>| {
+        let mut visit = |decoded: DecodedPart<'_>| {
             let is_secret = match decoded {
-                Decoded::Text(text, _) => {
+                DecodedPart::Text(text, _) => {
                     (0..text.len()).any(|start| self.longest_value_at(&text.as_bytes()[start..]) > 0)
                 }
-                Decoded::PrivateKey(..) => true,
-                Decoded::Gap(..) => false,
+                DecodedPart::PrivateKey(..) => true,
+                DecodedPart::Gap(..) => false,
             };
             if is_secret { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
-        word != MASK && Decoder::for_short_text(budget, &mut visit).run(word).is_break()
+        word != MASK && InputDecoder::for_short_text(budget, &mut visit).run(word).is_break()
     }
 }

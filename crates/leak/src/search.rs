@@ -10,8 +10,8 @@ use zeroize::Zeroizing;
 
 use crate::{
     KnownValues, MAX_CANDIDATES, MAX_INPUT_BYTES,
-    candidates::{CandidateKind, Candidates, Place},
-    decode::{Decoded, Decoder, LineOf, SearchFlow, WorkBudget},
+    candidates::{CandidateKind, CandidateSet, InputPlace},
+    decode::{DecodedPart, InputDecoder, LineOf, SearchFlow, WorkBudget},
     digest,
     gap::SearchGap,
     guess, key_digest, private_key,
@@ -22,7 +22,7 @@ use crate::{
 const GENERATED_BYTES: RangeInclusive<usize> = 32..=256;
 /// This much of a generated value identifies it, and rarely occurs in other text.
 const FRAGMENT_BYTES: usize = 16;
-const TOKEN_PREFIX: &str = "rvlt_";
+pub(crate) const TOKEN_PREFIX: &str = "rvlt_";
 const MAX_TOKEN_NAME_BYTES: usize = 256;
 const TOKEN_SECRET_BYTES: usize = 43;
 /// The lengths that are tried if the cluster has values whose shapes it does not know.
@@ -36,31 +36,31 @@ const KEY_HEADER_LINES: usize = 4;
 const CANDIDATE_WORK_BYTES: usize = 16;
 
 pub(crate) struct ValueSearch {
-    pub candidates: Candidates,
+    pub candidates: CandidateSet,
     /// The candidates that are the numbers of private keys.
     pub private_keys: BTreeSet<usize>,
     /// How many more bytes may be decompressed.
     pub expansion_bytes: usize,
     shapes: ShapeIndex,
     is_foreign_key: Option<fn(&str) -> bool>,
-    key_places: BTreeSet<Place>,
-    header_places: BTreeSet<Place>,
+    key_places: BTreeSet<InputPlace>,
+    header_places: BTreeSet<InputPlace>,
     /// The hashed starts of the generated values that have a valid checksum, and of those that have none.
     whole_starts: HashSet<[u8; 32]>,
-    partial_starts: BTreeMap<[u8; 32], Place>,
+    partial_starts: BTreeMap<[u8; 32], InputPlace>,
 }
 
 /// One reading of a part of the input.
 #[derive(Clone, Copy)]
 struct SearchedText<'a> {
     text: &'a str,
-    place_at: &'a dyn Fn(usize) -> Place,
+    place_at: &'a dyn Fn(usize) -> InputPlace,
     budget: &'a WorkBudget,
 }
 
 impl ValueSearch {
     pub(crate) fn new(known: &KnownValues) -> Self {
-        let mut candidates = Candidates::default();
+        let mut candidates = CandidateSet::default();
         candidates.needs_guesses = known.has_unknown_shapes;
         Self {
             candidates,
@@ -80,19 +80,19 @@ impl ValueSearch {
         &mut self,
         text: &str,
         budget: &WorkBudget,
-        place_of: &dyn Fn(usize) -> Place,
+        place_of: &dyn Fn(usize) -> InputPlace,
         progress: &mut dyn FnMut(usize),
     ) {
         let (longest, expansion_bytes) = (self.shapes.longest_length(), self.expansion_bytes);
-        let mut visit = |decoded: Decoded<'_>| {
+        let mut visit = |decoded: DecodedPart<'_>| {
             match decoded {
-                Decoded::Text(text, line_of) => return self.search_text(text, line_of, place_of, budget),
-                Decoded::PrivateKey(number, line) => self.add_private_key(number, place_of(line)),
-                Decoded::Gap(gap, line) => self.candidates.add_gap(gap, place_of(line)),
+                DecodedPart::Text(text, line_of) => return self.search_text(text, line_of, place_of, budget),
+                DecodedPart::PrivateKey(number, line) => self.add_private_key(number, place_of(line)),
+                DecodedPart::Gap(gap, line) => self.candidates.add_gap(gap, place_of(line)),
             }
             ControlFlow::Continue(())
         };
-        let mut decoder = Decoder::new(budget, longest, &mut visit);
+        let mut decoder = InputDecoder::new(budget, longest, &mut visit);
         decoder.expansion_bytes = expansion_bytes;
         decoder.progress = Some(progress);
         let flow = decoder.run(text);
@@ -102,7 +102,7 @@ impl ValueSearch {
         }
     }
 
-    pub(crate) fn add_private_key(&mut self, number: &[u8], place: Place) {
+    pub(crate) fn add_private_key(&mut self, number: &[u8], place: InputPlace) {
         let number = Zeroizing::new(hex::encode(number));
         let digest = |number: &str| Some(key_digest(number));
         if let Some(index) = self.candidates.add(CandidateKind::Recognized, &number, digest, place) {
@@ -111,7 +111,7 @@ impl ValueSearch {
         }
     }
 
-    pub(crate) fn add_value(&mut self, kind: CandidateKind, value: &str, place: Place) {
+    pub(crate) fn add_value(&mut self, kind: CandidateKind, value: &str, place: InputPlace) {
         self.candidates.add(kind, value, |value| Some(digest(value)), place);
         if value.len() == TOKEN_SECRET_BYTES
             && matches!(kind, CandidateKind::Recognized | CandidateKind::Guessed)
@@ -121,12 +121,12 @@ impl ValueSearch {
     }
 
     /// The gaps that only show when all readings are known, because one may have whole what another has in part.
-    pub(crate) fn late_gaps(&self) -> impl Iterator<Item = (SearchGap, Place)> {
+    pub(crate) fn late_gaps(&self) -> impl Iterator<Item = (SearchGap, InputPlace)> {
         let partial = self.partial_starts.iter().filter(|(start, _)| !self.whole_starts.contains(*start));
         let unread = self.header_places.iter().filter(|header| {
             let last = match **header {
-                Place::Text { input, line } => Place::Text { input, line: line + KEY_HEADER_LINES },
-                finding @ Place::Finding(_) => finding,
+                InputPlace::Text { input, line } => InputPlace::Text { input, line: line + KEY_HEADER_LINES },
+                finding @ InputPlace::Finding(_) => finding,
             };
             self.key_places.range(**header..=last).next().is_none()
         });
@@ -138,7 +138,7 @@ impl ValueSearch {
         &mut self,
         text: &str,
         line_of: LineOf<'_>,
-        place_of: &dyn Fn(usize) -> Place,
+        place_of: &dyn Fn(usize) -> InputPlace,
         budget: &WorkBudget,
     ) -> SearchFlow {
         let searched = SearchedText { text, place_at: &|position| place_of(line_of(position)), budget };

@@ -4,8 +4,11 @@
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
+use provider_sdk::findable::PREFIX;
 use text::escapes::{append_unescaped, hex_bytes};
 use zeroize::Zeroizing;
+
+use crate::search::TOKEN_PREFIX;
 
 pub(crate) type SecretText = Zeroizing<String>;
 
@@ -100,7 +103,7 @@ fn continuation_of_cut_line<'a>(first: &str, second: &'a str) -> Option<&'a str>
     let mut prefixes = TERMINAL_COLUMNS.iter().filter_map(|columns| first.len().checked_sub(*columns));
     let prefix = prefixes.find(|end| *end <= alike_bytes && (*end == 0 || first.as_bytes()[end - 1] == b' '));
     let last_word = first.rsplit(' ').next().unwrap_or_default();
-    let is_in_value = ["rv1s", "rvlt_"].iter().any(|prefix| last_word.contains(prefix));
+    let is_in_value = [PREFIX, TOKEN_PREFIX].iter().any(|prefix| last_word.contains(prefix));
     let shared_words =
         || first.as_bytes()[..alike_bytes].iter().rposition(|byte| *byte == b' ').map_or(0, |it| it + 1);
     second.get(prefix.or_else(|| is_in_value.then(shared_words))?..)
