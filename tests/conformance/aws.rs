@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use harness::{Moto, certificates::now};
 use model::{
+    features::usage::{AccessAction, AccessRight, UsageCoverage},
     process::attempt::FailureClass,
     resource::{credential::Strategy, target::Target},
     time::{Span, Time},
-    usage::{AccessAction, AccessRight, UsageCoverage},
 };
 use provider_sdk::{
     IssueRequest, Login, LoginActivity, Material, NodeSettings, Probe, Provider, Requirements, RetireRequest,

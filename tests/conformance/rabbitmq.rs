@@ -9,9 +9,9 @@ use harness::{
     eventually,
 };
 use model::{
+    features::usage::{AccessAction, AccessRight, UsageCoverage},
     resource::credential::Strategy,
     time::Time,
-    usage::{AccessAction, AccessRight, UsageCoverage},
 };
 use provider_conformance::{ApplicationSession, BoxError, TestApplication};
 use provider_sdk::{

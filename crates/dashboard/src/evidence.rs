@@ -13,7 +13,8 @@ use model::{State, finding, name::GrantId, time::Time};
 use node::{
     auth::permission::Action,
     error::CallError,
-    evidence::{DEFAULT_EVIDENCE_PERIOD, EvidenceReport, EvidenceSources, task_receipt},
+    evidence::{DEFAULT_EVIDENCE_PERIOD, EvidenceReport, EvidenceSources},
+    features::leases::receipt,
     service::{admin, call::ApiCall, history::open_cursor},
 };
 

@@ -10,7 +10,7 @@ use axum::{
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use http_api::signals::issuer_url;
 use model::resource::sign_in::{SignIn, SignInFlow};
-use node::service::exchange::{person, person::provider::connect_provider};
+use node::features::people::sign_in::{self, provider::connect_provider};
 use secrecy::ExposeSecret as _;
 use sha2::{Digest as _, Sha256};
 use workers::openid::OpenIdError;

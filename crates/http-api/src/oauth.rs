@@ -16,12 +16,10 @@ use model::{access::token::Role, refusal::Code};
 use node::{
     auth::{authenticator::ClientCertificate, scope::TokenScope},
     error::CallError,
+    features::people::sign_in,
     service::{
         context::ServiceContext,
-        exchange::{
-            person, workload,
-            workload::{ExchangedToken, RequestedAccess},
-        },
+        exchange::workload::{self, ExchangedToken, RequestedAccess},
     },
 };
 use secrecy::ExposeSecret as _;

@@ -22,7 +22,7 @@ use crate::feed;
 use crate::operation::HttpOperation;
 use crate::operation::ResponseKind;
 use node::{
-    evidence::{task_calls::TaskCalls, task_receipt::SignedTaskReceipt},
+    features::{gates::task_calls::TaskCalls, leases::receipt::SignedTaskReceipt},
     service::admin,
 };
 

@@ -16,10 +16,8 @@ use axum::{
 use model::resource::sign_in::{SignIn, SignInFlow};
 use node::{
     error::CallError,
-    service::{
-        context::ServiceContext,
-        exchange::{person, person::provider},
-    },
+    features::people::sign_in::{self, provider},
+    service::context::ServiceContext,
 };
 use secrecy::ExposeSecret as _;
 use serde::Deserialize;

@@ -6,9 +6,8 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::{
     cluster::zones::zones_of,
+    features::leaks::{fingerprint::LeakSubject, incident::Leak},
     feed::event::{ReasonCode, Revocation},
-    fingerprint::{Fingerprint, LeakSubject},
-    incident::Leak,
     name::{
         CredentialName, IdentityName, LeakId, RevocationId, RotationId, ScheduleName, StoreName, TargetName,
     },
@@ -19,6 +18,7 @@ use crate::{
         schedule::Schedule,
         target::{ServerKey, Target},
     },
+    sealed::Fingerprint,
     time::Time,
 };
 

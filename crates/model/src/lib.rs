@@ -6,16 +6,14 @@
 
 pub mod access;
 pub mod audit;
-pub mod calls;
 pub mod cluster;
 pub mod command;
 pub mod evidence;
+pub mod features;
 pub mod feed;
 pub mod finding;
-pub mod fingerprint;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
-pub mod incident;
 pub mod ledger;
 pub mod level;
 #[doc(hidden)]
@@ -28,8 +26,6 @@ pub mod restore;
 pub mod retention;
 pub mod table;
 pub mod timing;
-pub mod usage;
-pub mod watch;
 
 mod actor;
 mod apply;

@@ -7,8 +7,6 @@ use crate::{
     access::{
         certificate::{Certificate, RevokedNode},
         decision::RecordedRequest,
-        departure::Departure,
-        person::Person,
         token::Token,
     },
     apply::IdempotencyRecord,
@@ -21,6 +19,11 @@ use crate::{
         zones::ZoneRules,
     },
     command::StampedCommand,
+    features::{
+        leases::task::Task,
+        misuse::{ControlWatch, LeaseRate, WatchedAccount},
+        people::{departure::Departure, person::Person},
+    },
     feed::event::{Event, Revocation},
     finding::RecordedFinding,
     history::AuditOrigin,
@@ -29,11 +32,10 @@ use crate::{
     level::{FeatureLevel, Level},
     name::{ConsumerName, GrantId, RotationId, ScheduleName},
     outcome::CommandOutcome,
-    process::{attempt::Job, grant::Grant, rotation::Rotation, task::Task},
+    process::{attempt::Job, grant::Grant, rotation::Rotation},
     resource::{activity::IdentityActivity, credential::Version, labels::ResourceLabels},
     table::{LoadError, Row, RowRecord, RowRecordRef, StateDigest, Table},
     time::Time,
-    watch::{ControlWatch, LeaseRate, WatchedAccount},
 };
 
 /// Monotonic counters, and the few values that belong to no table.
@@ -196,18 +198,18 @@ crate::resource::tables_with_resources! {
     labels: ResourceLabels;
     pub tasks: Task;
     /// The places at which a login was tested, for task receipts.
-    tested_places: crate::process::task_receipt::TestedPlaces;
+    tested_places: crate::evidence::TestedPlaces;
     /// Records of pruned tasks and leases, for task receipts.
-    archived_records: crate::process::task_receipt::ArchivedRecord;
+    archived_records: crate::features::leases::task_receipt::ArchivedRecord;
     /// The storage that those records use.
-    retentions: crate::process::task_receipt::ReceiptRetention;
+    retentions: crate::features::leases::task_receipt::ReceiptRetention;
     /// The activity of each identity: last use, risk level, last review and readers.
     pub identity_activities: IdentityActivity;
     /// Keyed by the owner's name in lower case.
     pub departures: Departure;
     people: Person;
     /// Keyed by id. Includes deleted users.
-    pub directory_users: crate::access::directory::DirectoryUser;
+    pub directory_users: crate::features::people::directory::DirectoryUser;
     pub findings: RecordedFinding;
     /// Keyed by notification and the key of the finding.
     sent_findings: crate::resource::notification::SentFinding;
@@ -225,29 +227,29 @@ crate::resource::tables_with_resources! {
     /// Keyed by credential and job name.
     pub consumer_jobs: crate::process::consumer_job::ConsumerJob;
     /// Keyed by lease.
-    origins: crate::access::origin::RequestOrigin;
-    gate_callers: crate::process::gate_caller::GateCaller;
-    gate_passwords: crate::process::gate_password::GatePasswords;
-    limit_counters: crate::process::task::limits::LimitCounters;
+    origins: crate::features::leases::origin::RequestOrigin;
+    gate_callers: crate::features::gates::gate_caller::GateCaller;
+    gate_passwords: crate::features::gates::gate_password::GatePasswords;
+    limit_counters: crate::features::gates::limits::LimitCounters;
     /// Keyed by account.
     scan_failures: crate::access::store_scan::ScanFailures;
-    login_usages: crate::usage::LoginUsage;
-    usage_sums: crate::usage::UsageSum;
-    usage_counters: crate::usage::UsageCounters;
+    login_usages: crate::features::usage::LoginUsage;
+    usage_sums: crate::features::usage::UsageSum;
+    usage_counters: crate::features::usage::UsageCounters;
     /// Keyed by gate and chain key.
-    pub chains: crate::calls::CommittedChain;
-    pub task_calls: crate::calls::TaskCalls;
-    call_retentions: crate::calls::CallRetention;
-    pub approvals: crate::process::approval::Approval;
+    pub chains: crate::features::gates::calls::CommittedChain;
+    pub task_calls: crate::features::gates::calls::TaskCalls;
+    call_retentions: crate::features::gates::calls::CallRetention;
+    pub approvals: crate::features::gates::approval::Approval;
     instances: crate::feed::instance::RunningInstance;
     /// By `kind/name`.
     generations: crate::resource::generation::Generation;
     former_servers: crate::resource::former_server::FormerServers;
     access_expiries: crate::resource::access_expiry::AccessExpiry;
-    fingerprint_keys: crate::fingerprint::FingerprintKey;
-    fingerprints: crate::fingerprint::SubjectFingerprints;
-    removed_subjects: crate::fingerprint::RemovedSubject;
-    pub leaks: crate::incident::Leak;
+    fingerprint_keys: crate::cluster::key::FingerprintKey;
+    fingerprints: crate::features::leaks::fingerprint::SubjectFingerprints;
+    removed_subjects: crate::features::leaks::fingerprint::RemovedSubject;
+    pub leaks: crate::features::leaks::incident::Leak;
     /// By `kind/name`.
     pub provenances: crate::resource::provenance::Provenance;
     /// By `kind/name`.
@@ -340,10 +342,10 @@ impl State {
             crate::resource::notification::AuditStreamProgress::TAG,
             RecordedFinding::TAG,
             RecordedRequest::TAG,
-            crate::fingerprint::FingerprintKey::TAG,
-            crate::fingerprint::SubjectFingerprints::TAG,
-            crate::fingerprint::RemovedSubject::TAG,
-            crate::incident::Leak::TAG,
+            crate::cluster::key::FingerprintKey::TAG,
+            crate::features::leaks::fingerprint::SubjectFingerprints::TAG,
+            crate::features::leaks::fingerprint::RemovedSubject::TAG,
+            crate::features::leaks::incident::Leak::TAG,
             crate::restore::BackupProgress::TAG,
             crate::resource::if_unchanged::AuthorizationBasis::TAG,
         ];

@@ -7,6 +7,7 @@ pub mod consensus;
 pub mod cooperative;
 pub mod error;
 pub mod evidence;
+pub mod features;
 pub mod files;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;

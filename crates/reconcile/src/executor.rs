@@ -8,7 +8,10 @@ use model::{
     audit::AuditRecord,
     command::{AddDataKey, Command, IssueToken, RecordNotificationDelivery, SetZones},
     evidence::KeyRights,
-    fingerprint::FingerprintedValue,
+    features::{
+        leaks::fingerprint::FingerprintedValue,
+        usage::{ObservedUsage, UsageMeasurement},
+    },
     level::Level,
     name::CredentialName,
     process::{
@@ -22,7 +25,6 @@ use model::{
     },
     sealed::{Ciphertext, SecretLocation},
     time::Time,
-    usage::{ObservedUsage, UsageMeasurement},
 };
 use node::{
     auth::bootstrap_token::BootstrapToken,

@@ -30,7 +30,10 @@ use model::{
     audit::AuditRecord,
     command::{AddDataKey, Command, RecordNotificationDelivery, SetZones},
     evidence::KeyRights,
-    fingerprint::FingerprintedValue,
+    features::{
+        leaks::fingerprint::FingerprintedValue,
+        usage::{ObservedUsage, UsageMeasurement},
+    },
     name::{CredentialName, NodeId},
     process::{
         attempt::{Liveness, StepOutcome},
@@ -43,7 +46,6 @@ use model::{
     },
     sealed::{Ciphertext, SecretLocation},
     time::{Span, Time},
-    usage::{ObservedUsage, UsageMeasurement},
 };
 use node::consensus::Consensus;
 #[cfg(test)]

@@ -11,6 +11,7 @@ use std::{
 use model::{
     State, WorkItem, caps,
     command::{BeginAttempt, Command, FinishAttempt},
+    features::usage::UsageMeasurement,
     level::Level,
     mutations::{Mutation, is_mutated},
     name::TargetName,
@@ -19,7 +20,6 @@ use model::{
     resource::target::Target,
     restore::ArchiveWait,
     time::{Span, Time},
-    usage::UsageMeasurement,
 };
 use node::consensus::ConsensusError;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};

@@ -41,7 +41,7 @@ pub fn consumer_file(text: &str) {
 
 pub fn scim_filter(text: &str) {
     if let Ok(filter) = http_api::scim::filter::UserFilter::parse(text) {
-        let user = model::access::directory::DirectoryUser::new("id".to_owned(), text.to_owned());
+        let user = model::features::people::directory::DirectoryUser::new("id".to_owned(), text.to_owned());
         filter.matches(&model::State::default(), &user);
     }
 }

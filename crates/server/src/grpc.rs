@@ -49,13 +49,15 @@ pub(crate) fn router(
         .add_service(feed::FeedHandler::turn_grpc_server(Arc::clone(context)))
         .add_service(feed::FeedHandler::instance_grpc_server(Arc::clone(context)))
         .add_service(feed::FeedHandler::delivery_grpc_server(Arc::clone(context)))
-        .add_service(node::service::gate::GateHandler::grpc_server(Arc::clone(context)))
+        .add_service(node::features::gates::gate_service::GateHandler::grpc_server(Arc::clone(context)))
         .add_service(node::service::exchange::login::LoginHandler::grpc_server(Arc::clone(context)))
-        .add_service(node::service::gate::GateHandler::login_grpc_server(Arc::clone(context)))
+        .add_service(node::features::gates::gate_service::GateHandler::login_grpc_server(Arc::clone(context)))
         .add_service(join::JoinHandler::grpc_server(Arc::clone(context), admit))
-        .add_service(node::service::records::RecordHandler::grpc_server(Arc::clone(context)))
+        .add_service(node::features::gates::records::RecordHandler::grpc_server(Arc::clone(context)))
         .add_service(worker::WorkerHandler::grpc_server(Arc::clone(context), networks))
-        .add_service(node::service::approval::ApprovalHandler::grpc_server(Arc::clone(context)))
+        .add_service(node::features::gates::approval_service::ApprovalHandler::grpc_server(Arc::clone(
+            context,
+        )))
         .add_service(health);
     let http = http_api::routes(cluster, context).merge(dashboard::routes(context));
     let authenticated = from_fn_with_state(Arc::clone(context), authenticate);

@@ -2,9 +2,9 @@
 
 use harness::{MySql, eventually};
 use model::{
+    features::usage::{AccessAction, AccessRight, UsageCoverage},
     resource::permissions::LeasePermissions,
     time::Time,
-    usage::{AccessAction, AccessRight, UsageCoverage},
 };
 use provider_sdk::{IssueSeverity, PreflightIssue, Provider, TemporaryUser};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use harness::{Postgres, eventually};
-use model::usage::{ForwardedRequest, GateEvidence, ObservedUsage, UsageCoverage};
+use model::features::usage::{ForwardedRequest, GateEvidence, ObservedUsage, UsageCoverage};
 
 use super::shop::{PASSWORD, Shop, lease_permissions};
 

@@ -2,9 +2,9 @@
 
 use harness::Redis;
 use model::{
+    features::usage::{AccessAction, AccessRight, UsageCoverage},
     resource::permissions::LeasePermissions,
     time::Time,
-    usage::{AccessAction, AccessRight, UsageCoverage},
 };
 use provider_sdk::{IssueSeverity, Login, Provider, TemporaryUser};
 use secrecy::SecretString;

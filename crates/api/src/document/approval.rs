@@ -1,6 +1,6 @@
 //! Documents and conversions of approvals.
 
-use model::{State, process::approval};
+use model::{State, features::gates::approval};
 
 use super::{Timestamp, field::document, names::names};
 use crate::v1;

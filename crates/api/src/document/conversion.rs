@@ -20,11 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     access::token::Role,
-    finding,
-    incident::LeakAction,
-    name,
+    finding, name,
     resource::{
-        credential::AccessFor,
+        credential::{AccessFor, LeakAction},
         identity::Autonomy,
         key_ring::KeyRole,
         schedule::{MisfirePolicy, OverlapEndAction},

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use model::{
     State,
     command::{Command, PutCredential, RemoveCredential},
-    incident::LeakAction,
     ledger::LoginCheck,
     name::CredentialName,
     process::attempt::{Liveness, PlaceStatus},
     refusal::Code,
-    resource::credential::VersionState,
-    resource::credential::{
-        CompensatingControls, ConsumerAddress, Credential, CredentialSettings, RuleException,
-        SecretPlacement, Strategy, Version,
+    resource::{
+        credential::{
+            CompensatingControls, ConsumerAddress, Credential, CredentialSettings, LeakAction, RuleException,
+            SecretPlacement, Strategy, Version, VersionState,
+        },
+        target::Target,
     },
-    resource::target::Target,
     table::Table,
     time::Time,
 };

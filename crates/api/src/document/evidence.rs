@@ -3,10 +3,9 @@
 use model::{
     State,
     evidence::{RefusalControl, UseCheckResult},
-    fingerprint::LeakSubject,
+    features::{gates::gate_password::PasswordEvidence, leaks::fingerprint::LeakSubject},
     process::{
         attempt::{PlaceObservation, PlaceStatus},
-        gate_password::PasswordEvidence,
         grant::Grant,
         rotation::{Rotation, RotationStage},
     },

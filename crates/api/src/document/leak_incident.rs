@@ -1,6 +1,6 @@
 //! Documents of leaked secrets and their incidents.
 
-use model::{State, incident};
+use model::{State, features::leaks::incident};
 
 use super::{Timestamp, field::document};
 use crate::{or_zero, v1};

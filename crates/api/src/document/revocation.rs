@@ -3,10 +3,10 @@
 use model::{
     State,
     command::CreateRevocation,
+    features::gates::gate_password::PasswordEvidence,
     feed::event::{self, EventSubject, RevocationSubject},
     process::{
         attempt::{self, PlaceStatus},
-        gate_password::PasswordEvidence,
         grant::{Grant, GrantStage},
     },
     resource::{

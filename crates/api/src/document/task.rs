@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use model::{
     State,
     command::{DeclareTask, EnterStep, StartTask},
+    features::leases::task::{Task as Row, TaskLogin as Login, TaskStep as Step},
     name::TaskName,
-    process::task::{Task as Row, TaskLogin as Login, TaskStep as Step},
     time::{Span, Time},
 };
 

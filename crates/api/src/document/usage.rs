@@ -1,6 +1,6 @@
 //! Documents of granted and used rights, and of the templates that follow from them.
 
-use model::usage::{AccessAction, AccessSource, UsageVerdict};
+use model::features::usage::{AccessAction, AccessSource, UsageVerdict};
 
 use super::{Resource, Span, Timestamp, field::document, names::names};
 use crate::v1;

@@ -5,10 +5,7 @@ use api::{
     resource::{Kind, ResourceMessage as _},
     v1::{self, GetRotationRequest, TriggerScheduleRequest, resource::Kind as Message},
 };
-use model::{
-    process::{attempt::PlaceStatus, gate_password::PasswordEvidence},
-    time::Time,
-};
+use model::{features::gates::gate_password::PasswordEvidence, process::attempt::PlaceStatus, time::Time};
 use revolve_client::Client;
 
 use super::non_empty;

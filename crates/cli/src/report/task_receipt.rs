@@ -2,8 +2,8 @@
 
 use api::document::Date;
 use model::{
+    features::usage::{AccessAction, AccessRight},
     time::Time,
-    usage::{AccessAction, AccessRight},
 };
 use serde::Serialize;
 use server::evidence::task_receipt::{
@@ -11,12 +11,7 @@ use server::evidence::task_receipt::{
     TaskReceipt,
 };
 
-use crate::output::Output;
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::TextView;
-use crate::output::escape_line;
-use crate::output::time_format;
+use crate::output::{Output, TableCell, TableRow, TextView, escape_line, time_format};
 
 /// A table row that compares a granted right with its use.
 #[derive(Debug, PartialEq, Eq, Serialize)]

@@ -1,6 +1,6 @@
 //! Parses the changes in a request body. Attributes that Revolve does not store are ignored.
 
-use model::access::directory::{ActiveChange, UserChanges};
+use model::features::people::directory::{ActiveChange, UserChanges};
 use serde_json::{Map, Value};
 
 use super::{attribute_name, error::ScimError};

@@ -1,6 +1,6 @@
 //! Filters (RFC 7644 section 3.4.2.2): comparisons joined by `and` and `or`, without parentheses.
 
-use model::{State, access::directory::DirectoryUser};
+use model::{State, features::people::directory::DirectoryUser};
 
 use super::{attribute_name, error::ScimError, users};
 

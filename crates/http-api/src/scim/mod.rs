@@ -19,7 +19,7 @@ use axum::{
     routing::{MethodRouter, any, get, post},
 };
 use error::ScimError;
-use model::access::directory::{DirectoryUser, UserChanges, UserOperation};
+use model::features::people::directory::{DirectoryUser, UserChanges, UserOperation};
 use node::{auth::permission::Action, service::context::ServiceContext};
 use search::UserSearch;
 use serde_json::{Value, json};

@@ -12,11 +12,11 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use model::{
     State,
-    access::{
+    command::{ChangeDirectoryUser, RecordDeparture},
+    features::people::{
         departure::{DIRECTORY_REASON, Departure},
         directory::{ActiveChange, DirectoryUser, UserChanges, UserOperation, is_same_name},
     },
-    command::{ChangeDirectoryUser, RecordDeparture},
     level::Level,
 };
 use node::{consensus::ConsensusError, error::CallError, service::call::ApiCall};

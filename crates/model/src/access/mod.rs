@@ -2,11 +2,6 @@
 
 pub mod certificate;
 pub mod decision;
-pub mod departure;
-pub mod directory;
-mod leaver;
-pub mod origin;
-pub mod person;
 pub(crate) mod purpose;
 mod record;
 pub mod renewal;

@@ -8,7 +8,6 @@ use super::renewal::TokenSecret;
 pub use super::role::{Role, UnknownRoleError};
 use crate::{
     Actor, State,
-    access::person::ProviderAccount,
     apply::{Apply, check, refuse},
     caps,
     finding::Kind,
@@ -474,4 +473,14 @@ impl Apply for RevokeToken {
         }
         Ok(CommandEffect::Changed)
     }
+}
+
+/// The subject of an ID token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProviderAccount {
+    /// The claim that holds the subject, and the issuer.
+    pub provider: String,
+    /// The provider never reassigns a subject.
+    pub subject: String,
+    pub address: String,
 }

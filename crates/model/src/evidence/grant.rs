@@ -11,8 +11,8 @@ use crate::{
     process::{
         attempt::{PlaceObservation, PlaceStatus, Step, StepOutcome, VersionObservation},
         grant::Grant,
-        task_receipt::TestedPlaces,
     },
+    table::Row,
     time::Time,
 };
 
@@ -89,4 +89,15 @@ fn bounded(places: &[VersionObservation]) -> Vec<PlaceObservation> {
         place.note = String::new();
     }
     places
+}
+
+/// The places where a lease's login was tested after it ended, below feature level 5. The row is removed with the lease.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TestedPlaces {
+    pub places: Vec<PlaceObservation>,
+}
+
+impl Row for TestedPlaces {
+    type Key = GrantId;
+    const TAG: u8 = 145;
 }

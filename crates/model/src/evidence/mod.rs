@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    grant::GrantEvidence,
+    grant::{GrantEvidence, TestedPlaces},
     revival::{EndedLogin, RecordRevivedLogins},
     rights::KeyRights,
     switch::{AckBasis, SwitchEvidence, UseCheck, UseCheckResult},

@@ -18,19 +18,19 @@ use crate::{
 
 /// A search for the findings that match a selector at one instant.
 #[derive(Clone, Copy)]
-pub(super) struct FindingSearch<'a> {
-    pub(super) state: &'a State,
-    pub(super) selector: &'a ResourceSelector,
-    pub(super) now: Time,
+pub(crate) struct FindingSearch<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) selector: &'a ResourceSelector,
+    pub(crate) now: Time,
     /// The nodes that the leader cannot reach, and since when.
-    pub(super) unreachable_nodes: &'a BTreeMap<NodeId, Time>,
+    pub(crate) unreachable_nodes: &'a BTreeMap<NodeId, Time>,
 }
 
 type Findings<'a> = Box<dyn Iterator<Item = Finding> + 'a>;
 
 impl<'a> FindingSearch<'a> {
     #[expect(clippy::too_many_lines, reason = "it is a table")]
-    pub(super) fn findings_of_kind(self, kind: Kind) -> Findings<'a> {
+    pub(crate) fn findings_of_kind(self, kind: Kind) -> Findings<'a> {
         match kind {
             Kind::GrantWaiting => {
                 Box::new(self.open_grants().filter_map(move |grant| self.grant_waiting(grant)))
@@ -149,7 +149,7 @@ impl<'a> FindingSearch<'a> {
         }
     }
 
-    pub(super) fn receipt_overdue(self, consumer: &Consumer) -> Option<Finding> {
+    pub(crate) fn receipt_overdue(self, consumer: &Consumer) -> Option<Finding> {
         if !consumer.required || !self.selector.matches_owner(&consumer.owner) {
             return None;
         }
@@ -175,7 +175,7 @@ impl<'a> FindingSearch<'a> {
         Some(Finding { is_about_revocation: self.is_late_with_revocation(consumer), ..finding })
     }
 
-    pub(super) fn is_late_with_revocation(self, consumer: &Consumer) -> bool {
+    pub(crate) fn is_late_with_revocation(self, consumer: &Consumer) -> bool {
         self.state
             .outstanding_events(consumer)
             .any(|event| event.revocation.is_some() && consumer.deadline(event) <= self.now)
@@ -343,14 +343,14 @@ impl<'a> FindingSearch<'a> {
         })
     }
 
-    pub(super) fn open_rotations(self) -> impl Iterator<Item = &'a Rotation> {
+    pub(crate) fn open_rotations(self) -> impl Iterator<Item = &'a Rotation> {
         self.state.open_jobs().filter_map(move |job| match job {
             Job::Rotation(id) => self.state.rotations.get(&id),
             Job::Grant(_) => None,
         })
     }
 
-    pub(super) fn open_grants(self) -> impl Iterator<Item = &'a Grant> {
+    pub(crate) fn open_grants(self) -> impl Iterator<Item = &'a Grant> {
         let open = self.state.open.range(Job::Grant(GrantId(0))..);
         open.filter_map(move |job| match job {
             Job::Grant(id) => self.state.grants.get(id),
@@ -358,13 +358,13 @@ impl<'a> FindingSearch<'a> {
         })
     }
 
-    pub(super) fn selects_identity(self, identity: &Identity) -> bool {
+    pub(crate) fn selects_identity(self, identity: &Identity) -> bool {
         self.selector.matches_environment(&identity.environment)
             && self.selector.matches_owner(&identity.owner)
     }
 
     /// The owner of a credential, if it is selected.
-    pub(super) fn selected_owner_of(self, name: &CredentialName) -> Option<String> {
+    pub(crate) fn selected_owner_of(self, name: &CredentialName) -> Option<String> {
         let credential = self.state.credentials.get(name)?;
         let identity = self.state.identities.get(&credential.identity)?;
         let is_selected = self.selector.matches_target(&credential.target) && self.selects_identity(identity);
@@ -372,7 +372,7 @@ impl<'a> FindingSearch<'a> {
     }
 
     /// The owners of a target's credentials, if it is selected.
-    pub(super) fn selected_owners_at(self, target: &TargetName) -> Option<Vec<String>> {
+    pub(crate) fn selected_owners_at(self, target: &TargetName) -> Option<Vec<String>> {
         let credentials = self.state.index.credentials_at(target);
         let identities = credentials
             .filter_map(|name| self.state.identities.get(&self.state.credentials.get(name)?.identity));
@@ -384,7 +384,7 @@ impl<'a> FindingSearch<'a> {
         (self.selector.matches_target(target) && (is_for_all || !owners.is_empty())).then_some(owners)
     }
 
-    pub(super) fn selects_event(self, event: &Event) -> bool {
+    pub(crate) fn selects_event(self, event: &Event) -> bool {
         let is_in_environment = self.selector.environments.is_empty()
             || match &event.about {
                 EventSubject::Version { credential, .. } => {
@@ -399,13 +399,13 @@ impl<'a> FindingSearch<'a> {
     }
 
     /// People have no environment or target, so only the name can match.
-    pub(super) fn selects_person(self, name: &str) -> bool {
+    pub(crate) fn selects_person(self, name: &str) -> bool {
         let ResourceSelector { environments, targets, .. } = self.selector;
         environments.is_empty() && targets.is_empty() && self.selector.matches_owner(name)
     }
 }
 
 /// Formats a time with a precision of one second.
-pub(super) fn format_to_second(at: Time) -> String {
+pub(crate) fn format_to_second(at: Time) -> String {
     Time(at.0 / 1_000 * 1_000).to_string().replace(".000Z", "Z")
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use super::{
     Finding, Kind,
     derive::{FindingSearch, format_to_second},
-    sanitize_line,
 };
 use crate::{
     State, caps,
@@ -71,15 +70,15 @@ impl State {
     }
 }
 
-struct LegacyKey<'a> {
-    credential: &'a Credential,
-    exception: &'a RuleException,
+pub(crate) struct LegacyKey<'a> {
+    pub(crate) credential: &'a Credential,
+    pub(crate) exception: &'a RuleException,
     /// The owners of the exception and of the identity.
     owners: [&'a String; 2],
 }
 
 impl LegacyKey<'_> {
-    fn finding(&self, kind: Kind, since: Time, problem: &str, next_step: String) -> Finding {
+    pub(crate) fn finding(&self, kind: Kind, since: Time, problem: &str, next_step: String) -> Finding {
         let name = &self.credential.name;
         Finding::new(
             kind,
@@ -122,51 +121,7 @@ impl<'a> FindingSearch<'a> {
         })
     }
 
-    /// A control counts only while the target reports on it. The absence of reports proves nothing.
-    pub(super) fn controls_unmonitored(self) -> impl Iterator<Item = Finding> + 'a {
-        self.legacy_keys().filter(|key| key.credential.watched_controls().is_some()).filter_map(move |key| {
-            let (watch, target) =
-                (self.state.control_watches.get(&key.credential.name), &key.credential.target);
-            let (since, when) = match watch.and_then(|watch| watch.seen) {
-                Some(last_report) => (
-                    last_report.plus(caps::CONTROL_UNSEEN_AFTER),
-                    format!("since {}", format_to_second(last_report)),
-                ),
-                None => {
-                    (watch.map_or_else(|| self.state.founded_at(), |watch| watch.since), "yet".to_owned())
-                }
-            };
-            let problem =
-                format!("is not monitored: `{target}` has not reported its sessions and rights {when}");
-            let next_step = format!("revolve target check {target}");
-            (since <= self.now).then(|| key.finding(Kind::ControlUnseen, since, &problem, next_step))
-        })
-    }
-
-    pub(super) fn privileges_exceeded(self) -> impl Iterator<Item = Finding> + 'a {
-        self.legacy_keys().filter_map(move |key| {
-            let (rights, since) = self.state.control_watches.get(&key.credential.name)?.excess.as_ref()?;
-            let problem = format!("exceeds its declared privileges: {}", sanitize_line(rights));
-            let next_step =
-                "revoke them at the target, or add them to `compensatingControls.privileges`".to_owned();
-            Some(key.finding(Kind::ControlBreached, *since, &problem, next_step))
-        })
-    }
-
-    pub(super) fn legacy_owners_gone(self) -> impl Iterator<Item = Finding> + 'a {
-        self.legacy_keys().filter_map(move |key| {
-            let departure = self.state.departures.get(&key.exception.owner.to_lowercase())?;
-            let problem = format!("has no owner: {} has left", sanitize_line(&departure.owner));
-            Some(key.finding(
-                Kind::OwnerGone,
-                departure.at,
-                &problem,
-                "declare another `rotationException.owner`".to_owned(),
-            ))
-        })
-    }
-
-    fn legacy_keys(self) -> impl Iterator<Item = LegacyKey<'a>> + 'a {
+    pub(crate) fn legacy_keys(self) -> impl Iterator<Item = LegacyKey<'a>> + 'a {
         self.state.credentials.values().filter_map(move |credential| self.legacy_key(credential))
     }
 

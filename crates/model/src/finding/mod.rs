@@ -12,20 +12,15 @@ use crate::{
 };
 
 mod alert;
-mod approval;
-mod breakglass;
 mod delay;
 mod delivery;
-mod derive;
+pub(crate) mod derive;
 mod destination;
 mod ending;
-mod envelope;
 mod expiry;
-mod gate_password;
 mod key_expiry;
 mod key_ring;
 mod kind;
-mod leak;
 mod legacy;
 mod lifetime;
 mod list;
@@ -36,7 +31,6 @@ mod recorded;
 mod review;
 mod rollout;
 mod upgrade;
-mod usage;
 
 pub(crate) use alert::merge_into_alerts;
 pub use expiry::expiry_warning_period;
@@ -94,7 +88,7 @@ impl Finding {
         }
     }
 
-    fn with_owners(self, owners: impl IntoIterator<Item = String>) -> Self {
+    pub(crate) fn with_owners(self, owners: impl IntoIterator<Item = String>) -> Self {
         let mut owners: Vec<String> = owners.into_iter().map(|owner| sanitize_line(&owner)).collect();
         owners.sort();
         owners.dedup();

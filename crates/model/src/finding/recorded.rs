@@ -138,7 +138,7 @@ impl State {
     }
 
     /// The owners of the consumers that subscribe to a target or its credentials.
-    pub(super) fn consumer_owners_at(&self, target: &TargetName) -> Vec<String> {
+    pub(crate) fn consumer_owners_at(&self, target: &TargetName) -> Vec<String> {
         let reads = |subscription: &Subscription| {
             subscription.targets.contains(target)
                 || self.index.credentials_at(target).any(|name| subscription.covers_credential(name, target))

@@ -7,7 +7,7 @@ use crate::{
     access::renewal::RefreshedToken,
     caps,
     command::StampedCommand,
-    fingerprint::LeakSubject,
+    features::leaks::fingerprint::LeakSubject,
     level::Level,
     process::{attempt::StepProgress, grant::Grant},
     resource::{consumer::Consumer, credential::Version},

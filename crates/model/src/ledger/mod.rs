@@ -9,20 +9,21 @@ mod restoration;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::resource::ResourceKind;
 use crate::{
     access::{
         certificate::{Certificate, RevokedNode},
-        departure::Departure,
-        directory::DirectoryUser,
         renewal::RefreshedToken,
     },
+    features::{
+        leaks::fingerprint::LeakSubject,
+        people::{departure::Departure, directory::DirectoryUser},
+    },
     feed::event::{Event, ReasonCode, Revocation},
-    fingerprint::{Fingerprint, LeakSubject},
     level::Level,
     name::{ConsumerName, CredentialName, TokenName},
     process::grant::Grant,
-    resource::credential::Version,
+    resource::{ResourceKind, credential::Version},
+    sealed::Fingerprint,
     stored,
     table::Row,
     time::Time,

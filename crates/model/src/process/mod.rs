@@ -15,17 +15,10 @@ use crate::{
 };
 use attempt::{Attempt, RetryState, Step, StepOutcome};
 
-pub mod approval;
 pub mod attempt;
 pub mod consumer_job;
-pub mod envelope;
-pub mod gate_caller;
-pub mod gate_password;
 pub mod grant;
-pub mod lease;
 pub mod rotation;
-pub mod task;
-pub mod task_receipt;
 mod work;
 
 pub use attempt::commands::{BeginAttempt, FinishAttempt};

@@ -496,4 +496,16 @@ impl State {
         }
         consumer.delivered = consumer.delivered.max(consumer.enforced.cursor());
     }
+
+    /// Checks that `name` is a gate.
+    ///
+    /// # Errors
+    /// There is no such consumer, or it lacks `gate: true`.
+    pub fn check_gate(&self, name: &ConsumerName) -> Result<(), Refusal> {
+        if self.require_consumer(name)?.settings.gate {
+            return Ok(());
+        }
+        let message = format!("consumer `{name}` is no gate: an admin has to declare it with `gate: true`");
+        refuse(Code::InvalidRequest, message)
+    }
 }

@@ -2,6 +2,7 @@
 
 mod address;
 mod controls;
+mod leak_action;
 mod removal;
 mod strategy;
 
@@ -15,7 +16,6 @@ use crate::{
     apply::{Apply, check, put_if_changed, refuse},
     caps,
     evidence::{KeyRights, VersionEvidence},
-    incident::LeakAction,
     level::Level,
     name::{CredentialName, IdentityName, RotationId, StoreName, TargetName},
     outcome::CommandOutcome,
@@ -33,6 +33,7 @@ pub use super::own_login::{AccessFor, ManagedSystem};
 pub use super::version::{KeyTimes, Version, VersionState};
 pub use address::ConsumerAddress;
 pub use controls::CompensatingControls;
+pub use leak_action::{LeakAction, UnknownLeakActionError};
 pub use removal::{ReleaseCredential, RemoveCredential};
 pub use strategy::Strategy;
 

@@ -14,9 +14,8 @@ use crate::{
     caps,
     finding::Kind,
     level::Level,
-    name::{ConsumerName, GrantId, IdentityName, TargetName, TemplateName},
+    name::{ConsumerName, IdentityName, TargetName, TemplateName},
     outcome::{CommandEffect, CommandOutcome},
-    process::{grant::GrantEnd, lease::Lease},
     refusal::{Code, Refusal},
     resource::{
         credential::RuleException,
@@ -83,7 +82,7 @@ impl LeaseTemplate {
         self.window.as_ref().is_none_or(|window| window.matches_minute(rules, now))
     }
 
-    fn has_valid_exception(&self, now: Time) -> bool {
+    pub(crate) fn has_valid_exception(&self, now: Time) -> bool {
         self.exception.as_ref().is_some_and(|exception| exception.ends > now)
     }
 
@@ -116,27 +115,6 @@ impl LeaseTemplate {
             );
             refuse(Code::TakenByAnother, message)
         })
-    }
-
-    /// Revokes the open leases for this target and role that have more access than the template now allows.
-    fn revoke_broader_leases(&self, state: &mut State, actor: &str) {
-        let exceeds_template = |permissions: Option<&LeasePermissions>| match (permissions, &self.may) {
-            (Some(granted), Some(allowed)) => !granted.excess_over(allowed).is_empty(),
-            (granted, allowed) => granted.is_some() != allowed.is_some(),
-        };
-        // From level 3 on, removing an exception also revokes the leases that needed it.
-        let had_exception = state.level() >= Level::THIRD
-            && state.templates.get(&self.name).is_some_and(|old| old.has_valid_exception(state.now()));
-        let is_wider = |(id, lease): &(GrantId, &Lease)| {
-            let matching =
-                state.grants.get(id).filter(|grant| grant.target == self.target && grant.role == self.role);
-            let loses_exception = had_exception
-                && lease.template == self.name
-                && state.requires_narrow_role(self, &lease.identity);
-            matching.is_some_and(|grant| loses_exception || exceeds_template(grant.may.as_deref()))
-        };
-        let wider = state.open_leases().filter(is_wider).map(|(id, _)| id).collect();
-        state.end_leases(wider, &GrantEnd::Ended { by: actor.to_owned() });
     }
 
     fn check_identity(&self, state: &State, name: &IdentityName) -> Result<(), Refusal> {
@@ -311,5 +289,9 @@ impl State {
             Some(template) => refuse(Code::InUse, format!("template `{}` speaks of it", template.name)),
             None => Ok(()),
         }
+    }
+
+    pub(crate) fn has_lease_template(&self, identity: &IdentityName) -> bool {
+        self.templates.values().any(|template| template.identities.contains(identity))
     }
 }

@@ -7,39 +7,28 @@ use std::any::Any;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::access::token::IssueToken;
-use crate::access::token::Token;
-use crate::cluster::node::Node;
-use crate::command::BeginAttempt;
-use crate::command::RecordLoginChecks;
-use crate::command::RecordSecretRead;
-use crate::command::WaiveReceipt;
-use crate::feed::receipt::AcknowledgeEvents;
-use crate::finding::RecordedFinding;
-use crate::ledger::LoginCheck;
-use crate::process::grant::Grant;
-use crate::process::lease::IssueLease;
-use crate::process::rotation::Rotation;
-use crate::process::task::Task;
-use crate::resource::activity::IdentityActivity;
-use crate::resource::consumer::Consumer;
-use crate::resource::consumer::PutConsumer;
-use crate::resource::credential::Credential;
-use crate::resource::credential::PutCredential;
-use crate::resource::credential::Version;
-use crate::resource::identity::Identity;
-use crate::resource::notification::Notification;
-use crate::resource::notification::RecordNotificationDelivery;
-use crate::resource::schedule::PauseSchedule;
-use crate::resource::schedule::PutSchedule;
-use crate::resource::schedule::Schedule;
-use crate::resource::sign_in::SignIn;
-use crate::resource::target::Target;
-use crate::resource::template::LeaseTemplate;
-use crate::state::StateCounters;
 use crate::{
-    ledger::{LedgerFact, LedgerStatement},
+    access::token::{IssueToken, Token},
+    cluster::node::Node,
+    command::{BeginAttempt, RecordLoginChecks, RecordSecretRead, WaiveReceipt},
+    features::leases::{lease::IssueLease, task::Task},
+    feed::receipt::AcknowledgeEvents,
+    finding::RecordedFinding,
+    ledger::{LedgerFact, LedgerStatement, LoginCheck},
     level::Level,
+    process::{grant::Grant, rotation::Rotation},
+    resource::{
+        activity::IdentityActivity,
+        consumer::{Consumer, PutConsumer},
+        credential::{Credential, PutCredential, Version},
+        identity::Identity,
+        notification::{Notification, RecordNotificationDelivery},
+        schedule::{PauseSchedule, PutSchedule, Schedule},
+        sign_in::SignIn,
+        target::Target,
+        template::LeaseTemplate,
+    },
+    state::StateCounters,
 };
 
 /// Stands in for omitted bytes. The appended fields of any type fit in it at their defaults.

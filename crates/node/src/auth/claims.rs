@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use jsonwebtoken::{dangerous::insecure_decode_claims, decode_header};
 use model::{
-    access::origin::RUN_CLAIMS,
     caps,
+    features::leases::origin::RUN_CLAIMS,
     resource::identity::WorkloadAuthentication,
     time::{Span, Time},
 };

@@ -3,11 +3,10 @@
 
 pub mod legacy;
 mod omissions;
-pub mod task_calls;
-pub mod task_receipt;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::features::leases::receipt::{ReceiptError, SignedTaskReceipt, TaskReceipt};
 use api::{
     document::{
         AuditChain, AuditRecord, Finding, Lease, Resource, Revocation, Rotation, TestResult, Timestamp,
@@ -16,7 +15,6 @@ use api::{
 };
 use model::time::{Span, Time};
 use serde::Serialize;
-use task_receipt::{ReceiptError, SignedTaskReceipt, TaskReceipt};
 
 /// How far back the audit records go by default.
 pub const DEFAULT_EVIDENCE_PERIOD: Span = Span::days(90);

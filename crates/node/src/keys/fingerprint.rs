@@ -6,8 +6,8 @@ use aws_lc_rs::hmac;
 use model::{
     State,
     command::AddFingerprintKey,
-    fingerprint::{Fingerprint, FingerprintedValue},
-    sealed::{Ciphertext, SecretLocation, associated},
+    features::leaks::fingerprint::FingerprintedValue,
+    sealed::{Ciphertext, Fingerprint, SecretLocation, associated},
 };
 use provider_sdk::Material;
 use secrecy::{ExposeSecret as _, SecretString};

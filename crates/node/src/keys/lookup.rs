@@ -6,8 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use leak::ValueShape;
 use model::{
     State,
-    fingerprint::{FingerprintMatch, LeakSubject, ValueStatus},
-    incident::AdminSecret,
+    features::leaks::{
+        fingerprint::{FingerprintMatch, LeakSubject, ValueStatus},
+        incident::AdminSecret,
+    },
     sealed::{Ciphertext, SecretLocation},
 };
 use provider_sdk::{Material, findable::is_findable_value};

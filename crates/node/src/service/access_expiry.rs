@@ -10,11 +10,11 @@ use model::{
 };
 use provider_sdk::store::find_store_kind;
 
-use super::{context::ServiceContext, target_survey::SurveyError};
-use crate::task;
+use super::context::ServiceContext;
+use crate::{features::misuse::target_survey::SurveyError, task};
 
 /// Asks a target, and the stores of its `credentials`. Returns a warning for each expiry that is near.
-pub(super) async fn check_access_expiry<'a>(
+pub(crate) async fn check_access_expiry<'a>(
     context: &ServiceContext,
     state: &'a State,
     name: &TargetName,

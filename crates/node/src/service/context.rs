@@ -9,20 +9,14 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Extensions, Request, Status, metadata::MetadataMap};
 use workers::StepTools;
 
-use super::call::ApiCall;
-use super::envelope_watch;
-use super::feed::CheckpointCache;
-use super::feed::webhooks;
-use super::feed_batches::FeedBatches;
-use super::lease_reevaluation;
-use super::limits::ConcurrencyLimit;
-use super::limits::ServiceLimits;
-use super::limits::ServiceLoad;
-use super::limits::StreamLimit;
-use super::lookup_budget::LookupBudget;
-use super::policy_evaluator::PolicyEvaluator;
-use super::repeated_reads::SharedReadCounter;
-use crate::service::target_survey;
+use super::{
+    call::ApiCall,
+    feed::{CheckpointCache, webhooks},
+    feed_batches::FeedBatches,
+    limits::{ConcurrencyLimit, ServiceLimits, ServiceLoad, StreamLimit},
+    policy_evaluator::PolicyEvaluator,
+    repeated_reads::SharedReadCounter,
+};
 use crate::{
     auth::{
         authenticator::{AuthenticationError, Authenticator, Caller},
@@ -31,6 +25,7 @@ use crate::{
     },
     consensus::{ClusterOperations, Consensus, shared_read::SharedRead},
     error::CallError,
+    features::leaks::lookup_budget::LookupBudget,
     keys::Keyring,
     pki::client_port::ClientPortTls,
     service::exchange::{issuer::IssuerRegistry, key_reader::KeyFetchFiles},
@@ -143,11 +138,8 @@ impl ServiceContext {
             self.repeated_reads.run(&*self.consensus, &self.shutdown),
             self.feed_batches.run(&self.shutdown),
             webhooks::run(self),
-            lease_reevaluation::run(self),
             self.shutdown.run_until_cancelled(self.authenticator.renew_used_tokens()),
-            self.shutdown.run_until_cancelled(target_survey::run(self)),
-            self.shutdown.run_until_cancelled(crate::service::credential_usage::run(self)),
-            self.shutdown.run_until_cancelled(envelope_watch::run(self)),
+            crate::features::run_background_tasks(self),
         );
     }
 

@@ -13,21 +13,20 @@ use model::{
         token::{EXCHANGED_TOKEN_PREFIX, Token},
     },
     command::{Command, IssueLease},
+    features::{
+        leaks::fingerprint::LeakSubject,
+        leases::task::{Task, TaskLogin},
+    },
     feed::event::{ReasonCode, RevocationSubject},
-    fingerprint::LeakSubject,
     level::Level,
     name::{CredentialName, GrantId, IdentityName, TargetName},
-    process::{
-        grant::Grant,
-        task::{Task, TaskLogin},
-    },
+    process::grant::Grant,
     resource::credential::Credential,
     time::{Span, Time},
 };
 use policy::{Action, Kind, PolicyContext, PolicyEngine, PolicyEntity, PolicyError, PolicyRequest};
 
-use crate::auth::authenticator::Caller;
-use crate::cooperative::run_blocking;
+use crate::{auth::authenticator::Caller, cooperative::run_blocking};
 
 /// Returns the value of `context.proof`, which tells policies how a workload authenticated.
 pub(crate) const fn proof_kind(is_exchanged: bool) -> &'static str {

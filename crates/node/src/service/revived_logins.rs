@@ -10,8 +10,8 @@ use model::{
 };
 use provider_sdk::ValueOrigin;
 
-use super::{context::ServiceContext, target_survey::SurveyError};
-use crate::{cooperative::run_blocking, task};
+use super::context::ServiceContext;
+use crate::{cooperative::run_blocking, features::misuse::target_survey::SurveyError, task};
 
 /// A database lists all its users at once. Other targets are asked account by account, and may limit the rate of such
 /// requests. So the accounts take turns, and one survey in this many lists this many of them.
@@ -20,7 +20,7 @@ const ACCOUNTS_PER_KEY_LISTING: usize = 16;
 const MAX_LOGINS_PER_COMMAND: usize = 64;
 
 /// Which credentials of a target to check.
-pub(super) enum RevivalScope<'a> {
+pub(crate) enum RevivalScope<'a> {
     /// Those whose turn it is in the survey with this number.
     Survey(u64),
     All,
@@ -28,7 +28,7 @@ pub(super) enum RevivalScope<'a> {
 }
 
 /// Asks the target, and reports the logins that are enabled again.
-pub(super) async fn check_ended_logins(
+pub(crate) async fn check_ended_logins(
     context: &ServiceContext,
     name: &TargetName,
     scope: RevivalScope<'_>,

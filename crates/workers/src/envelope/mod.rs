@@ -11,10 +11,7 @@ use std::{collections::BTreeMap, path::Path};
 use blahaj::Sharks;
 use model::{
     name::GrantId,
-    process::{
-        envelope::{Envelope, EnvelopeKeyHolder, ExpiringKey},
-        grant::Grant,
-    },
+    process::grant::{Envelope, EnvelopeKeyHolder, ExpiringKey, Grant},
     resource::target::Target,
     time::Time,
 };

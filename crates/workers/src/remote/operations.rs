@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use model::{
+    features::{
+        misuse::TargetSession,
+        usage::{AccessRight, GateEvidence, ObservedUsage},
+    },
     resource::permissions::LeasePermissions,
     time::Time,
-    usage::{AccessRight, GateEvidence, ObservedUsage},
-    watch::TargetSession,
 };
 use provider_sdk::{
     AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey, KeyInfo,

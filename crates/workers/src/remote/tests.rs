@@ -188,7 +188,7 @@ async fn permissions_and_usage_pass_through_a_worker_unchanged() {
         remote.inspector().access_stats("app").await.unwrap(),
         local.inspector().access_stats("app").await.unwrap()
     );
-    let gate = model::usage::GateEvidence::default();
+    let gate = model::features::usage::GateEvidence::default();
     assert_eq!(
         remote.inspector().access_stats_with_gate("app", &gate).await.unwrap(),
         local.inspector().access_stats("app").await.unwrap()

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use model::{
+    features::usage::ObservedUsage,
     resource::{credential::Strategy, permissions::LeasePermissions},
     time::{Span, Time},
-    usage::ObservedUsage,
 };
 use provider_sdk::{
     ClosedSessions, Fault, InstallRequest, IssueRequest, IssuedKey, KeyRights, Login, LoginActivity,

@@ -3,9 +3,9 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use model::{
+    features::misuse::{TargetAccounts, TargetSurvey},
     process::attempt::Liveness,
     time::Time,
-    watch::{TargetAccounts, TargetSurvey},
 };
 use provider_sdk::{
     Fault, Material, PreflightIssue, Probe, Provider, Requirements, TEMPORARY_PREFIX, ValueOrigin,

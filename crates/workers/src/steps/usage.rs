@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use model::usage::{GateEvidence, UsageMeasurement};
+use model::features::usage::{GateEvidence, UsageMeasurement};
 use provider_sdk::Fault;
 
 use super::StepTools;

@@ -1,7 +1,7 @@
 //! Tests of who may submit each form, and of the forms for tokens and gate calls.
 
 use axum::http::{Request, StatusCode};
-use model::{access::token::Role, command::RequestApproval, process::approval::GatedCall};
+use model::{access::token::Role, command::RequestApproval, features::gates::approval::GatedCall};
 
 use super::{MARKUP, SECRET, Site};
 use crate::request::authenticate_token;

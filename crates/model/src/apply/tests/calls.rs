@@ -7,19 +7,19 @@ use super::{
     name,
 };
 use crate::{
-    State,
-    calls::{
-        CallGroup, CallOutcome, CallRetention, CallSummary, CallTotals, CommittedChain, RunChainHead,
-        RunKind, TaskCalls,
-    },
-    caps,
+    State, caps,
     command::{Command, CommitSegment, PutConsumer, PutLeaseTemplate, StartTask},
+    features::{
+        gates::calls::{
+            CallGroup, CallOutcome, CallRetention, CallSummary, CallTotals, CommittedChain, RunChainHead,
+            RunKind, TaskCalls,
+        },
+        leases::{task::TaskStep, task_receipt::ReceiptRetention},
+    },
     name::GrantId,
     outcome::CommandEffect,
-    process::{task::TaskStep, task_receipt::ReceiptRetention},
     refusal::Code,
-    resource::consumer::ConsumerSettings,
-    resource::consumer::Subscription,
+    resource::consumer::{ConsumerSettings, Subscription},
     table::Row,
     time::{Span, Time},
 };
@@ -214,7 +214,7 @@ fn the_same_request_is_listed_once_for_each_database() {
         machine.ok(commit);
     }
     let row = task_calls(&machine).remove(0);
-    let listed = crate::calls::with_databases(&row.requests, &row.databases)
+    let listed = crate::features::gates::calls::with_databases(&row.requests, &row.databases)
         .map(|(request, database)| (database, request.count));
     assert_eq!(listed.collect::<Vec<_>>(), [("", 1), ("shop", 2), ("globex", 1)]);
 }

@@ -10,13 +10,13 @@ use super::{
 };
 use crate::{
     RestoreParams,
-    access::{
-        departure::{DIRECTORY_REASON, DepartureSource},
-        directory::{ActiveChange, DirectoryUser, EarlierName, UserChanges, UserOperation},
-        token::{Role, TokenTerms},
-    },
+    access::token::{Role, TokenTerms},
     caps,
     command::{ChangeDirectoryUser, Command, IssueToken, RaiseLevel, RecordDeparture},
+    features::people::{
+        departure::{DIRECTORY_REASON, DepartureSource},
+        directory::{ActiveChange, DirectoryUser, EarlierName, UserChanges, UserOperation},
+    },
     finding::Kind,
     ledger::{FeedRecord, LedgerChainError},
     level::Level,

@@ -17,8 +17,7 @@ use crate::{
     name::GrantId,
     process::{
         attempt::{Job, Step, StepOutcome},
-        envelope::{EnvelopeKeyHolder, ExpiringKey},
-        grant::GrantStage,
+        grant::{EnvelopeKeyHolder, ExpiringKey, GrantStage},
     },
     refusal::Code,
     time::Span,

@@ -13,12 +13,13 @@ use crate::{
     State,
     access::token::{Role, TokenTerms},
     caps,
+    cluster::key::FingerprintKey,
     command::{
         AddFingerprintKey, AttachFingerprints, Command, IssueToken, PruneHistory, RaiseLevel, RefreshToken,
         RevokeToken,
     },
-    fingerprint::{
-        Fingerprint, FingerprintKey, FingerprintedValue, LeakSubject, RemovedSubject, SubjectFingerprints,
+    features::leaks::fingerprint::{
+        FingerprintedValue, LeakSubject, RemovedSubject, SubjectFingerprints,
         ValueStatus::{self, Removed, Replaced, Stored},
     },
     level::Level,
@@ -28,7 +29,7 @@ use crate::{
         attempt::{Job, Step, StepOutcome},
         grant::Grant,
     },
-    sealed::{Ciphertext, SecretLocation},
+    sealed::{Ciphertext, Fingerprint, SecretLocation},
     table::Row,
     time::{Span, Time},
 };

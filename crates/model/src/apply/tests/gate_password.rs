@@ -7,22 +7,23 @@ use super::{
 };
 use crate::{
     command::{Command, PutConsumer, RaiseLevel, RemoveConsumer, ReportLimitUse, ReportPasswords},
+    features::{
+        gates::{
+            gate_password::{FixedPassword, GatePasswords, PasswordStatus, ReportedPassword},
+            limits::{LimitCounter, LimitCounters, LimitUse, ReportedUse},
+        },
+        leaks::incident::SecretStatus,
+    },
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
-    fingerprint::Fingerprint,
-    incident::{LeakAction, SecretStatus},
     ledger::LedgerChainError,
     level::Level,
     name::RevocationId,
-    process::{
-        attempt::PlaceStatus::{self, CannotBeAsked, NotReached, Refused},
-        gate_password::{FixedPassword, GatePasswords, PasswordStatus, ReportedPassword},
-        task::limits::{LimitCounter, LimitCounters, LimitUse, ReportedUse},
-    },
+    process::attempt::PlaceStatus::{self, CannotBeAsked, NotReached, Refused},
     refusal::Code,
-    resource::consumer::ConsumerSettings,
-    resource::notification::ResourceSelector,
+    resource::{consumer::ConsumerSettings, credential::LeakAction, notification::ResourceSelector},
     restore::RestoreParams,
+    sealed::Fingerprint,
     table::Row as _,
     time::{Span, Time},
 };

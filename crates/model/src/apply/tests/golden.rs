@@ -11,20 +11,19 @@ use commands::{
     sign_in, stream, stream_changes, task, template, token,
 };
 
-use super::machine::{
-    START, adopt, alternating, begin, consumer, credential, failed, identity, prepared_for, probed, revoke,
-    schedule, sealed, still_live, target, unknown,
-};
 use super::{
     Machine,
     keys::{NEW, OLD, add_data_key, announce_keys, sealed_under},
+    machine::{
+        START, adopt, alternating, begin, consumer, credential, failed, identity, prepared_for, probed,
+        revoke, schedule, sealed, still_live, target, unknown,
+    },
     name,
 };
 use crate::{
     access::{
         certificate::{Certificate, CertificateSubject, RevokedNode},
         decision::{DecisionVerdict, PolicyDecision, RecordedRequest},
-        departure::Departure,
         token::{Role, Token},
     },
     audit::AuditRecord,
@@ -36,6 +35,10 @@ use crate::{
     },
     command::*,
     evidence::{AckBasis, EndedLogin, RecordRevivedLogins, RefusalControl},
+    features::{
+        leases::task::{Task, TaskLogin, TaskStep},
+        people::departure::Departure,
+    },
     feed::event::{Event, EventKind, EventSubject, ReasonCode, Revocation, RevocationSubject},
     finding,
     ledger::{LastBackup, LedgerHead, LoginCheck, LostSecret, RestoreRecord},
@@ -46,7 +49,6 @@ use crate::{
         attempt::{FailureClass, Job, Liveness, Step, StepOutcome},
         grant::{Grant, GrantEnd, GrantStage},
         rotation::{Rotation, RotationCause, RotationOrder, RotationStage},
-        task::{Task, TaskLogin, TaskStep},
     },
     refusal::{Code, Refusal},
     resource::{
@@ -68,7 +70,6 @@ use crate::{
     table::Row,
     time::{Span, Time},
     timing::Timing,
-    watch,
 };
 
 #[test]
@@ -111,12 +112,12 @@ fn tables_keep_their_numbers() {
         Departure::TAG,
         finding::RecordedFinding::TAG,
         RecordedRequest::TAG,
-        watch::WatchedAccount::TAG,
-        watch::LeaseRate::TAG,
+        crate::features::misuse::WatchedAccount::TAG,
+        crate::features::misuse::LeaseRate::TAG,
         crate::process::consumer_job::ConsumerJob::TAG,
-        crate::access::person::Person::TAG,
+        crate::features::people::person::Person::TAG,
         crate::resource::freeze::Freeze::TAG,
-        crate::access::origin::RequestOrigin::TAG,
+        crate::features::leases::origin::RequestOrigin::TAG,
     ];
     assert_eq!(
         tags,
@@ -145,9 +146,9 @@ fn controls_of_legacy_keys_keep_their_fields() {
     };
     assert_eq!(hex(&postcard::to_stdvec(&controls).unwrap()), "01016e010170010175");
     let (clients, excess) = (["h".into()].into(), Some(("e".into(), Time(3))));
-    let row = watch::ControlWatch { since: Time(1), seen: Some(Time(2)), clients, excess };
+    let row = crate::features::misuse::ControlWatch { since: Time(1), seen: Some(Time(2)), clients, excess };
     assert_eq!(hex(&postcard::to_stdvec(&row).unwrap()), "01010201016801016503");
-    assert_eq!(watch::ControlWatch::TAG, 120);
+    assert_eq!(crate::features::misuse::ControlWatch::TAG, 120);
 }
 
 #[test]
@@ -235,8 +236,10 @@ fn the_expiry_of_an_access_and_recorded_rights_keep_their_form() {
 fn leaked_admin_secrets_and_revocations_at_an_issuer_keep_their_form() {
     use crate::{
         cluster::key::RootKeyId,
-        fingerprint::LeakSubject,
-        incident::{AdminSecret, RecordIssuerRevocation},
+        features::leaks::{
+            fingerprint::LeakSubject,
+            incident::{AdminSecret, RecordIssuerRevocation},
+        },
         sealed::SecretLocation,
     };
     let stored = |secret| postcard::to_stdvec(&LeakSubject::Admin(secret)).unwrap();
@@ -455,7 +458,7 @@ fn commands_keep_their_numbers_their_fields_and_their_order() {
 
 #[test]
 fn an_envelope_keeps_its_fields_and_their_order() {
-    use crate::process::envelope::{Envelope, EnvelopeKeyHolder};
+    use crate::process::grant::{Envelope, EnvelopeKeyHolder};
     let holders = vec![EnvelopeKeyHolder { name: "a".into(), key: "b".into(), fingerprint: "c".into() }];
     let (printed, drilled) = (Some(Time(3)), Some(Time(4)));
     let envelope = Envelope { threshold: 2, holders, printed, drilled, last_tested_at: Time(5) };

@@ -16,14 +16,12 @@ use crate::{
         AbortRotation, AdoptedSecret, Command, ConfirmRestore, ConfirmStep, IssueToken, LiftRevocation,
         PutCredential, PutTarget, RaiseLevel, RecordLeakCheck, ReleaseCredential, ReportLeak,
     },
+    features::leaks::{
+        fingerprint::{FingerprintMatch, LeakSubject, ValueStatus},
+        incident::{Leak, LeakProgress, LeakState, SecretStatus},
+    },
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
-    fingerprint::{FingerprintMatch, LeakSubject, ValueStatus},
-    incident::{
-        Leak,
-        LeakAction::{self, Alert, ReplaceFirst, Revoke},
-        LeakProgress, LeakState, SecretStatus,
-    },
     level::Level,
     name::{LeakId, RevocationId, RotationId},
     outcome::CommandEffect,
@@ -31,6 +29,7 @@ use crate::{
     refusal::Code,
     resource::credential::{
         CredentialSettings,
+        LeakAction::{self, Alert, ReplaceFirst, Revoke},
         VersionState::{Active, Revoked, Tainted},
     },
     table::Row,

@@ -10,18 +10,16 @@ use super::{
 use crate::{
     caps,
     command::{CloseFinding, PutCredential, PutNotification, RaiseLevel, RecordDeparture, ReleaseCredential},
+    features::misuse::{TargetAccounts, TargetSession, TargetSurvey},
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
     refusal::Code,
-    resource::credential::CredentialSettings,
-    resource::notification::NotificationSettings,
     resource::{
-        credential::{CompensatingControls, RuleException},
-        notification::ResourceSelector,
+        credential::{CompensatingControls, CredentialSettings, RuleException},
+        notification::{NotificationSettings, ResourceSelector},
     },
     time::Span,
-    watch::{TargetAccounts, TargetSession, TargetSurvey},
 };
 
 const NONE: [&str; 0] = [];

@@ -2,14 +2,12 @@
 
 use super::{Machine, access::token, keys, machine::sealed, name};
 use crate::{
-    access::{
-        person::{Person, ProviderAccount},
-        token::{Role, TokenTerms},
-    },
+    access::token::{ProviderAccount, Role, TokenTerms},
     caps,
     command::{
         ApproveGrant, Command, IssueToken, PutSignIn, RaiseLevel, RecordDeparture, RequestGrant, RevealGrant,
     },
+    features::people::person::Person,
     level::Level,
     name::GrantId,
     outcome::CommandEffect,

@@ -8,12 +8,10 @@ use super::{
 };
 use crate::{
     command::{EnterStep, IssueLease, PutLeaseTemplate, StartTask},
+    features::leases::task::{TaskLogin, TaskStep},
     feed::event::{ReasonCode, RevocationSubject},
     outcome::CommandEffect,
-    process::{
-        grant::GrantStage,
-        task::{TaskLogin, TaskStep},
-    },
+    process::grant::GrantStage,
     refusal::Code,
     time::Span,
 };

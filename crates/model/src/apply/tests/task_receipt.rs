@@ -9,13 +9,15 @@ use super::{
 use crate::{
     caps,
     command::{IssueLease, PutLeaseTemplate, StartTask},
+    evidence::TestedPlaces,
+    features::leases::{
+        task::TaskStep,
+        task_receipt::{ArchivedRecord, LoginRecord, ReceiptRetention, TaskRecord},
+    },
     name::GrantId,
     process::{
         attempt::{Job, PlaceObservation, PlaceStatus, Step, StepOutcome, VersionObservation},
-        grant::{Grant, GrantEnd},
-        lease::Lease,
-        task::TaskStep,
-        task_receipt::{ArchivedRecord, LoginRecord, ReceiptRetention, TaskRecord, TestedPlaces},
+        grant::{Grant, GrantEnd, Lease},
     },
     table::Row,
     time::{Span, Time},

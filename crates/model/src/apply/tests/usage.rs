@@ -15,6 +15,10 @@ use crate::{
         BeginAttempt, Command, PutLeaseTemplate, RaiseLevel, RecordUsage, RemoveIdentity,
         RemoveLeaseTemplate, RevealLease,
     },
+    features::usage::{
+        AccessAction, AccessRight, AccessSource, LoginUsage, ObservedUsage, SuggestedTemplate,
+        UnusedThreshold, UsageCounters, UsageCoverage, UsageMeasurement, UsageSum,
+    },
     finding::Kind,
     level::Level,
     name::GrantId,
@@ -24,10 +28,6 @@ use crate::{
     resource::permissions::LeasePermissions,
     table::Row,
     time::{Span, Time},
-    usage::{
-        AccessAction, AccessRight, AccessSource, LoginUsage, ObservedUsage, SuggestedTemplate,
-        UnusedThreshold, UsageCounters, UsageCoverage, UsageMeasurement, UsageSum,
-    },
 };
 
 const THREE: UnusedThreshold = UnusedThreshold { runs: 3, age: Span(0) };
@@ -257,7 +257,7 @@ fn rows_keep_their_numbers_and_fields() {
     );
     let counters = UsageCounters { used: [(read("a"), 1)].into(), refused: [].into() };
     assert_eq!(postcard::to_stdvec(&counters).unwrap(), b"\x01\0\x01a\x01\0");
-    let right = crate::usage::RightUsage {
+    let right = crate::features::usage::RightUsage {
         granted: Some(Time(1)),
         used: 2,
         last_used: Some(Time(3)),

@@ -15,13 +15,13 @@ use crate::{
         ApproveGrant, IssueToken, PutConsumer, PutIdentity, PutLeaseTemplate, PutTarget, RaiseLevel,
         RevealGrant,
     },
+    features::misuse::{TargetAccounts, TargetSession, TargetSurvey},
     finding::Kind,
     level::Level,
     name::GrantId,
     resource::identity::{KeySource, WorkloadAuthentication},
     time::Span,
     timing::Timing,
-    watch::{TargetAccounts, TargetSession, TargetSurvey},
 };
 
 fn machine() -> Machine {

@@ -2,6 +2,7 @@
 //! never the key.
 
 mod commands;
+mod fingerprint;
 
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
@@ -14,6 +15,7 @@ use crate::{
 };
 
 pub use commands::*;
+pub(crate) use fingerprint::FingerprintKey;
 
 /// A one-way fingerprint of a root key, displayed in hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

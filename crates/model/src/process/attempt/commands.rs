@@ -13,9 +13,9 @@ use crate::{
     mutations::{Mutation, is_mutated},
     name::NodeId,
     outcome::{CommandEffect, CommandOutcome},
+    process::attempt::UsageMeasurement,
     refusal::Code,
     stored,
-    usage::UsageMeasurement,
 };
 
 /// Records a worker's intent to attempt a step.

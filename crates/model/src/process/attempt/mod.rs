@@ -1,6 +1,7 @@
 //! Steps, attempts, retries and outcomes, shared by rotations and grants.
 
 pub(super) mod commands;
+mod measurement;
 mod place;
 mod unfinished;
 
@@ -16,6 +17,7 @@ use crate::{
 };
 
 pub use super::{BeginAttempt, FinishAttempt, Job, StepProgress};
+pub use measurement::UsageMeasurement;
 pub use place::{PlaceObservation, PlaceStatus, VersionObservation};
 pub use types::observation::{FailureClass, Liveness};
 pub use unfinished::{PlaceholderKey, UnfinishedStep};

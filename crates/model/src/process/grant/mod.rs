@@ -1,9 +1,9 @@
 //! Grants and their state machine: temporary logins for break-glass, envelopes and leases.
 
-pub(super) mod commands;
+mod changes;
+mod envelope;
+mod lease;
 mod outcomes;
-mod scheduled;
-mod unapproved;
 
 use serde::{Deserialize, Serialize};
 
@@ -13,8 +13,6 @@ use crate::{
     process::{
         JobProcess,
         attempt::{FailureClass, Liveness, Step, StepProgress},
-        envelope::{Envelope, ExpiringKey},
-        lease::Lease,
     },
     resource::permissions::LeasePermissions,
     sealed::Ciphertext,
@@ -23,12 +21,14 @@ use crate::{
     time::{Span, Time},
 };
 
-pub use commands::*;
+pub(crate) use envelope::format_quorum;
+pub use envelope::{Envelope, EnvelopeKeyHolder, ExpiringKey};
+pub use lease::Lease;
 
 /// The timeout of one attempt. Rotations take theirs from their policy.
 const STEP_TIMEOUT: Span = Span::seconds(30);
 
-/// A time-bound permission for a person.
+/// A temporary login of a person or a workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     pub id: GrantId,
@@ -138,7 +138,7 @@ impl Grant {
         self.still_live.as_ref().or_else(before_level_5)
     }
 
-    pub(super) fn new_request(
+    pub(crate) fn new_request(
         id: GrantId,
         requester: &str,
         target: &TargetName,

@@ -5,8 +5,7 @@ use crate::{
     State,
     apply::{check, refuse},
     caps,
-    name::{ConsumerName, GrantId},
-    process::{grant::GrantEnd, lease::Lease},
+    name::ConsumerName,
     refusal::{Code, Refusal},
 };
 
@@ -68,20 +67,7 @@ impl LeaseTemplate {
             .then(|| format!("through {} instead of {}", self.describe_gates(), old.describe_gates()))
     }
 
-    pub(super) fn revoke_leases_outside_gates(&self, state: &mut State, actor: &str) {
-        let is_disallowed = |(id, lease): &(GrantId, &Lease)| {
-            !self.allows_gate(state.gate_of(*id))
-                && self.identities.contains(&lease.identity)
-                && state
-                    .grants
-                    .get(id)
-                    .is_some_and(|grant| grant.target == self.target && grant.role == self.role)
-        };
-        let disallowed = state.open_leases().filter(is_disallowed).map(|(id, _)| id).collect();
-        state.end_leases(disallowed, &GrantEnd::Ended { by: actor.to_owned() });
-    }
-
-    fn allows_gate(&self, gate: Option<&ConsumerName>) -> bool {
+    pub(crate) fn allows_gate(&self, gate: Option<&ConsumerName>) -> bool {
         gate.map_or(self.gates.is_empty(), |gate| self.gates.contains(gate))
     }
 }

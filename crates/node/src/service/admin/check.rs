@@ -13,8 +13,7 @@ use model::{
     State,
     command::{LoginCheckResult, RecordLoginChecks, StoreCheckResult},
     level::Level,
-    name::TargetName,
-    name::{CredentialName, TemplateName},
+    name::{CredentialName, TargetName, TemplateName},
     process::attempt::Liveness,
     refusal::Code,
     resource::credential::Credential,
@@ -27,14 +26,16 @@ use workers::{
 };
 
 use super::resource;
-use crate::error::CallError;
-use crate::service::access_expiry::check_access_expiry;
-use crate::service::call::ApiCall;
-use crate::service::revived_logins::{RevivalScope, check_ended_logins};
-use crate::service::target_survey;
-use crate::service::target_survey::SurveyDepth;
-use crate::task;
-use crate::task::shared_access::shared_admin_issues;
+use crate::{
+    error::CallError,
+    features::misuse::target_survey::{self, SurveyDepth},
+    service::{
+        access_expiry::check_access_expiry,
+        call::ApiCall,
+        revived_logins::{RevivalScope, check_ended_logins},
+    },
+    task::{self, shared_access::shared_admin_issues},
+};
 
 /// Time limit for one target.
 const TIMEOUT: Duration = Duration::from_secs(9);

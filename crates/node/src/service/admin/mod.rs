@@ -2,7 +2,6 @@
 //! the name of the RPC in snake case.
 
 mod apply;
-mod approval;
 pub mod audit;
 mod backup;
 pub(super) mod certificate;
@@ -10,31 +9,24 @@ mod check;
 mod cluster;
 mod consumer;
 mod debug;
-mod envelope;
 pub mod finding;
-mod grant;
 mod grpc;
 mod identity;
 mod job;
 mod join_token;
 mod key;
-mod leak_incident;
-pub(super) mod lease;
 mod ledger;
 mod notification;
-mod page;
+pub(crate) mod page;
 mod policy;
-mod resource;
+pub(crate) mod resource;
 mod revocation;
 mod rotation;
 mod schedule;
-pub(super) mod secret;
+pub(crate) mod secret;
 pub mod status;
 mod store_scan;
-mod task;
-mod task_receipt;
 pub(super) mod token;
-mod usage;
 
 use std::sync::Arc;
 
@@ -47,7 +39,7 @@ use super::{
     context::ServiceContext,
     stream::{self, ResponseStream},
 };
-use crate::auth::permission::Action;
+use crate::{auth::permission::Action, features::handlers::*};
 
 pub struct AdminHandler {
     context: Arc<ServiceContext>,

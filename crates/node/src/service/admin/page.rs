@@ -12,20 +12,20 @@ use crate::error::CallError;
 /// The default and maximum number of rows in a page.
 const MAX_PAGE_ROWS: u32 = 1_000;
 /// The default number of rows for a list that is sorted newest first.
-pub(super) const DEFAULT_NEWEST_FIRST_ROWS: u32 = 100;
+pub(crate) const DEFAULT_NEWEST_FIRST_ROWS: u32 = 100;
 /// A page ends once it is larger than this.
 const MAX_PAGE_BYTES: usize = 1 << 20;
 /// The size limit of an unpaginated list: 4 MiB, which every client accepts, minus room for the last row.
 const MAX_UNPAGINATED_BYTES: usize = (4 << 20) - (64 << 10);
 
 /// `next_token` is the token of the next page, and empty on the last one.
-pub(super) struct ListPage<M> {
-    pub(super) rows: Vec<M>,
-    pub(super) next_token: String,
+pub(crate) struct ListPage<M> {
+    pub(crate) rows: Vec<M>,
+    pub(crate) next_token: String,
 }
 
 /// Returns as many of `rows` as fit on one page.
-pub(super) fn paginate<K: Display, M: WireMessage>(
+pub(crate) fn paginate<K: Display, M: WireMessage>(
     rows: impl Iterator<Item = (K, M)>,
     size: u32,
 ) -> ListPage<M> {
@@ -33,7 +33,7 @@ pub(super) fn paginate<K: Display, M: WireMessage>(
 }
 
 /// Returns a page of the rows before `token`, newest first.
-pub(super) fn paginate_newest_first<R, M>(
+pub(crate) fn paginate_newest_first<R, M>(
     table: &Table<R>,
     limit: u32,
     token: &str,
@@ -55,7 +55,7 @@ where
 
 /// Returns a page, or the whole list if `size` is 0. Clients that predate pagination would mistake a page for the whole
 /// list, so a list that does not fit is refused.
-pub(super) fn page_or_all<K: Display, M: WireMessage>(
+pub(crate) fn page_or_all<K: Display, M: WireMessage>(
     rows: impl Iterator<Item = (K, M)>,
     size: u32,
 ) -> Result<ListPage<M>, CallError> {
@@ -70,7 +70,7 @@ pub(super) fn page_or_all<K: Display, M: WireMessage>(
     Err(CallError::refused(Code::TooLong, message))
 }
 
-pub(super) fn parse_page_token<K: FromStr<Err: Display>>(token: &str) -> Result<Bound<K>, CallError> {
+pub(crate) fn parse_page_token<K: FromStr<Err: Display>>(token: &str) -> Result<Bound<K>, CallError> {
     match token {
         "" => Ok(Bound::Unbounded),
         token => Ok(Bound::Excluded(api::parse("page_token", token)?)),
@@ -96,7 +96,7 @@ fn fill_page<K: Display, M: WireMessage>(
     page
 }
 
-pub(super) trait WireMessage {
+pub(crate) trait WireMessage {
     fn wire_size(&self) -> usize;
 }
 

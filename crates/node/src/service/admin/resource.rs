@@ -112,7 +112,7 @@ pub(super) async fn forget_old_servers(
     Ok(v1::ForgetOldServersResponse {})
 }
 
-pub(super) fn unknown_resource(kind: Kind, name: &str) -> CallError {
+pub(crate) fn unknown_resource(kind: Kind, name: &str) -> CallError {
     CallError::refused(kind.unknown(), format!("there is no {kind} `{name}`"))
 }
 

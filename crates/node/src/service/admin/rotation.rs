@@ -4,7 +4,7 @@ use api::v1;
 use model::{
     State,
     command::{AbortRotation, ConfirmStep, RetryRotation},
-    fingerprint::EndedValue,
+    features::leaks::fingerprint::EndedValue,
     name::{CredentialName, RotationId},
     process::rotation::Rotation,
     refusal::Code,

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Responds only after the read is recorded in the audit log, unless it repeats one that is.
-pub(super) async fn get_secret(
+pub(crate) async fn get_secret(
     call: &ApiCall,
     request: v1::GetSecretRequest,
 ) -> Result<v1::GetSecretResponse, CallError> {
@@ -95,7 +95,7 @@ fn secrets_except_password(material: &Material) -> BTreeMap<String, String> {
     others.map(|(name, secret)| (name.to_owned(), secret.expose_secret().to_owned())).collect()
 }
 
-pub(super) fn connection_params(state: &State, target: &TargetName) -> BTreeMap<String, String> {
+pub(crate) fn connection_params(state: &State, target: &TargetName) -> BTreeMap<String, String> {
     state.targets().get(target).map(target_connection_params).unwrap_or_default()
 }
 

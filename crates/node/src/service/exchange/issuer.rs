@@ -31,7 +31,7 @@ const MAX_CONCURRENT_EXCHANGES: usize = 1_024;
 pub(crate) struct IssuerRegistry {
     caches: Mutex<BTreeMap<IssuerKeySource, Arc<KeyCache>>>,
     /// Limits concurrent sign-ins of people.
-    pub(super) sign_in_permits: Semaphore,
+    pub(crate) sign_in_permits: Semaphore,
     pub(super) workload_permits: Semaphore,
 }
 

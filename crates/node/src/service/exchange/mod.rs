@@ -6,5 +6,4 @@ pub mod key_reader;
 pub mod key_refresh;
 pub mod key_set;
 pub mod login;
-pub mod person;
 pub mod workload;

@@ -240,21 +240,21 @@ fn workload_token_spec(identity: &IdentityName, reason: String, terms: TokenTerm
     }
 }
 
-pub(super) struct TokenSpec {
+pub(crate) struct TokenSpec {
     /// The prefix of the token's name.
-    pub(super) name_prefix: &'static str,
-    pub(super) principal: String,
-    pub(super) role: Role,
-    pub(super) consumer: Option<ConsumerName>,
-    pub(super) environments: Vec<String>,
-    pub(super) owners: Vec<String>,
-    pub(super) identity: Option<IdentityName>,
-    pub(super) ttl: Span,
-    pub(super) reason: String,
-    pub(super) terms: TokenTerms,
+    pub(crate) name_prefix: &'static str,
+    pub(crate) principal: String,
+    pub(crate) role: Role,
+    pub(crate) consumer: Option<ConsumerName>,
+    pub(crate) environments: Vec<String>,
+    pub(crate) owners: Vec<String>,
+    pub(crate) identity: Option<IdentityName>,
+    pub(crate) ttl: Span,
+    pub(crate) reason: String,
+    pub(crate) terms: TokenTerms,
 }
 
-pub(super) async fn issue_token(
+pub(crate) async fn issue_token(
     context: &ServiceContext,
     actor: String,
     spec: TokenSpec,
@@ -413,7 +413,7 @@ fn sanitize_claim(text: &str) -> String {
 }
 
 /// Describes the JWT's subject and issuer for the audit log.
-pub(super) fn describe_subject(proof: &str) -> String {
+pub(crate) fn describe_subject(proof: &str) -> String {
     let claims: Value = insecure_decode_claims(proof).unwrap_or_default();
     let text = |name: &str| claims[name].as_str().unwrap_or_default().to_owned();
     let mut subject = format!("{} of {}", text("sub"), text("iss"));

@@ -1,9 +1,9 @@
 use api::v1::{self, admin_service_server::AdminService as _};
 use model::{
     command::{IssueLease, PutLeaseTemplate, PutPolicy, StartTask},
+    features::leases::task::TaskLogin,
     name::GrantId,
     outcome::CommandEffect,
-    process::task::TaskLogin,
     time::Span,
 };
 

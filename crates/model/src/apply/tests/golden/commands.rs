@@ -47,7 +47,7 @@ fn workers() -> Vec<Command> {
 fn envelopes() -> Vec<Command> {
     use crate::{
         command::{DrillEnvelope, PrintEnvelope, RecordEnvelopeOpening, RecordExpiringKey},
-        process::envelope::ExpiringKey,
+        process::grant::ExpiringKey,
     };
     let id = GrantId(1);
     vec![
@@ -315,9 +315,9 @@ fn identities() -> Vec<Command> {
             .into(),
         RecordAccounts {
             target: name("db"),
-            reports: vec![watch::AccountReport {
+            reports: vec![features::misuse::AccountReport {
                 name: "app".into(),
-                account: Some(watch::WatchedAccount {
+                account: Some(crate::features::misuse::WatchedAccount {
                     rights: Some((1, [7].into())),
                     clients: ["h".into()].into(),
                     most_clients: 2,
@@ -326,7 +326,7 @@ fn identities() -> Vec<Command> {
                 is_off_hours: true,
                 is_in_use: false,
             }],
-            controls: vec![watch::ControlReport {
+            controls: vec![features::misuse::ControlReport {
                 credential: name("erp"),
                 clients: vec!["h".into()],
                 excess: Some("e".into()),

@@ -7,8 +7,7 @@ use crate::{
         membership::Membership,
     },
     command::{Command, StampedCommand},
-    fingerprint::LeakSubject,
-    incident::LeakAction,
+    features::leaks::fingerprint::LeakSubject,
     outcome::CommandOutcome,
     process::{
         JobProcess,
@@ -16,7 +15,7 @@ use crate::{
         grant::{Grant, GrantStage},
         rotation::{Rotation, RotationOrder, RotationStage},
     },
-    resource::credential::{Credential, Version, VersionState},
+    resource::credential::{Credential, LeakAction, Version, VersionState},
 };
 
 /// Checks all invariants on the states before and after one command.

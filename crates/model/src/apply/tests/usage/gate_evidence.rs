@@ -1,19 +1,21 @@
 //! A gate's summary is evidence for a lease only as far as it is complete, and is about that lease.
 
-use crate::apply::tests::{
-    Machine,
-    calls::{group, machine, segment, summary},
-    lease::{create_login, done, end_task, issue, issue_lease, lease},
-    name,
-};
 use crate::{
-    calls::{CallGroup, CallOutcome, CallSummary, CallTotals},
+    apply::tests::{
+        Machine,
+        calls::{group, machine, segment, summary},
+        lease::{create_login, done, end_task, issue, issue_lease, lease},
+        name,
+    },
     caps,
     command::{IssueLease, RevealLease},
+    features::{
+        gates::calls::{CallGroup, CallOutcome, CallSummary, CallTotals},
+        usage::GateEvidence,
+    },
     name::GrantId,
     process::attempt::{Job, Step},
     time::Span,
-    usage::GateEvidence,
 };
 
 #[test]

@@ -3,15 +3,15 @@
 use model::{
     State,
     command::{Command, PutCredential},
-    fingerprint::EndedValue,
+    features::leaks::fingerprint::EndedValue,
     refusal::Code,
     sealed::associated,
 };
 use provider_sdk::{Material, target};
 
-use super::notes::ChangeNotes;
 use super::{
     PlannedChange,
+    notes::ChangeNotes,
     route_check::{Operator, can_test_values},
 };
 use crate::{error::CallError, service::call::ApiCall};

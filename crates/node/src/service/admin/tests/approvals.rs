@@ -35,7 +35,7 @@ async fn request_approval(
         what: "tools/call refund".into(),
         call: call.into(),
     };
-    let service = crate::service::approval::ApprovalHandler::new(Arc::clone(&node.context));
+    let service = crate::features::gates::approval_service::ApprovalHandler::new(Arc::clone(&node.context));
     service
         .ask(node.request(token, request))
         .await

@@ -1,6 +1,6 @@
 use model::{
     command::RecordUsage,
-    usage::{self, AccessRight, ObservedUsage, UsageCoverage, UsageMeasurement},
+    features::usage::{self, AccessRight, ObservedUsage, UsageCoverage, UsageMeasurement},
 };
 
 use super::*;

@@ -17,8 +17,7 @@ impl Move {
                 crate::command::DrillEnvelope { id, has_passed: self.c.is_multiple_of(2) }.into()
             }
             8 if tested_at.is_ok() && state.level() >= Level::FOURTH && self.c.is_multiple_of(2) => {
-                let key =
-                    crate::process::envelope::ExpiringKey { holder: "dan".into(), expires: state.now() };
+                let key = crate::process::grant::ExpiringKey { holder: "dan".into(), expires: state.now() };
                 crate::command::RecordExpiringKey { id, key }.into()
             }
             4 | 8 if tested_at.is_ok() => crate::command::RecordEnvelopeOpening {

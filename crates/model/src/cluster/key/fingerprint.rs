@@ -1,0 +1,28 @@
+//! The key of the fingerprints by which leaked values are found.
+
+use crate::{State, level::Level, sealed::Ciphertext, table::Row};
+use serde::{Deserialize, Serialize};
+
+/// The key of all keyed fingerprints, under row key 0. It is never replaced, because erased values cannot be hashed again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FingerprintKey {
+    pub(crate) sealed: Ciphertext,
+}
+
+impl Row for FingerprintKey {
+    type Key = u8;
+    const TAG: u8 = 231;
+    const SINCE: Level = Level::FOURTH;
+
+    fn sealed_secret(&self) -> Option<&Ciphertext> {
+        Some(&self.sealed)
+    }
+}
+
+impl State {
+    /// The key, sealed for [`SecretLocation::FingerprintKey`].
+    #[must_use]
+    pub fn fingerprint_key(&self) -> Option<&Ciphertext> {
+        self.fingerprint_keys.get(&0).map(|key| &key.sealed)
+    }
+}

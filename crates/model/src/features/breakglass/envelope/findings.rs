@@ -1,0 +1,103 @@
+//! Findings about envelopes that were opened, or that may fail when they are needed.
+
+use crate::{
+    caps,
+    finding::{
+        Finding, Kind,
+        derive::{FindingSearch, format_to_second},
+        sanitize_line,
+    },
+    process::grant::{Envelope, Grant},
+    time::Time,
+};
+
+impl<'a> FindingSearch<'a> {
+    /// Each finding stays open until the grant is reviewed.
+    pub(crate) fn envelopes_opened(self) -> impl Iterator<Item = Finding> + 'a {
+        self.state.open_envelopes().filter_map(move |(grant, envelope)| {
+            let since = grant.opened_at()?;
+            let mut owners = self.selected_owners_at(&grant.target)?;
+            owners.extend(self.state.consumer_owners_at(&grant.target));
+            owners.extend(envelope.holders.iter().map(|holder| holder.name.clone()));
+            let (id, evidence) =
+                (grant.id, sanitize_line(&grant.notes[..grant.notes.len().min(2)].join("; ")));
+            let text = format!(
+                "{}, held by {}, was opened: {evidence}",
+                describe_envelope(grant),
+                sanitize_line(&envelope.describe_quorum())
+            );
+            let (text, next_step) = match grant.expires.filter(|_| grant.ended.is_none()) {
+                Some(end) => (
+                    format!("{text}; its login works until {}", format_to_second(end)),
+                    format!("revolve breakglass end {id} --reason REASON"),
+                ),
+                None => (text, format!("revolve breakglass review {id} --note NOTE")),
+            };
+            Some(
+                Finding::new(Kind::EnvelopeOpened, format!("grant/{id}"), since, text, next_step)
+                    .with_owners(owners),
+            )
+        })
+    }
+
+    pub(crate) fn envelopes_due(self) -> impl Iterator<Item = Finding> + 'a {
+        self.state.open_envelopes().filter(|(grant, _)| grant.is_sealed()).filter_map(
+            move |(grant, envelope)| {
+                let mut owners = self.selected_owners_at(&grant.target)?;
+                owners.extend(envelope.holders.iter().map(|holder| holder.name.clone()));
+                Some(self.envelope_due(grant, envelope)?.with_owners(owners))
+            },
+        )
+    }
+
+    fn envelope_due(self, grant: &Grant, envelope: &Envelope) -> Option<Finding> {
+        let id = grant.id;
+        let due_finding = |task: &str, since: Time, problem: String, next_step: String| {
+            let (object, text) =
+                (format!("grant/{id}/{task}"), format!("{} {problem}", describe_envelope(grant)));
+            Some(Finding::new(Kind::EnvelopeDue, object, since, text, next_step))
+        };
+        if let Some(flaw) = self.state.envelope_problem(&grant.target, &grant.role, envelope) {
+            let next_step = format!("revolve breakglass end {id} --reason REASON");
+            return due_finding(
+                "replace",
+                grant.requested,
+                format!("needs replacing: {}", sanitize_line(&flaw)),
+                next_step,
+            );
+        }
+        if let Some(key) = grant
+            .expiring_key
+            .as_ref()
+            .filter(|key| key.expires.since(self.now) <= caps::ENVELOPE_EXPIRY_WARNING)
+        {
+            let since =
+                Time(key.expires.0.saturating_sub(caps::ENVELOPE_EXPIRY_WARNING.0)).max(grant.requested);
+            let (holder, expires) = (sanitize_line(&key.holder), format_to_second(key.expires));
+            let problem = format!(
+                "cannot be printed after the key of `{holder}` expires at {expires}; printed copies still open: \
+                 seal another with a renewed key"
+            );
+            return due_finding("key", since, problem, "revolve help envelopes".to_owned());
+        }
+        let Some(printed_at) = envelope.printed else {
+            let next_step = format!("revolve breakglass print {id}");
+            return due_finding("print", grant.requested, "has not been printed".to_owned(), next_step);
+        };
+        let expires_at = grant.expires?;
+        if expires_at.since(self.now) <= caps::ENVELOPE_EXPIRY_WARNING {
+            let since = Time(expires_at.0.saturating_sub(caps::ENVELOPE_EXPIRY_WARNING.0)).max(printed_at);
+            let problem = format!("expires at {}: seal another", format_to_second(expires_at));
+            return due_finding("end", since, problem, "revolve help envelopes".to_owned());
+        }
+        let last_drill = envelope.drilled.unwrap_or(printed_at);
+        let since = last_drill.plus(caps::ENVELOPE_DRILL_INTERVAL);
+        let problem = format!("has had no drill since {}", format_to_second(last_drill));
+        due_finding("drill", since, problem, "revolve breakglass drill FILE --holder NAME".to_owned())
+            .filter(|_| since <= self.now)
+    }
+}
+
+fn describe_envelope(grant: &Grant) -> String {
+    format!("envelope {} for `{}` at `{}`", grant.id, sanitize_line(&grant.role), grant.target)
+}

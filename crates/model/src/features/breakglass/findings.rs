@@ -1,0 +1,181 @@
+//! Findings about break-glass grants, from their request to their review.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    caps,
+    finding::{
+        Finding, Kind,
+        derive::{FindingSearch, format_to_second},
+        sanitize_line,
+    },
+    name::TargetName,
+    process::grant::{Grant, GrantStage},
+    resource::notification::Notification,
+    time::Time,
+};
+
+impl<'a> FindingSearch<'a> {
+    pub(crate) fn grant_waiting(self, grant: &Grant) -> Option<Finding> {
+        let owners =
+            (grant.stage == GrantStage::Requested).then(|| self.selected_owners_at(&grant.target))??;
+        let Grant { id, target, role, .. } = grant;
+        let period = describe_period(grant);
+        let (requester, role) = (sanitize_line(&grant.requester), sanitize_line(role));
+        let reason = format!("{} ({})", sanitize_line(&grant.reason), sanitize_line(&grant.ticket));
+        let holders = grant
+            .envelope
+            .as_ref()
+            .map(|envelope| format!(", in an envelope for {}", sanitize_line(&envelope.describe_quorum())));
+        let holders = holders.unwrap_or_default();
+        let text =
+            format!("{requester} requests the role `{role}` at `{target}` {period}{holders}: {reason}");
+        let next_step = format!("revolve breakglass approve {id}");
+        Some(
+            Finding::new(Kind::GrantWaiting, format!("grant/{id}"), grant.requested, text, next_step)
+                .with_owners(owners),
+        )
+    }
+
+    /// One finding per break-glass stage, so that even a short grant reports each.
+    pub(crate) fn breakglass_used(self, grant: &'a Grant) -> Vec<Finding> {
+        if grant.lease.is_some() || grant.decided.is_none() && !grant.without_approver {
+            return Vec::new();
+        }
+        let Some(mut owners) = self.selected_owners_at(&grant.target) else { return Vec::new() };
+        owners.extend(self.state.consumer_owners_at(&grant.target));
+        let (id, requester, target) = (grant.id, sanitize_line(&grant.requester), &grant.target);
+        let reason = format!("{} ({})", sanitize_line(&grant.reason), sanitize_line(&grant.ticket));
+        let role = sanitize_line(&grant.role);
+        let approved = grant.decided.as_ref().filter(|_| grant.envelope.is_none()).map(|(approver, at)| {
+            let (approver, period) = (sanitize_line(approver), describe_period(grant));
+            let text = format!(
+                "{approver} approved access for {requester} to `{target}` as `{role}` {period}: {reason}"
+            );
+            ("approved", *at, text)
+        });
+        let started = grant.starts.filter(|_| grant.stage != GrantStage::Scheduled);
+        let started =
+            started.map(|at| ("started", at, format!("{id} of {requester} at `{target}` has started")));
+        let revealed =
+            grant.revealed.map(|at| ("seen", at, format!("{requester} has the login of {id} at `{target}`")));
+        let ended = grant.ended.as_ref();
+        let ended = ended.map(|(_, at)| {
+            ("over", *at, format!("{id} of {requester} at `{target}` has ended and needs a review"))
+        });
+        let all = [approved, started, revealed, ended].into_iter().flatten();
+        let described = all.map(|(step, since, text)| {
+            let (object, next_step) = (format!("grant/{id}/{step}"), format!("revolve breakglass get {id}"));
+            Finding::new(Kind::BreakglassUsed, object, since, text, next_step)
+                .with_owners(owners.iter().cloned())
+        });
+        described.collect()
+    }
+
+    /// A grant that was taken without an approver, until it is reviewed.
+    pub(crate) fn breakglass_unapproved(self, grant: &Grant) -> Option<Finding> {
+        let owners = grant.without_approver.then(|| self.selected_owners_at(&grant.target))??;
+        let Grant { id, target, duration, .. } = grant;
+        let [requester, role, reason, ticket] =
+            [&grant.requester, &grant.role, &grant.reason, &grant.ticket].map(|text| sanitize_line(text));
+        let text = format!(
+            "{requester} took the role `{role}` at `{target}` for {duration} without an approver: {reason} ({ticket})"
+        );
+        let next_step = if grant.stage == GrantStage::AwaitingReview {
+            format!("revolve breakglass review {id} --note NOTE")
+        } else {
+            format!("revolve breakglass get {id}")
+        };
+        let finding =
+            Finding::new(Kind::BreakglassUnapproved, format!("grant/{id}"), grant.requested, text, next_step);
+        Some(finding.with_owners(owners))
+    }
+
+    /// Break-glass access should be reported on two channels, so that one broken or muted channel cannot hide it.
+    pub(crate) fn breakglass_underreported(self, grant: &Grant) -> Option<Finding> {
+        let owners = (grant.lease.is_none() && grant.stage == GrantStage::Active && !grant.is_sealed())
+            .then(|| self.selected_owners_at(&grant.target))??;
+        let reports_grant = |notification: &&Notification| {
+            grant.without_approver
+                || (notification.settings.events.is_empty()
+                    || notification.settings.events.contains(&Kind::BreakglassUsed))
+                    && FindingSearch { selector: &notification.settings.selector, ..self }
+                        .selected_owners_at(&grant.target)
+                        .is_some()
+        };
+        let channels = self.state.finding_channels().filter(reports_grant).count();
+        let text = format!(
+            "break-glass {} at `{}` is reported on {channels} of two channels",
+            grant.id, grant.target
+        );
+        let next_step = "declare a notification with the event `breakglass-used`".to_owned();
+        let object = format!("grant/{}/channels", grant.id);
+        (channels < 2).then(|| {
+            Finding::new(Kind::BreakglassQuiet, object, grant.requested, text, next_step).with_owners(owners)
+        })
+    }
+
+    /// Roles that are requested repeatedly through break-glass access.
+    pub(crate) fn breakglass_routine(self) -> impl Iterator<Item = Finding> + 'a {
+        let window_start = Time(self.now.0.saturating_sub(caps::ROUTINE_GRANT_WINDOW.0));
+        let mut requests: BTreeMap<(&TargetName, &str), Vec<Time>> = BTreeMap::new();
+        for grant in self
+            .state
+            .grants
+            .values()
+            .filter(|grant| grant.lease.is_none() && grant.requested >= window_start)
+        {
+            if grant.expires.is_some()
+                && grant.envelope.is_none()
+                && self.selector.matches_target(&grant.target)
+            {
+                requests.entry((&grant.target, &grant.role)).or_default().push(grant.requested);
+            }
+        }
+        let is_for_all = self.selector.environments.is_empty() && self.selector.owners.is_empty();
+        let frequent = requests
+            .into_iter()
+            .filter(move |(_, times)| is_for_all && times.len() > caps::ROUTINE_GRANT_THRESHOLD);
+        frequent.map(|((target, role), times)| {
+            let role = sanitize_line(role);
+            let text = format!(
+                "`{role}` at `{target}` was granted through break-glass {} times in 30 days: this is routine use",
+                times.len()
+            );
+            let next_step = "declare a lease template, or provide another way to do this work".to_owned();
+            let since = times.get(caps::ROUTINE_GRANT_THRESHOLD).copied().unwrap_or_default();
+            Finding::new(Kind::BreakglassRoutine, format!("target/{target}/{role}"), since, text, next_step)
+        })
+    }
+
+    pub(crate) fn grant_reviews(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
+        self.open_grants().filter(|grant| grant.stage == GrantStage::AwaitingReview).filter_map(
+            move |grant| {
+                let (_, ended_at) = grant.ended.as_ref()?;
+                let due = ended_at.plus(caps::GRANT_REVIEW_DEADLINE);
+                let (actual_kind, since) = if due <= self.now {
+                    (Kind::ReviewOverdue, due)
+                } else {
+                    (Kind::GrantUnreviewed, *ended_at)
+                };
+                let owners = (actual_kind == kind).then(|| self.selected_owners_at(&grant.target))??;
+                let (id, requester) = (grant.id, sanitize_line(&grant.requester));
+                let mut text = format!(
+                    "{id} of {requester} at `{}` has ended, and nobody has reviewed it",
+                    grant.target
+                );
+                if grant.envelope.is_some() && grant.opened_at().is_none() {
+                    text.push_str("; its printed envelope no longer works, so seal another");
+                }
+                let next_step = format!("revolve breakglass review {id} --note NOTE");
+                Some(Finding::new(kind, format!("grant/{id}"), since, text, next_step).with_owners(owners))
+            },
+        )
+    }
+}
+
+/// How long a grant is valid, and from when if it starts later.
+fn describe_period(grant: &Grant) -> String {
+    let start = grant.starts.map(|at| format!(" from {}", format_to_second(at)));
+    format!("for {}{}", grant.duration, start.unwrap_or_default())
+}

@@ -1,0 +1,45 @@
+//! Findings about secrets that were reported as leaked and may still work.
+
+use crate::{
+    State,
+    features::leaks::incident::SecretStatus,
+    finding::{Finding, Kind, derive::FindingSearch},
+    name::{FindingId, LeakId},
+};
+
+impl<'a> FindingSearch<'a> {
+    pub(crate) fn secrets_leaked(self) -> impl Iterator<Item = Finding> + 'a {
+        let state = self.state;
+        state.index.open_leaks().iter().filter_map(move |id| {
+            let leak = state
+                .leaks
+                .get(id)
+                .filter(|leak| state.secret_status(&leak.found, self.now).0.is_accepted())?;
+            let owner = state.leaked_owner(&leak.found).cloned().unwrap_or_default();
+            let is_selected = match (state.leaked_identity(&leak.found), state.leaked_target(&leak.found)) {
+                (Some(identity), Some(target)) => {
+                    self.selects_identity(identity) && self.selector.matches_target(target)
+                }
+                (None, Some(target)) => self.selected_owners_at(target).is_some(),
+                (_, None) => self.selects_person(&owner),
+            };
+            let location =
+                if leak.location.is_empty() { String::new() } else { format!(" ({})", leak.location) };
+            let works = match state.secret_status(&leak.found, self.now).0 {
+                SecretStatus::Works => "still works",
+                SecretStatus::Ending | SecretStatus::Refused | SecretStatus::Unknown => "may still work",
+            };
+            let text = format!("`{}` has leaked{location} and {works}", leak.found.subject);
+            let (object, next_step) = (format!("leak/{id}"), format!("revolve leak get {id}"));
+            let finding = Finding::new(Kind::SecretLeaked, object, leak.reported_at, text, next_step);
+            is_selected.then(|| finding.with_owners([owner]))
+        })
+    }
+}
+
+impl State {
+    /// The finding that asks a person to check a leaked secret that Revolve cannot test.
+    pub(crate) fn recorded_leak_finding(&self, id: LeakId) -> Option<FindingId> {
+        self.recorded_finding(Kind::SecretLeaked, &format!("leak/{id}")).map(|finding| finding.id)
+    }
+}

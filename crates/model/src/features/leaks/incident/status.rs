@@ -1,0 +1,472 @@
+//! Describes a leaked secret and the progress of its incident.
+
+use std::cmp::Reverse;
+
+use super::{AdminSecret, Leak, SubscriberIndex};
+use crate::{
+    State,
+    access::token::Token,
+    caps,
+    features::leaks::fingerprint::{FingerprintMatch, LeakSubject, ValueStatus},
+    finding::sanitize_line,
+    name::{ConsumerName, TargetName},
+    process::{
+        attempt::{Job, Liveness, PlaceStatus},
+        grant::Grant,
+        rotation::RotationStage,
+    },
+    resource::{
+        credential::{Credential, LeakAction, Version, VersionState},
+        identity::Identity,
+        target::Target,
+    },
+    table::Row,
+    time::Time,
+};
+
+const REFUSED_SO_FAR: &str = "it is refused so far, and is tested again until the target's delay has passed";
+
+/// What a leaked value belongs to. Fields are empty if they do not apply or their row is gone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeakedSecret {
+    /// `version`, `lease`, `grant`, `token`, `gate-password`, `access` or `cluster-key`.
+    pub kind: &'static str,
+    pub name: String,
+    pub version: u32,
+    pub owner: String,
+    pub target: Option<TargetName>,
+    pub status: SecretStatus,
+    /// How the status is known.
+    pub status_detail: String,
+    /// What may still use the secret, such as `consumer/shop`.
+    pub dependents: Vec<String>,
+    /// What a report by policy causes.
+    pub on_leak: LeakAction,
+    /// What a person must do, if Revolve cannot revoke it.
+    pub next_step: String,
+}
+
+/// Sorts the most dangerous first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SecretStatus {
+    Works,
+    /// Revoked or expired, but not yet proven refused.
+    Ending,
+    /// Revolve no longer has the value, and has no proof that it is refused.
+    Unknown,
+    Refused,
+}
+
+impl SecretStatus {
+    crate::enum_names! {
+        Works = "works",
+        Ending = "ending",
+        Refused = "refused",
+        Unknown = "unknown",
+    }
+
+    pub(crate) const fn is_accepted(self) -> bool {
+        matches!(self, Self::Works | Self::Ending)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeakProgress {
+    pub secret: LeakedSecret,
+    pub state: LeakState,
+    /// What the incident waits for, with the next step.
+    pub detail: String,
+    pub awaited_consumers: Vec<ConsumerName>,
+    /// Whether nothing is left but the target's delay before the refusal is final.
+    pub is_refused_so_far: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeakState {
+    /// A person must act.
+    Open,
+    Responding,
+    Closed,
+}
+
+impl LeakState {
+    crate::enum_names! {
+        Open = "open",
+        Responding = "responding",
+        Closed = "closed",
+    }
+}
+
+impl State {
+    /// Without `subscribers`, each call scans all consumers.
+    #[must_use]
+    pub fn leaked_secret(
+        &self,
+        found: &FingerprintMatch,
+        subscribers: Option<&SubscriberIndex<'_>>,
+    ) -> LeakedSecret {
+        let (kind, name, version) = match &found.subject {
+            LeakSubject::Version(name, number) => ("version", name.to_string(), *number),
+            LeakSubject::Grant(id) => (if id.is_lease() { "lease" } else { "grant" }, id.to_string(), 0),
+            LeakSubject::Token { name, .. } => ("token", name.to_string(), 0),
+            LeakSubject::GatePassword(name, _) => ("gate-password", name.to_string(), 0),
+            LeakSubject::Admin(secret) => {
+                let (kind, name) = secret.kind_and_name();
+                (kind, name, 0)
+            }
+        };
+        let (status, refused_at) = self.secret_status(found, self.now());
+        LeakedSecret {
+            kind,
+            name,
+            version,
+            owner: self.leaked_owner(found).cloned().unwrap_or_default(),
+            target: self.leaked_target(found).cloned(),
+            status,
+            status_detail: self.explain_secret_status(found, status, refused_at),
+            dependents: if status.is_accepted() {
+                self.dependents_of(found, subscribers)
+            } else {
+                Vec::new()
+            },
+            on_leak: self.leak_action(found, None),
+            next_step: found.admin_secret().map(AdminSecret::next_step).unwrap_or_default(),
+        }
+    }
+
+    /// Describes what a lookup has just found. Only then is it known that Revolve still holds an admin secret.
+    #[must_use]
+    pub fn matched_secret(
+        &self,
+        found: &FingerprintMatch,
+        subscribers: Option<&SubscriberIndex<'_>>,
+    ) -> LeakedSecret {
+        let secret = self.leaked_secret(found, subscribers);
+        if found.admin_secret().is_none_or(|admin| self.is_rotated_access(admin)) {
+            return secret;
+        }
+        let status_detail = "Revolve itself uses it, and cannot revoke it".to_owned();
+        LeakedSecret { status: SecretStatus::Works, status_detail, ..secret }
+    }
+
+    /// The values that may still work, but of which only a fingerprint is left.
+    pub fn erased_values_that_may_work(&self) -> impl Iterator<Item = FingerprintMatch> {
+        let known = self.fingerprints.keys().map(|subject| self.match_of(subject));
+        let erased = known.filter(|found| {
+            let sealed = self.leaked_version(found).map(Row::sealed_secret);
+            sealed.or(self.leaked_grant(found).map(Row::sealed_secret)).flatten().is_none()
+                && !matches!(found.subject, LeakSubject::Token { .. })
+                && self.status_at_issuer(found, self.now()).0 != SecretStatus::Refused
+                && !self.was_retired_manually(found)
+                && !self.leaked_credential(found).is_some_and(|row| self.has_key_ring(row))
+        });
+        let at_gates = self.gate_password_matches().into_values().flatten();
+        at_gates.filter(|found| self.open_listener_of(&found.subject).is_some()).chain(erased)
+    }
+
+    #[must_use]
+    pub fn leak_progress(&self, leak: &Leak) -> LeakProgress {
+        let secret = self.leaked_secret(&leak.found, None);
+        if leak.closed_at.is_none() {
+            let (state, detail) = self.describe_open_leak(leak, secret.status);
+            let awaited_consumers: Vec<_> = self.consumers_awaited_by(leak).cloned().collect();
+            let is_refused_so_far = self.is_refused_so_far(&leak.found)
+                && awaited_consumers.is_empty()
+                && (leak.replacement.is_some()
+                    || self.leaked_credential(&leak.found).is_none_or(|row| row.rotation.is_none()));
+            return LeakProgress { secret, state, detail, awaited_consumers, is_refused_so_far };
+        }
+        let (state, detail) = match self.recorded_leak_finding(leak.id) {
+            Some(id) => {
+                let step =
+                    leak.found.admin_secret().map_or("disable it at the target", |_| &secret.next_step);
+                let close = format!("then run `revolve finding close {id} --reason REASON`");
+                (LeakState::Open, format!("Revolve cannot revoke it: {step}, {close}"))
+            }
+            None => (LeakState::Closed, String::new()),
+        };
+        LeakProgress { secret, state, detail, awaited_consumers: Vec::new(), is_refused_so_far: false }
+    }
+
+    fn describe_open_leak(&self, leak: &Leak, status: SecretStatus) -> (LeakState, String) {
+        let works = status == SecretStatus::Works;
+        let rotation = self.leaked_credential(&leak.found).and_then(|row| self.rotations.get(&row.rotation?));
+        let deadline = match leak.revoke_by.filter(|_| works) {
+            Some(_) if self.would_lock_out(leak) => {
+                "; Revolve logs in with it, so it is revoked only after its replacement".to_owned()
+            }
+            Some(_)
+                if self.leaked_version(&leak.found).is_some_and(|version| self.protects_data(version)) =>
+            {
+                "; it encrypts data, so it is retired only after that data is re-encrypted".to_owned()
+            }
+            Some(at) => format!("; the leaked version will be revoked no later than {at}"),
+            None => String::new(),
+        };
+        let open = |text: &str| (LeakState::Open, format!("{text}{deadline}"));
+        let responding = |text: &str| (LeakState::Responding, format!("{text}{deadline}"));
+        let revoke = format!("`revolve leak revoke --incident {}`", leak.id);
+        if let Some(refusal) = leak.refusal.as_ref().filter(|_| works) {
+            return open(&format!("not revoked, because {refusal}: replace it, then run {revoke}"));
+        }
+        if works && leak.action == LeakAction::Alert {
+            return open(&format!("the policy only alerts: revoke it with {revoke}"));
+        }
+        if self.credential_open_only_at_gates(leak).is_some() {
+            return open(
+                "a gate accepts it: give the application and the listener's `password.file` a new password",
+            );
+        }
+        if self.is_observing() {
+            return open("waiting for `revolve cluster snapshot confirm` after a restore");
+        }
+        match rotation.map(|rotation| (rotation.id, rotation.stage)) {
+            Some((id, RotationStage::Quarantined)) => {
+                open(&format!("the rotation has stopped: see `revolve rotation get {id}`"))
+            }
+            Some((id, _)) if self.pending_manual_step(Job::Rotation(id)).is_some() => {
+                open(&format!("waiting for a manual step: see `revolve rotation get {id}`"))
+            }
+            None if works => {
+                open("no rotation is replacing it: lift any hold, or run `revolve schedule trigger`")
+            }
+            _ if self.open_listener_of(&leak.found.subject).is_some() && !works => {
+                responding("waiting for a gate to refuse it")
+            }
+            _ if self.is_refused_so_far(&leak.found) => responding(REFUSED_SO_FAR),
+            _ if status == SecretStatus::Ending => responding("waiting for the target to refuse it"),
+            _ if leak.replacement.is_none() => responding("waiting for the replacement"),
+            _ => responding("waiting for its users to switch"),
+        }
+    }
+
+    /// The status of a secret, and since when it is refused if that is known. It works while any way in accepts it.
+    pub(crate) fn secret_status(&self, found: &FingerprintMatch, now: Time) -> (SecretStatus, Option<Time>) {
+        let mut statuses = vec![self.status_at_issuer(found, now)];
+        statuses.extend(
+            self.gate_passwords_of(&found.subject).iter().map(|(_, password)| password.secret_status()),
+        );
+        let unsure_gate = self.leaked_version(found).and_then(|version| self.gate_that_may_accept(version));
+        statuses.extend(unsure_gate.map(|_| (SecretStatus::Unknown, None)));
+        statuses
+            .into_iter()
+            .min_by_key(|(status, at)| (*status, Reverse(*at)))
+            .unwrap_or((SecretStatus::Unknown, None))
+    }
+
+    fn is_refused_so_far(&self, found: &FingerprintMatch) -> bool {
+        self.leaked_version(found).is_some_and(Version::is_refused_so_far)
+            && self.open_listener_of(&found.subject).is_none()
+    }
+
+    /// The status at the target, or for a token at the cluster.
+    pub(super) fn status_at_issuer(
+        &self,
+        found: &FingerprintMatch,
+        now: Time,
+    ) -> (SecretStatus, Option<Time>) {
+        use SecretStatus::{Ending, Refused, Unknown, Works};
+        match &found.subject {
+            LeakSubject::Version(name, number) => match self.leaked_version(found) {
+                Some(version) if version.state.is_live() => (Works, None),
+                Some(version) if version.state == VersionState::Revoked => (Ending, None),
+                Some(version) if version.refused.is_some() => (Refused, version.refused),
+                None if self.is_version_pruned(name, *number) && !self.is_key_ring(name) => (Refused, None),
+                Some(_) | None => (Unknown, None),
+            },
+            LeakSubject::Grant(_) => match self.leaked_grant(found) {
+                Some(grant) if grant.proven_refused_at().is_some() => (Refused, grant.refused_at),
+                Some(grant) if grant.refused_at.is_some() => (Unknown, None),
+                Some(grant) if grant.ended.is_none() => (Works, None),
+                Some(grant) if grant.stage.step().is_some() => (Ending, None),
+                Some(_) => (Unknown, None),
+                None => (Refused, None),
+            },
+            LeakSubject::Token { .. } => {
+                match self.leaked_token(found).filter(|_| found.status == ValueStatus::Stored) {
+                    Some(token) if token.is_live(now) => (Works, None),
+                    Some(token) => (Refused, token.revoked.into_iter().chain(token.expires).min()),
+                    None => (Refused, None),
+                }
+            }
+            LeakSubject::GatePassword(..) => (Refused, None),
+            LeakSubject::Admin(_) => (Unknown, None),
+        }
+    }
+
+    fn explain_secret_status(
+        &self,
+        found: &FingerprintMatch,
+        status: SecretStatus,
+        refused_at: Option<Time>,
+    ) -> String {
+        let is_token = matches!(found.subject, LeakSubject::Token { .. });
+        if let Some(explanation) = self.explain_status_at_gates(found) {
+            return explanation;
+        }
+        match (status, refused_at) {
+            (SecretStatus::Works, _) => match self.leaked_version(found) {
+                Some(version) => self.explain_live_version(version),
+                None => "it has neither expired nor been revoked".to_owned(),
+            },
+            (SecretStatus::Ending, _) if self.is_refused_so_far(found) => REFUSED_SO_FAR.to_owned(),
+            (SecretStatus::Ending, _) => "it is being disabled, but is not yet proven refused".to_owned(),
+            (SecretStatus::Refused, Some(at)) if is_token => format!("it expired or was revoked at {at}"),
+            (SecretStatus::Refused, Some(at)) => format!("{} at {at}", self.describe_proof(found)),
+            (SecretStatus::Refused, None) if found.status == ValueStatus::Replaced => {
+                "the token no longer accepts this secret".to_owned()
+            }
+            (SecretStatus::Refused, None) => "it was disabled, and its record has been pruned".to_owned(),
+            (SecretStatus::Unknown, _) if found.admin_secret().is_some() => {
+                "it was given to Revolve for its own use, and Revolve cannot test whether it still works"
+                    .to_owned()
+            }
+            (SecretStatus::Unknown, _) if self.was_retired_manually(found) => {
+                "a person confirmed that it was disabled; Revolve cannot test this target".to_owned()
+            }
+            (SecretStatus::Unknown, _) => {
+                "Revolve no longer has the value and has no proof that it is refused, so it may still work"
+                    .to_owned()
+            }
+        }
+    }
+
+    /// `None` if the status does not depend on a gate.
+    fn explain_status_at_gates(&self, found: &FingerprintMatch) -> Option<String> {
+        let at_issuer = self.status_at_issuer(found, self.now()).0;
+        if let Some((gate, password)) =
+            self.open_listener_of(&found.subject).filter(|_| at_issuer != SecretStatus::Works)
+        {
+            let listener = format!("listener `{}` of gate `{gate}`", sanitize_line(&password.listener));
+            return Some(match password.secret_status().0 {
+                SecretStatus::Works => format!(
+                    "{listener} has reported it as its fixed password, and no revocation has ended it"
+                ),
+                SecretStatus::Ending | SecretStatus::Unknown | SecretStatus::Refused => {
+                    format!("{listener} has not yet confirmed that it refuses this fixed password")
+                }
+            });
+        }
+        if matches!(found.subject, LeakSubject::GatePassword(..)) {
+            return Some("no gate accepts it as a fixed password any more".to_owned());
+        }
+        let gate = self
+            .gate_that_may_accept(self.leaked_version(found)?)
+            .filter(|_| at_issuer == SecretStatus::Refused)?;
+        Some(format!(
+            "the target refuses it, but it may be a fixed password of gate `{gate}`, which is too old to say"
+        ))
+    }
+
+    fn describe_proof(&self, found: &FingerprintMatch) -> &'static str {
+        let evidence = self.leaked_version(found).and_then(|version| version.evidence.as_ref());
+        let grant = if let LeakSubject::Grant(id) = &found.subject { self.grants.get(id) } else { None };
+        if evidence.is_some_and(|known| known.revived.is_some()) {
+            "it had been enabled again, and the target listed it as disabled"
+        } else if grant
+            .into_iter()
+            .flat_map(|grant| grant.tested_places())
+            .any(|place| place.found != PlaceStatus::Refused)
+        {
+            "a test login was refused wherever one could be tried"
+        } else {
+            "a test login was refused"
+        }
+    }
+
+    fn explain_live_version(&self, version: &Version) -> String {
+        let check = self.login_checks.get(&(version.credential.clone(), version.number));
+        let checked = |found| check.filter(|check| check.found == found).map(|check| check.at);
+        let evidence = match (checked(Liveness::Refused), checked(Liveness::Live).max(version.verified)) {
+            (Some(at), _) => format!("although a test login was refused at {at}"),
+            (None, Some(at)) => format!("and a test login succeeded at {at}"),
+            (None, None) => "and has not been tested".to_owned(),
+        };
+        format!("the version is {}, {evidence}", version.state.as_str())
+    }
+
+    pub(super) fn was_retired_manually(&self, found: &FingerprintMatch) -> bool {
+        self.leaked_version(found).is_some_and(|version| version.revoked_revision.is_some())
+            && self
+                .leaked_target(found)
+                .and_then(|name| self.targets.get(name))
+                .is_some_and(Target::is_manual)
+    }
+
+    fn dependents_of(
+        &self,
+        found: &FingerprintMatch,
+        subscribers: Option<&SubscriberIndex<'_>>,
+    ) -> Vec<String> {
+        let Some(credential) = self.leaked_credential(found) else {
+            let consumer = self.leaked_token(found).and_then(|token| token.consumer.as_ref());
+            let workload =
+                self.leaked_identity(found).map(|identity| format!("workload/{}", identity.workload));
+            return consumer.map(|name| format!("consumer/{name}")).into_iter().chain(workload).collect();
+        };
+        let scan = || {
+            self.consumers
+                .values()
+                .filter(|consumer| {
+                    consumer.subscription.covers_credential(&credential.name, &credential.target)
+                })
+                .map(|consumer| &consumer.name)
+                .take(caps::MAX_LEAK_DEPENDENTS + 1)
+                .collect()
+        };
+        let consumers = subscribers.map_or_else(scan, |index| index.first_consumers_of(credential));
+        let mut all = consumers
+            .into_iter()
+            .map(|name| format!("consumer/{name}"))
+            .chain(credential.workloads.iter().map(|name| format!("workload/{name}")))
+            .chain(credential.stores.iter().map(|placement| format!("store/{}", placement.store)));
+        let mut listed: Vec<String> = all.by_ref().take(caps::MAX_LEAK_DEPENDENTS).collect();
+        listed.extend(all.next().map(|_| "and more".to_owned()));
+        listed
+    }
+
+    pub(crate) fn leaked_owner(&self, found: &FingerprintMatch) -> Option<&String> {
+        let owner = self.leaked_identity(found).map(|identity| &identity.owner);
+        owner
+            .or_else(|| Some(&self.leaked_grant(found)?.requester))
+            .or_else(|| Some(&self.leaked_token(found)?.principal))
+    }
+
+    pub(crate) fn leaked_target<'a>(&'a self, found: &'a FingerprintMatch) -> Option<&'a TargetName> {
+        self.leaked_credential(found)
+            .map(|row| &row.target)
+            .or_else(|| Some(&self.leaked_grant(found)?.target))
+            .or_else(|| found.admin_secret()?.target())
+    }
+
+    pub(crate) fn leaked_identity(&self, found: &FingerprintMatch) -> Option<&Identity> {
+        let name = self.leaked_credential(found).map(|credential| &credential.identity);
+        self.identities.get(name.or_else(|| Some(&self.leaked_grant(found)?.lease.as_ref()?.identity))?)
+    }
+
+    pub(super) fn leaked_credential(&self, found: &FingerprintMatch) -> Option<&Credential> {
+        let (LeakSubject::Version(name, _) | LeakSubject::GatePassword(name, _)) = &found.subject else {
+            return None;
+        };
+        self.credentials.get(name)
+    }
+
+    pub(super) fn leaked_version(&self, found: &FingerprintMatch) -> Option<&Version> {
+        let (LeakSubject::Version(name, number), ValueStatus::Stored) = (&found.subject, found.status) else {
+            return None;
+        };
+        self.versions.get(&(name.clone(), *number))
+    }
+
+    pub(super) fn leaked_grant(&self, found: &FingerprintMatch) -> Option<&Grant> {
+        let (LeakSubject::Grant(id), ValueStatus::Stored) = (&found.subject, found.status) else {
+            return None;
+        };
+        self.grants.get(id)
+    }
+
+    fn leaked_token(&self, found: &FingerprintMatch) -> Option<&Token> {
+        let LeakSubject::Token { name, created } = &found.subject else { return None };
+        self.tokens.get(name).filter(|token| token.issued == *created)
+    }
+}

@@ -1,0 +1,355 @@
+//! Offboarding. When a person leaves, their tokens and break-glass logins are revoked, and the secrets that they know
+//! are rotated.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Actor, State,
+    access::token::Token,
+    apply::{Apply, check, refuse},
+    caps,
+    features::people::{directory::is_same_name, leaver::DepartedPerson},
+    finding::Kind,
+    level::Level,
+    name::{CredentialName, TokenName},
+    outcome::{CommandEffect, CommandOutcome},
+    process::{
+        grant::{Grant, GrantEnd},
+        rotation::RotationCause,
+    },
+    refusal::{Code, Refusal},
+    resource::credential::{Credential, VersionState},
+    stored,
+    table::Row,
+    time::Time,
+};
+
+/// The reason of every departure that a directory reports. Below level 4, only this text identifies such departures.
+pub const DIRECTORY_REASON: &str = "the directory says so";
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Departure {
+    pub owner: String,
+    pub at: Time,
+    pub by: String,
+    pub reason: String,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
+    pub source: DepartureSource,
+}
+
+/// Who recorded a departure, which decides who may lift it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DepartureSource {
+    /// The departure was recorded below level 4.
+    #[default]
+    Unrecorded,
+    Person,
+    /// A directory deactivated or deleted the user with this id.
+    Directory {
+        user: String,
+    },
+}
+
+impl Row for Departure {
+    /// The owner in lower case.
+    type Key = String;
+    const TAG: u8 = 76;
+    const IN_LEDGER: bool = true;
+}
+
+impl Departure {
+    #[must_use]
+    pub fn is_from_directory(&self) -> bool {
+        match self.source {
+            DepartureSource::Unrecorded => self.reason == DIRECTORY_REASON,
+            DepartureSource::Person => false,
+            DepartureSource::Directory { .. } => true,
+        }
+    }
+}
+
+/// Records that an owner has left or returned, under all of their known names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordDeparture {
+    pub owner: String,
+    pub has_left: bool,
+    pub reason: String,
+}
+
+impl Apply for RecordDeparture {
+    const SINCE: Level = Level::SECOND;
+
+    fn object(&self) -> String {
+        format!("owner/{}", self.owner)
+    }
+
+    fn detail(&self) -> String {
+        format!("{}: {}", if self.has_left { "has left" } else { "is back" }, self.reason)
+    }
+
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        let actor = actor.principal.as_str();
+        check::required_text("owner", &self.owner, Code::OwnerRequired)?;
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        let leaver = state.resolve_leaver(&self.owner, state.directory_user_known_as(&self.owner));
+        if !self.has_left {
+            return Ok(state.record_return(&leaver, |_| true));
+        }
+        // The source of a departure is stored from level 4 on.
+        let source = if state.level() >= Level::FOURTH {
+            DepartureSource::Person
+        } else {
+            DepartureSource::Unrecorded
+        };
+        let (owner, reason) = (self.owner.clone(), self.reason.clone());
+        let departure = Departure { owner, at: state.now(), by: actor.to_owned(), reason, source };
+        state.record_departure(&leaver, &departure)
+    }
+}
+
+impl State {
+    #[must_use]
+    pub fn has_left(&self, principal: &str) -> bool {
+        !self.departures.is_empty() && self.departure_of(principal).is_some()
+    }
+
+    #[must_use]
+    pub fn departure_of(&self, principal: &str) -> Option<&Departure> {
+        self.departures.get(&principal.to_lowercase())
+    }
+
+    /// Whether an owner has left according to the directory only: no person has recorded it under any of their names.
+    #[must_use]
+    pub fn has_left_by_directory_alone(&self, owner: &str) -> bool {
+        let is_from_directory =
+            |name: &String| self.departure_of(name).is_none_or(Departure::is_from_directory);
+        self.has_left(owner) && self.names_of(owner).iter().all(is_from_directory)
+    }
+
+    /// Records `departure` under each name of the leaver, and revokes their access. A refusal changes nothing.
+    pub(super) fn record_departure(
+        &mut self,
+        leaver: &DepartedPerson,
+        departure: &Departure,
+    ) -> CommandOutcome {
+        let digest_before = self.content_digest();
+        let new_names: Vec<String> =
+            leaver.names.iter().filter(|name| !self.has_left(name)).cloned().collect();
+        let is_new = !new_names.is_empty();
+        let is_level_4 = self.level() >= Level::FOURTH;
+        if is_new {
+            let limit = if is_level_4 { caps::MAX_DEPARTURES } else { caps::MAX_DEPARTURES_BELOW_LEVEL_4 };
+            check::max_count("owners who have left", self.departures.len() + new_names.len(), limit)?;
+        }
+        // Level 3 revokes access only under new names, and level 2 revokes nothing.
+        if is_level_4 {
+            self.revoke_leaver_access(leaver, departure, is_new)?;
+            self.replace_directory_departure(leaver, departure);
+        } else if is_new && self.level() >= Level::THIRD {
+            self.revoke_leaver_access(&DepartedPerson::with_names(new_names.clone()), departure, is_new)?;
+        }
+        for owner in new_names {
+            self.departures.put(owner.to_lowercase(), Departure { owner, ..departure.clone() });
+        }
+        if is_new {
+            self.rotate_exposed();
+        }
+        Ok(if self.content_digest() == digest_before {
+            CommandEffect::Unchanged
+        } else {
+            CommandEffect::Changed
+        })
+    }
+
+    /// Lifts the leaver's departures for which `may_lift` returns true.
+    pub(super) fn record_return(
+        &mut self,
+        leaver: &DepartedPerson,
+        may_lift: impl Fn(&Departure) -> bool,
+    ) -> CommandEffect {
+        let mut effect = CommandEffect::Unchanged;
+        for name in &leaver.names {
+            if self.departure_of(name).is_some_and(&may_lift) {
+                self.departures.remove(&name.to_lowercase());
+                effect = CommandEffect::Changed;
+            }
+        }
+        effect
+    }
+
+    /// A later departure replaces a directory's, so that the directory cannot lift what a person has confirmed.
+    fn replace_directory_departure(&mut self, leaver: &DepartedPerson, departure: &Departure) {
+        for name in &leaver.names {
+            let replaced = self.departure_of(name).filter(|departure| departure.is_from_directory());
+            if let Some(old) = replaced.filter(|old| old.source != departure.source) {
+                let updated = Departure { owner: old.owner.clone(), at: old.at, ..departure.clone() };
+                self.departures.put(name.to_lowercase(), updated);
+            }
+        }
+    }
+
+    /// Rewrites all departures so that they enter the ledger, which does not record them below level 4.
+    pub(crate) fn enter_departures_in_ledger(&mut self) {
+        for (key, departure) in self.departures.clone().iter() {
+            self.departures.put(key.clone(), departure.clone());
+        }
+    }
+
+    fn rotate_exposed(&mut self) {
+        let exposed =
+            self.credentials.values().filter(|credential| self.exposing_departure(credential).is_some());
+        // Leave a rotation for an earlier departure alone, so that it keeps its overlap.
+        let is_idle = |credential: &&Credential| {
+            credential
+                .rotation
+                .and_then(|id| self.rotations.get(&id))
+                .is_none_or(|rotation| rotation.cause != RotationCause::Departure)
+        };
+        for name in exposed.filter(is_idle).map(|credential| credential.name.clone()).collect::<Vec<_>>() {
+            self.rotate_if_exposed(&name);
+        }
+    }
+
+    /// Splits the tokens under a leaver's names into those to revoke and those to keep.
+    fn partition_leaver_tokens(
+        &self,
+        leaver: &DepartedPerson,
+        departure: &Departure,
+    ) -> (Vec<TokenName>, Vec<TokenName>) {
+        let is_directory_itself = |token: &Token| {
+            departure.is_from_directory()
+                && token.acts_under_own_name()
+                && is_same_name(&token.principal, &departure.by)
+        };
+        let (mut to_revoke, mut to_keep) = (Vec::new(), Vec::new());
+        for token in leaver.live_tokens(self) {
+            // Below level 4, machine tokens are revoked too.
+            if self.level() < Level::FOURTH || self.is_personal_token(token) && !is_directory_itself(token) {
+                to_revoke.push(token.name.clone());
+            } else if !token.is_exchanged_by_workload() {
+                to_keep.push(token.name.clone());
+            }
+        }
+        (to_revoke, to_keep)
+    }
+
+    /// Revokes a person's tokens and ends the break-glass grants that they requested. A repeated departure records a
+    /// finding only if it revokes something.
+    fn revoke_leaver_access(
+        &mut self,
+        leaver: &DepartedPerson,
+        departure: &Departure,
+        is_new: bool,
+    ) -> Result<(), Refusal> {
+        let (now, person) = (self.now(), &departure.owner);
+        let (to_revoke, to_keep) = self.partition_leaver_tokens(leaver, departure);
+        let is_permanent_admin = |token: &Token| token.is_non_expiring_admin(now);
+        let admin_remains =
+            self.tokens.values().any(|token| is_permanent_admin(token) && !to_revoke.contains(&token.name));
+        if !admin_remains && self.tokens.values().any(is_permanent_admin) {
+            let message = format!("`{person}` has the last admin token that does not expire");
+            return refuse(Code::LastAdmin, message);
+        }
+        for name in &to_revoke {
+            self.tokens.update(name, |token| token.revoked = Some(now));
+        }
+        // The person who sealed an envelope has never seen its login.
+        let is_requested_by_leaver = |grant: &&Grant| {
+            grant.lease.is_none()
+                && !grant.is_sealed()
+                && leaver.acted_as(self, &grant.requester, grant.requested)
+        };
+        let grants: Vec<Grant> = self.grants.values().filter(is_requested_by_leaver).cloned().collect();
+        let end = GrantEnd::Ended { by: departure.by.clone() };
+        // Fails only if the grant has already ended.
+        let ended_grants =
+            grants.into_iter().filter_map(|grant| self.end_grant_early(grant, end.clone()).ok()).count();
+        let is_issued_by_leaver =
+            |token: &&Token| token.is_live(now) && leaver.acted_as(self, &token.issued_by, token.issued);
+        let issued_tokens: Vec<&str> =
+            self.tokens.values().filter(is_issued_by_leaver).map(|token| token.name.as_str()).collect();
+        if to_revoke.len() + ended_grants > 0 || is_new && to_keep.len() + issued_tokens.len() > 0 {
+            let mut text = format!(
+                "{person} has left; tokens ended: {}, break-glass grants ended: {ended_grants}",
+                to_revoke.len()
+            );
+            if !to_keep.is_empty() {
+                let to_keep = to_keep.iter().map(TokenName::as_str).collect::<Vec<_>>().join(", ");
+                text = format!(
+                    "{text}; left alone as machine or spare tokens, revoke any that they hold: {to_keep}"
+                );
+            }
+            if !issued_tokens.is_empty() {
+                text = format!(
+                    "{text}; replace the tokens that they issued, which work on: {}",
+                    issued_tokens.join(", ")
+                );
+            }
+            self.record_finding(Kind::PersonLeft, format!("owner/{person}"), text, Vec::new());
+        }
+        Ok(())
+    }
+
+    /// Finds a leaver who knows a working value of this credential: they read it, or owned the login before its
+    /// first rotation.
+    pub(crate) fn exposing_departure(&self, credential: &Credential) -> Option<&Departure> {
+        // Exposed secrets are tracked from level 3 on.
+        if self.departures.is_empty() || self.level() < Level::THIRD {
+            return None;
+        }
+        let version = |number: u32| self.versions.get(&(credential.name.clone(), number));
+        let activity = self.identity_activities.get(&credential.identity);
+        let latest =
+            activity.and_then(|activity| activity.read_by.get(&credential.name)).into_iter().flatten();
+        let earlier = activity.into_iter().flat_map(|activity| &activity.also_read);
+        let earlier =
+            earlier.filter(|(name, ..)| *name == credential.name).map(|(_, person, number)| (person, number));
+        let live = latest
+            .chain(earlier)
+            .filter(|(_, number)| version(**number).is_some_and(|version| version.state.is_live()));
+        let reader =
+            live.filter_map(|(person, _)| self.departures.get(person)).min_by_key(|departure| departure.at);
+        reader.or_else(|| {
+            let owner =
+                self.departures.get(&self.identities.get(&credential.identity)?.owner.to_lowercase())?;
+            let is_adopted = self.versions_of(&credential.name).any(|version| {
+                version.verified.is_none()
+                    && matches!(version.state, VersionState::Active | VersionState::Tainted)
+            });
+            let is_untouched = self
+                .versions_of(&credential.name)
+                .all(|version| version.verified.is_none() && version.revoked_revision.is_none());
+            (is_adopted || is_untouched || self.has_unrotated_user(credential)).then_some(owner)
+        })
+    }
+
+    /// Whether one of two alternating users still has its password from before Revolve managed it.
+    fn has_unrotated_user(&self, credential: &Credential) -> bool {
+        let was_rotated = |user: &str| {
+            self.versions_of(&credential.name)
+                .any(|version| version.principal == user && Some(version.number) <= credential.current)
+        };
+        matches!(credential.strategy.usernames()[..], [one, other] if was_rotated(one) != was_rotated(other))
+    }
+
+    /// Starts a rotation when a leaver knows the value. It does not override a pause, a hold or a rotation
+    /// exception; the finding `secret-exposed` reports those cases.
+    pub(crate) fn rotate_if_exposed(&mut self, name: &CredentialName) {
+        let Some(credential) =
+            self.credentials.get(name).filter(|credential| self.exposing_departure(credential).is_some())
+        else {
+            return;
+        };
+        let is_blocked = self.schedule_of(name).is_some_and(|schedule| schedule.paused.is_some())
+            || credential.unrotated.as_ref().is_some_and(|exception| exception.ends > self.now())
+            || self.is_held(name, self.next_version(name))
+            || self.is_observing();
+        match self.blocking_rotation(name) {
+            Some(id) => self.resume_deferred_rotation(id),
+            None if is_blocked => {}
+            None => {
+                self.start_next_rotation(name, RotationCause::Departure, self.rotation_policy_of(name));
+            }
+        }
+    }
+}

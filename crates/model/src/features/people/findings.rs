@@ -1,0 +1,58 @@
+//! Findings about what a person who has left still owns or knows.
+
+use crate::{
+    caps,
+    finding::{Finding, Kind, derive::FindingSearch, sanitize_line},
+};
+
+impl<'a> FindingSearch<'a> {
+    /// Working secrets that a person who has left still knows.
+    pub(crate) fn secrets_exposed(self) -> impl Iterator<Item = Finding> + 'a {
+        let credentials = (!self.state.departures.is_empty()).then(|| self.state.credentials.values());
+        credentials.into_iter().flatten().filter_map(move |credential| {
+            let (departure, name) = (self.state.exposing_departure(credential)?, &credential.name);
+            let (status, next_step) = match credential.rotation {
+                Some(id) => (format!("{id} replaces it"), format!("revolve rotation get {id}")),
+                None => (
+                    "no rotation is under way".to_owned(),
+                    format!("revolve revocation create credential {name} --reason-code key-compromise --reason REASON"),
+                ),
+            };
+            let text = format!("{} has left and knows a value of `{name}` that still works; {status}", sanitize_line(&departure.owner));
+            Some(Finding::new(Kind::SecretExposed, format!("credential/{name}"), departure.at, text, next_step).with_owners([self.selected_owner_of(name)?]))
+        })
+    }
+
+    pub(crate) fn owners_gone(self) -> impl Iterator<Item = Finding> + 'a {
+        let departures = &self.state.departures;
+        let all = (!departures.is_empty()).then(|| self.state.identities.values()).into_iter().flatten();
+        all.filter_map(move |orphaned| {
+            let departure = departures.get(&orphaned.owner.to_lowercase())?;
+            let (name, until) = (&orphaned.name, departure.at.plus(caps::ORPHANED_IDENTITY_GRACE));
+            let identity = self.selected_identity(name)?;
+            let text = format!(
+                "{} has left, and nobody owns identity `{name}`: it cannot get leases after {until}",
+                sanitize_line(&departure.owner)
+            );
+            let next_step = format!("declare identity {name} with another owner");
+            let object = format!("identity/{name}");
+            Some(
+                Finding::new(Kind::OwnerGone, object, departure.at, text, next_step)
+                    .with_owners([identity.owner.clone()]),
+            )
+        })
+    }
+
+    pub(crate) fn legacy_owners_gone(self) -> impl Iterator<Item = Finding> + 'a {
+        self.legacy_keys().filter_map(move |key| {
+            let departure = self.state.departures.get(&key.exception.owner.to_lowercase())?;
+            let problem = format!("has no owner: {} has left", sanitize_line(&departure.owner));
+            Some(key.finding(
+                Kind::OwnerGone,
+                departure.at,
+                &problem,
+                "declare another `rotationException.owner`".to_owned(),
+            ))
+        })
+    }
+}

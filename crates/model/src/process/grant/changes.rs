@@ -1,0 +1,128 @@
+//! Writes, ends and prunes grants. [`super::transition`] defines the legal transitions; this file applies their effects.
+
+use crate::{
+    State,
+    apply::{refuse, truncate_str},
+    caps,
+    feed::event::{CreateRevocation, EventKind, EventSubject, ReasonCode},
+    level::Level,
+    name::GrantId,
+    outcome::{CommandEffect, CommandOutcome},
+    process::{
+        attempt::Job,
+        grant::{Grant, GrantEnd, GrantEvent, GrantStage, transition},
+    },
+    refusal::{Code, Refusal},
+    state::Timer,
+};
+
+impl State {
+    pub(crate) fn revoke_grant(
+        &mut self,
+        id: GrantId,
+        actor: &str,
+        command: &CreateRevocation,
+    ) -> CommandOutcome {
+        if command.code == ReasonCode::Hold {
+            return refuse(Code::OutOfRange, "a grant is ended, not held");
+        }
+        let mut grant = self.known_grant(id)?.clone();
+        if let Some(existing) = grant.revocation.and_then(|existing| self.revocations.get(&existing)) {
+            return Ok(CommandEffect::Revoked { id: existing.id, revisions: existing.revisions.clone() });
+        }
+        if transition(grant.stage, GrantEvent::Ended).is_err() || grant.ended.is_some() {
+            return refuse(Code::NothingToRevoke, format!("{id} is `{}`", grant.stage.as_str()));
+        }
+        let revocation = self.next_revocation_id();
+        let subject = EventSubject::Grant(id);
+        let revision = self.append_event(
+            EventKind::GrantEnded,
+            subject,
+            command.code,
+            Some(revocation),
+            command.ack_within,
+        );
+        grant.ended_revision = revision;
+        grant.revocation = Some(revocation);
+        self.end_grant_early(grant, GrantEnd::Revoked)?;
+        let revisions: Vec<u64> = revision.into_iter().collect();
+        self.put_revocation(revocation, actor, command, revisions.clone());
+        Ok(CommandEffect::Revoked { id: revocation, revisions })
+    }
+
+    /// Handles the end of a stage: starts a scheduled grant, or expires a grant or an undecided request and cancels any
+    /// attempt in flight.
+    pub(crate) fn expire_grant_stage(&mut self, id: GrantId) {
+        let Some(grant) = self.grants.get(&id).cloned() else { return };
+        if grant.stage == GrantStage::Scheduled {
+            return self.start_scheduled_grant(grant);
+        }
+        let before = self.content_digest();
+        let event = if grant.stage == GrantStage::Requested { GrantEvent::Lapsed } else { GrantEvent::Ended };
+        let Ok(stage) = transition(grant.stage, event) else { return };
+        let mut grant = Grant { stage, ..grant };
+        grant.progress.cancel_attempt();
+        if event == GrantEvent::Ended {
+            let end = if grant.opened.is_some() { GrantEnd::Opened } else { GrantEnd::Expired };
+            grant.ended = Some((end, self.now()));
+        }
+        self.write_grant(grant);
+        let (action, kind) =
+            if id.is_lease() { ("lease.expire", "lease") } else { ("breakglass.expire", "grant") };
+        self.audit_system_change(before, action, format!("{kind}/{id}"), format!("now `{}`", stage.as_str()));
+    }
+
+    /// Adds a note for the requester and the reviewer. Notes are stored from feature level 2 on.
+    pub(crate) fn add_grant_note(&self, grant: &mut Grant, note: &str) {
+        if self.level() >= Level::SECOND && grant.notes.len() < caps::MAX_GRANT_NOTES {
+            grant.notes.push(truncate_str(note, caps::TEXT_BYTES).to_owned());
+        }
+    }
+
+    pub(crate) fn end_grant_early(&mut self, mut grant: Grant, end: GrantEnd) -> CommandOutcome {
+        if grant.ended.is_some() {
+            return refuse(Code::WrongStage, format!("{} is ending already", grant.id));
+        }
+        self.transition_grant(&mut grant, GrantEvent::Ended)?;
+        grant.progress.cancel_attempt();
+        grant.ended = Some((end, self.now()));
+        self.write_grant(grant);
+        Ok(CommandEffect::Changed)
+    }
+
+    pub(crate) fn transition_grant(&self, grant: &mut Grant, event: GrantEvent) -> Result<(), Refusal> {
+        match transition(grant.stage, event) {
+            Ok(stage) => {
+                grant.stage = stage;
+                Ok(())
+            }
+            Err(_) => refuse(Code::WrongStage, format!("{} is `{}`", grant.id, grant.stage.as_str())),
+        }
+    }
+
+    pub(crate) fn known_grant(&self, id: GrantId) -> Result<&Grant, Refusal> {
+        self.grants
+            .get(&id)
+            .ok_or_else(|| Refusal::new(Code::UnknownGrant, format!("there is no grant {id}")))
+    }
+
+    pub(crate) fn write_grant(&mut self, grant: Grant) {
+        let (id, ended) = (grant.id, grant.stage.is_terminal());
+        self.write_with_timer(Timer::Job(Job::Grant(id)), |state| state.grants.put(id, grant));
+        if ended {
+            self.prune_finished_grants(id.is_lease());
+        }
+    }
+
+    /// Removes the oldest finished grants beyond [`caps::MAX_ENDED_GRANTS`]. Leases are counted separately.
+    fn prune_finished_grants(&mut self, leases: bool) {
+        let is_over = |grant: &&Grant| grant.id.is_lease() == leases && grant.stage.is_terminal();
+        let ended: Vec<GrantId> = self.grants.values().filter(is_over).map(|grant| grant.id).collect();
+        for oldest in ended.iter().take(ended.len().saturating_sub(caps::MAX_ENDED_GRANTS)) {
+            self.archive_login(*oldest);
+            self.grants.remove(oldest);
+            self.login_usages.remove(oldest);
+            self.origins.remove(oldest);
+        }
+    }
+}

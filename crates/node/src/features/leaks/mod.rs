@@ -1,0 +1,4 @@
+//! Leaks: looking up reported values, and their incidents.
+
+pub(crate) mod leak_incident;
+pub(crate) mod lookup_budget;

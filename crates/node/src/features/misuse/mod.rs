@@ -1,0 +1,3 @@
+//! Misuse: the survey of targets, from which the state machine derives its findings.
+
+pub(crate) mod target_survey;

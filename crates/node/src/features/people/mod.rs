@@ -1,0 +1,3 @@
+//! People: signing in through an OpenID provider.
+
+pub mod sign_in;
