@@ -145,6 +145,7 @@ macro_rules! commands {
                 match self { $(Self::$name(body) => stored::encode(body, <$name as Apply>::SINCE),)* }
             }
 
+            #[deny(unreachable_patterns)]
             pub(crate) fn decode_body(tag: u16, body: &[u8]) -> Result<Self, DecodeError> {
                 match tag {
                     $($tag => stored::decode(body, <$name as Apply>::SINCE).map(Self::$name),)*
@@ -162,8 +163,9 @@ macro_rules! commands {
     };
 }
 
-// Persisted number, audit action and type of each command. Never reuse a number; 80 is reserved.
-crate::resource::commands_with_resources! {
+// Persisted number, audit action and type of each command of the core. The resources and the features add theirs.
+// Never reuse a number; 80 is reserved.
+crate::features::hooks::commands_with_features! {
     1 "clock.tick" Tick in apply;
     12 "schedule.pause" PauseSchedule in resource::schedule;
     13 "schedule.resume" ResumeSchedule in resource::schedule;
@@ -185,12 +187,6 @@ crate::resource::commands_with_resources! {
     48 "consumer.instance" ReportInstance in feed::instance;
     49 "consumer.leave" RemoveInstance in feed::instance;
     725 "consumer.delivery" ReportDelivery in feed::delivery;
-    50 "breakglass.request" RequestGrant in features::breakglass;
-    51 "breakglass.approve" ApproveGrant in features::breakglass;
-    52 "breakglass.deny" DenyGrant in features::breakglass;
-    53 "breakglass.end" EndGrant in features::breakglass;
-    54 "breakglass.reveal" RevealGrant in features::breakglass;
-    55 "breakglass.review" ReviewGrant in features::breakglass;
     60 "token.issue" IssueToken in access::token;
     61 "token.revoke" RevokeToken in access::token;
     62 "token.renew" RenewToken in access::renewal;
@@ -224,11 +220,6 @@ crate::resource::commands_with_resources! {
     145 "key.finish" FinishRootKey in cluster::key;
     146 "key.signing" AddSigningKey in cluster::signing;
     147 "key.signing.rotate" RotateSigningKey in cluster::signing;
-    660 "key.fingerprint" AddFingerprintKey in features::leaks::fingerprint;
-    661 "key.fingerprint.backfill" AttachFingerprints in features::leaks::fingerprint;
-    670 "leak.check" RecordLeakCheck in features::leaks::incident;
-    671 "leak.report" ReportLeak in features::leaks::incident;
-    726 "leak.at-issuer" RecordIssuerRevocation in features::leaks::incident;
     620 "cluster.prune" PruneHistory in retention;
     650 "history.archive" RecordArchiveProgress in history;
     150 "cluster.level" RaiseLevel in level;
@@ -244,22 +235,10 @@ crate::resource::commands_with_resources! {
     723 "access.expiry" RecordAccessExpiry in resource::access_expiry;
     724 "history.backup" RecordBackupProgress in restore;
     540 "resource.source" RecordSources in resource::generation;
-    182 "lease.issue" IssueLease in features::leases::lease;
-    183 "lease.renew" RenewLease in features::leases::lease;
-    184 "lease.end" EndLeases in features::leases::lease;
-    185 "lease.show" RevealLease in features::leases::lease;
-    500 "gate.admit" AdmitCaller in features::gates::gate_caller;
-    501 "gate.passwords" ReportPasswords in features::gates::gate_password;
-    502 "gate.use" ReportLimitUse in features::gates::limits;
-    200 "task.start" StartTask in features::leases::task;
-    201 "task.step" EnterStep in features::leases::task;
-    420 "task.declare" DeclareTask in features::leases::task;
     210 "identity.lock" LockIdentity in feed::lock;
     211 "identity.unlock" UnlockIdentity in feed::lock;
     212 "identity.review" ReviewIdentity in resource::activity;
     213 "identity.risk" SetRisk in resource::activity;
-    214 "owner.leave" RecordDeparture in features::people::departure;
-    218 "owner.sync" ChangeDirectoryUser in features::people::directory;
     215 "job.start" StartJob in process::consumer_job;
     216 "job.renew" RenewJob in process::consumer_job;
     217 "job.end" EndJob in process::consumer_job;
@@ -267,19 +246,7 @@ crate::resource::commands_with_resources! {
     600 "finding.close-matching" CloseMatchingFindings in finding;
     221 "worker.enroll" EnrollWorker in access::worker;
     222 "worker.report" ReportWorkers in access::worker;
-    230 "target.watch" RecordAccounts in features::misuse;
     235 "target.forget-old-servers" ForgetOldServers in resource::former_server;
-    231 "breakglass.seal" SealEnvelope in features::breakglass::envelope;
-    232 "breakglass.print" PrintEnvelope in features::breakglass::envelope;
-    233 "breakglass.drill" DrillEnvelope in features::breakglass::envelope;
-    234 "breakglass.opened" RecordEnvelopeOpening in features::breakglass::envelope;
-    236 "breakglass.key-expiry" RecordExpiringKey in features::breakglass::envelope;
-    410 "identity.usage" RecordUsage in features::usage;
-    510 "gate.record" CommitSegment in features::gates::calls;
-    520 "approval.request" RequestApproval in features::gates::approval;
-    521 "approval.approve" ApproveCall in features::gates::approval;
-    522 "approval.deny" DenyCall in features::gates::approval;
-    523 "approval.use" UseApproval in features::gates::approval;
 }
 
 pub use crate::{

@@ -66,6 +66,7 @@ impl Row for AuditOrigin {
     type Key = u8;
     const TAG: u8 = 225;
     const SINCE: Level = Level::FOURTH;
+    const IN_AUDIT_DIGEST: bool = false;
 }
 
 /// How much of a chain the nodes no longer need to keep.

@@ -6,11 +6,9 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::{
     cluster::zones::zones_of,
-    features::leaks::{fingerprint::LeakSubject, incident::Leak},
+    features::hooks::FeatureIndex,
     feed::event::{ReasonCode, Revocation},
-    name::{
-        CredentialName, IdentityName, LeakId, RevocationId, RotationId, ScheduleName, StoreName, TargetName,
-    },
+    name::{CredentialName, IdentityName, RevocationId, RotationId, ScheduleName, StoreName, TargetName},
     process::rotation::Rotation,
     resource::{
         credential::{Credential, ManagedSystem},
@@ -18,7 +16,6 @@ use crate::{
         schedule::Schedule,
         target::{ServerKey, Target},
     },
-    sealed::Fingerprint,
     time::Time,
 };
 
@@ -64,10 +61,7 @@ pub(crate) struct SecondaryIndex {
     servers: OrdSet<(ServerKey, TargetName)>,
     /// The schedules that use a time zone.
     zones: OrdSet<(Arc<str>, ScheduleName)>,
-    /// The subjects that have a fingerprint.
-    fingerprints: OrdSet<(Fingerprint, LeakSubject)>,
-    /// The leak incidents that are not closed.
-    open_leaks: OrdSet<LeakId>,
+    pub(crate) features: FeatureIndex,
 }
 
 impl SecondaryIndex {
@@ -89,18 +83,6 @@ impl SecondaryIndex {
 
     pub(crate) fn holds(&self) -> impl Iterator<Item = &RevocationId> {
         self.holds.iter().rev()
-    }
-
-    pub(crate) fn update_leak(&mut self, leak: &Leak) {
-        if leak.closed_at.is_none() {
-            self.open_leaks.insert(leak.id);
-        } else {
-            self.open_leaks.remove(&leak.id);
-        }
-    }
-
-    pub(crate) const fn open_leaks(&self) -> &OrdSet<LeakId> {
-        &self.open_leaks
     }
 
     pub(crate) fn add_target(&mut self, target: &Target) {
@@ -189,21 +171,6 @@ impl SecondaryIndex {
         self.ended_rotations.remove(&(credential.clone(), id));
     }
 
-    pub(crate) fn add_fingerprints(&mut self, subject: &LeakSubject, fingerprints: &[Fingerprint]) {
-        self.fingerprints.extend(fingerprints.iter().map(|fingerprint| (*fingerprint, subject.clone())));
-    }
-
-    pub(crate) fn remove_fingerprints(&mut self, subject: &LeakSubject, fingerprints: &[Fingerprint]) {
-        for fingerprint in fingerprints {
-            self.fingerprints.remove(&(*fingerprint, subject.clone()));
-        }
-    }
-
-    pub(crate) fn subjects_with(&self, fingerprint: Fingerprint) -> impl Iterator<Item = &LeakSubject> {
-        let from = self.fingerprints.range((fingerprint, LeakSubject::Version(min_name(), 0))..);
-        from.take_while(move |(other, _)| *other == fingerprint).map(|(_, subject)| subject)
-    }
-
     pub(crate) fn credential_with_user(&self, target: &TargetName, user: &str) -> Option<&CredentialName> {
         self.users.get(&(target.clone(), user.into()))
     }
@@ -256,6 +223,6 @@ impl SecondaryIndex {
 }
 
 /// The smallest valid name, for use as the lower bound of a range.
-fn min_name<T: std::str::FromStr<Err: fmt::Debug>>() -> T {
+pub(crate) fn min_name<T: std::str::FromStr<Err: fmt::Debug>>() -> T {
     "0".parse().expect("a single digit is a valid name")
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Actor, State,
     apply::Apply,
+    features::hooks::{self, CoreEvent},
     outcome::{CommandEffect, CommandOutcome},
     table::Row,
     time::Time,
@@ -53,8 +54,7 @@ impl Apply for RaiseLevel {
             return Ok(CommandEffect::Unchanged);
         }
         if state.level() < Level::FOURTH && self.to >= Level::FOURTH {
-            state.enter_departures_in_ledger();
-            state.discard_unconfirmed_streaks();
+            hooks::announce(state, CoreEvent::FourthLevelReached);
             state.start_generations();
             state.detach_audit_log();
         }

@@ -10,12 +10,11 @@ use crate::{
     access::token::{Role, Token, TokenTerms},
     apply::Apply,
     caps,
-    features::gates::gate_password::PasswordStatus,
+    features::hooks,
     feed::event::{EventSubject, ReasonCode, Revocation, RevocationSubject},
     level::Level,
     name::{CredentialName, RevocationId, RotationId, TokenName},
     outcome::{CommandEffect, CommandOutcome},
-    process::attempt::PlaceStatus,
     resource::credential::{Version, VersionState},
     table::Row,
     time::Time,
@@ -145,20 +144,13 @@ impl State {
     fn prunable_revocations(&self, now: Time) -> Vec<RevocationId> {
         let unproven = self.versions.values().filter(|version| !is_proven_invalid(version));
         let unproven: BTreeSet<u64> = unproven.filter_map(|version| version.revoked_revision).collect();
-        let passwords = self.gate_passwords.values().flat_map(|row| &row.passwords);
-        let named_by_passwords: BTreeSet<RevocationId> = passwords
-            .filter_map(|password| match password.status {
-                PasswordStatus::Accepted => None,
-                PasswordStatus::Unverified(id) | PasswordStatus::Ended { by: id, .. } => Some(id),
-            })
-            .collect();
+        let is_needed = hooks::needed_revocations(self);
         let excess = self.revocations.len().saturating_sub(caps::MAX_KEPT_REVOCATIONS);
         let prunable = self.revocations.values().enumerate().filter(|(index, revocation)| {
             (*index < excess || is_past_retention(last_change(revocation), now))
                 && !revocation.revisions.iter().any(|revision| unproven.contains(revision))
-                && !named_by_passwords.contains(&revocation.id)
+                && !is_needed(revocation)
                 && !self.is_revocation_in_use(revocation)
-                && self.password_evidence(revocation).iter().all(|gate| gate.status == PlaceStatus::Refused)
                 && self.is_acked(revocation)
         });
         prunable.map(|(_, revocation)| revocation.id).take(caps::MAX_PRUNED_ROWS).collect()

@@ -10,7 +10,7 @@ use crate::{
         token::Token,
     },
     apply::IdempotencyRecord,
-    audit::{AuditHead, AuditLog, AuditRecord},
+    audit::{AuditHead, AuditLog},
     cluster::{
         key::{DataKey, RootKey},
         membership::{JoinToken, Membership},
@@ -19,11 +19,7 @@ use crate::{
         zones::ZoneRules,
     },
     command::StampedCommand,
-    features::{
-        leases::task::Task,
-        misuse::{ControlWatch, LeaseRate, WatchedAccount},
-        people::{departure::Departure, person::Person},
-    },
+    features::hooks::{FeatureTables, FeatureTimer},
     feed::event::{Event, Revocation},
     finding::RecordedFinding,
     history::AuditOrigin,
@@ -34,7 +30,7 @@ use crate::{
     outcome::CommandOutcome,
     process::{attempt::Job, grant::Grant, rotation::Rotation},
     resource::{activity::IdentityActivity, credential::Version, labels::ResourceLabels},
-    table::{LoadError, Row, RowRecord, RowRecordRef, StateDigest, Table},
+    table::{LoadError, Records, Row, RowRecord, RowRecordRef, StateDigest, Table},
     time::Time,
 };
 
@@ -66,6 +62,7 @@ pub struct StateCounters {
 impl Row for StateCounters {
     type Key = u8;
     const TAG: u8 = 0;
+    const IN_AUDIT_DIGEST: bool = false;
 }
 
 impl StateCounters {
@@ -91,11 +88,10 @@ pub(crate) enum Timer {
     ConsumerJob(crate::process::consumer_job::ConsumerJobKey),
     /// An instance of a consumer was not reported as connected in time.
     Instance(crate::feed::instance::InstanceKey),
-    /// The deadline for replacing a leaked version passes.
-    Leak(crate::name::LeakId),
+    Feature(FeatureTimer),
 }
 
-/// Declares every table, in load and write order. The feature level comes early, so that an older build stops before it
+/// Declares every table of the core, in load and write order. The feature level comes early, so that an older build stops before it
 /// reaches tables that it does not know. Public tables get an accessor.
 macro_rules! tables {
     ($($(#[$doc:meta])* $vis:vis $table:ident: $row:ty;)*) => {
@@ -103,6 +99,7 @@ macro_rules! tables {
         #[derive(Clone, Default)]
         pub struct State {
             $(pub(crate) $table: Table<$row>,)*
+            pub(crate) features: FeatureTables,
             pub(crate) audit: AuditLog,
             /// Ledger entries that have not been drained yet.
             pub(crate) pending_ledger_entries: Vec<LedgerEntry>,
@@ -133,10 +130,16 @@ macro_rules! tables {
             })*
 
             fn records_with(&self, audit: impl Iterator<Item = RowRecord>) -> impl Iterator<Item = RowRecord> {
-                // Boxed, because one nested iterator type per table would exceed the compiler's limit.
-                let tables: Vec<Box<dyn Iterator<Item = RowRecord> + Send + '_>> =
-                    vec![$(Box::new(self.$table.records()),)*];
-                tables.into_iter().flatten().chain(audit)
+                let tables: Vec<Records<'_>> = vec![$(Box::new(self.$table.records()),)*];
+                tables.into_iter().flatten().chain(self.features.records()).chain(audit)
+            }
+
+            /// The digest that audit records store. It leaves out the audit log; see also [`Row::IN_AUDIT_DIGEST`].
+            pub(crate) fn content_digest(&self) -> [u8; 32] {
+                let mut digest = StateDigest::default();
+                $(self.$table.add_content_digest(&mut digest);)*
+                self.features.add_content_digest(&mut digest);
+                digest.to_bytes()
             }
         }
 
@@ -144,14 +147,17 @@ macro_rules! tables {
         macro_rules! each_table {
             (read $state:ident, $each:ident => $do:expr) => {
                 $({ let $each = &$state.$table; $do })*
+                { let $each = &$state.features; $do }
                 { let $each = &$state.audit; $do }
             };
             (write $state:ident, $each:ident => $do:expr) => {
                 $({ let $each = &mut $state.$table; $do })*
+                { let $each = &mut $state.features; $do }
                 { let $each = &mut $state.audit; $do }
             };
             (merge $state:ident, $part:ident, $each:ident, $other:ident => $do:expr) => {
                 $({ let ($each, $other) = (&mut $state.$table, $part.$table); $do })*
+                { let ($each, $other) = (&mut $state.features, $part.features); $do }
                 { let ($each, $other) = (&mut $state.audit, $part.audit); $do }
             };
         }
@@ -196,20 +202,10 @@ crate::resource::tables_with_resources! {
     /// The outcomes of commands that had an idempotency key.
     idempotency_records: IdempotencyRecord;
     labels: ResourceLabels;
-    pub tasks: Task;
     /// The places at which a login was tested, for task receipts.
     tested_places: crate::evidence::TestedPlaces;
-    /// Records of pruned tasks and leases, for task receipts.
-    archived_records: crate::features::leases::task_receipt::ArchivedRecord;
-    /// The storage that those records use.
-    retentions: crate::features::leases::task_receipt::ReceiptRetention;
     /// The activity of each identity: last use, risk level, last review and readers.
     pub identity_activities: IdentityActivity;
-    /// Keyed by the owner's name in lower case.
-    pub departures: Departure;
-    people: Person;
-    /// Keyed by id. Includes deleted users.
-    pub directory_users: crate::features::people::directory::DirectoryUser;
     pub findings: RecordedFinding;
     /// Keyed by notification and the key of the finding.
     sent_findings: crate::resource::notification::SentFinding;
@@ -217,39 +213,18 @@ crate::resource::tables_with_resources! {
     /// Recently evaluated requests, keyed by hour and request hash.
     pub recorded_requests: RecordedRequest;
     pub signing_keys: SigningKey;
-    /// The accounts observed at targets, keyed by target and account name.
-    pub accounts: WatchedAccount;
-    /// The lease rate of each identity.
-    lease_rates: LeaseRate;
     networks: crate::access::worker::WorkerNetwork;
-    control_watches: ControlWatch;
     readers: crate::resource::consumer::CredentialReaders;
     /// Keyed by credential and job name.
     pub consumer_jobs: crate::process::consumer_job::ConsumerJob;
-    /// Keyed by lease.
-    origins: crate::features::leases::origin::RequestOrigin;
-    gate_callers: crate::features::gates::gate_caller::GateCaller;
-    gate_passwords: crate::features::gates::gate_password::GatePasswords;
-    limit_counters: crate::features::gates::limits::LimitCounters;
     /// Keyed by account.
     scan_failures: crate::access::store_scan::ScanFailures;
-    login_usages: crate::features::usage::LoginUsage;
-    usage_sums: crate::features::usage::UsageSum;
-    usage_counters: crate::features::usage::UsageCounters;
-    /// Keyed by gate and chain key.
-    pub chains: crate::features::gates::calls::CommittedChain;
-    pub task_calls: crate::features::gates::calls::TaskCalls;
-    call_retentions: crate::features::gates::calls::CallRetention;
-    pub approvals: crate::features::gates::approval::Approval;
     instances: crate::feed::instance::RunningInstance;
     /// By `kind/name`.
     generations: crate::resource::generation::Generation;
     former_servers: crate::resource::former_server::FormerServers;
     access_expiries: crate::resource::access_expiry::AccessExpiry;
     fingerprint_keys: crate::cluster::key::FingerprintKey;
-    fingerprints: crate::features::leaks::fingerprint::SubjectFingerprints;
-    removed_subjects: crate::features::leaks::fingerprint::RemovedSubject;
-    pub leaks: crate::features::leaks::incident::Leak;
     /// By `kind/name`.
     pub provenances: crate::resource::provenance::Provenance;
     /// By `kind/name`.
@@ -325,34 +300,6 @@ impl State {
         let mut are_new = true;
         each_table!(merge self, part, table, other => are_new &= table.merge_rows(other));
         are_new
-    }
-
-    /// The digest that audit records store. It excludes bookkeeping that even a refused command may change: the audit
-    /// log, the ledger head, the counters, idempotency records, findings and recorded requests. It also excludes the
-    /// positions of audit streams, fingerprints, leak incidents, the progress of the continuous backup and the latest
-    /// authorization, which change without an audit record.
-    pub(crate) fn content_digest(&self) -> [u8; 32] {
-        let mut digest = StateDigest::default();
-        let excluded = [
-            StateCounters::TAG,
-            AuditRecord::TAG,
-            AuditOrigin::TAG,
-            LedgerHead::TAG,
-            IdempotencyRecord::TAG,
-            crate::resource::notification::AuditStreamProgress::TAG,
-            RecordedFinding::TAG,
-            RecordedRequest::TAG,
-            crate::cluster::key::FingerprintKey::TAG,
-            crate::features::leaks::fingerprint::SubjectFingerprints::TAG,
-            crate::features::leaks::fingerprint::RemovedSubject::TAG,
-            crate::features::leaks::incident::Leak::TAG,
-            crate::restore::BackupProgress::TAG,
-            crate::resource::if_unchanged::AuthorizationBasis::TAG,
-        ];
-        each_table!(read self, table => if !excluded.iter().any(|tag| table.has_tag(*tag)) {
-            digest.add(table.digest());
-        });
-        digest.to_bytes()
     }
 
     pub(crate) fn load_record(&mut self, record: RowRecordRef<'_>) -> Result<(), LoadError> {

@@ -1,6 +1,8 @@
 //! [`Table`]: an ordered map that shares structure between clones, keeps a digest of its content and tracks changed
 //! rows. Persistence, snapshots and the digest that replicas compare are all built on it.
 
+pub(crate) mod group;
+
 use std::{collections::BTreeSet, fmt, mem, ops::Deref, sync::Arc};
 
 use imbl::{OrdMap, ordmap::DiffItem};
@@ -17,6 +19,9 @@ pub trait Row: Clone + Serialize + DeserializeOwned + 'static {
     const SINCE: Level = Level::FIRST;
     /// Whether changes to this table are recorded in the ledger.
     const IN_LEDGER: bool = false;
+    /// Whether audit records cover the table with their digests. They do not cover bookkeeping that a refused command
+    /// may change, or that changes without an audit record.
+    const IN_AUDIT_DIGEST: bool = true;
 
     /// The sealed secret in this row, if any.
     fn sealed_secret(&self) -> Option<&Ciphertext> {
@@ -38,6 +43,9 @@ pub struct RowRecord {
     #[serde(with = "serde_bytes")]
     pub value: Option<Vec<u8>>,
 }
+
+/// Boxed, because one nested iterator type per table would exceed the compiler's limit.
+pub(crate) type Records<'a> = Box<dyn Iterator<Item = RowRecord> + Send + 'a>;
 
 /// A borrowed [`RowRecord`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -226,6 +234,12 @@ impl<V: Row> Table<V> {
     #[must_use]
     pub fn digest(&self) -> StateDigest {
         self.0.digest
+    }
+
+    pub(crate) fn add_content_digest(&self, digest: &mut StateDigest) {
+        if V::IN_AUDIT_DIGEST {
+            digest.add(self.0.digest);
+        }
     }
 
     /// How many rows hold a secret that is sealed under this data key.

@@ -162,7 +162,7 @@ fn object_url(state: &State, object: &str) -> Option<String> {
         "revocation" => {
             ("revocations".to_owned(), state.revocations().contains(&name.parse::<RevocationId>().ok()?))
         }
-        "leak" => ("leaks".to_owned(), state.leaks().contains(&name.parse::<LeakId>().ok()?)),
+        "leak" => ("leaks".to_owned(), state.incidents().contains(&name.parse::<LeakId>().ok()?)),
         "grant" => {
             let id: GrantId = name.parse().ok()?;
             (if id.is_lease() { "leases" } else { "grants" }.to_owned(), state.grants().contains(&id))

@@ -49,6 +49,7 @@ impl Row for RecordedRequest {
     /// The hour, and a prefix of the request's hash.
     type Key = (u64, u64);
     const TAG: u8 = 78;
+    const IN_AUDIT_DIGEST: bool = false;
 }
 
 impl PolicyDecision {

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Actor, State,
     apply::Apply,
+    features::hooks,
     name::{ConsumerName, CredentialName},
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
@@ -79,7 +80,7 @@ impl Apply for RecordSecretRead {
         if let Some(reader) = &self.reader {
             state.record_read_by_consumer(&self.credential, reader);
         }
-        if self.reader.is_none() || token.is_some_and(|token| state.is_held_by_person(token)) {
+        if self.reader.is_none() || token.is_some_and(|token| hooks::is_used_by_person(state, token)) {
             state.record_read_by_person(&self.credential, self.version, principal);
         }
         Ok(CommandEffect::Unchanged)

@@ -10,6 +10,7 @@ use crate::{
     Actor, State,
     apply::{Apply, check, refuse},
     caps,
+    features::hooks,
     finding::Kind,
     level::Level,
     name::{ConsumerName, IdentityName, NetworkName, TokenName},
@@ -238,7 +239,7 @@ impl Apply for IssueToken {
             return refuse(Code::OutOfRange, "the token would have expired already");
         }
         if let TokenTerms::SignedIn { account: Some(account), .. } = &self.terms {
-            state.record_sign_in(&self.principal, account)?;
+            hooks::bind_account(state, &self.principal, account)?;
         }
         if replaces_worker {
             state.revoke_worker(&self.name, actor, "replaced by a new invitation")?;
@@ -267,7 +268,7 @@ impl Apply for IssueToken {
             is_personal: false,
         };
         token.is_personal =
-            state.level() >= Level::FIFTH && token.is_refreshable() && state.is_personal_token(&token);
+            state.level() >= Level::FIFTH && token.is_refreshable() && hooks::is_personal(state, &token);
         if let Some((_, identity)) = self.exchanged_consumer() {
             state.record_identity_use(identity);
         }

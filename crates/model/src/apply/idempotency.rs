@@ -29,6 +29,7 @@ impl Row for IdempotencyRecord {
     /// The day, the caller and the idempotency key.
     type Key = (u64, String, String);
     const TAG: u8 = 60;
+    const IN_AUDIT_DIGEST: bool = false;
 }
 
 impl State {

@@ -8,6 +8,7 @@ use crate::{
     audit::{AuditHead, AuditRecord},
     caps,
     command::{Command, StampedCommand},
+    features::hooks::{self, CoreEvent},
     level::Level,
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
@@ -81,9 +82,8 @@ pub(crate) fn apply(state: &mut State, stamped: &StampedCommand) -> CommandOutco
         Some(key) => state.apply_idempotent(stamped, key),
         None => apply_without_key(state, stamped),
     };
-    if outcome.is_ok() && !state.index.open_leaks().is_empty() {
-        state.advance_leaks();
-        state.append_ledger_entries(stamped, || stamped.command.detail());
+    if outcome.is_ok() {
+        hooks::announce(state, CoreEvent::CommandSucceeded(stamped));
     }
     outcome
 }

@@ -33,7 +33,7 @@ impl Apply for Tick {
                 Timer::Waivers(consumer) => state.expire_waivers(consumer),
                 Timer::ConsumerJob(key) => state.expire_job(key),
                 Timer::Instance(key) => state.expire_instance(key),
-                Timer::Leak(id) => state.pass_leak_deadline(*id),
+                Timer::Feature(timer) => timer.fire(state),
                 Timer::Job(job) => state.handle_job_timer(*job, now),
             }
         }

@@ -9,15 +9,13 @@ use crate::{
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
+    features::hooks::{self, CoreEvent},
     feed::event::{EventKind, EventSubject, ReasonCode, Revocation, RevocationSubject},
     level::Level,
     mutations::{Mutation, is_mutated},
     name::{CredentialName, RevocationId, RotationId},
     outcome::{CommandEffect, CommandOutcome},
-    process::{
-        grant::GrantEnd,
-        rotation::{RotationCause, RotationEvent, RotationOrder, transition},
-    },
+    process::rotation::{RotationCause, RotationEvent, RotationOrder, transition},
     refusal::{Code, Refusal},
     resource::{
         credential::{Credential, Version, VersionState},
@@ -161,14 +159,16 @@ impl State {
             versions.entry(name.clone()).or_insert_with(|| self.add_inherited_versions(name, users));
         }
         // Revoking an identity also ends its leases, even if it has no credential of its own. Only a hold blocks new ones.
-        let (leases, callers, may_lease) = if let RevocationSubject::Identity(name) = &command.subject {
-            (self.leases_of(name), self.open_callers_of(name), self.has_lease_template(name))
+        let (leases, may_lease) = if let RevocationSubject::Identity(name) = &command.subject {
+            (self.leases_of(name), self.has_lease_template(name))
         } else {
-            (Vec::new(), Vec::new(), false)
+            (Vec::new(), false)
         };
-        let blocks_access = !leases.is_empty() || !callers.is_empty() || may_lease && existing.is_none();
+
         let is_repeat = existing.as_ref().is_some_and(|revocation| revocation.code == command.code);
-        let blocks_access = blocks_access || !is_repeat && self.ends_fixed_password(command);
+        let blocks_access = !leases.is_empty()
+            || may_lease && existing.is_none()
+            || hooks::revokes_other_access(self, command, is_repeat);
         let nothing_new = versions.is_empty()
             && obsolete.is_empty()
             && !blocks_access
@@ -201,11 +201,8 @@ impl State {
             self.change_rotation_order(rotation, RotationOrder::RevokeOnly, note);
         }
         if let RevocationSubject::Identity(name) = &command.subject {
-            self.end_tasks_of(name, &GrantEnd::Revoked);
-            self.close_approvals(Some(name));
+            hooks::announce(self, CoreEvent::IdentityRevoked { identity: name, leases });
         }
-        self.end_leases(leases, &GrantEnd::Revoked);
-        self.end_callers(&callers, &GrantEnd::Revoked);
         Ok(CommandEffect::Revoked { id, revisions })
     }
 
@@ -299,7 +296,7 @@ impl State {
 
     pub(crate) fn write_revocation(&mut self, revocation: Revocation) {
         self.index.update_hold(&revocation);
-        self.end_fixed_passwords(&revocation);
+        hooks::announce(self, CoreEvent::RevocationWritten(&revocation));
         self.revocations.put(revocation.id, revocation);
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::{Finding, Kind, sanitize_line};
 use crate::{
     State,
+    features::hooks,
     feed::event::{Event, EventSubject},
     name::{CredentialName, GrantId, NodeId, TargetName},
     process::{
@@ -28,14 +29,20 @@ pub(crate) struct FindingSearch<'a> {
 
 type Findings<'a> = Box<dyn Iterator<Item = Finding> + 'a>;
 
+/// A kind of finding, and the function with which a feature derives it.
+pub(crate) type FindingSource = (Kind, for<'a> fn(FindingSearch<'a>) -> Findings<'a>);
+
 impl<'a> FindingSearch<'a> {
-    #[expect(clippy::too_many_lines, reason = "it is a table")]
-    pub(crate) fn findings_of_kind(self, kind: Kind) -> Findings<'a> {
+    pub(super) fn findings_of_kind(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
+        self.derived_by_core(kind).chain(hooks::findings(self, kind)).chain(self.recorded_findings(kind))
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other kinds are recorded, or derived by a feature"
+    )]
+    fn derived_by_core(self, kind: Kind) -> Findings<'a> {
         match kind {
-            Kind::GrantWaiting => {
-                Box::new(self.open_grants().filter_map(move |grant| self.grant_waiting(grant)))
-            }
-            Kind::ApprovalWaiting => Box::new(self.approvals_waiting()),
             Kind::ReceiptOverdue => Box::new(self.with_expired_access(
                 self.state.consumers.values().filter_map(move |consumer| self.receipt_overdue(consumer)),
             )),
@@ -56,49 +63,19 @@ impl<'a> FindingSearch<'a> {
             ),
             Kind::RevokedKeyTrusted => Box::new(self.revoked_keys_trusted()),
             Kind::DestinationUnapproved => Box::new(self.destinations_unapproved()),
-            Kind::SecretLeaked => Box::new(self.secrets_leaked().chain(self.recorded_findings(kind))),
             Kind::WorkerMissing => Box::new(self.workers_missing()),
             Kind::NodeAway => Box::new(self.nodes_unreachable()),
             Kind::BackupOld | Kind::BackupMissing => {
                 Box::new(self.backup_finding().filter(|finding| finding.kind == kind).into_iter())
             }
             Kind::HistoryUnarchived => Box::new(self.history_unarchived()),
-            Kind::ReviewDue => Box::new(self.review_dates(kind)),
-            Kind::ReviewOverdue => Box::new(self.review_dates(kind).chain(self.grant_reviews(kind))),
-            Kind::PrivilegeGrown
-            | Kind::RightsChanged
-            | Kind::CredentialReused
-            | Kind::LeaseOffSchedule
-            | Kind::OutsideTask
-            | Kind::LeaseBurst
-            | Kind::PersonLeft
-            | Kind::AdminRecovered
-            | Kind::UseOffHours
-            | Kind::UseUnusual
-            | Kind::UseNew
-            | Kind::UseBurst
-            | Kind::UseRefused
-            | Kind::LoginUnmanaged
-            | Kind::FindingsDropped
-            | Kind::AuditStreamGap
-            | Kind::HistoryLost
-            | Kind::JobExpired
-            | Kind::JobInterrupted
-            | Kind::LegacyKeyUsed
-            | Kind::CredentialShared => Box::new(self.recorded_findings(kind)),
+            Kind::ReviewDue | Kind::ReviewOverdue => Box::new(self.review_dates(kind)),
             Kind::StandingAccess => Box::new(self.standing_access()),
-            Kind::OwnerGone => Box::new(self.owners_gone().chain(self.legacy_owners_gone())),
             Kind::LegacyKeyDue | Kind::LegacyKeyOverdue => Box::new(self.legacy_keys_due(kind)),
             Kind::ControlMissing => Box::new(self.controls_missing()),
-            Kind::ControlUnseen => Box::new(self.controls_unmonitored()),
-            Kind::ControlBreached => Box::new(self.recorded_findings(kind).chain(self.privileges_exceeded())),
-            Kind::RightsUnused => Box::new(self.rights_unused()),
             Kind::IdentityUnused => Box::new(self.identities_unused()),
-            Kind::BreakglassRoutine => Box::new(self.breakglass_routine()),
             Kind::RotationMissing => Box::new(self.never_rotated()),
-            Kind::EndOutstanding => {
-                Box::new(self.ends_outstanding().chain(self.revoked_gate_passwords(kind)))
-            }
+            Kind::EndOutstanding => Box::new(self.ends_outstanding()),
             Kind::OldLoginUsed => {
                 Box::new(self.open_rotations().filter_map(move |rotation| self.old_login_used(rotation)))
             }
@@ -107,21 +84,11 @@ impl<'a> FindingSearch<'a> {
                 Box::new(halted.chain(self.consumers_locked_out()))
             }
             Kind::ReplacementMissing => {
-                let missing =
-                    self.open_rotations().filter_map(move |rotation| self.replacement_missing(rotation));
-                Box::new(missing.chain(self.revoked_gate_passwords(kind)))
+                Box::new(self.open_rotations().filter_map(move |rotation| self.replacement_missing(rotation)))
             }
             Kind::DeliveryFailing => Box::new(self.deliveries_failing().chain(self.deliveries_unconfirmed())),
             Kind::StoreOutdated => Box::new(self.stores_outdated()),
             Kind::EnvironmentsMixed => Box::new(self.environments_mixed()),
-            Kind::BreakglassUsed => Box::new(
-                self.open_grants()
-                    .flat_map(move |grant| self.breakglass_used(grant))
-                    .chain(self.recorded_findings(kind)),
-            ),
-            Kind::BreakglassUnapproved => {
-                Box::new(self.open_grants().filter_map(move |grant| self.breakglass_unapproved(grant)))
-            }
             Kind::SingleAdmin => Box::new(self.single_admin().into_iter()),
             Kind::CertificateOutdated => Box::new(self.certificates_outdated()),
             Kind::ReceiptPending | Kind::ReceiptLate => Box::new(
@@ -132,20 +99,14 @@ impl<'a> FindingSearch<'a> {
             Kind::ScheduleDelayed => Box::new(self.schedules_delayed()),
             Kind::NotificationFailing => Box::new(self.notifications_failing()),
             Kind::AuditStreamFailing => Box::new(self.audit_streams_failing()),
-            Kind::GrantUnreviewed => Box::new(self.grant_reviews(kind)),
-            Kind::EnvelopeOpened => Box::new(self.envelopes_opened()),
-            Kind::EnvelopeDue => Box::new(self.envelopes_due()),
             Kind::GrantStuck => Box::new(self.grants_stuck()),
             Kind::RestoreUnconfirmed => Box::new(self.restore_unconfirmed().into_iter()),
             Kind::ConsumerGone => Box::new(self.consumers_gone()),
-            Kind::SecretLost => Box::new(self.secrets_lost().chain(self.recorded_findings(kind))),
+            Kind::SecretLost => Box::new(self.secrets_lost()),
             Kind::BackupFailing => Box::new(self.backup_failing().into_iter()),
             Kind::TokenUnending => Box::new(self.tokens_without_expiry()),
-            Kind::SecretExposed => Box::new(self.secrets_exposed()),
             Kind::ExceptionUnbounded => Box::new(self.exceptions_unbounded()),
-            Kind::BreakglassQuiet => {
-                Box::new(self.open_grants().filter_map(move |grant| self.breakglass_underreported(grant)))
-            }
+            _ => Box::new(std::iter::empty()),
         }
     }
 

@@ -9,6 +9,7 @@ use super::{
     sanitize_line,
 };
 use crate::{
+    features::hooks,
     name::TargetName,
     process::{
         attempt::{FailureClass, PlaceObservation, PlaceStatus, RetryState, STILL_LIVE_PREFIX},
@@ -30,7 +31,7 @@ impl<'a> FindingSearch<'a> {
     pub(super) fn ends_outstanding(self) -> impl Iterator<Item = Finding> + 'a {
         let rotations = self.open_rotations().filter_map(move |rotation| self.version_still_live(rotation));
         let grants = self.open_grants().filter_map(move |grant| self.grant_still_live(grant));
-        rotations.chain(grants).chain(self.recorded_findings(Kind::EndOutstanding))
+        rotations.chain(grants)
     }
 
     fn version_still_live(self, rotation: &Rotation) -> Option<Finding> {
@@ -132,10 +133,7 @@ impl<'a> FindingSearch<'a> {
         target: &TargetName,
         users: impl IntoIterator<Item = &'u String>,
     ) -> String {
-        let accounts =
-            users.into_iter().filter_map(|user| self.state.accounts.get(&(target.clone(), user.clone())));
-        let clients: BTreeSet<&str> =
-            accounts.flat_map(|account| &account.clients).map(String::as_str).collect();
+        let clients = hooks::session_addresses(self.state, target, users);
         if clients.is_empty() {
             return "; open sessions may continue".to_owned();
         }

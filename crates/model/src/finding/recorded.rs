@@ -41,6 +41,7 @@ pub struct RecordedFinding {
 impl Row for RecordedFinding {
     type Key = FindingId;
     const TAG: u8 = 77;
+    const IN_AUDIT_DIGEST: bool = false;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

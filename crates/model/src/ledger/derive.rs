@@ -7,7 +7,7 @@ use crate::{
     access::renewal::RefreshedToken,
     caps,
     command::StampedCommand,
-    features::leaks::fingerprint::LeakSubject,
+    features::hooks::{self, LeakSubject, LedgerPoint},
     level::Level,
     process::{attempt::StepProgress, grant::Grant},
     resource::{consumer::Consumer, credential::Version},
@@ -71,7 +71,8 @@ impl State {
             let new = self.versions.get(&key).filter(|new| old.is_none_or(|old| old.state != new.state));
             facts.extend(new.map(|new| LedgerFact::Version(Version { sealed: None, ..new.clone() })));
             let old_value = old.and_then(|old| old.sealed.as_ref());
-            facts.extend(self.track_value_fingerprints(LeakSubject::Version(key.0, key.1), old_value));
+            let subject = LeakSubject::Version(key.0, key.1);
+            hooks::add_ledger_facts(self, LedgerPoint::Value(subject, old_value), &mut facts);
         }
         self.collect_credential_facts(&mut facts);
         for (id, _) in self.revocations.take_previous_rows() {
@@ -82,17 +83,18 @@ impl State {
             let new = self.grants.get(&id).filter(|new| old.is_none_or(|old| old.stage != new.stage));
             facts.extend(new.map(|new| LedgerFact::Grant(Box::new(without_secret(new)))));
             let old_value = old.and_then(|old| old.sealed.as_ref());
-            facts.extend(self.track_value_fingerprints(LeakSubject::Grant(id), old_value));
+            hooks::add_ledger_facts(self, LedgerPoint::Value(LeakSubject::Grant(id), old_value), &mut facts);
         }
         self.collect_token_facts(&mut facts);
-        self.collect_directory_facts(&mut facts);
+        hooks::add_ledger_facts(self, LedgerPoint::AfterTokens, &mut facts);
         self.collect_certificate_facts(&mut facts);
         // `collect_consumer_facts` handles consumers, because it records more than their removal.
         for kind in ResourceKind::ALL.into_iter().filter(|kind| *kind != ResourceKind::Consumer) {
             facts.extend(self.take_removals(kind).into_iter().map(|name| LedgerFact::Removed { kind, name }));
         }
         self.collect_consumer_facts(&mut facts);
-        self.collect_named_changes(&mut facts);
+        self.collect_declarations(&mut facts);
+        hooks::add_ledger_facts(self, LedgerPoint::AfterDeclarations, &mut facts);
         for (key, old) in self.restoration.take_previous_rows() {
             if let Some(restore) =
                 self.restoration.get(&key).filter(|restore| old.is_none_or(|old| old.at != restore.at))
@@ -106,8 +108,8 @@ impl State {
         facts
     }
 
-    fn collect_named_changes(&mut self, facts: &mut Vec<LedgerFact>) {
-        let (resources, leaks) = (self.generations.take_previous_rows(), self.leaks.take_previous_rows());
+    fn collect_declarations(&mut self, facts: &mut Vec<LedgerFact>) {
+        let resources = self.generations.take_previous_rows();
         if self.level() < Level::FIFTH {
             return;
         }
@@ -115,13 +117,11 @@ impl State {
             !resource.is_empty() && self.generation_of(resource) > old.as_ref().map_or(0, |old| old.number)
         });
         facts.extend(declared.map(|(resource, _)| LedgerFact::Declared(resource)));
-        let opened = leaks.iter().filter(|(_, old)| old.is_none()).filter_map(|(id, _)| self.leaks.get(id));
-        facts.extend(opened.map(|leak| LedgerFact::Leaked(leak.found.subject.clone())));
     }
 
     fn collect_token_facts(&mut self, facts: &mut Vec<LedgerFact>) {
         for (name, old) in self.tokens.take_previous_rows() {
-            self.track_token_fingerprints(&name, old.as_deref().map(|old| &**old));
+            hooks::add_ledger_facts(self, LedgerPoint::Token(&name, old.as_deref().map(|old| &**old)), facts);
             let Some(new) = self.tokens.get(&name) else { continue };
             if !new.secrets.is_empty() && old.as_ref().is_some_and(|old| old.secrets != new.secrets) {
                 facts.push(LedgerFact::TokenRefreshed(RefreshedToken::of(new)));
@@ -129,22 +129,6 @@ impl State {
             if new.revoked.is_some() && old.is_none_or(|old| old.revoked.is_none()) {
                 facts.push(LedgerFact::TokenRevoked(name));
             }
-        }
-    }
-
-    fn collect_directory_facts(&mut self, facts: &mut Vec<LedgerFact>) {
-        let (owners, users) =
-            (self.departures.take_previous_rows(), self.directory_users.take_previous_rows());
-        // Departures and directory users enter the ledger from level 4 on.
-        if self.level() < Level::FOURTH {
-            return;
-        }
-        for (owner, _) in owners {
-            let departure = self.departures.get(&owner).cloned();
-            facts.push(departure.map_or(LedgerFact::Returned { owner }, LedgerFact::Departure));
-        }
-        for (id, _) in users {
-            facts.extend(self.directory_users.get(&id).cloned().map(LedgerFact::DirectoryUser));
         }
     }
 

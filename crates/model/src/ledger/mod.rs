@@ -14,10 +14,7 @@ use crate::{
         certificate::{Certificate, RevokedNode},
         renewal::RefreshedToken,
     },
-    features::{
-        leaks::fingerprint::LeakSubject,
-        people::{departure::Departure, directory::DirectoryUser},
-    },
+    features::hooks::{Departure, DirectoryUser, LeakSubject},
     feed::event::{Event, ReasonCode, Revocation},
     level::Level,
     name::{ConsumerName, CredentialName, TokenName},
@@ -38,6 +35,7 @@ pub type LedgerHead = crate::history::ChainHead;
 impl Row for LedgerHead {
     type Key = u8;
     const TAG: u8 = 24;
+    const IN_AUDIT_DIGEST: bool = false;
 }
 
 /// A statement and its position in the chain. The statement stays encoded, so that the chain can be verified without

@@ -7,6 +7,7 @@ use imbl::OrdSet;
 use crate::{
     State,
     cluster::node,
+    features::hooks::FeatureTimer,
     index::{ReviewSubject, SecondaryIndex},
     name::{NodeId, RotationId, ScheduleName},
     process::{
@@ -116,7 +117,7 @@ impl State {
             Timer::Job(_)
             | Timer::Event(_)
             | Timer::Waivers(_)
-            | Timer::Leak(_)
+            | Timer::Feature(_)
             | Timer::ConsumerJob(_)
             | Timer::Instance(_) => None,
         })
@@ -197,9 +198,8 @@ impl State {
         every_other_first(part.credentials.values())
             .for_each(|credential| self.index.add_credential(credential));
         every_other_first(part.schedules.values()).for_each(|schedule| self.index.add_schedule(schedule));
-        part.fingerprints.iter().for_each(|(subject, row)| self.index.add_fingerprints(subject, &row.values));
+        self.index.features.add_rows(part);
         part.revocations.values().for_each(|revocation| self.index.update_hold(revocation));
-        part.leaks.values().for_each(|leak| self.index.update_leak(leak));
         let ended = part.rotations.values().filter(|rotation| rotation.stage.is_terminal());
         ended.for_each(|rotation| self.index.add_ended_rotation(rotation));
         // There can be as many schedules as credentials, so avoid looking each one up again.
@@ -215,7 +215,7 @@ impl State {
             part.consumers.iter().map(|(name, _)| Timer::Waivers(name.clone())).collect(),
             part.consumer_jobs.keys().cloned().map(Timer::ConsumerJob).collect(),
             part.instances.keys().cloned().map(Timer::Instance).collect(),
-            part.leaks.keys().copied().map(Timer::Leak).collect(),
+            FeatureTimer::all(part),
         ];
         for timer in timers.into_iter().flatten() {
             if let Some(at) = part.timer_due_at(&timer) {
@@ -245,7 +245,7 @@ impl State {
                 self.consumer_jobs.get(key).filter(|_| !self.is_observing()).map(|job| job.expires)
             }
             Timer::Instance(key) => self.instances.get(key).map(|instance| instance.expires),
-            Timer::Leak(id) => self.leaks.get(id)?.pending_deadline().filter(|_| !self.is_observing()),
+            Timer::Feature(timer) => timer.due_at(self),
             Timer::Waivers(name) => self.consumers.get(name)?.waived_until.values().min().copied(),
             Timer::Job(job) => {
                 let process = self.job_process(*job)?;

@@ -9,6 +9,7 @@ use crate::{
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
+    features::hooks,
     finding::Kind,
     level::Level,
     name::{ConsumerName, CredentialName, IdentityName},
@@ -170,9 +171,8 @@ impl State {
     /// Returns until when an identity is confirmed as needed: its next review date, or earlier if its owner has left.
     #[must_use]
     pub fn needed_until(&self, identity: &Identity) -> Time {
-        let departure = self.departures.get(&identity.owner.to_lowercase());
-        let grace_end =
-            departure.map_or(Time::MAX, |departure| departure.at.plus(caps::ORPHANED_IDENTITY_GRACE));
+        let left_at = hooks::owner_left_at(self, &identity.owner);
+        let grace_end = left_at.map_or(Time::MAX, |at| at.plus(caps::ORPHANED_IDENTITY_GRACE));
         identity.review_by.min(grace_end)
     }
 

@@ -15,6 +15,7 @@ use crate::{
     access::scope::{ChangeScope, scopes_of_subscription},
     apply::{Apply, check, put_if_changed, refuse},
     caps,
+    features::hooks::{self, CoreEvent},
     feed::{
         delivery::DeliveryReports,
         event::{Event, EventSubject},
@@ -343,7 +344,7 @@ impl Apply for PutConsumer {
             (consumer.instances, consumer.departed) = (self.instances, 0);
         }
         if consumer.settings.gate && !self.settings.gate {
-            state.close_gate(&self.name, actor);
+            hooks::announce(state, CoreEvent::GateClosed { gate: &self.name, actor });
         }
         if consumer.settings.identity.is_some() && consumer.settings.identity != self.settings.identity {
             state.revoke_exchanged_consumer_tokens(|token| token.consumer.as_ref() == Some(&self.name));
@@ -385,7 +386,7 @@ impl Apply for RemoveConsumer {
             return refuse(Code::InUse, message);
         }
         if is_gate {
-            state.close_gate(&self.name, actor);
+            hooks::announce(state, CoreEvent::GateClosed { gate: &self.name, actor });
         }
         state.write_with_timer(Timer::Waivers(self.name.clone()), |state| state.consumers.remove(&self.name));
         state.revoke_exchanged_consumer_tokens(|token| token.consumer.as_ref() == Some(&self.name));

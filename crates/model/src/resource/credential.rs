@@ -16,6 +16,7 @@ use crate::{
     apply::{Apply, check, put_if_changed, refuse},
     caps,
     evidence::{KeyRights, VersionEvidence},
+    features::hooks::{self, CoreEvent},
     level::Level,
     name::{CredentialName, IdentityName, RotationId, StoreName, TargetName},
     outcome::CommandOutcome,
@@ -214,12 +215,9 @@ impl Apply for PutCredential {
         }
         state.index.add_credential(&credential);
         let effect = put_if_changed(&mut state.credentials, self.name.clone(), credential);
-        state.inherit_reads(self);
+        hooks::announce(state, CoreEvent::CredentialWritten(self));
         state.reevaluate_selectors(&self.name);
-        state.clear_unmanaged_findings(&self.target, &self.strategy);
-        if controls_changed {
-            state.restart_control_watch(&self.name);
-        }
+        hooks::announce(state, CoreEvent::CredentialDeclared { put: self, controls_changed });
         state.check_ring_wait_of(&self.name);
         state.check_issuer_wait(old_issuer);
         Ok(effect)

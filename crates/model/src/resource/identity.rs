@@ -12,6 +12,7 @@ use crate::{
     },
     apply::{Apply, check, refuse},
     caps,
+    features::hooks::{self, CoreEvent},
     finding::Kind,
     level::Level,
     name::IdentityName,
@@ -347,10 +348,7 @@ impl Apply for RemoveIdentity {
             state.index.remove_identity(&removed);
         }
         state.identity_activities.remove(&self.name);
-        state.lease_rates.remove(&self.name);
-        state.close_approvals(Some(&self.name));
-        state.prune_usage_sums(&self.name);
-        state.remove_callers_of(&self.name);
+        hooks::announce(state, CoreEvent::IdentityRemoved(&self.name));
         state.detach_consumers_of(&self.name);
         Ok(CommandEffect::Changed)
     }

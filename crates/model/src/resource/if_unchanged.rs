@@ -29,6 +29,7 @@ impl Row for AuthorizationBasis {
     type Key = u8;
     const TAG: u8 = 253;
     const SINCE: Level = Level::FIFTH;
+    const IN_AUDIT_DIGEST: bool = false;
 }
 
 /// Applies `command` only if no other request has changed a declaration since this one was authorized.

@@ -7,6 +7,7 @@ use crate::{
     access::scope::ChangeScope,
     apply::{Apply, check, put_if_changed, refuse},
     caps,
+    features::hooks::{self, CoreEvent},
     finding::Kind,
     level::Level,
     name::TargetName,
@@ -134,7 +135,7 @@ impl Apply for RemoveTarget {
         if let Some(removed) = state.targets.remove(&self.name) {
             state.index.remove_target(&removed);
         }
-        state.remove_accounts(&self.name);
+        hooks::announce(state, CoreEvent::TargetRemoved(&self.name));
         state.former_servers.remove(&self.name);
         state.forget_access_expiry(&ManagedSystem::Target(self.name.clone()));
         state.sync_networks(None);

@@ -12,6 +12,7 @@ use crate::{
     access::scope::ChangeScope,
     apply::{Apply, check, put_if_changed, refuse, truncate_str},
     caps,
+    features::hooks::{self, CoreEvent},
     finding::Kind,
     level::Level,
     name::{ConsumerName, IdentityName, TargetName, TemplateName},
@@ -252,8 +253,7 @@ impl Apply for PutLeaseTemplate {
                 state.owners_of(&self.identities),
             );
         }
-        self.revoke_broader_leases(state, actor);
-        self.revoke_leases_outside_gates(state, actor);
+        hooks::announce(state, CoreEvent::TemplateDeclared { template: self, actor });
         Ok(put_if_changed(&mut state.templates, self.name.clone(), self.clone()))
     }
 }

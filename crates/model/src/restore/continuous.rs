@@ -63,6 +63,7 @@ impl Row for BackupProgress {
     type Key = u8;
     const TAG: u8 = 227;
     const SINCE: Level = Level::FIFTH;
+    const IN_AUDIT_DIGEST: bool = false;
 }
 
 /// The leader's report on the continuous backup.

@@ -10,6 +10,7 @@ use crate::{
     apply::{Apply, check, refuse},
     caps,
     command::StampedCommand,
+    features::hooks::{self, CoreEvent},
     feed::event::{Event, ReasonCode},
     ledger::{
         ConsumerCursor, FeedRecord, LedgerChainError, LedgerEntry, LedgerFact, LedgerHead, LedgerStatement,
@@ -142,13 +143,9 @@ impl Apply for RecordRestore {
             is_from_archive: self.is_from_archive,
         };
         state.restoration.put(0, restoration);
-        // Approvals may have been used since the backup.
-        state.close_approvals(None);
         state.clear_login_checks();
         state.flush_and_rebuild_derived();
-        if self.accepted_loss.is_some() {
-            state.cancel_scheduled_grants("the restore may have lost its denial, so request it again");
-        }
+        hooks::announce(state, CoreEvent::Restored { has_loss: self.accepted_loss.is_some() });
         Ok(CommandEffect::Changed)
     }
 }
@@ -300,18 +297,14 @@ impl State {
             LedgerFact::Leaked(subject) => drop(summary.leaks.insert(subject.to_string())),
             LedgerFact::Cursors(cursors) => cursors.iter().for_each(|cursor| self.replay_cursor(cursor)),
             LedgerFact::Restored { next_revision, .. } => self.advance_revision_to(next_revision),
-            LedgerFact::Departure(departure) => {
-                self.departures.put(departure.owner.to_lowercase(), departure)
-            }
-            LedgerFact::Returned { owner } => drop(self.departures.remove(&owner)),
-            LedgerFact::DirectoryUser(user) => self.directory_users.put(user.id.clone(), user),
             LedgerFact::Certificate(certificate) => {
                 self.certificates.put(certificate.serial.clone(), certificate)
             }
             LedgerFact::NodeRevoked(revoked) => self.revoked_nodes.put(revoked.node, revoked),
-            LedgerFact::Fingerprints { subject, fingerprints } => {
-                self.record_fingerprints(&subject, &fingerprints);
-            }
+            fact @ (LedgerFact::Departure(_)
+            | LedgerFact::Returned { .. }
+            | LedgerFact::DirectoryUser(_)
+            | LedgerFact::Fingerprints { .. }) => hooks::replay_ledger_fact(self, fact),
         }
     }
 

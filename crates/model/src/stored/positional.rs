@@ -10,8 +10,8 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     access::token::{IssueToken, Token},
     cluster::node::Node,
-    command::{BeginAttempt, RecordLoginChecks, RecordSecretRead, WaiveReceipt},
-    features::leases::{lease::IssueLease, task::Task},
+    command::{BeginAttempt, IssueLease, RecordLoginChecks, RecordSecretRead, WaiveReceipt},
+    features::hooks::Task,
     feed::receipt::AcknowledgeEvents,
     finding::RecordedFinding,
     ledger::{LedgerFact, LedgerStatement, LoginCheck},

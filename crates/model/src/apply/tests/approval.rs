@@ -17,6 +17,7 @@ use crate::{
     outcome::CommandEffect,
     refusal::Code,
     resource::notification::ResourceSelector,
+    table::group::PutRow as _,
     time::{Span, Time},
 };
 
@@ -38,7 +39,7 @@ fn an_approval_can_be_used_only_once() {
     machine.ok(UseApproval { id });
     machine.refused(Code::ApprovalOver, UseApproval { id });
     machine.refused(Code::ApprovalOver, ApproveCall { id });
-    assert_eq!(machine.state.approvals.get(&id).unwrap().call.text, "");
+    assert_eq!(machine.state.approvals().get(&id).unwrap().call.text, "");
     assert_ne!(
         request_approval(&mut machine, request("secret-argument")),
         id,
@@ -96,7 +97,7 @@ fn requests_and_approvals_expire() {
     machine.wait(Span::minutes(30));
     assert_eq!(waiting_findings(&machine), []);
     machine.refused(Code::ApprovalOver, ApproveCall { id: ignored });
-    assert!(machine.state.approvals.get(&unused).unwrap().is_open(machine.now));
+    assert!(machine.state.approvals().get(&unused).unwrap().is_open(machine.now));
     machine.wait(Span::minutes(30));
     machine.refused(Code::ApprovalOver, UseApproval { id: unused });
 }
@@ -127,14 +128,14 @@ fn one_identity_cannot_crowd_out_the_others() {
     let id = request_approval(&mut machine, others("1"));
 
     let closed =
-        Approval { stage: ApprovalStage::Closed, ..machine.state.approvals.get(&id).unwrap().clone() };
+        Approval { stage: ApprovalStage::Closed, ..machine.state.approvals().get(&id).unwrap().clone() };
     for id in (0..caps::MAX_APPROVALS as u64).map(ApprovalId) {
-        machine.state.approvals.put(id, Approval { id, ..closed.clone() });
+        machine.state.put_row(id, Approval { id, ..closed.clone() });
     }
     machine.refused(Code::TooManyApprovals, others("2"));
     machine.wait(caps::APPROVAL_TTL);
     request_approval(&mut machine, others("2"));
-    assert_eq!(machine.state.approvals.len(), 1);
+    assert_eq!(machine.state.approvals().len(), 1);
 }
 
 #[test]
@@ -186,12 +187,12 @@ pub(super) fn write_golden_rows(machine: &mut Machine) {
     let RequestApproval { gate, call } = request("{}");
     let (id, stage, decided_by, reason) = (ApprovalId(3), ApprovalStage::Denied, "ann".into(), "why".into());
     let row = Approval { id, call, gate, stage, requested: Time(4), expires: Time(5), decided_by, reason };
-    machine.state.approvals.put(id, row);
+    machine.state.put_row(id, row);
 }
 
 /// A move of the property tests.
 pub(super) fn any_move(state: &State, number: u8) -> Command {
-    let id = state.approvals.keys().next_back().copied().unwrap_or_default();
+    let id = state.approvals().keys().next_back().copied().unwrap_or_default();
     match number % 5 {
         0 => ApproveCall { id }.into(),
         1 => DenyCall { id, reason: "no".into() }.into(),

@@ -158,7 +158,7 @@ fn pruning_evicts_the_calls_of_the_busiest_identity_and_records_the_cutoff() {
         ..summary(&format!("t{}", 100 - number), started_at.plus(Span(number)))
     });
     machine.ok(segment(1, machine.now, noisy.chain([summary("quiet", started_at)]).collect()));
-    let bytes: u64 = machine.state.call_retentions.values().map(|row| row.0.bytes).sum();
+    let bytes: u64 = machine.state.call_retentions().values().map(|row| row.0.bytes).sum();
     machine.state.prune_calls(bytes - 1);
     assert_eq!(task_calls(&machine).len(), 37);
     let pruned_until = ["report", "agent"].map(|identity| machine.state.calls_pruned_until(&name(identity)));

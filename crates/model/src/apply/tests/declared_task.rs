@@ -22,6 +22,7 @@ use crate::{
     outcome::CommandEffect,
     refusal::Code,
     resource::identity::{DeclaredTasks, WorkloadAuthentication},
+    table::group::PutRow as _,
     time::Span,
 };
 
@@ -170,8 +171,8 @@ pub(super) fn write_golden_rows(machine: &mut Machine) {
     source.ok_by(&report, enter("declared", "read"));
     let id = issue_as(&mut source, &report, issue("declared"));
     machine.state.write_identity(report_with(&["queue"]));
-    machine.state.tasks.put(name("declared"), source.state.tasks.get(&name("declared")).unwrap().clone());
-    machine.state.origins.put(id, source.state.origin_of(id).unwrap().clone());
+    machine.state.put_row(name("declared"), source.state.tasks().get(&name("declared")).unwrap().clone());
+    machine.state.put_row(id, source.state.origin_of(id).unwrap().clone());
 }
 
 /// A move of the property tests.

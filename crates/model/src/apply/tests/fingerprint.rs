@@ -90,14 +90,14 @@ pub(super) fn any_move(state: &State, number: u8) -> Command {
 /// The histories of the property tests are too short to reach a bound.
 pub(super) fn check_invariants(before: &State, after: &State) {
     if after.fingerprint_key().is_none() {
-        return assert!(after.fingerprints.is_empty() && !after.has_all_fingerprints());
+        return assert!(after.fingerprints().is_empty() && !after.has_all_fingerprints());
     }
     assert_eq!(after.has_all_fingerprints(), after.values_without_fingerprints(None).next().is_none());
     for (location, sealed) in after.sealed_values_after(None) {
         assert!(sealed.fingerprints().all(|it| after.find_by_fingerprint(it).next().is_some()), "{location}");
     }
     assert!(after.tokens.values().all(|token| after.find_by_token_hash(&token.hash).next().is_some()));
-    assert!(before.fingerprints.keys().all(|subject| after.fingerprints.contains(subject)));
+    assert!(before.fingerprints().keys().all(|subject| after.fingerprints().contains(subject)));
 }
 
 #[test]
@@ -155,8 +155,8 @@ fn a_stream_of_leases_evicts_only_the_oldest_pruned_leases() {
     assert_eq!(find(state, 1), [(LeakSubject::Grant(GrantId::lease(1)), Stored)]);
     assert_eq!(find(state, 3), []);
     assert_eq!(find(state, 4), [(LeakSubject::Grant(GrantId::lease(4)), Removed)]);
-    assert_eq!(state.fingerprints.len() as u64, caps::MAX_PRUNED_FINGERPRINTS + 2);
-    assert_eq!(state.removed_subjects.len() as u64, caps::MAX_PRUNED_FINGERPRINTS + 1);
+    assert_eq!(state.fingerprints().len() as u64, caps::MAX_PRUNED_FINGERPRINTS + 2);
+    assert_eq!(state.removed_subjects().len() as u64, caps::MAX_PRUNED_FINGERPRINTS + 1);
 }
 
 #[test]

@@ -24,8 +24,8 @@ use crate::{
     outcome::CommandEffect,
     process::grant::GrantEnd,
     refusal::Code,
-    resource::consumer::ConsumerSettings,
-    resource::consumer::Subscription,
+    resource::consumer::{ConsumerSettings, Subscription},
+    table::group::PutRow as _,
     time::{Span, Time},
     timing::Timing,
 };
@@ -250,7 +250,7 @@ fn a_session_ends_with_its_step_its_task_and_after_a_day() {
     machine.wait(Span::hours(1));
     assert!(end_reason(&machine, "chat", chatting).unwrap().contains("at most"));
     enter_gate(&mut machine, "report", "later");
-    assert_eq!(machine.state.gate_callers.len(), 1);
+    assert_eq!(machine.state.gate_callers().len(), 1);
 }
 
 #[test]
@@ -261,18 +261,15 @@ fn an_identity_with_too_many_tasks_loses_only_its_own_oldest() {
     let oldest = enter_gate(&mut machine, "report", "oldest");
     let next = enter_gate(&mut machine, "report", "next");
     let row =
-        machine.state.gate_callers.get(&(name("report"), "next".into(), name("gate-1"))).unwrap().clone();
+        machine.state.gate_callers().get(&(name("report"), "next".into(), name("gate-1"))).unwrap().clone();
     for number in 2..caps::MAX_GATE_CALLERS {
-        machine
-            .state
-            .gate_callers
-            .put((name("report"), format!("task-{number}"), name("gate-1")), row.clone());
+        machine.state.put_row((name("report"), format!("task-{number}"), name("gate-1")), row.clone());
     }
     enter_gate(&mut machine, "report", "next");
     assert_eq!(end_reason(&machine, "oldest", oldest), None);
     enter_gate(&mut machine, "report", "one-more");
     assert!(end_reason(&machine, "oldest", oldest).is_some() && end_reason(&machine, "next", next).is_none());
-    assert_eq!(machine.state.gate_callers.len(), caps::MAX_GATE_CALLERS + 1);
+    assert_eq!(machine.state.gate_callers().len(), caps::MAX_GATE_CALLERS + 1);
 }
 
 /// A gate, its template, the origin of its lease and a caller, with every field set.
@@ -282,14 +279,14 @@ pub(super) fn write_golden_rows(into: &mut Machine) {
     let id = issue_lease(&mut source, issue_through("gate-1", "nightly"));
     source.ok(admit("chat"));
     let key = (name("report"), "chat".to_owned(), name("gate-1"));
-    let mut caller = source.state.gate_callers.get(&key).unwrap().clone();
+    let mut caller = source.state.gate_callers().get(&key).unwrap().clone();
     (caller.run, caller.ended) = (Some((Time(3), 2)), Some(GrantEnd::Revoked));
-    into.state.gate_callers.put(key, caller);
+    into.state.put_row(key, caller);
     into.state.consumers.put(name("gate-1"), source.consumer("gate-1"));
     into.state
         .templates
         .put(name("gated"), PutLeaseTemplate { name: name("gated"), ..gated_template(&["gate-1"]) });
-    into.state.origins.put(GrantId::lease(2), source.state.origin_of(id).unwrap().clone());
+    into.state.put_row(GrantId::lease(2), source.state.origin_of(id).unwrap().clone());
 }
 
 /// A move of the property tests.

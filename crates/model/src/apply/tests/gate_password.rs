@@ -71,7 +71,7 @@ fn a_leak_stays_open_until_the_gate_refuses_its_fixed_password() {
     machine.ok(super::incident::report(found.subject.clone(), Some(LeakAction::Revoke)));
     assert_eq!(with_lookup(false).revoked_listeners(&machine.state), [("legacy", FIRST)]);
     assert_eq!((status(&machine), machine.credential().rotation), (SecretStatus::Ending, None));
-    assert!(machine.state.leaks().values().all(|leak| leak.closed_at.is_none()));
+    assert!(machine.state.incidents().values().all(|leak| leak.closed_at.is_none()));
     machine.ok(with_lookup(true));
     assert_eq!(status(&machine), SecretStatus::Refused);
 }

@@ -32,7 +32,7 @@ use crate::{
         LeakAction::{self, Alert, ReplaceFirst, Revoke},
         VersionState::{Active, Revoked, Tainted},
     },
-    table::Row,
+    table::{Row, group::PutRow as _},
     time::{Span, Time},
 };
 
@@ -71,7 +71,7 @@ impl Machine {
     }
 
     fn newest_leak(&self) -> &Leak {
-        self.state.leaks().values().next_back().unwrap()
+        self.state.incidents().values().next_back().unwrap()
     }
 
     fn leak_progress(&self) -> LeakProgress {
@@ -103,13 +103,13 @@ pub(super) fn any_move(state: &State, a: u8, b: u8) -> Command {
 }
 
 pub(super) fn check_invariants(before: &State, after: &State) {
-    for leak in after.leaks.values() {
+    for leak in after.incidents().values() {
         let status = after.secret_status(&leak.found, after.now()).0;
         assert!(leak.closed_at.is_none() || !status.is_accepted(), "{leak:?} was closed too early");
         let is_due = leak.action == Revoke || leak.is_past_deadline;
         let is_kept_token = matches!(leak.found.subject, LeakSubject::Token { .. }) && leak.refusal.is_some();
         assert!(!is_due || status != SecretStatus::Works || is_kept_token, "{leak:?} was not revoked");
-        assert!(before.leaks.get(&leak.id).is_none_or(|old| old.action <= leak.action));
+        assert!(before.incidents().get(&leak.id).is_none_or(|old| old.action <= leak.action));
     }
 }
 
@@ -367,11 +367,11 @@ fn only_closed_incidents_are_evicted() {
     let gone = |number| LeakSubject::Token { name: name("gone"), created: Time(number) };
     let oldest = machine.report_leak(gone(1), None);
     for id in (3..).map(LeakId).take(caps::MAX_CLOSED_LEAKS) {
-        machine.state.leaks.put(id, Leak { id, ..machine.newest_leak().clone() });
+        machine.state.put_row(id, Leak { id, ..machine.newest_leak().clone() });
     }
-    let count = machine.state.leaks().len();
+    let count = machine.state.incidents().len();
     machine.report_leak(gone(2), None);
-    let leaks = machine.state.leaks();
+    let leaks = machine.state.incidents();
     assert_eq!((leaks.len(), leaks.contains(&open), leaks.contains(&oldest)), (count, true, false));
 }
 

@@ -160,11 +160,11 @@ fn each_new_address_is_reported_once_and_the_list_is_capped() {
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
     assert!((0..many.len()).any(|_| !record_survey(&mut machine, &many, &[])));
     assert_eq!(
-        machine.state.control_watches.get(&name("erp")).unwrap().clients.len(),
+        machine.state.control_watches().get(&name("erp")).unwrap().clients.len(),
         caps::MAX_CONTROL_ENTRIES
     );
     machine.ok(ReleaseCredential { name: name("erp"), reason: "sold".into() });
-    assert!(machine.state.control_watches.is_empty());
+    assert!(machine.state.control_watches().is_empty());
 }
 
 #[test]

@@ -125,7 +125,8 @@ fn eviction_removes_records_of_the_busiest_identity_and_records_the_cutoff() {
         use_once(&mut machine, IssueLease { identity: name("agent"), ..issue("noisy") }, Vec::new());
     }
     prune_earlier_leases(&mut machine);
-    let bytes = |machine: &Machine| machine.state.retentions.values().map(|row| row.bytes).sum::<u64>();
+    let bytes =
+        |machine: &Machine| machine.state.receipt_retentions().values().map(|row| row.bytes).sum::<u64>();
     let max_bytes = bytes(&machine) * 7 / 10;
     machine.state.evict_archived_records(max_bytes);
     assert!(bytes(&machine) <= max_bytes);

@@ -76,7 +76,7 @@ fn sums_outlive_grants_and_end_with_their_identity() {
     assert_eq!(sum(&machine).rights[&read("s.a")].used, 5);
     machine.ok(RemoveLeaseTemplate { name: name("read-db") });
     machine.ok(RemoveIdentity { name: name("report") });
-    assert!(machine.state.usage_sums.is_empty());
+    assert!(machine.state.usage_sums().is_empty());
 }
 
 #[test]

@@ -13,6 +13,7 @@ impl Row for FingerprintKey {
     type Key = u8;
     const TAG: u8 = 231;
     const SINCE: Level = Level::FOURTH;
+    const IN_AUDIT_DIGEST: bool = false;
 
     fn sealed_secret(&self) -> Option<&Ciphertext> {
         Some(&self.sealed)

@@ -88,20 +88,20 @@ impl State {
     /// Returns the open approval for `call`. There is at most one.
     #[must_use]
     pub fn open_approval_for(&self, call: &GatedCall, now: Time) -> Option<&Approval> {
-        self.approvals.values().rev().find(|approval| approval.is_open(now) && approval.call == *call)
+        self.approvals().values().rev().find(|approval| approval.is_open(now) && approval.call == *call)
     }
 
     /// Closes the approvals of `identity`, or all approvals if it is `None`.
     pub(crate) fn close_approvals(&mut self, identity: Option<&IdentityName>) {
         let is_selected = |approval: &&Approval| identity.is_none_or(|name| *name == approval.call.identity);
-        let open = self.approvals.values().filter(|approval| approval.stage != ApprovalStage::Closed);
+        let open = self.approvals().values().filter(|approval| approval.stage != ApprovalStage::Closed);
         for id in open.filter(is_selected).map(|approval| approval.id).collect::<Vec<_>>() {
             self.close_approval(id);
         }
     }
 
     fn close_approval(&mut self, id: ApprovalId) {
-        self.approvals.update(&id, |approval| {
+        self.features.gates.approvals.update(&id, |approval| {
             approval.stage = ApprovalStage::Closed;
             approval.call.text = String::new();
         });

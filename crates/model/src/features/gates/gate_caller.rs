@@ -79,9 +79,13 @@ impl Apply for AdmitCaller {
         state.check_unlocked(&self.identity)?;
         let key = (self.identity.clone(), self.task.clone(), self.gate.clone());
         let ongoing =
-            state.gate_callers.get(&key).filter(|caller| caller.ended.is_none() && caller.run == run);
+            state.gate_callers().get(&key).filter(|caller| caller.ended.is_none() && caller.run == run);
         let since = ongoing.map_or(now, |caller| caller.since);
-        state.gate_callers.put(key.clone(), GateCaller { since, last_admitted_at: now, run, ended: None });
+        state
+            .features
+            .gates
+            .gate_callers
+            .put(key.clone(), GateCaller { since, last_admitted_at: now, run, ended: None });
         state.evict_old_callers(&key);
         state.record_identity_use(&self.identity);
         if state.is_off_hours(&self.identity, now) {
@@ -117,7 +121,7 @@ impl State {
         lease: Option<GrantId>,
     ) -> bool {
         let Some(id) = lease else {
-            return self.gate_callers.contains(&(identity.clone(), task.to_owned(), gate.clone()));
+            return self.gate_callers().contains(&(identity.clone(), task.to_owned(), gate.clone()));
         };
         let lease = self.grants.get(&id).and_then(|grant| grant.lease.as_ref());
         self.gate_of(id) == Some(gate)
@@ -129,7 +133,7 @@ impl State {
     pub fn caller_end_reason(&self, key: &GateCallerKey, admitted_at: Time, now: Time) -> Option<String> {
         let (identity, task, _) = key;
         // Reveal nothing about an identity that the gate has not admitted.
-        let Some(caller) = self.gate_callers.get(key).filter(|caller| caller.since <= admitted_at) else {
+        let Some(caller) = self.gate_callers().get(key).filter(|caller| caller.since <= admitted_at) else {
             return Some("the session is no longer on record at the cluster".to_owned());
         };
         let reason = match &caller.ended {
@@ -175,7 +179,7 @@ impl State {
 
     pub(crate) fn end_callers(&mut self, callers: &[GateCallerKey], end: &GrantEnd) {
         for key in callers {
-            self.gate_callers.update(key, |caller| caller.ended = Some(end.clone()));
+            self.features.gates.gate_callers.update(key, |caller| caller.ended = Some(end.clone()));
         }
     }
 
@@ -190,7 +194,7 @@ impl State {
         let leases = self.open_leases().map(|(id, _)| id).filter(|id| self.gate_of(*id) == Some(gate));
         self.end_leases(leases.collect(), &GrantEnd::Ended { by: actor.to_owned() });
         let callers =
-            self.gate_callers.keys().filter(|(_, _, caller_gate)| caller_gate == gate).cloned().collect();
+            self.gate_callers().keys().filter(|(_, _, caller_gate)| caller_gate == gate).cloned().collect();
         self.remove_callers(callers);
         self.remove_passwords_of(gate);
     }
@@ -205,7 +209,7 @@ impl State {
     ) -> Result<Option<&Task>, Refusal> {
         self.check_review_current(self.require_identity(identity)?, now)?;
         self.check_declared_task(requester, identity, task)?;
-        let Some(stored_task) = task.parse().ok().and_then(|name| self.tasks.get(&name)) else {
+        let Some(stored_task) = task.parse().ok().and_then(|name| self.tasks().get(&name)) else {
             return Ok(None);
         };
         if !stored_task.is_open(now) {
@@ -228,10 +232,10 @@ impl State {
             match (command.id, &command.identity) {
                 (Some(_), _) => Box::new(std::iter::empty()),
                 (None, Some(identity)) => Box::new(self.callers_of(identity)),
-                (None, None) => Box::new(self.gate_callers.iter()),
+                (None, None) => Box::new(self.gate_callers().iter()),
             };
         let is_in_step = move |task: &str| {
-            let stored_task = task.parse().ok().and_then(|name| self.tasks.get(&name));
+            let stored_task = task.parse().ok().and_then(|name| self.tasks().get(&name));
             stored_task.and_then(Task::current_step).is_some_and(|step| step.name == command.step)
         };
         candidates.filter(move |((_, task, _), _)| {
@@ -245,7 +249,7 @@ impl State {
         identity: &'a IdentityName,
     ) -> impl Iterator<Item = (&'a GateCallerKey, &'a GateCaller)> {
         let first: GateCallerKey = (identity.clone(), String::new(), "0".parse().expect("a digit is a name"));
-        self.gate_callers.range(first..).take_while(move |((owner, _, _), _)| owner == identity)
+        self.gate_callers().range(first..).take_while(move |((owner, _, _), _)| owner == identity)
     }
 
     /// Makes room for `newest`. The limit is per identity, so that one identity cannot evict the callers of others.
@@ -267,7 +271,7 @@ impl State {
 
     fn remove_callers(&mut self, callers: Vec<GateCallerKey>) {
         for key in callers {
-            self.gate_callers.remove(&key);
+            self.features.gates.gate_callers.remove(&key);
         }
     }
 }

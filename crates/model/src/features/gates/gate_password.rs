@@ -2,6 +2,7 @@
 //! the gate then refuses them. The cluster stores only their fingerprints.
 
 mod findings;
+mod retention;
 
 use std::collections::BTreeSet;
 
@@ -125,7 +126,7 @@ impl Apply for ReportPasswords {
         if !self.changes_state(state) {
             return Ok(CommandEffect::Unchanged);
         }
-        let before = state.gate_passwords.get(&self.gate).cloned().unwrap_or_default();
+        let before = state.gate_passwords().get(&self.gate).cloned().unwrap_or_default();
         let passwords = self.merged_passwords(state);
         for new in passwords.iter().filter(|password| !before.passwords.contains(password)) {
             if let PasswordStatus::Unverified(id) = new.status {
@@ -142,7 +143,7 @@ impl Apply for ReportPasswords {
             state.close_finding(Kind::EndOutstanding, &format!("consumer/{}/passwords", self.gate));
         }
         let reported = if self.is_complete { Some(state.now()) } else { before.reported };
-        state.gate_passwords.put(self.gate.clone(), GatePasswords { reported, passwords });
+        state.features.gates.gate_passwords.put(self.gate.clone(), GatePasswords { reported, passwords });
         Ok(CommandEffect::Changed)
     }
 }
@@ -151,7 +152,7 @@ impl ReportPasswords {
     /// Whether applying the report would change the state.
     #[must_use]
     pub fn changes_state(&self, state: &State) -> bool {
-        state.gate_passwords.get(&self.gate).is_none_or(|row| {
+        state.gate_passwords().get(&self.gate).is_none_or(|row| {
             self.is_complete && row.reported.is_none() || row.passwords != self.merged_passwords(state)
         })
     }
@@ -172,7 +173,7 @@ impl ReportPasswords {
     /// different configurations do not undo each other's reports.
     fn merged_passwords(&self, state: &State) -> Vec<FixedPassword> {
         let GatePasswords { reported: last_complete, passwords: mut merged } =
-            state.gate_passwords.get(&self.gate).cloned().unwrap_or_default();
+            state.gate_passwords().get(&self.gate).cloned().unwrap_or_default();
         for reported in &self.passwords {
             if let Some(known) = merged.iter_mut().find(|password| password.matches_report(reported)) {
                 known.lookup = known.lookup.or(reported.lookup);
@@ -294,7 +295,7 @@ impl State {
     }
 
     fn listeners_left_open_by(&self, revocation: &Revocation) -> Vec<PasswordEvidence<'_>> {
-        let has_effect = revocation.code != ReasonCode::Hold && !self.gate_passwords.is_empty();
+        let has_effect = revocation.code != ReasonCode::Hold && !self.gate_passwords().is_empty();
         let events = revocation
             .revisions
             .iter()
@@ -311,7 +312,7 @@ impl State {
 
     /// The passwords of all consumers that are currently gates.
     pub(crate) fn passwords_of_gates(&self) -> impl Iterator<Item = (&ConsumerName, &FixedPassword)> {
-        let rows = self.gate_passwords.iter().filter(|(gate, _)| self.check_gate(gate).is_ok());
+        let rows = self.gate_passwords().iter().filter(|(gate, _)| self.check_gate(gate).is_ok());
         rows.flat_map(|(gate, row)| row.passwords.iter().map(move |password| (gate, password)))
     }
 
@@ -331,9 +332,9 @@ impl State {
         let is_affected = |password: &FixedPassword| {
             leaked.contains(&password.fingerprint) && password.status.ended_by().is_none()
         };
-        let gates = self.gate_passwords.iter().filter(|(_, row)| row.passwords.iter().any(is_affected));
+        let gates = self.gate_passwords().iter().filter(|(_, row)| row.passwords.iter().any(is_affected));
         for gate in gates.map(|(gate, _)| gate.clone()).collect::<Vec<_>>() {
-            self.gate_passwords.update(&gate, |row| {
+            self.features.gates.gate_passwords.update(&gate, |row| {
                 for password in row.passwords.iter_mut().filter(|password| is_affected(password)) {
                     password.status = PasswordStatus::ended(revocation.id);
                 }
@@ -352,10 +353,10 @@ impl State {
     /// Must be called when a consumer stops being a gate. Invalidated passwords are kept, so that declaring the gate
     /// again does not make them valid.
     pub(super) fn remove_passwords_of(&mut self, gate: &ConsumerName) {
-        let Some(mut row) = self.gate_passwords.remove(gate) else { return };
+        let Some(mut row) = self.features.gates.gate_passwords.remove(gate) else { return };
         row.passwords.retain(|password| password.status.ended_by().is_some());
         if !row.passwords.is_empty() {
-            self.gate_passwords.put(gate.clone(), row);
+            self.features.gates.gate_passwords.put(gate.clone(), row);
         }
     }
 
@@ -394,19 +395,20 @@ impl State {
 
     /// The status of a password that a listener reports for the first time.
     fn initial_password_status(&self, gate: &ConsumerName, reported: &ReportedPassword) -> PasswordStatus {
-        let mut known = self.gate_passwords.values().flat_map(|row| &row.passwords);
+        let mut known = self.gate_passwords().values().flat_map(|row| &row.passwords);
         if let Some(by) = known.find_map(|password| {
             password.status.ended_by().filter(|_| password.fingerprint == reported.fingerprint)
         }) {
             return PasswordStatus::ended(by);
         }
-        let last_report = self.gate_passwords.get(gate).and_then(|row| row.reported);
+        let last_report = self.gate_passwords().get(gate).and_then(|row| row.reported);
         // A restore replays revocations from the ledger, but not the reports between them.
         let restore =
             self.restoration.get(&0).filter(|restore| last_report.is_some_and(|at| at < restore.at));
         // A gate on standard input had reported the listener's password by then, unless a restore lost that report.
         let has_ended_earlier = |id: RevocationId| {
-            let mut gate_passwords = self.gate_passwords.get(gate).into_iter().flat_map(|row| &row.passwords);
+            let mut gate_passwords =
+                self.gate_passwords().get(gate).into_iter().flat_map(|row| &row.passwords);
             self.restoration.is_empty()
                 && gate_passwords.any(|password| {
                     password.listener == reported.listener && password.status.ended_by() == Some(id)
@@ -428,7 +430,7 @@ impl State {
     fn unreported_gates<'s>(&'s self, revocation: &Revocation) -> impl Iterator<Item = &'s Consumer> {
         // A gate on standard input needs a consumer that is not required.
         let has_reported = |gate: &Consumer| {
-            self.gate_passwords.get(&gate.name).is_some_and(|row| row.reported.is_some() || !gate.required)
+            self.gate_passwords().get(&gate.name).is_some_and(|row| row.reported.is_some() || !gate.required)
         };
         self.consumers.values().filter(move |consumer| {
             consumer.settings.gate

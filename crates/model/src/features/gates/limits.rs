@@ -100,7 +100,7 @@ impl Apply for ReportLimitUse {
                     ..oldest
                 };
             }
-            state.limit_counters.put(task.clone(), LimitCounters(counters));
+            state.features.gates.limit_counters.put(task.clone(), LimitCounters(counters));
         }
         state.evict_old_counters();
         Ok(CommandEffect::Changed)
@@ -159,7 +159,7 @@ impl State {
         let (mut rows, mut bytes) = self.committed_gate_usage(&key.0, &key.1, now);
         if self.declared_task(&key.1).is_some() {
             let subtasks = self
-                .tasks
+                .tasks()
                 .values()
                 .filter(|subtask| subtask.parent.is_some() && subtask.name.as_str() != key.1);
             for subtask in
@@ -179,12 +179,12 @@ impl State {
     fn recorded_use(&self, key: &RunKey, now: Time) -> (u64, u64) {
         let calls = if key.2 == Time(0) {
             let newest =
-                self.task_calls.range(key.clone()..=(key.0.clone(), key.1.clone(), Time::MAX)).next_back();
+                self.task_calls().range(key.clone()..=(key.0.clone(), key.1.clone(), Time::MAX)).next_back();
             newest.map(|(_, calls)| calls).filter(|calls| {
                 calls.run == RunKind::Named && now.since(calls.last) <= caps::RUN_IDLE_TIMEOUT
             })
         } else {
-            self.task_calls.get(key)
+            self.task_calls().get(key)
         };
         calls.map_or((0, 0), |calls| (calls.totals.rows, calls.totals.bytes))
     }
@@ -194,13 +194,13 @@ impl State {
         let is_live = |counters: &&LimitCounters| {
             key.2 != Time(0) || now.since(counters.last_written_at()) <= caps::RUN_IDLE_TIMEOUT
         };
-        self.limit_counters.get(key).filter(is_live).map_or(&[], |counters| &counters.0)
+        self.limit_counters().get(key).filter(is_live).map_or(&[], |counters| &counters.0)
     }
 
     /// Drops the oldest tenth of a full table. Open tasks with steps are dropped last, so that flooding the table with
     /// task names cannot reset their limits.
     fn evict_old_counters(&mut self) {
-        if self.limit_counters.len() <= MAX_COUNTED_TASKS {
+        if self.limit_counters().len() <= MAX_COUNTED_TASKS {
             return;
         }
         let is_open = |(identity, task, started): &RunKey| {
@@ -208,13 +208,13 @@ impl State {
                 .is_some_and(|task| task.started == *started && task.is_open(self.now()))
         };
         let mut eviction_order: Vec<_> = self
-            .limit_counters
+            .limit_counters()
             .iter()
             .map(|(key, counters)| (is_open(key), counters.last_written_at(), key.clone()))
             .collect();
         eviction_order.sort();
         for (_, _, key) in &eviction_order[..eviction_order.len() / 10] {
-            self.limit_counters.remove(key);
+            self.features.gates.limit_counters.remove(key);
         }
     }
 }

@@ -10,9 +10,9 @@ use crate::{
 impl<'a> FindingSearch<'a> {
     pub(crate) fn secrets_leaked(self) -> impl Iterator<Item = Finding> + 'a {
         let state = self.state;
-        state.index.open_leaks().iter().filter_map(move |id| {
+        state.index.features.open_leaks().iter().filter_map(move |id| {
             let leak = state
-                .leaks
+                .incidents()
                 .get(id)
                 .filter(|leak| state.secret_status(&leak.found, self.now).0.is_accepted())?;
             let owner = state.leaked_owner(&leak.found).cloned().unwrap_or_default();

@@ -135,7 +135,7 @@ impl Apply for IssueLease {
         });
         // Origins are stored from feature level 3 on.
         if state.level() >= Level::THIRD {
-            state.origins.put(id, origin.through_gate(self.gate.as_ref()));
+            state.features.leases.origins.put(id, origin.through_gate(self.gate.as_ref()));
         }
         state.record_identity_use(&self.identity);
         state.track_lease_rate(&self.identity, &self.target);
@@ -303,7 +303,7 @@ impl Apply for EndLeases {
 impl EndLeases {
     /// The task that this command ends entirely, if it is a task with steps.
     fn task_to_end(&self, state: &State) -> Option<TaskName> {
-        let task = self.task.parse().ok().and_then(|name| state.tasks.get(&name))?;
+        let task = self.task.parse().ok().and_then(|name| state.tasks().get(&name))?;
         let is_whole = self.id.is_none() && self.step.is_empty() && task.is_open(state.now());
         let matches_identity = self.identity.as_ref().is_none_or(|name| *name == task.identity);
         (is_whole && matches_identity).then(|| task.name.clone())

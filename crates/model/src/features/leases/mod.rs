@@ -1,7 +1,20 @@
 //! Leases and tasks: temporary logins for workloads, and the records from which their receipts are built.
 
+use crate::table::group::feature_tables;
+
 pub mod lease;
 pub mod origin;
 pub mod task;
 pub mod task_receipt;
 mod template;
+
+feature_tables! {
+    leases:
+    pub tasks: task::Task;
+    /// Records of pruned tasks and leases, for task receipts.
+    pub(crate) archived_records: task_receipt::ArchivedRecord;
+    /// The storage that those records use.
+    pub(crate) receipt_retentions: task_receipt::ReceiptRetention;
+    /// Keyed by lease.
+    pub(crate) origins: origin::RequestOrigin;
+}

@@ -135,6 +135,10 @@ impl State {
     /// Returns `None` for a lease from before feature level 3, or one that a restore recovered from the ledger.
     #[must_use]
     pub fn origin_of(&self, lease: GrantId) -> Option<&RequestOrigin> {
-        self.origins.get(&lease)
+        self.origins().get(&lease)
+    }
+
+    pub(crate) fn remove_origin(&mut self, id: GrantId) {
+        self.features.leases.origins.remove(&id);
     }
 }

@@ -150,7 +150,7 @@ impl StartTask {
         check::span_in_range("lasts", self.ttl, Span(0), caps::TASK_MAX)?;
         self.check_steps(state)?;
         let now = state.now();
-        if state.tasks.get(&self.name).is_some_and(|task| task.is_open(now)) {
+        if state.tasks().get(&self.name).is_some_and(|task| task.is_open(now)) {
             return refuse(Code::AlreadyExists, format!("task `{}` is under way", self.name));
         }
         // A workload must not overwrite a task that was declared for it.
@@ -184,9 +184,9 @@ impl StartTask {
             state.check_lease_template_exists(&self.identity, &login.target, &login.role)
         })?;
         state.prune_finished_tasks();
-        check::max_count("tasks", state.tasks.len() + 1, caps::MAX_TASKS)?;
+        check::max_count("tasks", state.tasks().len() + 1, caps::MAX_TASKS)?;
         state.archive_task(&self.name);
-        state.tasks.put(self.name.clone(), task);
+        state.features.leases.tasks.put(self.name.clone(), task);
         Ok(CommandEffect::Changed)
     }
 
@@ -249,7 +249,7 @@ impl Apply for EnterStep {
     }
 
     fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
-        state.tasks.get(&self.task).map(|task| ChangeScope::Identity(&task.identity)).into_iter().collect()
+        state.tasks().get(&self.task).map(|task| ChangeScope::Identity(&task.identity)).into_iter().collect()
     }
 
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
@@ -277,7 +277,7 @@ impl Apply for EnterStep {
         state.end_subtasks_of(&self.task, &end);
         state.end_leases(state.leases_of_task(&self.task), &end);
         task.entered_steps = number;
-        state.tasks.put(self.task.clone(), task);
+        state.features.leases.tasks.put(self.task.clone(), task);
         Ok(CommandEffect::Changed)
     }
 
@@ -288,7 +288,7 @@ impl Apply for EnterStep {
 
 impl State {
     pub(crate) fn open_task(&self, name: &TaskName) -> Result<&Task, Refusal> {
-        match self.tasks.get(name) {
+        match self.tasks().get(name) {
             Some(task) if task.is_open(self.now()) => Ok(task),
             Some(_) => refuse(Code::TaskOver, format!("task `{name}` is over")),
             None => refuse(Code::UnknownTask, format!("there is no task `{name}`")),
@@ -302,7 +302,7 @@ impl State {
         identity: &IdentityName,
         login: &TaskLogin,
     ) -> Result<Option<(&Task, &TaskStep)>, Refusal> {
-        let existing = task.parse().ok().filter(|name| self.tasks.contains(name));
+        let existing = task.parse().ok().filter(|name| self.tasks().contains(name));
         let Some(name) = existing else { return Ok(None) };
         let task = self.open_task(&name)?;
         if task.identity != *identity {
@@ -325,7 +325,7 @@ impl State {
     /// The task of this name, if it has steps and belongs to `identity`.
     #[must_use]
     pub fn task_of(&self, identity: &IdentityName, name: &str) -> Option<&Task> {
-        self.tasks.get(&name.parse().ok()?).filter(|task| task.identity == *identity)
+        self.tasks().get(&name.parse().ok()?).filter(|task| task.identity == *identity)
     }
 
     /// The outermost declared ancestor of a subtask. Policies and limits apply to that task, because the workload
@@ -343,14 +343,14 @@ impl State {
 
     /// The ancestors of a task, nearest first.
     fn task_ancestors(&self, name: &TaskName) -> impl Iterator<Item = &Task> {
-        let parent_of = |task: &Task| self.tasks.get(task.parent.as_ref()?);
-        std::iter::successors(self.tasks.get(name).and_then(parent_of), move |task| parent_of(task))
+        let parent_of = |task: &Task| self.tasks().get(task.parent.as_ref()?);
+        std::iter::successors(self.tasks().get(name).and_then(parent_of), move |task| parent_of(task))
             .take(caps::MAX_TASK_DEPTH)
     }
 
     /// Describes a task's ancestors and the person it is performed for, for the audit log.
     pub(crate) fn describe_task_chain(&self, task: &str) -> String {
-        let Some(task) = task.parse().ok().and_then(|name| self.tasks.get(&name)) else {
+        let Some(task) = task.parse().ok().and_then(|name| self.tasks().get(&name)) else {
             return String::new();
         };
         let parents = self.task_ancestors(&task.name);
@@ -371,15 +371,15 @@ impl State {
         self.end_subtasks_of(name, end);
         self.end_leases(self.leases_of_task(name), end);
         let now = self.now();
-        if self.tasks.get(name).is_some_and(|task| task.is_open(now)) {
-            self.tasks.update(name, |task| task.ended = Some(now));
+        if self.tasks().get(name).is_some_and(|task| task.is_open(now)) {
+            self.features.leases.tasks.update(name, |task| task.ended = Some(now));
         }
     }
 
     fn end_subtasks_of(&mut self, name: &TaskName, end: &GrantEnd) {
         let now = self.now();
         let subtasks =
-            self.tasks.values().filter(|task| task.parent.as_ref() == Some(name) && task.is_open(now));
+            self.tasks().values().filter(|task| task.parent.as_ref() == Some(name) && task.is_open(now));
         let subtasks: Vec<TaskName> = subtasks.map(|task| task.name.clone()).collect();
         // There are no cycles: a subtask starts while its parent is open.
         subtasks.iter().for_each(|subtask| self.end_task(subtask, end));
@@ -387,7 +387,7 @@ impl State {
 
     pub(crate) fn end_tasks_of(&mut self, identity: &IdentityName, end: &GrantEnd) {
         let now = self.now();
-        let open_tasks = self.tasks.values().filter(|task| task.identity == *identity && task.is_open(now));
+        let open_tasks = self.tasks().values().filter(|task| task.identity == *identity && task.is_open(now));
         let open_tasks: Vec<TaskName> = open_tasks.map(|task| task.name.clone()).collect();
         open_tasks.iter().for_each(|name| self.end_task(name, end));
     }
@@ -395,14 +395,14 @@ impl State {
     /// Removes finished tasks once the table is full.
     fn prune_finished_tasks(&mut self) {
         let now = self.now();
-        if self.tasks.len() < caps::MAX_TASKS {
+        if self.tasks().len() < caps::MAX_TASKS {
             return;
         }
         let finished: Vec<TaskName> =
-            self.tasks.values().filter(|task| !task.is_open(now)).map(|task| task.name.clone()).collect();
+            self.tasks().values().filter(|task| !task.is_open(now)).map(|task| task.name.clone()).collect();
         for name in finished {
             self.archive_task(&name);
-            self.tasks.remove(&name);
+            self.features.leases.tasks.remove(&name);
         }
     }
 }

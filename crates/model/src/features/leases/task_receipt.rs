@@ -94,16 +94,16 @@ impl Row for ReceiptRetention {
 impl State {
     /// Every recorded run of a declared task, in no particular order.
     pub fn task_records(&self) -> impl Iterator<Item = Cow<'_, TaskRecord>> {
-        let archived = self.archived_records.values().filter_map(|record| match record {
+        let archived = self.archived_records().values().filter_map(|record| match record {
             ArchivedRecord::Task(task) => Some(Cow::Borrowed(&**task)),
             ArchivedRecord::Login(_) => None,
         });
-        archived.chain(self.tasks.values().map(|task| Cow::Owned(TaskRecord::from(task))))
+        archived.chain(self.tasks().values().map(|task| Cow::Owned(TaskRecord::from(task))))
     }
 
     /// The recorded logins of the leases that match `predicate`, ordered by id.
     pub fn login_records(&self, predicate: impl Fn(&Lease) -> bool) -> Vec<Cow<'_, LoginRecord>> {
-        let archived = self.archived_records.values().filter_map(|record| match record {
+        let archived = self.archived_records().values().filter_map(|record| match record {
             ArchivedRecord::Login(login) => predicate(&login.lease).then_some(Cow::Borrowed(&**login)),
             ArchivedRecord::Task(_) => None,
         });
@@ -118,18 +118,18 @@ impl State {
     /// Tasks and logins of `identity` that began at or before this time may have been evicted.
     #[must_use]
     pub fn receipts_evicted_until(&self, identity: &IdentityName) -> Option<Time> {
-        self.retentions.get(identity)?.forgotten_until
+        self.receipt_retentions().get(identity)?.forgotten_until
     }
 
     /// The start time of the declared task's run that was in progress at `at`, or had ended shortly before.
     pub(crate) fn declared_run_start(&self, identity: &IdentityName, task: &str, at: Time) -> Option<Time> {
         let name: TaskName = task.parse().ok()?;
-        let current = self.tasks.get(&name).filter(|task| task.identity == *identity && task.started <= at);
+        let current = self.tasks().get(&name).filter(|task| task.identity == *identity && task.started <= at);
         let archived = || {
             let earliest = Time(at.0.saturating_sub(caps::TASK_MAX.0 + caps::RUN_IDLE_TIMEOUT.0));
             let keys =
                 (identity.clone(), earliest, String::new())..=(identity.clone(), at, format!("task/{name}"));
-            self.archived_records.range(keys).rev().find_map(|(_, record)| match record {
+            self.archived_records().range(keys).rev().find_map(|(_, record)| match record {
                 ArchivedRecord::Task(archived_task) => {
                     (archived_task.name == name).then_some((archived_task.started, archived_task.ends))
                 }
@@ -153,7 +153,7 @@ impl State {
 
     /// Archives a task. Must be called before the task is removed or replaced by another run.
     pub(super) fn archive_task(&mut self, name: &TaskName) {
-        let Some(task) = self.tasks.get(name).map(TaskRecord::from) else { return };
+        let Some(task) = self.tasks().get(name).map(TaskRecord::from) else { return };
         let key = (task.identity.clone(), task.started, format!("task/{name}"));
         self.archive_record(key, ArchivedRecord::Task(Box::new(task)));
     }
@@ -189,35 +189,38 @@ impl State {
 
     fn archive_record(&mut self, key: <ArchivedRecord as Row>::Key, record: ArchivedRecord) {
         // Records are archived from feature level 3 on.
-        if self.level() < Level::THIRD || self.archived_records.contains(&key) {
+        if self.level() < Level::THIRD || self.archived_records().contains(&key) {
             return;
         }
-        let mut retention = self.retentions.get(&key.0).cloned().unwrap_or_default();
+        let mut retention = self.receipt_retentions().get(&key.0).cloned().unwrap_or_default();
         retention.bytes += record.encoded_size();
-        self.retentions.put(key.0.clone(), retention);
-        self.archived_records.put(key, record);
+        self.features.leases.receipt_retentions.put(key.0.clone(), retention);
+        self.features.leases.archived_records.put(key, record);
         self.evict_archived_records(caps::RECEIPT_BYTES);
     }
 
     /// Evicts records until they fit in `max_bytes`. The identity that uses the most space loses its oldest record, so
     /// that a busy identity cannot evict the records of others.
     pub(crate) fn evict_archived_records(&mut self, max_bytes: u64) {
-        while self.retentions.values().map(|retention| retention.bytes).sum::<u64>() > max_bytes {
+        while self.receipt_retentions().values().map(|retention| retention.bytes).sum::<u64>() > max_bytes {
             let Some((identity, retention)) =
-                self.retentions.iter().max_by_key(|(_, retention)| retention.bytes)
+                self.receipt_retentions().iter().max_by_key(|(_, retention)| retention.bytes)
             else {
                 return;
             };
             let first = (identity.clone(), Time(0), String::new());
-            let oldest = self.archived_records.range(first..).next().filter(|(key, _)| key.0 == *identity);
+            let oldest = self.archived_records().range(first..).next().filter(|(key, _)| key.0 == *identity);
             let Some((key, record)) = oldest else { return };
             let bytes = retention.bytes.saturating_sub(record.encoded_size());
             let (key, forgotten_until) = (key.clone(), retention.forgotten_until.max(Some(key.1)));
-            self.archived_records.remove(&key);
+            self.features.leases.archived_records.remove(&key);
             if bytes == 0 && !self.identities.contains(&key.0) {
-                self.retentions.remove(&key.0);
+                self.features.leases.receipt_retentions.remove(&key.0);
             } else {
-                self.retentions.put(key.0, ReceiptRetention { bytes, forgotten_until });
+                self.features
+                    .leases
+                    .receipt_retentions
+                    .put(key.0, ReceiptRetention { bytes, forgotten_until });
             }
         }
     }

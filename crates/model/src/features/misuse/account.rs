@@ -82,7 +82,7 @@ impl Apply for RecordAccounts {
         for report in &self.reports {
             let key = (target.clone(), report.name.clone());
             let Some(account) = &report.account else {
-                state.accounts.remove(&key);
+                state.features.misuse.accounts.remove(&key);
                 continue;
             };
             let identity = state.login_owner(target, &report.name).and_then(LoginOwner::identity).cloned();
@@ -94,7 +94,7 @@ impl Apply for RecordAccounts {
             if let Some(identity) = identity.filter(|_| report.is_in_use) {
                 state.record_identity_use(&identity);
             }
-            state.accounts.put(key, account.clone());
+            state.features.misuse.accounts.put(key, account.clone());
         }
         Ok(CommandEffect::Changed)
     }
@@ -131,7 +131,7 @@ impl State {
         account: &WatchedAccount,
     ) -> Vec<(Kind, String, String)> {
         let name = &report.name;
-        let old = self.accounts.get(&(target.clone(), name.clone()));
+        let old = self.accounts().get(&(target.clone(), name.clone()));
         let owner = self.login_owner(target, name);
         let from = account.clients.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         let mut findings = Vec::new();
@@ -196,7 +196,7 @@ impl State {
             .strategy
             .usernames()
             .into_iter()
-            .filter_map(|user| self.accounts.get(&(credential.target.clone(), user.to_owned())));
+            .filter_map(|user| self.accounts().get(&(credential.target.clone(), user.to_owned())));
         let workloads = u32::try_from(credential.workloads.len()).unwrap_or(u32::MAX);
         accounts.map(|account| account.most_clients).fold(declared.max(workloads), u32::max)
     }
@@ -229,17 +229,17 @@ impl State {
     }
 
     pub(super) fn has_listed_logins(&self, target: &TargetName) -> bool {
-        self.accounts.contains(&(target.clone(), LISTED_MARKER.to_owned()))
+        self.accounts().contains(&(target.clone(), LISTED_MARKER.to_owned()))
     }
 
     pub(super) fn accounts_at(&self, target: &TargetName) -> impl Iterator<Item = &String> {
-        let accounts = self.accounts.range((target.clone(), String::new())..);
+        let accounts = self.accounts().range((target.clone(), String::new())..);
         accounts.take_while(move |((other, _), _)| other == target).map(|((_, name), _)| name)
     }
 
     pub(crate) fn remove_accounts(&mut self, target: &TargetName) {
         for name in self.accounts_at(target).cloned().collect::<Vec<_>>() {
-            self.accounts.remove(&(target.clone(), name));
+            self.features.misuse.accounts.remove(&(target.clone(), name));
         }
     }
 

@@ -59,7 +59,7 @@ impl State {
             if self.is_being_tested(LoginOwner::Credential(credential)) {
                 return None;
             }
-            let watch = self.control_watches.get(name).cloned().unwrap_or_default();
+            let watch = self.control_watches().get(name).cloned().unwrap_or_default();
             let users = credential.strategy.usernames();
             let user_sessions = users.iter().filter_map(|user| sessions.get(&(*user).to_owned())).flatten();
             let clients =
@@ -109,7 +109,7 @@ impl State {
             return;
         };
         let Some(controls) = credential.watched_controls() else { return };
-        let mut watch = self.control_watches.get(name).cloned().unwrap_or_default();
+        let mut watch = self.control_watches().get(name).cloned().unwrap_or_default();
         let room = caps::MAX_CONTROL_ENTRIES.saturating_sub(watch.clients.len());
         watch.clients.extend(report.clients.iter().take(room).cloned());
         let (inside, outside): (Vec<_>, Vec<_>) =
@@ -131,7 +131,7 @@ impl State {
             watch.excess = (!excess.is_empty()).then(|| (excess.clone(), since));
             watch.seen = Some(now);
         }
-        self.control_watches.put(name.clone(), watch);
+        self.features.misuse.control_watches.put(name.clone(), watch);
     }
 
     fn raise_key_use_finding(&mut self, credential: &Credential, kind: Kind, text: String) {
@@ -149,10 +149,17 @@ impl State {
     pub(crate) fn restart_control_watch(&mut self, name: &CredentialName) {
         if self.credentials.get(name).and_then(Credential::watched_controls).is_some() {
             let since = self.now();
-            self.control_watches.put(name.clone(), ControlWatch { since, ..ControlWatch::default() });
+            self.features
+                .misuse
+                .control_watches
+                .put(name.clone(), ControlWatch { since, ..ControlWatch::default() });
         } else {
-            self.control_watches.remove(name);
+            self.features.misuse.control_watches.remove(name);
         }
+    }
+
+    pub(crate) fn remove_control_watch(&mut self, credential: &CredentialName) {
+        self.features.misuse.control_watches.remove(credential);
     }
 }
 

@@ -14,7 +14,7 @@ impl<'a> FindingSearch<'a> {
     pub(crate) fn controls_unmonitored(self) -> impl Iterator<Item = Finding> + 'a {
         self.legacy_keys().filter(|key| key.credential.watched_controls().is_some()).filter_map(move |key| {
             let (watch, target) =
-                (self.state.control_watches.get(&key.credential.name), &key.credential.target);
+                (self.state.control_watches().get(&key.credential.name), &key.credential.target);
             let (since, when) = match watch.and_then(|watch| watch.seen) {
                 Some(last_report) => (
                     last_report.plus(caps::CONTROL_UNSEEN_AFTER),
@@ -33,7 +33,7 @@ impl<'a> FindingSearch<'a> {
 
     pub(crate) fn privileges_exceeded(self) -> impl Iterator<Item = Finding> + 'a {
         self.legacy_keys().filter_map(move |key| {
-            let (rights, since) = self.state.control_watches.get(&key.credential.name)?.excess.as_ref()?;
+            let (rights, since) = self.state.control_watches().get(&key.credential.name)?.excess.as_ref()?;
             let problem = format!("exceeds its declared privileges: {}", sanitize_line(rights));
             let next_step =
                 "revoke them at the target, or add them to `compensatingControls.privileges`".to_owned();

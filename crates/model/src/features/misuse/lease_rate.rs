@@ -35,7 +35,7 @@ impl State {
         }
         let (now, object) = (self.now(), format!("identity/{identity}"));
         let LeaseRate { mut current_minute, mut busiest } =
-            self.lease_rates.get(identity).cloned().unwrap_or_default();
+            self.lease_rates().get(identity).cloned().unwrap_or_default();
         if now.since(current_minute.0) >= Span::minutes(1) {
             if current_minute.1 >= busiest.1 || now.since(busiest.0) > caps::BASELINE_RETENTION {
                 busiest = current_minute;
@@ -43,7 +43,7 @@ impl State {
             current_minute = (now, 0);
         }
         current_minute.1 = current_minute.1.saturating_add(1);
-        self.lease_rates.put(identity.clone(), LeaseRate { current_minute, busiest });
+        self.features.misuse.lease_rates.put(identity.clone(), LeaseRate { current_minute, busiest });
         let (count, usual) = (current_minute.1, busiest.1);
         if count == usual.saturating_mul(caps::UNUSUAL_FACTOR).max(caps::UNUSUAL_MIN_COUNT) {
             let text = format!(
@@ -60,5 +60,9 @@ impl State {
     pub(crate) fn is_off_hours(&self, identity: &IdentityName, at: Time) -> bool {
         let hours = self.identities.get(identity).and_then(|identity| identity.hours.as_ref());
         hours.is_some_and(|hours| !hours.matches_minute(self.cron_rules(), at))
+    }
+
+    pub(crate) fn remove_lease_rate(&mut self, identity: &IdentityName) {
+        self.features.misuse.lease_rates.remove(identity);
     }
 }

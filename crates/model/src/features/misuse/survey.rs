@@ -69,7 +69,7 @@ impl State {
         let mut users = non_leases
             .filter(|grant| grant.stage == GrantStage::Active && grant.revealed.is_some())
             .filter_map(|grant| grant.principal.clone());
-        users.any(|user| !self.accounts.contains(&(target.clone(), user)))
+        users.any(|user| !self.accounts().contains(&(target.clone(), user)))
     }
 
     /// The commands that record the changes in `survey`, in order. Empty if nothing has changed.
@@ -142,7 +142,7 @@ impl State {
         sessions: &[&TargetSession],
         now: Time,
     ) -> Option<AccountReport> {
-        let old = self.accounts.get(&(target.clone(), name.to_owned()));
+        let old = self.accounts().get(&(target.clone(), name.to_owned()));
         let mut new = old.cloned().unwrap_or_default();
         let gained = rights.map(|rights| new.replace_rights(rights)).unwrap_or_default();
         let clients: BTreeSet<&str> =

@@ -110,12 +110,12 @@ impl Apply for RecordDeparture {
 impl State {
     #[must_use]
     pub fn has_left(&self, principal: &str) -> bool {
-        !self.departures.is_empty() && self.departure_of(principal).is_some()
+        !self.departures().is_empty() && self.departure_of(principal).is_some()
     }
 
     #[must_use]
     pub fn departure_of(&self, principal: &str) -> Option<&Departure> {
-        self.departures.get(&principal.to_lowercase())
+        self.departures().get(&principal.to_lowercase())
     }
 
     /// Whether an owner has left according to the directory only: no person has recorded it under any of their names.
@@ -139,7 +139,7 @@ impl State {
         let is_level_4 = self.level() >= Level::FOURTH;
         if is_new {
             let limit = if is_level_4 { caps::MAX_DEPARTURES } else { caps::MAX_DEPARTURES_BELOW_LEVEL_4 };
-            check::max_count("owners who have left", self.departures.len() + new_names.len(), limit)?;
+            check::max_count("owners who have left", self.departures().len() + new_names.len(), limit)?;
         }
         // Level 3 revokes access only under new names, and level 2 revokes nothing.
         if is_level_4 {
@@ -149,7 +149,10 @@ impl State {
             self.revoke_leaver_access(&DepartedPerson::with_names(new_names.clone()), departure, is_new)?;
         }
         for owner in new_names {
-            self.departures.put(owner.to_lowercase(), Departure { owner, ..departure.clone() });
+            self.features
+                .people
+                .departures
+                .put(owner.to_lowercase(), Departure { owner, ..departure.clone() });
         }
         if is_new {
             self.rotate_exposed();
@@ -170,7 +173,7 @@ impl State {
         let mut effect = CommandEffect::Unchanged;
         for name in &leaver.names {
             if self.departure_of(name).is_some_and(&may_lift) {
-                self.departures.remove(&name.to_lowercase());
+                self.features.people.departures.remove(&name.to_lowercase());
                 effect = CommandEffect::Changed;
             }
         }
@@ -183,15 +186,15 @@ impl State {
             let replaced = self.departure_of(name).filter(|departure| departure.is_from_directory());
             if let Some(old) = replaced.filter(|old| old.source != departure.source) {
                 let updated = Departure { owner: old.owner.clone(), at: old.at, ..departure.clone() };
-                self.departures.put(name.to_lowercase(), updated);
+                self.features.people.departures.put(name.to_lowercase(), updated);
             }
         }
     }
 
     /// Rewrites all departures so that they enter the ledger, which does not record them below level 4.
     pub(crate) fn enter_departures_in_ledger(&mut self) {
-        for (key, departure) in self.departures.clone().iter() {
-            self.departures.put(key.clone(), departure.clone());
+        for (key, departure) in self.departures().clone().iter() {
+            self.features.people.departures.put(key.clone(), departure.clone());
         }
     }
 
@@ -294,7 +297,7 @@ impl State {
     /// first rotation.
     pub(crate) fn exposing_departure(&self, credential: &Credential) -> Option<&Departure> {
         // Exposed secrets are tracked from level 3 on.
-        if self.departures.is_empty() || self.level() < Level::THIRD {
+        if self.departures().is_empty() || self.level() < Level::THIRD {
             return None;
         }
         let version = |number: u32| self.versions.get(&(credential.name.clone(), number));
@@ -308,10 +311,10 @@ impl State {
             .chain(earlier)
             .filter(|(_, number)| version(**number).is_some_and(|version| version.state.is_live()));
         let reader =
-            live.filter_map(|(person, _)| self.departures.get(person)).min_by_key(|departure| departure.at);
+            live.filter_map(|(person, _)| self.departures().get(person)).min_by_key(|departure| departure.at);
         reader.or_else(|| {
             let owner =
-                self.departures.get(&self.identities.get(&credential.identity)?.owner.to_lowercase())?;
+                self.departures().get(&self.identities.get(&credential.identity)?.owner.to_lowercase())?;
             let is_adopted = self.versions_of(&credential.name).any(|version| {
                 version.verified.is_none()
                     && matches!(version.state, VersionState::Active | VersionState::Tainted)

@@ -152,7 +152,7 @@ impl Apply for ChangeDirectoryUser {
         let before = self.user_before(state)?;
         let user = self.user_after(before.clone(), state)?;
         let is_renamed = !is_same_name(&before.name, &user.name);
-        let is_new = !state.directory_users.contains(&user.id);
+        let is_new = !state.directory_users().contains(&user.id);
         if is_new || is_renamed {
             state.check_name_is_free(&user.name)?;
         }
@@ -179,13 +179,13 @@ impl Apply for ChangeDirectoryUser {
         }
 
         if let Some(id) = evicted {
-            state.directory_users.remove(&id);
+            state.features.people.directory_users.remove(&id);
         }
         if is_new || is_renamed {
             state.mark_name_taken(&user);
         }
-        if state.directory_users.get(&user.id) != Some(&user) {
-            state.directory_users.put(user.id.clone(), user);
+        if state.directory_users().get(&user.id) != Some(&user) {
+            state.features.people.directory_users.put(user.id.clone(), user);
         }
         Ok(if state.content_digest() == digest_before {
             CommandEffect::Unchanged
@@ -205,10 +205,10 @@ impl ChangeDirectoryUser {
         if is_created {
             state.check_name_is_free(&self.name)?;
         }
-        match state.directory_users.get(&self.id) {
+        match state.directory_users().get(&self.id) {
             Some(user) if !is_created && user.deleted.is_none() => Ok(user.clone()),
             None if is_created
-                || !state.directory_users.values().any(|user| user.has_had_name(&self.name)) =>
+                || !state.directory_users().values().any(|user| user.has_had_name(&self.name)) =>
             {
                 check::required_text("id", &self.id, Code::TextRequired)?;
                 check_name(&self.name)?;
@@ -257,11 +257,12 @@ impl ChangeDirectoryUser {
     /// When the table is full, returns the user who was deleted first. Leavers get a higher limit, so that a full table
     /// does not prevent offboarding.
     fn user_to_evict(&self, state: &State) -> Result<Option<String>, Refusal> {
-        let count = state.directory_users.len();
+        let count = state.directory_users().len();
         if count < caps::MAX_DIRECTORY_USERS {
             return Ok(None);
         }
-        let deleted = state.directory_users.values().filter_map(|user| Some((user.deleted?, &user.id))).min();
+        let deleted =
+            state.directory_users().values().filter_map(|user| Some((user.deleted?, &user.id))).min();
         if deleted.is_none() {
             let limit =
                 if self.is_leaving() { 2 * caps::MAX_DIRECTORY_USERS } else { caps::MAX_DIRECTORY_USERS };
@@ -314,7 +315,7 @@ fn check_name(name: &str) -> Result<(), Refusal> {
 
 impl State {
     pub(super) fn existing_directory_users(&self) -> impl Iterator<Item = &DirectoryUser> {
-        self.directory_users.values().filter(|user| user.deleted.is_none())
+        self.directory_users().values().filter(|user| user.deleted.is_none())
     }
 
     /// The user who has this name, or who had it earlier if it has not been reassigned.
@@ -337,9 +338,9 @@ impl State {
             user.earlier_name(&successor.name).is_some_and(|earlier| !earlier.is_taken)
         };
         let ids: Vec<String> =
-            self.directory_users.values().filter(had_name).map(|user| user.id.clone()).collect();
+            self.directory_users().values().filter(had_name).map(|user| user.id.clone()).collect();
         for id in ids {
-            self.directory_users.update(&id, |user| {
+            self.features.people.directory_users.update(&id, |user| {
                 for earlier in &mut user.earlier_names {
                     earlier.is_taken |= is_same_name(&earlier.name, &successor.name);
                 }

@@ -141,7 +141,7 @@ impl State {
                 && is_same_name(&other.principal, principal)
         };
         principal.contains('@')
-            || self.people.contains(&principal.to_lowercase())
+            || self.persons().contains(&principal.to_lowercase())
             || self.tokens.values().any(is_their_other_token)
             || self
                 .grants

@@ -65,7 +65,7 @@ impl State {
         let is_reassigned = |name: &str| {
             user.and_then(|user| user.earlier_name(name)).is_some_and(|earlier| earlier.is_taken)
         };
-        let names = self.people.values().filter(|person| person.has_account(account)).map(Person::name);
+        let names = self.persons().values().filter(|person| person.has_account(account)).map(Person::name);
         let names = names.filter(|name| !is_reassigned(name));
         names.chain([account.address.clone(), self.principal_of(account)]).find(|name| self.has_left(name))
     }
@@ -78,7 +78,7 @@ impl State {
             return one == other;
         }
         let (one, other) = (normalize_name(one), normalize_name(other));
-        let rows = self.people.get(&one).zip(self.people.get(&other));
+        let rows = self.persons().get(&one).zip(self.persons().get(&other));
         one == other || rows.is_some_and(|(one, other)| one.shares_account_with(other))
     }
 
@@ -96,8 +96,9 @@ impl State {
         let is_match = |(person_key, person): &(&String, &Person)| {
             **person_key == key || normalize_name(&person.address) == key
         };
-        let matching: Vec<&Person> = self.people.iter().filter(is_match).map(|(_, person)| person).collect();
-        let others = self.people.iter().filter(|(person_key, person)| {
+        let matching: Vec<&Person> =
+            self.persons().iter().filter(is_match).map(|(_, person)| person).collect();
+        let others = self.persons().iter().filter(|(person_key, person)| {
             **person_key != key && matching.iter().any(|one| one.shares_account_with(person))
         });
         std::iter::once(name.to_owned()).chain(others.map(|(_, person)| person.name())).collect()
@@ -105,13 +106,13 @@ impl State {
 
     /// The addresses with which people have signed in.
     pub fn sign_in_addresses(&self) -> impl Iterator<Item = &str> {
-        self.people.values().map(|person| person.address.as_str())
+        self.persons().values().map(|person| person.address.as_str())
     }
 
     /// Whether `address` was used after `since` by an account that is known not to be that of `person`.
     pub(super) fn has_other_account_signed_in(&self, address: &str, since: Time, person: &str) -> bool {
         let last_holder = |address: &str| {
-            let holders = self.people.values().filter(|person| is_same_name(&person.address, address));
+            let holders = self.persons().values().filter(|person| is_same_name(&person.address, address));
             holders.max_by_key(|person| person.holder)
         };
         last_holder(address).filter(|holder| holder.seen > since).is_some_and(|holder| {
@@ -138,28 +139,31 @@ impl State {
         }
         let key = normalize_name(principal);
         let mut names: BTreeSet<&String> = self
-            .people
+            .persons()
             .iter()
             .filter(|(_, person)| person.has_account(account))
             .map(|(name, _)| name)
             .collect();
         names.insert(&key);
         check::max_count("addresses of one account", names.len(), caps::MAX_ACCOUNT_ADDRESSES)?;
-        let mut accounts = self.people.get(&key).map(|person| person.accounts.clone()).unwrap_or_default();
+        let mut accounts = self.persons().get(&key).map(|person| person.accounts.clone()).unwrap_or_default();
         accounts.insert(account.provider.clone(), account.subject.clone());
-        self.people.put(key, Person { address: account.address.clone(), holder, accounts, seen: self.now() });
-        if self.people.len() > caps::MAX_PEOPLE
+        self.features
+            .people
+            .persons
+            .put(key, Person { address: account.address.clone(), holder, accounts, seen: self.now() });
+        if self.persons().len() > caps::MAX_PEOPLE
             && let Some(oldest) =
-                self.people.iter().min_by_key(|(_, person)| person.seen).map(|entry| entry.0.clone())
+                self.persons().iter().min_by_key(|(_, person)| person.seen).map(|entry| entry.0.clone())
         {
-            self.people.remove(&oldest);
+            self.features.people.persons.remove(&oldest);
         }
         Ok(())
     }
 
     fn address_holder_number(&self, account: &ProviderAccount) -> u32 {
         let address = normalize_name(&account.address);
-        let holders = || self.people.values().filter(|person| normalize_name(&person.address) == address);
+        let holders = || self.persons().values().filter(|person| normalize_name(&person.address) == address);
         if let Some(existing) = holders().find(|person| person.has_account(account)) {
             return existing.holder;
         }
@@ -170,7 +174,7 @@ impl State {
             None => 1,
         };
         // An address may itself end in `#2`.
-        while self.people.contains(&principal_name(&address, holder)) {
+        while self.persons().contains(&principal_name(&address, holder)) {
             holder += 1;
         }
         holder

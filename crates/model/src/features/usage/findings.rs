@@ -7,7 +7,7 @@ use crate::{
 
 impl<'a> FindingSearch<'a> {
     pub(crate) fn rights_unused(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.usage_sums.iter().filter_map(move |((identity, access), sum)| {
+        self.state.usage_sums().iter().filter_map(move |((identity, access), sum)| {
             let (access, (runs, since)) = (access.as_ref()?, sum.streak?);
             let is_unneeded = |right: &&_| sum.is_unneeded(right, UnusedThreshold::default(), self.now);
             let mut unneeded = sum.rights.keys().filter(is_unneeded).peekable();

@@ -64,7 +64,7 @@ impl State {
     fn committed_calls(&self, grant: &Grant) -> Option<(Time, &TaskCalls)> {
         let lease = grant.lease.as_ref()?;
         let key = |started| (lease.identity.clone(), lease.task.clone(), started);
-        let mut runs = self.task_calls.range(key(Time(0))..=key(Time::MAX)).rev();
+        let mut runs = self.task_calls().range(key(Time(0))..=key(Time::MAX)).rev();
         runs.find(|(_, calls)| calls.closed.contains(&grant.id)).map(|(key, calls)| (key.2, calls))
     }
 }

@@ -1,5 +1,10 @@
 //! The rights that a login was granted, and the usage that its target observed.
 
+use crate::{
+    finding::{Kind, derive::FindingSource},
+    table::group::feature_tables,
+};
+
 mod findings;
 mod gate;
 mod record;
@@ -15,3 +20,13 @@ pub use sum::{AccessSource, RightUsage, UsageSum, UsageVerdict};
 pub use types::usage::{
     AccessAction, AccessRight, ForwardedRequest, GateEvidence, ObservedUsage, UsageCoverage, sum_by_right,
 };
+
+feature_tables! {
+    usage:
+    pub(crate) login_usages: LoginUsage;
+    pub(crate) usage_sums: UsageSum;
+    pub(crate) usage_counters: UsageCounters;
+}
+
+pub(super) const FINDINGS: &[FindingSource] =
+    &[(Kind::RightsUnused, |search| Box::new(search.rights_unused()))];

@@ -79,8 +79,8 @@ impl Apply for RecordUsage {
         let mut run = self.measured.clone().truncated();
         if run.usage.coverage != UsageCoverage::Unmeasured {
             let is_known = state.usage_sum(&identity, &access).is_some();
-            let before = state.usage_counters.get(name).filter(|_| is_known).cloned().unwrap_or_default();
-            state.usage_counters.put(name.clone(), before.subtract_from(&mut run.usage));
+            let before = state.usage_counters().get(name).filter(|_| is_known).cloned().unwrap_or_default();
+            state.features.usage.usage_counters.put(name.clone(), before.subtract_from(&mut run.usage));
         }
         state.add_usage_run(&identity, access, (target, String::new()), &run);
         Ok(CommandEffect::Changed)
@@ -111,7 +111,7 @@ impl UsageCounters {
 impl State {
     #[must_use]
     pub fn usage_of(&self, id: GrantId) -> Option<&LoginUsage> {
-        self.login_usages.get(&id)
+        self.login_usages().get(&id)
     }
 
     /// The lease of `job`, if its login is about to be removed and its usage is not recorded yet.
@@ -121,7 +121,7 @@ impl State {
         let grant = self.grants.get(&id).filter(|grant| grant.stage == GrantStage::Remove)?;
         let has_login = grant.lease.is_some() && grant.principal.is_some();
         // Usage is measured from level 3 on.
-        (has_login && self.level() >= Level::THIRD && !self.login_usages.contains(&id)).then_some(grant)
+        (has_login && self.level() >= Level::THIRD && !self.login_usages().contains(&id)).then_some(grant)
     }
 
     /// The templates and credentials of an identity, with their targets.
@@ -143,7 +143,7 @@ impl State {
     #[must_use]
     pub fn usage_sum(&self, identity: &IdentityName, access: &AccessSource) -> Option<&UsageSum> {
         let (target, role) = self.target_and_role_of(identity, access)?;
-        let sum = self.usage_sums.get(&(identity.clone(), Some(access.clone())))?;
+        let sum = self.usage_sums().get(&(identity.clone(), Some(access.clone())))?;
         (sum.target == *target && sum.role == role).then_some(sum)
     }
 
@@ -164,14 +164,14 @@ impl State {
             );
         }
         let UsageMeasurement { granted, unlisted, usage } = run;
-        self.login_usages.put(id, LoginUsage { granted, usage, at: self.now(), unlisted });
+        self.features.usage.login_usages.put(id, LoginUsage { granted, usage, at: self.now(), unlisted });
     }
 
     /// Sums from before level 4 include runs that were counted as fully measured without a second source.
     pub(crate) fn discard_unconfirmed_streaks(&mut self) {
-        let claimed = self.usage_sums.iter().filter(|(_, sum)| sum.whole_runs > 0);
+        let claimed = self.usage_sums().iter().filter(|(_, sum)| sum.whole_runs > 0);
         for key in claimed.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            self.usage_sums.update(&key, |sum| {
+            self.features.usage.usage_sums.update(&key, |sum| {
                 sum.whole_runs = 0;
                 sum.end_streak(UNCONFIRMED_GAP.to_owned(), sum.at);
             });
@@ -180,8 +180,10 @@ impl State {
 
     /// Removes the sums of templates and credentials that the identity no longer has.
     pub(crate) fn prune_usage_sums(&mut self, identity: &IdentityName) {
-        let sums =
-            self.usage_sums.range((identity.clone(), None)..).take_while(|((owner, _), _)| owner == identity);
+        let sums = self
+            .usage_sums()
+            .range((identity.clone(), None)..)
+            .take_while(|((owner, _), _)| owner == identity);
         let accesses = sums.filter_map(|((_, access), _)| access.clone());
         let obsolete: Vec<AccessSource> =
             accesses.filter(|access| self.target_and_role_of(identity, access).is_none()).collect();
@@ -189,9 +191,9 @@ impl State {
             if let AccessSource::Credential(name) = &access
                 && !self.credentials.contains(name)
             {
-                self.usage_counters.remove(name);
+                self.features.usage.usage_counters.remove(name);
             }
-            self.usage_sums.remove(&(identity.clone(), Some(access)));
+            self.features.usage.usage_sums.remove(&(identity.clone(), Some(access)));
         }
     }
 
@@ -237,9 +239,13 @@ impl State {
         }
         if is_current {
             sum.record_run(run, volume, now);
-            self.usage_sums.put((identity.clone(), Some(access)), sum);
+            self.features.usage.usage_sums.put((identity.clone(), Some(access)), sum);
             self.prune_usage_sums(identity);
         }
+    }
+
+    pub(crate) fn remove_login_usage(&mut self, id: GrantId) {
+        self.features.usage.login_usages.remove(&id);
     }
 }
 

@@ -4,16 +4,16 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Attempt, PlaceStatus, Step, StepFailure, StepOutcome, UnfinishedStep};
-use crate::process::{Job, JobProcess};
 use crate::{
     Actor, State,
     apply::{Apply, refuse, truncate_str},
     caps,
+    features::hooks::{self, CoreEvent},
     level::Level,
     mutations::{Mutation, is_mutated},
     name::NodeId,
     outcome::{CommandEffect, CommandOutcome},
-    process::attempt::UsageMeasurement,
+    process::{Job, JobProcess, attempt::UsageMeasurement},
     refusal::Code,
     stored,
 };
@@ -79,10 +79,8 @@ impl Apply for BeginAttempt {
         if state.defer_if_untouched(job) || state.begin_delivery_check(job) {
             return Ok(CommandEffect::Changed);
         }
-        if let (Some(measured), Some(id)) =
-            (&self.measured, state.lease_to_measure(job).map(|lease| lease.id))
-        {
-            state.record_lease_usage(id, measured);
+        if let Some(measured) = &self.measured {
+            hooks::announce(state, CoreEvent::UsageMeasured(job, measured));
         }
         state.counters.fence += 1;
         let fence = state.counters.fence;
@@ -168,7 +166,7 @@ impl State {
     /// removal of a lease's login has to be begun with its measurement.
     fn begin_next_step(&mut self, job: Job, node: NodeId) -> Option<CommandEffect> {
         let work = self.assigned_work(job, node)?;
-        if work.failures > 0 || self.lease_to_measure(job).is_some() {
+        if work.failures > 0 || hooks::needs_measurement(self, job) {
             return None;
         }
         BeginAttempt { job, step: work.step, node, measured: None }.apply(self, &Actor::default()).ok()

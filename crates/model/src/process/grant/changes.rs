@@ -4,6 +4,7 @@ use crate::{
     State,
     apply::{refuse, truncate_str},
     caps,
+    features::hooks::{self, CoreEvent},
     feed::event::{CreateRevocation, EventKind, EventSubject, ReasonCode},
     level::Level,
     name::GrantId,
@@ -55,7 +56,7 @@ impl State {
     pub(crate) fn expire_grant_stage(&mut self, id: GrantId) {
         let Some(grant) = self.grants.get(&id).cloned() else { return };
         if grant.stage == GrantStage::Scheduled {
-            return self.start_scheduled_grant(grant);
+            return hooks::announce(self, CoreEvent::GrantStartReached(Box::new(grant)));
         }
         let before = self.content_digest();
         let event = if grant.stage == GrantStage::Requested { GrantEvent::Lapsed } else { GrantEvent::Ended };
@@ -119,10 +120,8 @@ impl State {
         let is_over = |grant: &&Grant| grant.id.is_lease() == leases && grant.stage.is_terminal();
         let ended: Vec<GrantId> = self.grants.values().filter(is_over).map(|grant| grant.id).collect();
         for oldest in ended.iter().take(ended.len().saturating_sub(caps::MAX_ENDED_GRANTS)) {
-            self.archive_login(*oldest);
+            hooks::announce(self, CoreEvent::GrantPruned(*oldest));
             self.grants.remove(oldest);
-            self.login_usages.remove(oldest);
-            self.origins.remove(oldest);
         }
     }
 }

@@ -8,6 +8,7 @@ use crate::{
     access::scope::ChangeScope,
     apply::{Apply, check, refuse, truncate_str},
     caps,
+    features::hooks::{self, CoreEvent},
     level::Level,
     name::{CredentialName, RotationId},
     outcome::{CommandEffect, CommandOutcome},
@@ -223,7 +224,7 @@ impl State {
             self.prune_finished_rotations(&credential);
         }
         if stage == RotationStage::Settled {
-            self.rotate_if_exposed(&credential);
+            hooks::announce(self, CoreEvent::RotationSettled(&credential));
             self.reissue_if_outdated(&credential);
         }
         self.check_issuer_wait(self.issuer_of(&credential));

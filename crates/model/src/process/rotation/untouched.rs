@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
+    features::hooks,
     level::Level,
     name::{CredentialName, RotationId},
     process::{
@@ -104,7 +105,7 @@ impl State {
         let is_exposed = || {
             self.credentials
                 .get(&rotation.credential)
-                .is_some_and(|credential| self.exposing_departure(credential).is_some())
+                .is_some_and(|credential| hooks::is_exposed(self, credential))
         };
         rotation.target_change == TargetChange::NotYet
             && matches!(rotation.cause, RotationCause::Due { .. })

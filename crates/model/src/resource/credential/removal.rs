@@ -6,6 +6,7 @@ use crate::{
     Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
+    features::hooks::{self, CoreEvent},
     level::Level,
     name::CredentialName,
     outcome::{CommandEffect, CommandOutcome},
@@ -62,7 +63,7 @@ impl Apply for RemoveCredential {
         }
         state.forget_ended_logins(&self.name);
         state.lost.remove(&self.name);
-        state.control_watches.remove(&self.name);
+        hooks::announce(state, CoreEvent::CredentialRemoved(&self.name));
         state.readers.remove(&self.name);
         if let Some(removed) = state.credentials.remove(&self.name) {
             state.index.remove_credential(&removed);
@@ -124,7 +125,7 @@ impl Apply for ReleaseCredential {
         }
         state.forget_ended_logins(&self.name);
         state.lost.remove(&self.name);
-        state.control_watches.remove(&self.name);
+        hooks::announce(state, CoreEvent::CredentialRemoved(&self.name));
         state.readers.remove(&self.name);
         if let Some(removed) = state.credentials.remove(&self.name) {
             state.index.remove_credential(&removed);

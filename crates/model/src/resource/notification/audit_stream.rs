@@ -43,6 +43,7 @@ impl Row for AuditStreamProgress {
     type Key = NotificationName;
     const TAG: u8 = 215;
     const SINCE: Level = Level::FOURTH;
+    const IN_AUDIT_DIGEST: bool = false;
 }
 
 /// The result of sending a batch. It is committed after sending, so a leader crash in between causes duplicates.

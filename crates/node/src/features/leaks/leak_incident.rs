@@ -159,8 +159,13 @@ pub(crate) async fn list_leaks(
 ) -> Result<v1::ListLeaksResponse, CallError> {
     let state = call.current_state().await?;
     let to_wire = |leak: &Leak| document::to_wire(&state, leak);
-    let page =
-        page::paginate_newest_first(state.leaks(), request.limit, &request.page_token, |_| true, to_wire)?;
+    let page = page::paginate_newest_first(
+        state.incidents(),
+        request.limit,
+        &request.page_token,
+        |_| true,
+        to_wire,
+    )?;
     Ok(v1::ListLeaksResponse { leaks: page.rows, next_page_token: page.next_token })
 }
 
@@ -267,7 +272,7 @@ fn collect_incidents(results: Vec<Result<LeakId, CallError>>) -> Result<BTreeSet
 
 fn find_leak(state: &State, id: LeakId) -> Result<&Leak, CallError> {
     let unknown = || CallError::refused(Code::UnknownLeak, format!("there is no leak incident `{id}`"));
-    state.leaks().get(&id).ok_or_else(unknown)
+    state.incidents().get(&id).ok_or_else(unknown)
 }
 
 fn find_leak_in_scope<'a>(call: &ApiCall, state: &'a State, id: LeakId) -> Result<&'a Leak, CallError> {

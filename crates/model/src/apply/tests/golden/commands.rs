@@ -315,7 +315,7 @@ fn identities() -> Vec<Command> {
             .into(),
         RecordAccounts {
             target: name("db"),
-            reports: vec![features::misuse::AccountReport {
+            reports: vec![crate::features::misuse::AccountReport {
                 name: "app".into(),
                 account: Some(crate::features::misuse::WatchedAccount {
                     rights: Some((1, [7].into())),
@@ -326,7 +326,7 @@ fn identities() -> Vec<Command> {
                 is_off_hours: true,
                 is_in_use: false,
             }],
-            controls: vec![features::misuse::ControlReport {
+            controls: vec![crate::features::misuse::ControlReport {
                 credential: name("erp"),
                 clients: vec!["h".into()],
                 excess: Some("e".into()),

@@ -165,7 +165,7 @@ fn check_versions(before: &State, after: &State, command: &Command) {
 /// An incident may revoke its own version after any command.
 fn is_revoked_as_leaked(state: &State, version: &Version) -> bool {
     let subject = LeakSubject::Version(version.credential.clone(), version.number);
-    let mut leaks = state.leaks().values().filter(|leak| leak.found.subject == subject);
+    let mut leaks = state.incidents().values().filter(|leak| leak.found.subject == subject);
     leaks.any(|leak| leak.action != LeakAction::Alert && leak.revocation.is_some())
 }
 

@@ -62,7 +62,7 @@ impl RequestApproval {
         if state.open_approval_for(&self.call, now).is_some() {
             return Ok(());
         }
-        let unexpired = state.approvals.values().filter(|approval| now < approval.expires);
+        let unexpired = state.approvals().values().filter(|approval| now < approval.expires);
         let open_count = unexpired
             .clone()
             .filter(|approval| approval.is_open(now) && approval.call.identity == *identity)
@@ -107,11 +107,11 @@ impl Apply for RequestApproval {
         }
         // The id is derived from the time instead of a counter, so that a restored state does not reuse ids.
         let id = ApprovalId(
-            state.approvals.keys().next_back().map_or(0, |last| last.0.saturating_add(1)).max(now.0),
+            state.approvals().keys().next_back().map_or(0, |last| last.0.saturating_add(1)).max(now.0),
         );
-        let expired = state.approvals.values().filter(|approval| approval.expires <= now);
+        let expired = state.approvals().values().filter(|approval| approval.expires <= now);
         for expired_id in expired.map(|approval| approval.id).collect::<Vec<_>>() {
-            state.approvals.remove(&expired_id);
+            state.features.gates.approvals.remove(&expired_id);
         }
         let approval = Approval {
             id,
@@ -123,7 +123,7 @@ impl Apply for RequestApproval {
             decided_by: String::new(),
             reason: String::new(),
         };
-        state.approvals.put(id, approval);
+        state.features.gates.approvals.put(id, approval);
         Ok(CommandEffect::Changed)
     }
 }
@@ -140,7 +140,7 @@ impl Apply for ApproveCall {
     }
 
     fn context(&self, state: &State) -> String {
-        state.approvals.get(&self.id).map(|approval| describe_call(&approval.call)).unwrap_or_default()
+        state.approvals().get(&self.id).map(|approval| describe_call(&approval.call)).unwrap_or_default()
     }
 
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
@@ -186,7 +186,7 @@ impl Apply for UseApproval {
 
     fn context(&self, state: &State) -> String {
         state
-            .approvals
+            .approvals()
             .get(&self.id)
             .map(|approval| format!("approved by {}", approval.decided_by))
             .unwrap_or_default()
@@ -201,7 +201,7 @@ impl Apply for UseApproval {
 
 impl State {
     fn scopes_of_approval(&self, id: ApprovalId) -> Vec<ChangeScope<'_>> {
-        self.approvals
+        self.approvals()
             .get(&id)
             .map(|approval| ChangeScope::Identity(&approval.call.identity))
             .into_iter()
@@ -209,7 +209,7 @@ impl State {
     }
 
     fn check_approval(&self, id: ApprovalId, stages: &[ApprovalStage]) -> Result<(), Refusal> {
-        let Some(approval) = self.approvals.get(&id) else {
+        let Some(approval) = self.approvals().get(&id) else {
             return refuse(Code::UnknownApproval, format!("there is no {id}"));
         };
         if approval.expires <= self.now() {
@@ -229,7 +229,7 @@ impl State {
         reason: &str,
     ) -> CommandEffect {
         let expires = self.now().plus(caps::APPROVAL_TTL);
-        self.approvals.update(&id, |approval| {
+        self.features.gates.approvals.update(&id, |approval| {
             (approval.stage, approval.expires) = (stage, expires);
             (approval.decided_by, approval.reason) = (actor.to_owned(), reason.to_owned());
         });

@@ -8,7 +8,7 @@ use crate::{
 impl<'a> FindingSearch<'a> {
     /// Omits the call's arguments, because findings are sent to chat channels and every role can read them.
     pub(crate) fn approvals_waiting(self) -> impl Iterator<Item = Finding> + 'a {
-        let approvals = self.state.approvals.values();
+        let approvals = self.state.approvals().values();
         approvals
             .filter(move |approval| approval.stage == ApprovalStage::Waiting && approval.is_open(self.now))
             .filter_map(move |approval| {

@@ -72,7 +72,8 @@ impl Apply for CommitSegment {
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         state.require_consumer(&self.gate)?;
         let key = (self.gate.clone(), self.chain);
-        let (number, hash) = state.chains.get(&key).map_or((0, [0; 32]), |chain| (chain.number, chain.hash));
+        let (number, hash) =
+            state.chains().get(&key).map_or((0, [0; 32]), |chain| (chain.number, chain.hash));
         if number > 0 && (number, hash) == (self.number, self.hash) {
             return Ok(CommandEffect::Unchanged);
         }
@@ -82,7 +83,7 @@ impl Apply for CommitSegment {
             state.prune_chains(&self.gate);
         }
         let committed = state.now();
-        state.chains.put(
+        state.features.gates.chains.put(
             key,
             CommittedChain { number: self.number, hash: self.hash, sealed: self.sealed, committed },
         );
@@ -132,7 +133,7 @@ impl CommitSegment {
             .filter(|(_, summary)| state.gate_may_record(&self.gate, summary))
         {
             let (key, run) = self.find_run(state, &changed, summary);
-            let stored = state.task_calls.get(&key);
+            let stored = state.task_calls().get(&key);
             // After a chain was pruned, the gate commits it again from the start. Do not count those calls twice.
             let is_counted = |head: &RunChainHead| head.chain == self.chain && head.last >= self.number;
             let is_idle = summary.is_daily && summary.totals.calls() == 0;
@@ -172,7 +173,7 @@ impl CommitSegment {
         if let Some(started) = state.declared_run_start(identity, task, at) {
             return (key(started), RunKind::Declared);
         }
-        let stored = state.task_calls.range(run_key_range(identity, task));
+        let stored = state.task_calls().range(run_key_range(identity, task));
         let stored = stored.rev().find(|(key, calls)| calls.includes_time(key.2, at));
         let new = changed
             .range(run_key_range(identity, task))
@@ -232,13 +233,13 @@ impl State {
     fn gate_may_record(&self, gate: &ConsumerName, summary: &CallSummary) -> bool {
         let (identity, task) = (&summary.identity, &summary.task);
         let Some(consumer) = self.consumers.get(gate) else { return false };
-        let newest = self.task_calls.range(run_key_range(identity, task)).next_back();
+        let newest = self.task_calls().range(run_key_range(identity, task)).next_back();
         let lease = summary.lease.filter(|id| self.gate_of(*id) == Some(gate));
         let lease = lease.and_then(|id| self.grants.get(&id)?.lease.as_ref());
         let mut credentials = self.credentials.values().filter(|credential| credential.identity == *identity);
         newest.is_some_and(|(_, calls)| calls.heads.iter().any(|head| head.gate == *gate && head.is_open))
             || lease.is_some_and(|lease| lease.identity == *identity)
-            || self.gate_callers.contains(&(identity.clone(), task.clone(), gate.clone()))
+            || self.gate_callers().contains(&(identity.clone(), task.clone(), gate.clone()))
             || self
                 .templates
                 .values()
@@ -251,13 +252,13 @@ impl State {
 
     /// Makes room for a new chain of `gate`, and drops the chains of removed consumers.
     fn prune_chains(&mut self, gate: &ConsumerName) {
-        let gate_chains = || self.chains.iter().filter(|(key, _)| key.0 == *gate);
+        let gate_chains = || self.chains().iter().filter(|(key, _)| key.0 == *gate);
         let oldest = gate_chains()
             .min_by_key(|(_, chain)| chain.committed)
             .filter(|_| gate_chains().count() >= caps::MAX_CHAINS_PER_GATE);
-        let orphaned = self.chains.keys().filter(|key| !self.consumers.contains(&key.0));
+        let orphaned = self.chains().keys().filter(|key| !self.consumers.contains(&key.0));
         for key in orphaned.chain(oldest.map(|(key, _)| key)).cloned().collect::<Vec<_>>() {
-            self.chains.remove(&key);
+            self.features.gates.chains.remove(&key);
         }
     }
 }

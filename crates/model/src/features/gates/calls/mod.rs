@@ -105,9 +105,9 @@ impl State {
     pub fn committed_gate_usage(&self, identity: &IdentityName, task: &str, now: Time) -> (u64, u64) {
         let now = now.max(self.now());
         let run = match self.declared_run_start(identity, task, now) {
-            Some(started) => self.task_calls.get(&(identity.clone(), task.to_owned(), started)),
+            Some(started) => self.task_calls().get(&(identity.clone(), task.to_owned(), started)),
             None => {
-                let newest = self.task_calls.range(run_key_range(identity, task)).next_back();
+                let newest = self.task_calls().range(run_key_range(identity, task)).next_back();
                 newest.filter(|(key, calls)| calls.includes_time(key.2, now)).map(|(_, calls)| calls)
             }
         };
@@ -118,34 +118,34 @@ impl State {
     pub fn gate_admissions(
         &self,
     ) -> impl Iterator<Item = (&(IdentityName, String, ConsumerName), Time, Time)> {
-        self.gate_callers.iter().map(|(key, caller)| (key, caller.since, caller.last_admitted_at))
+        self.gate_callers().iter().map(|(key, caller)| (key, caller.since, caller.last_admitted_at))
     }
 
     /// Calls of `identity` may have been pruned for runs that began up to the returned time.
     #[must_use]
     pub fn calls_pruned_until(&self, identity: &IdentityName) -> Option<Time> {
-        self.call_retentions.get(identity)?.0.forgotten_until
+        self.call_retentions().get(identity)?.0.forgotten_until
     }
 
     fn put_calls(&mut self, key: RunKey, calls: TaskCalls) {
-        let mut retention = self.call_retentions.get(&key.0).cloned().unwrap_or_default();
-        let old_size = self.task_calls.get(&key).map_or(0, |old| encoded_size(&key, old));
+        let mut retention = self.call_retentions().get(&key.0).cloned().unwrap_or_default();
+        let old_size = self.task_calls().get(&key).map_or(0, |old| encoded_size(&key, old));
         retention.0.bytes = retention.0.bytes.saturating_sub(old_size) + encoded_size(&key, &calls);
-        self.call_retentions.put(key.0.clone(), retention);
-        self.task_calls.put(key, calls);
+        self.features.gates.call_retentions.put(key.0.clone(), retention);
+        self.features.gates.task_calls.put(key, calls);
     }
 
     /// Prunes calls until they fit in `max_bytes`. Each pass drops the longest-idle tenth of the runs of the identity
     /// that uses the most storage.
     pub(crate) fn prune_calls(&mut self, max_bytes: u64) {
-        while self.call_retentions.values().map(|retention| retention.0.bytes).sum::<u64>() > max_bytes {
+        while self.call_retentions().values().map(|retention| retention.0.bytes).sum::<u64>() > max_bytes {
             let Some((identity, largest)) =
-                self.call_retentions.iter().max_by_key(|(_, retention)| retention.0.bytes)
+                self.call_retentions().iter().max_by_key(|(_, retention)| retention.0.bytes)
             else {
                 return;
             };
             let (identity, mut retention) = (identity.clone(), largest.0.clone());
-            let all = self.task_calls.range((identity.clone(), String::new(), Time(0))..);
+            let all = self.task_calls().range((identity.clone(), String::new(), Time(0))..);
             let identity_runs = all.take_while(|(key, _)| key.0 == identity);
             let mut runs: Vec<(Time, RunKey)> =
                 identity_runs.map(|(key, calls)| (calls.last, key.clone())).collect();
@@ -155,14 +155,15 @@ impl State {
             runs.sort();
             runs.truncate(runs.len().div_ceil(10));
             for (_, key) in runs {
-                let freed = self.task_calls.remove(&key).map_or(0, |calls| encoded_size(&key, &calls));
+                let freed =
+                    self.features.gates.task_calls.remove(&key).map_or(0, |calls| encoded_size(&key, &calls));
                 retention.bytes = retention.bytes.saturating_sub(freed);
                 retention.forgotten_until = retention.forgotten_until.max(Some(key.2));
             }
             if retention.bytes == 0 && !self.identities.contains(&identity) {
-                self.call_retentions.remove(&identity);
+                self.features.gates.call_retentions.remove(&identity);
             } else {
-                self.call_retentions.put(identity, CallRetention(retention));
+                self.features.gates.call_retentions.put(identity, CallRetention(retention));
             }
         }
     }

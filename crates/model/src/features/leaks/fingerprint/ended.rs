@@ -31,7 +31,7 @@ impl State {
         let (mut known, mut revocations) = (BTreeMap::new(), None);
         let mut end_of = |fingerprint| -> Option<EndedValue> {
             let ended = known.entry(fingerprint).or_insert_with(|| {
-                let subjects = self.index.subjects_with(fingerprint);
+                let subjects = self.index.features.subjects_with(fingerprint);
                 let ends = subjects.filter_map(|subject| {
                     self.end_of(subject, revocations.get_or_insert_with(|| self.revocation_revisions()))
                 });
@@ -59,7 +59,7 @@ impl State {
         let latest = activity.read_by.get(&put.name).into_iter().flatten();
         let earlier = activity.also_read.iter().filter(|(name, ..)| *name == put.name);
         let has_same_value = |number: u32| {
-            let known = self.fingerprints.get(&LeakSubject::Version(put.name.clone(), number));
+            let known = self.fingerprints().get(&LeakSubject::Version(put.name.clone(), number));
             known.is_some_and(|row| adopt.sealed.fingerprints().any(|value| row.values.contains(&value)))
         };
         let reads = latest.chain(earlier.map(|(_, person, number)| (person, number)));

@@ -67,6 +67,7 @@ impl Row for SubjectFingerprints {
     type Key = LeakSubject;
     const TAG: u8 = 230;
     const SINCE: Level = Level::FOURTH;
+    const IN_AUDIT_DIGEST: bool = false;
 }
 
 impl State {
@@ -91,7 +92,7 @@ impl State {
 
     /// The versions and grants that have a secret with this keyed fingerprint.
     pub fn find_by_fingerprint(&self, fingerprint: Fingerprint) -> impl Iterator<Item = FingerprintMatch> {
-        let subjects = self.index.subjects_with(fingerprint);
+        let subjects = self.index.features.subjects_with(fingerprint);
         subjects
             .filter(|subject| !matches!(subject, LeakSubject::Token { .. }))
             .map(|subject| self.match_of(subject))
@@ -104,7 +105,7 @@ impl State {
 
     /// The tokens that have or had a secret with this SHA-256. Their secrets cannot be guessed, so they need no key.
     pub fn find_by_token_hash(&self, hash: &[u8; 32]) -> impl Iterator<Item = FingerprintMatch> {
-        self.index.subjects_with(Fingerprint::from_hash(hash)).filter_map(|subject| {
+        self.index.features.subjects_with(Fingerprint::from_hash(hash)).filter_map(|subject| {
             let LeakSubject::Token { name, created } = subject else { return None };
             let status = match self.token_issued_at(name, *created) {
                 Some(token) if token.accepts_secret(hash, self.now()) => ValueStatus::Stored,

@@ -33,6 +33,7 @@ impl Row for RemovedSubject {
     type Key = (RemovalQueue, u64);
     const TAG: u8 = 232;
     const SINCE: Level = Level::FOURTH;
+    const IN_AUDIT_DIGEST: bool = false;
 }
 
 const _: () = assert!(caps::MAX_TOKEN_SECRETS < caps::MAX_FINGERPRINTS, "every valid secret must fit");
@@ -79,7 +80,7 @@ impl State {
 
     /// Adds a subject's current fingerprints, and drops its oldest other ones beyond the limit. Returns whether any was new.
     pub(crate) fn record_fingerprints(&mut self, subject: &LeakSubject, current: &[Fingerprint]) -> bool {
-        let known = self.fingerprints.get(subject).map_or(&[][..], |row| &row.values);
+        let known = self.features.leaks.fingerprints.get(subject).map_or(&[][..], |row| &row.values);
         if self.fingerprint_key().is_none() || current.iter().all(|value| known.contains(value)) {
             return false;
         }
@@ -90,14 +91,14 @@ impl State {
             }
         }
         let values = values.split_off(values.len().saturating_sub(caps::MAX_FINGERPRINTS));
-        self.index.remove_fingerprints(subject, known);
-        self.index.add_fingerprints(subject, &values);
-        self.fingerprints.put(subject.clone(), SubjectFingerprints { values });
+        self.index.features.remove_fingerprints(subject, known);
+        self.index.features.add_fingerprints(subject, &values);
+        self.features.leaks.fingerprints.put(subject.clone(), SubjectFingerprints { values });
         true
     }
 
     fn enqueue_removed_subject(&mut self, subject: LeakSubject) {
-        if !self.fingerprints.contains(&subject) {
+        if !self.fingerprints().contains(&subject) {
             return;
         }
         let (queue, capacity) = match &subject {
@@ -107,15 +108,16 @@ impl State {
             LeakSubject::Token { .. } => (RemovalQueue::Tokens, caps::MAX_PRUNED_FINGERPRINTS),
             LeakSubject::GatePassword(..) | LeakSubject::Admin(_) => return,
         };
-        let last = self.removed_subjects.range((queue, 0)..=(queue, u64::MAX)).next_back();
+        let last = self.removed_subjects().range((queue, 0)..=(queue, u64::MAX)).next_back();
         let position = last.map_or(0, |((_, position), _)| position.saturating_add(1));
-        self.removed_subjects.put((queue, position), RemovedSubject { subject });
+        self.features.leaks.removed_subjects.put((queue, position), RemovedSubject { subject });
         if let Some(oldest) = position.checked_sub(capacity)
-            && let Some(RemovedSubject { subject }) = self.removed_subjects.remove(&(queue, oldest))
+            && let Some(RemovedSubject { subject }) =
+                self.features.leaks.removed_subjects.remove(&(queue, oldest))
             && !self.has_subject_row(&subject)
-            && let Some(row) = self.fingerprints.remove(&subject)
+            && let Some(row) = self.features.leaks.fingerprints.remove(&subject)
         {
-            self.index.remove_fingerprints(&subject, &row.values);
+            self.index.features.remove_fingerprints(&subject, &row.values);
         }
     }
 }

@@ -126,7 +126,7 @@ impl ReportLeak {
 
     fn new_leak(&self, state: &State, actor: &str) -> Leak {
         Leak {
-            id: LeakId(state.leaks.keys().next_back().map_or(1, |last| last.0.saturating_add(1))),
+            id: LeakId(state.incidents().keys().next_back().map_or(1, |last| last.0.saturating_add(1))),
             found: self.found.clone(),
             action: state.action_for(self),
             source: to_line(&self.source),
@@ -204,7 +204,7 @@ impl State {
 
     /// A token has several secrets, so a closed incident does not cover one that still works.
     fn leak_of(&self, found: &FingerprintMatch) -> Option<&Leak> {
-        let newest = self.leaks.values().rfind(|leak| leak.found.subject == found.subject)?;
+        let newest = self.incidents().values().rfind(|leak| leak.found.subject == found.subject)?;
         // An admin secret matches only while Revolve still holds it, so it is a new leak once the finding is closed.
         if found.admin_secret().is_some() {
             return self.recorded_leak_finding(newest.id).map(|_| newest);
@@ -239,10 +239,10 @@ impl State {
 
     /// Removes the oldest closed incidents beyond the limit. The newest always stays, and reserves the ids.
     fn prune_leaks(&mut self) {
-        let closed_count = self.leaks.len().saturating_sub(self.index.open_leaks().len());
-        let closed = self.leaks.values().filter(|leak| leak.closed_at.is_some()).map(|leak| leak.id);
+        let closed_count = self.incidents().len().saturating_sub(self.index.features.open_leaks().len());
+        let closed = self.incidents().values().filter(|leak| leak.closed_at.is_some()).map(|leak| leak.id);
         for id in closed.take(closed_count.saturating_sub(caps::MAX_CLOSED_LEAKS)).collect::<Vec<_>>() {
-            self.leaks.remove(&id);
+            self.features.leaks.incidents.remove(&id);
         }
     }
 }

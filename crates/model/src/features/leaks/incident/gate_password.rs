@@ -50,13 +50,13 @@ impl State {
 
     /// The fixed passwords that are the same value as `subject`.
     pub fn gate_passwords_of(&self, subject: &LeakSubject) -> Vec<(&ConsumerName, &FixedPassword)> {
-        if self.gate_passwords.is_empty() {
+        if self.gate_passwords().is_empty() {
             return Vec::new();
         }
         let values = match subject {
             LeakSubject::GatePassword(_, lookup) => std::slice::from_ref(lookup),
             LeakSubject::Version(..) | LeakSubject::Grant(_) => {
-                self.fingerprints.get(subject).map_or(&[][..], |row| &row.values)
+                self.fingerprints().get(subject).map_or(&[][..], |row| &row.values)
             }
             LeakSubject::Token { .. } | LeakSubject::Admin(_) => &[],
         };

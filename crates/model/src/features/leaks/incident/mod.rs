@@ -74,6 +74,7 @@ impl Row for Leak {
     const TAG: u8 = 235;
     const SINCE: Level = Level::FOURTH;
     const IN_LEDGER: bool = true;
+    const IN_AUDIT_DIGEST: bool = false;
 }
 
 impl Leak {

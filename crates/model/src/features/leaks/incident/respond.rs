@@ -4,9 +4,11 @@ use super::{Leak, SecretStatus};
 use crate::{
     State,
     command::{Command, CreateRevocation, RevokeToken, StampedCommand},
-    features::leaks::fingerprint::LeakSubject,
+    features::{hooks::FeatureTimer, leaks::fingerprint::LeakSubject},
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
+    ledger::LedgerFact,
+    level::Level,
     name::{ConsumerName, CredentialName, LeakId},
     outcome::CommandEffect,
     process::rotation::{Rotation, RotationCause},
@@ -21,7 +23,7 @@ use crate::{
 impl State {
     /// Runs after every accepted command, so an incident follows its secret no matter which command changed it.
     pub(crate) fn advance_leaks(&mut self) {
-        for id in self.index.open_leaks().clone() {
+        for id in self.index.features.open_leaks().clone() {
             self.record_replacement(id);
             self.record_switch(id);
             self.respond_to_leak(id);
@@ -34,7 +36,7 @@ impl State {
     }
 
     fn respond_to_leak(&mut self, id: LeakId) {
-        let Some(leak) = self.leaks.get(&id) else { return };
+        let Some(leak) = self.incidents().get(&id) else { return };
         if leak.action == LeakAction::Alert
             || leak.refusal.is_some()
             || self.secret_status(&leak.found, self.now()).0 != SecretStatus::Works
@@ -143,7 +145,7 @@ impl State {
 
     /// Records the newer version that has become current, and forgets it again if its rotation is rolled back.
     fn record_replacement(&mut self, id: LeakId) {
-        let Some(leak) = self.leaks.get(&id) else { return };
+        let Some(leak) = self.incidents().get(&id) else { return };
         let LeakSubject::Version(name, number) = &leak.found.subject else { return };
         let Some(credential) = self.credentials.get(name) else { return };
         let current = credential.current.filter(|current| current > number);
@@ -163,7 +165,7 @@ impl State {
 
     fn record_switch(&mut self, id: LeakId) {
         let now = self.now();
-        if let Some(leak) = self.leaks.get(&id).filter(|leak| leak.switched_at.is_none())
+        if let Some(leak) = self.incidents().get(&id).filter(|leak| leak.switched_at.is_none())
             && self.consumers_awaited_by(leak).next().is_none()
             && self.consumers_of_replacement(leak).next().is_some()
         {
@@ -173,7 +175,7 @@ impl State {
 
     /// Closes the incident once the secret is no longer accepted and the consumers have its replacement, if one follows.
     fn record_leak_end(&mut self, id: LeakId) {
-        let Some(leak) = self.leaks.get(&id) else { return };
+        let Some(leak) = self.incidents().get(&id) else { return };
         let (status, refused_at) = self.secret_status(&leak.found, self.now());
         if status.is_accepted() {
             return;
@@ -194,7 +196,7 @@ impl State {
     pub(super) fn close_leak(&mut self, id: LeakId) {
         let now = self.now();
         self.update_leak(id, |leak| leak.closed_at = Some(now));
-        if let Some(Leak { found, .. }) = self.leaks.get(&id)
+        if let Some(Leak { found, .. }) = self.incidents().get(&id)
             && self.secret_status(found, now).0 == SecretStatus::Unknown
             && !self.was_retired_manually(found)
         {
@@ -236,15 +238,29 @@ impl State {
     }
 
     fn update_leak(&mut self, id: LeakId, change: impl FnOnce(&mut Leak)) {
-        if let Some(mut leak) = self.leaks.get(&id).cloned() {
+        if let Some(mut leak) = self.incidents().get(&id).cloned() {
             change(&mut leak);
             self.write_leak(leak);
         }
     }
 
     pub(super) fn write_leak(&mut self, leak: Leak) {
-        self.index.update_leak(&leak);
-        self.write_with_timer(Timer::Leak(leak.id), |state| state.leaks.put(leak.id, leak));
+        self.index.features.update_leak(&leak);
+        self.write_with_timer(Timer::Feature(FeatureTimer::Leak(leak.id)), |state| {
+            state.features.leaks.incidents.put(leak.id, leak)
+        });
+    }
+
+    /// Adds the incidents that the last command opened. They enter the ledger from level 5 on.
+    pub(crate) fn collect_leak_facts(&mut self, facts: &mut Vec<LedgerFact>) {
+        let written = self.features.leaks.incidents.take_previous_rows();
+        if self.level() >= Level::FIFTH {
+            let opened = written
+                .iter()
+                .filter(|(_, old)| old.is_none())
+                .filter_map(|(id, _)| self.incidents().get(id));
+            facts.extend(opened.map(|leak| LedgerFact::Leaked(leak.found.subject.clone())));
+        }
     }
 }
 

@@ -151,7 +151,7 @@ impl State {
 
     /// The values that may still work, but of which only a fingerprint is left.
     pub fn erased_values_that_may_work(&self) -> impl Iterator<Item = FingerprintMatch> {
-        let known = self.fingerprints.keys().map(|subject| self.match_of(subject));
+        let known = self.fingerprints().keys().map(|subject| self.match_of(subject));
         let erased = known.filter(|found| {
             let sealed = self.leaked_version(found).map(Row::sealed_secret);
             sealed.or(self.leaked_grant(found).map(Row::sealed_secret)).flatten().is_none()

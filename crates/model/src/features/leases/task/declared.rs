@@ -115,7 +115,7 @@ impl StartTask {
         if let Some(parent) = &self.parent {
             state.check_task_access(requester, parent.as_str())?;
             let parent_task =
-                state.tasks.get(parent).filter(|parent_task| parent_task.identity == self.identity);
+                state.tasks().get(parent).filter(|parent_task| parent_task.identity == self.identity);
             // A subtask of the identity's own task only narrows that task, and stays bound to the same run.
             if let Some(declaration) = parent_task.and_then(|parent_task| parent_task.declaration.clone()) {
                 return Ok(Some(declaration));
@@ -139,7 +139,7 @@ impl State {
     /// The task of this name, if it was declared.
     #[must_use]
     pub fn declared_task(&self, name: &str) -> Option<(&Task, &TaskDeclaration)> {
-        let task = self.tasks.get(&name.parse().ok()?)?;
+        let task = self.tasks().get(&name.parse().ok()?)?;
         Some((task, task.declaration.as_ref()?))
     }
 

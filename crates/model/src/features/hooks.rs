@@ -1,0 +1,254 @@
+//! Everything that the core uses of the features: the events that it announces, the questions that it asks, and their
+//! share in findings, timers, indexes and the ledger.
+//!
+//! The order of the calls in a hook decides the audit records and the ledger, so it is frozen like the stored formats.
+
+use std::collections::BTreeSet;
+
+pub(crate) use super::{
+    FeatureTables, commands_with_features,
+    leaks::{LeakIndex as FeatureIndex, fingerprint::LeakSubject},
+    leases::task::Task,
+    people::{departure::Departure, directory::DirectoryUser},
+};
+use crate::{
+    State,
+    access::token::{ProviderAccount, Token},
+    command::StampedCommand,
+    feed::event::{CreateRevocation, Revocation, RevocationSubject},
+    finding::{Finding, Kind, derive::FindingSearch},
+    ledger::LedgerFact,
+    name::{ConsumerName, CredentialName, GrantId, IdentityName, LeakId, TargetName, TokenName},
+    process::{
+        attempt::{Job, UsageMeasurement},
+        grant::{Grant, GrantEnd},
+    },
+    refusal::Refusal,
+    resource::{
+        credential::{Credential, PutCredential},
+        template::LeaseTemplate,
+    },
+    sealed::Ciphertext,
+    state::Timer,
+    time::Time,
+};
+
+/// A change in the core to which a feature responds.
+pub(crate) enum CoreEvent<'a> {
+    CommandSucceeded(&'a StampedCommand),
+    FourthLevelReached,
+    /// The state comes from a backup. With `has_loss`, its ledger ends early.
+    Restored {
+        has_loss: bool,
+    },
+    IdentityRemoved(&'a IdentityName),
+    TargetRemoved(&'a TargetName),
+    /// The row is written, and its consumers are not yet updated.
+    CredentialWritten(&'a PutCredential),
+    CredentialDeclared {
+        put: &'a PutCredential,
+        controls_changed: bool,
+    },
+    CredentialRemoved(&'a CredentialName),
+    /// The consumer is removed, or is no longer a gate.
+    GateClosed {
+        gate: &'a ConsumerName,
+        actor: &'a str,
+    },
+    /// The template is about to be written.
+    TemplateDeclared {
+        template: &'a LeaseTemplate,
+        actor: &'a str,
+    },
+    RotationSettled(&'a CredentialName),
+    RevocationWritten(&'a Revocation),
+    /// `leases` were open before the revocation.
+    IdentityRevoked {
+        identity: &'a IdentityName,
+        leases: Vec<GrantId>,
+    },
+    /// A step begins, and its worker has measured the use of the login.
+    UsageMeasured(Job, &'a UsageMeasurement),
+    GrantStartReached(Box<Grant>),
+    /// The grant is about to be removed.
+    GrantPruned(GrantId),
+}
+
+pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
+    match event {
+        CoreEvent::CommandSucceeded(stamped) => {
+            if !state.index.features.open_leaks().is_empty() {
+                state.advance_leaks();
+                state.append_ledger_entries(stamped, || stamped.command.detail());
+            }
+        }
+        CoreEvent::FourthLevelReached => {
+            state.enter_departures_in_ledger();
+            state.discard_unconfirmed_streaks();
+        }
+        CoreEvent::Restored { has_loss } => {
+            // Approvals may have been used since the backup.
+            state.close_approvals(None);
+            if has_loss {
+                state.cancel_scheduled_grants("the restore may have lost its denial, so request it again");
+            }
+        }
+        CoreEvent::IdentityRemoved(identity) => {
+            state.remove_lease_rate(identity);
+            state.close_approvals(Some(identity));
+            state.prune_usage_sums(identity);
+            state.remove_callers_of(identity);
+        }
+        CoreEvent::TargetRemoved(target) => state.remove_accounts(target),
+        CoreEvent::CredentialWritten(put) => state.inherit_reads(put),
+        CoreEvent::CredentialDeclared { put, controls_changed } => {
+            state.clear_unmanaged_findings(&put.target, &put.strategy);
+            if controls_changed {
+                state.restart_control_watch(&put.name);
+            }
+        }
+        CoreEvent::CredentialRemoved(credential) => state.remove_control_watch(credential),
+        CoreEvent::GateClosed { gate, actor } => state.close_gate(gate, actor),
+        CoreEvent::TemplateDeclared { template, actor } => {
+            template.revoke_broader_leases(state, actor);
+            template.revoke_leases_outside_gates(state, actor);
+        }
+        CoreEvent::RotationSettled(credential) => state.rotate_if_exposed(credential),
+        CoreEvent::RevocationWritten(revocation) => state.end_fixed_passwords(revocation),
+        CoreEvent::IdentityRevoked { identity, leases } => {
+            let callers = state.open_callers_of(identity);
+            state.end_tasks_of(identity, &GrantEnd::Revoked);
+            state.close_approvals(Some(identity));
+            state.end_leases(leases, &GrantEnd::Revoked);
+            state.end_callers(&callers, &GrantEnd::Revoked);
+        }
+        CoreEvent::UsageMeasured(job, measured) => {
+            if let Some(id) = state.lease_to_measure(job).map(|lease| lease.id) {
+                state.record_lease_usage(id, measured);
+            }
+        }
+        CoreEvent::GrantStartReached(grant) => state.start_scheduled_grant(*grant),
+        CoreEvent::GrantPruned(id) => {
+            state.archive_login(id);
+            state.remove_login_usage(id);
+            state.remove_origin(id);
+        }
+    }
+}
+
+/// Binds `principal` to the account with which a person signs in, or refuses.
+pub(crate) fn bind_account(
+    state: &mut State,
+    principal: &str,
+    account: &ProviderAccount,
+) -> Result<(), Refusal> {
+    state.record_sign_in(principal, account)
+}
+
+// Questions.
+
+/// Whether the token ends when its holder leaves.
+pub(crate) fn is_personal(state: &State, token: &Token) -> bool {
+    state.is_personal_token(token)
+}
+
+/// Whether a person sees the secrets that the token of this name reads.
+pub(crate) fn is_used_by_person(state: &State, token: &str) -> bool {
+    state.is_held_by_person(token)
+}
+
+pub(crate) fn owner_left_at(state: &State, owner: &str) -> Option<Time> {
+    state.departures().get(&owner.to_lowercase()).map(|departure| departure.at)
+}
+
+/// Whether a person who has left knows a value of the credential that still works.
+pub(crate) fn is_exposed(state: &State, credential: &Credential) -> bool {
+    state.exposing_departure(credential).is_some()
+}
+
+/// Whether the revocation ends access at a gate, and so has an effect even if no version is live. With `is_repeat`, one
+/// with the same subject and reason is in force.
+pub(crate) fn revokes_other_access(state: &State, command: &CreateRevocation, is_repeat: bool) -> bool {
+    matches!(&command.subject, RevocationSubject::Identity(name) if !state.open_callers_of(name).is_empty())
+        || !is_repeat && state.ends_fixed_password(command)
+}
+
+/// Returns a test for the revocations that must not be pruned.
+pub(crate) fn needed_revocations(state: &State) -> impl Fn(&Revocation) -> bool {
+    state.revocations_needed_by_gates()
+}
+
+/// Whether the job's next step has to begin with a measurement of the login's use.
+pub(crate) fn needs_measurement(state: &State, job: Job) -> bool {
+    state.lease_to_measure(job).is_some()
+}
+
+/// The addresses from which the users were connected at the last check of the target.
+pub(crate) fn session_addresses<'a, 'u>(
+    state: &'a State,
+    target: &TargetName,
+    users: impl IntoIterator<Item = &'u String>,
+) -> BTreeSet<&'a str> {
+    let accounts = users.into_iter().filter_map(|user| state.accounts().get(&(target.clone(), user.clone())));
+    accounts.flat_map(|account| &account.clients).map(String::as_str).collect()
+}
+
+pub(crate) fn findings(search: FindingSearch<'_>, kind: Kind) -> impl Iterator<Item = Finding> {
+    let sources = super::FINDINGS.iter().copied().flatten();
+    sources.filter(move |(derived, _)| *derived == kind).flat_map(move |(_, derive)| derive(search))
+}
+
+// Timers and indexes.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum FeatureTimer {
+    /// The deadline for replacing a leaked version passes.
+    Leak(LeakId),
+}
+
+impl FeatureTimer {
+    /// The timers that the rows of `state` can set.
+    pub(crate) fn all(state: &State) -> Vec<Timer> {
+        state.incidents().keys().map(|id| Timer::Feature(Self::Leak(*id))).collect()
+    }
+
+    pub(crate) fn due_at(self, state: &State) -> Option<Time> {
+        let Self::Leak(id) = self;
+        state.incidents().get(&id)?.pending_deadline().filter(|_| !state.is_observing())
+    }
+
+    pub(crate) fn fire(self, state: &mut State) {
+        let Self::Leak(id) = self;
+        state.pass_leak_deadline(id);
+    }
+}
+
+// The ledger.
+
+/// The point in the facts of a command at which the features add theirs.
+pub(crate) enum LedgerPoint<'a> {
+    /// A version or a grant was written or removed, and had this value before.
+    Value(LeakSubject, Option<&'a Ciphertext>),
+    /// A token was written or removed, and had this row before.
+    Token(&'a TokenName, Option<&'a Token>),
+    AfterTokens,
+    AfterDeclarations,
+}
+
+pub(crate) fn add_ledger_facts(state: &mut State, point: LedgerPoint<'_>, facts: &mut Vec<LedgerFact>) {
+    match point {
+        LedgerPoint::Value(subject, old) => facts.extend(state.track_value_fingerprints(subject, old)),
+        LedgerPoint::Token(name, old) => state.track_token_fingerprints(name, old),
+        LedgerPoint::AfterTokens => state.collect_directory_facts(facts),
+        LedgerPoint::AfterDeclarations => state.collect_leak_facts(facts),
+    }
+}
+
+/// Applies a fact of a feature to a restored state.
+pub(crate) fn replay_ledger_fact(state: &mut State, fact: LedgerFact) {
+    if let LedgerFact::Fingerprints { subject, fingerprints } = &fact {
+        state.record_fingerprints(subject, fingerprints);
+    } else {
+        state.replay_directory_fact(fact);
+    }
+}

@@ -1,0 +1,48 @@
+//! The lookups that are derived from the tables of fingerprints and incidents.
+
+use imbl::OrdSet;
+
+use super::{fingerprint::LeakSubject, incident::Leak};
+use crate::{State, index::min_name, name::LeakId, sealed::Fingerprint};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LeakIndex {
+    /// The subjects that have a fingerprint.
+    fingerprints: OrdSet<(Fingerprint, LeakSubject)>,
+    /// The incidents that are not closed.
+    open_leaks: OrdSet<LeakId>,
+}
+
+impl LeakIndex {
+    pub(crate) fn add_rows(&mut self, part: &State) {
+        part.fingerprints().iter().for_each(|(subject, row)| self.add_fingerprints(subject, &row.values));
+        part.incidents().values().for_each(|leak| self.update_leak(leak));
+    }
+
+    pub(super) fn update_leak(&mut self, leak: &Leak) {
+        if leak.closed_at.is_none() {
+            self.open_leaks.insert(leak.id);
+        } else {
+            self.open_leaks.remove(&leak.id);
+        }
+    }
+
+    pub(crate) const fn open_leaks(&self) -> &OrdSet<LeakId> {
+        &self.open_leaks
+    }
+
+    pub(super) fn add_fingerprints(&mut self, subject: &LeakSubject, fingerprints: &[Fingerprint]) {
+        self.fingerprints.extend(fingerprints.iter().map(|fingerprint| (*fingerprint, subject.clone())));
+    }
+
+    pub(super) fn remove_fingerprints(&mut self, subject: &LeakSubject, fingerprints: &[Fingerprint]) {
+        for fingerprint in fingerprints {
+            self.fingerprints.remove(&(*fingerprint, subject.clone()));
+        }
+    }
+
+    pub(super) fn subjects_with(&self, fingerprint: Fingerprint) -> impl Iterator<Item = &LeakSubject> {
+        let from = self.fingerprints.range((fingerprint, LeakSubject::Version(min_name(), 0))..);
+        from.take_while(move |(other, _)| *other == fingerprint).map(|(_, subject)| subject)
+    }
+}
