@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| api::fuzz::requests(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| document::fuzz::requests(input));

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use api::{
-    document::Change,
     note::{NoteCode, coded_notes},
     v1::{self, resource::Kind as Message},
 };
+use document::Change;
 use model::{
     resource::{credential::Strategy, target::Target},
     time::Time,

@@ -24,11 +24,8 @@ mod yaml;
 
 use std::collections::BTreeMap;
 
-use api::{
-    document::{Declaration, SecretRef},
-    resource::Kind,
-    v1::{self, resource::Kind as Message},
-};
+use api::v1::{self, resource::Kind as Message};
+use document::{Declaration, FromRequest, ResourceExt as _, SecretRef, kind::Kind};
 pub use key::{KeyAdoption, KeyRequest, KeyTarget, choose_strategy, find_recipe};
 pub use login_url::{LoginUrl, LoginUrlError};
 use model::{
@@ -460,7 +457,7 @@ fn describe_server(
 }
 
 fn to_target(message: v1::Target) -> Result<Target, AdoptError> {
-    PutTarget::try_from(message).map_err(|error| AdoptError::InvalidResources(error.to_string()))
+    PutTarget::from_request(message).map_err(|error| AdoptError::InvalidResources(error.to_string()))
 }
 
 /// Returns the declared targets that lead to the same server, directly or through their address for consumers.

@@ -61,12 +61,12 @@ impl StoredCredential<'_> {
             );
         }
         let timing = match self.timing {
-            RotationTiming::Every(period) => format!("every: {}", api::document::Span(period.0)),
+            RotationTiming::Every(period) => format!("every: {}", document::Span(period.0)),
             RotationTiming::Cron(cron) => format!("cron: {}, timeZone: UTC", quote_yaml(cron)),
         };
         let mut schedule = format!("  credential: {name}\n  timing: {{{timing}}}\n");
         if let Some(overlap) = self.overlap {
-            writeln!(schedule, "  policy: {{overlapMax: {}}}", api::document::Span(overlap.0))
+            writeln!(schedule, "  policy: {{overlapMax: {}}}", document::Span(overlap.0))
                 .expect("a string accepts any text");
         }
         [

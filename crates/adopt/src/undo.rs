@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use api::{
-    resource::Kind,
-    v1::{self, resource::Kind as Message},
-};
+use api::v1::{self, resource::Kind as Message};
+use document::kind::Kind;
 use model::resource::target::Target;
 use provider_sdk::{
     Fault, Login,

@@ -1,5 +1,4 @@
-//! The agent is built on the SDK alone. `cargo deny` cannot check this, because it sees the features of the whole
-//! workspace, in which `revolve-api` depends on the model.
+//! The agent is built on the SDK alone.
 
 use std::{collections::BTreeSet, process::Command};
 

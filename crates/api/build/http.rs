@@ -54,7 +54,7 @@ pub fn rows(rpcs: &[Rpc]) -> Result<String> {
             return Err(rpc.needs("`handwritten` or `grpc_only` in `option (http)`, because it streams"));
         }
         let input = rpc.http.text("request").unwrap_or_else(|| input::struct_name(rpc));
-        writeln!(rows, "{}($crate::ask::{input}) -> {};", rpc.name, response_conversion(rpc)?)?;
+        writeln!(rows, "{}(document::ask::{input}) -> {};", rpc.name, response_conversion(rpc)?)?;
     }
     Ok(rows)
 }
@@ -80,5 +80,5 @@ fn response_conversion(rpc: &Rpc) -> Result<String> {
             }
         }
     };
-    Ok(format!("|reply: {reply_type}| $crate::response::{function}::<{document}, _, _>({arguments})"))
+    Ok(format!("|reply: {reply_type}| document::response::{function}::<{document}, _, _>({arguments})"))
 }

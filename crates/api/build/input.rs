@@ -91,7 +91,7 @@ fn declaration(
     Some(format!("{attributes}pub {name}: {rust_type}"))
 }
 
-/// Returns the Rust type of one value. A message becomes the type of the same name in `api::ask`.
+/// Returns the Rust type of one value. A message becomes the type of the same name in `document::ask`.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no other protobuf type has an HTTP form")]
 fn element_type(field: &FieldDescriptor, options: &Annotation) -> Option<String> {
     if field.containing_oneof().is_some() && !field.field_descriptor_proto().proto3_optional() {

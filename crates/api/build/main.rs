@@ -54,11 +54,11 @@ fn write_generated_code(pool: &DescriptorPool) -> Result<()> {
         callback_macro("for_each_permission", "the permissions", &service::permission_rows(pool)?),
         callback_macro("for_each_http_operation", "the generated HTTP operations", &http::rows(&rpcs)?),
         callback_macro("for_each_sdk_method", "the generated methods of the SDK", &sdk::rows(&rpcs)),
+        item_macro("http_endpoints", "the descriptions of the HTTP endpoints", &http::endpoints(&rpcs)?),
+        item_macro("http_inputs", "the types of HTTP parameters and bodies", &input::structs(&rpcs)?),
     ];
     let files = [
         ("macros.rs", macros.concat()),
-        ("endpoints.rs", http::endpoints(&rpcs)?),
-        ("inputs.rs", input::structs(&rpcs)?),
         ("redacted.rs", redact::debug_impls(pool)),
         ("kinds.rs", resource_conversions(pool)?),
     ];
@@ -75,6 +75,11 @@ fn callback_macro(name: &str, subject: &str, rows: &str) -> String {
         "/// Invokes the given macro once, with {subject} as `admin.proto` defines them.\n\
          #[macro_export]\nmacro_rules! {name} {{ ($callback:ident) => {{ $callback! {{\n{rows}}} }}; }}\n"
     )
+}
+
+/// Returns an exported macro that expands to `items`, for the crate `document`.
+fn item_macro(name: &str, subject: &str, items: &str) -> String {
+    format!("/// Defines {subject}.\n#[macro_export]\nmacro_rules! {name} {{ () => {{\n{items}}}; }}\n")
 }
 
 fn resource_conversions(pool: &DescriptorPool) -> Result<String> {

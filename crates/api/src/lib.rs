@@ -1,9 +1,5 @@
-//! The messages and services generated from `proto/`, the JSON and YAML documents of the API, and the conversions
-//! between both and the model. This crate rejects input that does not fit the model's types, and does no network IO.
-//!
-//! Requests become the model's commands through `TryFrom<v1::…>`. Rows become messages through `From<&…>`, or through a
-//! `to_wire` function if more than the row is needed. Secrets are never converted: the server removes them from a
-//! request first, and rows contain only sealed secrets.
+//! The messages and services that are generated from `proto/`. This crate does no network IO, and does not depend on the
+//! state machine. The crate `document` converts between both.
 
 /// Package `revolve.v1`.
 #[allow(clippy::all, clippy::pedantic, unused_qualifications)]
@@ -22,6 +18,14 @@ pub mod v1 {
         }
     }
 
+    impl Resource {
+        /// Whether it is a certificate that names a trust bundle. It must be applied after that credential, and removed before.
+        #[must_use]
+        pub const fn depends_on_own_kind(&self) -> bool {
+            matches!(&self.kind, Some(resource::Kind::Credential(credential)) if !credential.issued_by.is_empty())
+        }
+    }
+
     macro_rules! resource_from {
         ($($kind:ident)*) => {$(
             impl From<$kind> for Resource {
@@ -34,43 +38,19 @@ pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/kinds.rs"));
 }
 
-// The `for_each_…` macros, from which the server and the SDK build their side of each RPC.
+// The `for_each_…` macros, from which the server, the SDK and the documents build their side of each RPC.
 include!(concat!(env!("OUT_DIR"), "/macros.rs"));
 
-#[cfg(feature = "documents")]
-pub mod ask;
-#[cfg(feature = "documents")]
-pub mod document;
-#[cfg(feature = "documents")]
-pub mod endpoint;
-#[cfg(any(test, feature = "fuzz"))]
-pub mod fuzz;
 pub mod note;
 pub mod records;
 pub mod released;
-#[cfg(feature = "documents")]
-pub mod response;
 
 mod bytes_codec;
-#[cfg(feature = "documents")]
-mod field_error;
 mod redacted;
 mod rpc_method;
 
 #[doc(hidden)]
 pub use bytes_codec::BytesCodec;
-
-#[cfg(feature = "documents")]
-pub use document::kind as resource;
-#[cfg(feature = "documents")]
-pub use field_error::{FieldError, check_no_token, parse};
-#[cfg(feature = "documents")]
-pub use model::token_text::contains_token;
-#[cfg(feature = "documents")]
-pub use text::placeholder;
-
-#[cfg(feature = "documents")]
-use model::time::Time;
 
 /// The gRPC metadata key that names the consumer instance that sends an acknowledgement.
 pub const INSTANCE: &str = "revolve-instance";
@@ -90,10 +70,4 @@ pub const MESSAGE_BYTES: usize = 64 << 20;
 #[must_use]
 pub fn wire_size(message: &impl prost::Message) -> usize {
     message.encoded_len()
-}
-
-/// Converts an optional instant to its wire form, in which 0 means none.
-#[cfg(feature = "documents")]
-fn or_zero(time: Option<Time>) -> u64 {
-    time.map_or(0, |time| time.0)
 }

@@ -379,7 +379,7 @@ mod tests {
         for verb in ["get", "list", "remove"] {
             let (_, next) = COMMAND_SUGGESTIONS.iter().find(|(words, _)| words.contains(&verb)).unwrap();
             assert!(next.ends_with("for every kind that `apply` declares"), "{next}");
-            for kind in api::resource::Kind::ALL {
+            for kind in document::kind::Kind::ALL {
                 let noun = root.find_subcommand(kind.as_str()).unwrap();
                 assert!(noun.find_subcommand(verb).is_some(), "{} {verb}", kind.as_str());
             }

@@ -1,9 +1,7 @@
 //! Queries that commands and reports share.
 
-use api::{
-    resource::Kind,
-    v1::{self, ListResourcesRequest},
-};
+use api::v1::{self, ListResourcesRequest};
+use document::kind::Kind;
 use revolve_client::{Client, Error, Refused};
 
 use crate::exit::CommandError;

@@ -8,8 +8,8 @@ use std::{
 };
 
 use agent::RenewedFiles;
-use api::document::Span;
 use clap::{ArgAction, ValueEnum};
+use document::Span;
 use revolve_client::{ClientCertificate, WorkloadLogin};
 use secrecy::SecretString;
 use serde::{Deserialize, Serialize};

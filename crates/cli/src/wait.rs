@@ -2,7 +2,7 @@
 
 use std::{sync::LazyLock, time::Duration};
 
-use api::document::Span;
+use document::Span;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use tokio::time::{Instant, sleep};
 

@@ -5,11 +5,9 @@ pub(super) mod key;
 use std::sync::Arc;
 
 use ::adopt::{AdoptError, AdoptRequest, Adoption, DECLARED_KINDS, DEFAULT_INTERVAL, LoginUrl};
-use api::{
-    document::{Change, Span},
-    v1::{self, admin_service_server::AdminService as _},
-};
+use api::v1::{self, admin_service_server::AdminService as _};
 use axum::http::StatusCode;
+use document::{Change, ResourceExt as _, Span};
 use maud::{Markup, html};
 use model::level::Level;
 use node::auth::permission::Action;

@@ -1,15 +1,12 @@
 //! Pages to approve or deny the calls that wait at a gate.
 
-use api::{
-    document::{Tone, approval::to_wire},
-    resource::Kind,
-    v1::{self, admin_service_server::AdminService as _},
-};
+use api::v1::{self, admin_service_server::AdminService as _};
 use axum::{
     extract::Path,
     http::StatusCode,
     response::{IntoResponse as _, Redirect},
 };
+use document::{Tone, approval::to_wire, kind::Kind};
 use maud::{Markup, html};
 use node::auth::permission::Action;
 

@@ -7,8 +7,9 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use api::{document::Tone, v1};
+use api::v1;
 use axum::http::StatusCode;
+use document::{FromRow, Tone};
 use jiff::tz::TimeZone;
 use maud::{Markup, html};
 use model::{State, audit::AuditRecord, command::split_actor, time::Time};
@@ -22,8 +23,7 @@ use self::{
 use crate::{
     components::{badge, labelled_field, render_message, render_time, table},
     error::{PageError, PageResult},
-    export,
-    export::ExportFormat,
+    export::{self, ExportFormat},
     history::{audit_url, index::AuditSearchResult, record, scan_audit_log},
     layout::render_page,
     request::PageRequest,
@@ -212,7 +212,7 @@ fn export_records(found: &AuditSearchResult, format: ExportFormat) -> PageResult
         .records
         .iter()
         .rev()
-        .map(|record| api::document::AuditRecord::from(&v1::AuditRecord::from(record)));
+        .map(|record| document::AuditRecord::from(&v1::AuditRecord::from_row(record)));
     match format {
         ExportFormat::Json => export::json_download("audit", &records.collect::<Vec<_>>()),
         ExportFormat::Csv => {
@@ -250,7 +250,7 @@ async fn render_chain_section(request: &PageRequest) -> Result<Markup, PageError
     Ok(render_chain_status(&(&response).into()))
 }
 
-pub(super) fn render_chain_status(chain: &api::document::AuditChain) -> Markup {
+pub(super) fn render_chain_status(chain: &document::AuditChain) -> Markup {
     html! {
         p id="chain" {
             @if chain.intact {

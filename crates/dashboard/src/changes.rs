@@ -7,16 +7,13 @@ mod refusal;
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use api::{
-    document::{Span, Tone},
-    resource::Kind,
-    v1,
-};
+use api::v1;
 use axum::{
     extract::Path,
     http::StatusCode,
     response::{IntoResponse as _, Redirect},
 };
+use document::{Span, Tone, kind::Kind};
 use http_api::problem::ProblemResponse;
 pub(super) use many::{MAX_BULK_SIZE, bulk_button, bulk_report_page, bulk_selection_form};
 use maud::{Markup, html};
@@ -318,7 +315,7 @@ fn build_grant_request(form: &FormData) -> Result<v1::RequestGrantRequest, Probl
 
 /// Reads the value of a `datetime-local` field as UTC. The result is never 0, which would mean no start time.
 fn parse_utc_ms(text: &str) -> Option<u64> {
-    format!("{text}:00Z").parse::<api::document::Date>().ok().map(|date| date.0.max(1))
+    format!("{text}:00Z").parse::<document::Date>().ok().map(|date| date.0.max(1))
 }
 
 fn build_revocation_request(name: &str, form: &FormData) -> v1::CreateRevocationRequest {

@@ -1,6 +1,7 @@
 //! The cluster page: nodes and their health.
 
-use api::{document::Tone, v1};
+use api::v1;
+use document::Tone;
 use maud::html;
 use v1::admin_service_server::AdminService as _;
 

@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use api::{document::Tone, resource::Kind};
+use document::{Tone, kind::Kind};
 use maud::{Markup, PreEscaped, html};
 use model::time::Time;
 use serde_json::Value;
@@ -28,9 +28,9 @@ pub(super) fn render_time(at_ms: u64, now: Time) -> Markup {
 }
 
 /// Says that a list is incomplete, if old entries were pruned from it.
-pub(super) fn render_pruned(pruned: Option<impl Into<api::v1::PrunedHistory>>, now: Time) -> Markup {
+pub(super) fn render_pruned(pruned: Option<api::v1::PrunedHistory>, now: Time) -> Markup {
     html! {
-        @if let Some(pruned) = pruned.map(Into::into) {
+        @if let Some(pruned) = pruned {
             p { "Older entries were pruned (" (pruned.count) "). The last of them ended " (render_time(pruned.until_ms, now)) "." }
         }
     }

@@ -61,8 +61,8 @@ impl From<ProblemResponse> for PageError {
     }
 }
 
-impl From<api::FieldError> for PageError {
-    fn from(error: api::FieldError) -> Self {
+impl From<document::FieldError> for PageError {
+    fn from(error: document::FieldError) -> Self {
         Self::new(StatusCode::BAD_REQUEST, error.to_string())
     }
 }

@@ -2,12 +2,9 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use api::{
-    document::{self, Resource, Timestamp},
-    resource::Kind,
-    v1,
-};
+use api::v1;
 use axum::http::StatusCode;
+use document::{FromRow, Resource, Timestamp, kind::Kind};
 use maud::{Markup, html};
 use model::{State, finding, name::GrantId, time::Time};
 use node::{
@@ -19,12 +16,10 @@ use node::{
 };
 
 use crate::{
-    audit,
-    audit::period::TimePeriod,
+    audit::{self, period::TimePeriod},
     components::{labelled_field, render_message, render_time, resource_link, table},
     error::{PageError, PageResult},
-    export,
-    export::ExportFormat,
+    export::{self, ExportFormat},
     history::{audit_url, index::AuditIndex, scan_audit_log},
     layout::render_page,
     request::PageRequest,
@@ -95,7 +90,7 @@ pub(super) async fn evidence_page(request: PageRequest) -> PageResult {
     let gather = move |state: &State, _: &AuditIndex| {
         let findings =
             admin::finding::matching_findings(&gathering, state, &finding::FindingFilter::default());
-        let findings = findings.into_iter().map(Into::into).collect();
+        let findings = findings.into_iter().map(FromRow::from_row).collect();
         let mut evidence =
             EvidenceReport::new(collect_sources(state, identity, findings, chain, now)?, from, now);
         add_receipts(&mut evidence, &gathering, state).map_err(|error| to_error(&gathering, error))?;
@@ -133,7 +128,7 @@ fn collect_sources(
     let names: BTreeSet<&str> = credentials.clone().map(|row| row.name.as_str()).collect();
     let schedules: BTreeSet<&str> =
         credentials.filter_map(|row| Some(state.schedule_of(&row.name)?.name.as_str())).collect();
-    let get = |kind: Kind, names: &BTreeSet<&str>| -> Result<Vec<v1::Resource>, api::FieldError> {
+    let get = |kind: Kind, names: &BTreeSet<&str>| -> Result<Vec<v1::Resource>, document::FieldError> {
         names.iter().filter_map(|name| kind.get(state, name, now).transpose()).collect()
     };
     let mut rotations: Vec<_> =
@@ -150,7 +145,7 @@ fn collect_sources(
             .grants()
             .range(GrantId::FIRST_LEASE..)
             .rev()
-            .filter_map(|(_, row)| v1::Lease::of(row))
+            .filter_map(|(_, row)| document::lease::to_wire(row))
             .collect(),
         identity,
         findings,
@@ -159,12 +154,13 @@ fn collect_sources(
 }
 
 fn add_receipts(evidence: &mut EvidenceReport, call: &ApiCall, state: &State) -> Result<(), CallError> {
-    let (name, from) = (api::parse("identity", &evidence.identity.metadata.name)?, Time(evidence.from.0));
+    let (name, from) =
+        (document::parse("identity", &evidence.identity.metadata.name)?, Time(evidence.from.0));
     evidence.receipts_forgotten_until = Timestamp(state.receipts_evicted_until(&name).unwrap_or_default().0);
     for run in
-        task_receipt::find_runs(state, |identity, _| *identity == name).iter().filter(|run| run.ends >= from)
+        receipt::find_runs(state, |identity, _| *identity == name).iter().filter(|run| run.ends >= from)
     {
-        let jws = task_receipt::sign_receipt(&call.context.keys, state, run, call.now())?;
+        let jws = receipt::sign_receipt(&call.context.keys, state, run, call.now())?;
         evidence
             .add_receipt(jws)
             .map_err(|error| CallError::Internal(format!("failed to read a task receipt: {error}")))?;
@@ -183,7 +179,7 @@ async fn add_audit_records(
         cursor.next(&call.local_state(), head).await.map_err(|error| call.error_status(&error.into()))?
     {
         for record in &records {
-            evidence.offer_record(&record.into());
+            evidence.offer_record(&v1::AuditRecord::from_row(record));
         }
         if evidence.records.len() > export::MAX_RECORDS {
             return Err(export::too_many_records());

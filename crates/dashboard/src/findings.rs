@@ -1,6 +1,6 @@
 //! The findings page, and the cause cards that other pages also show.
 
-use api::document::Tone;
+use document::Tone;
 use maud::{Markup, html};
 use model::{
     State,
@@ -32,7 +32,7 @@ const STALE_AFTER: Span = Span::seconds(5);
 pub(super) async fn findings_page(request: PageRequest) -> PageResult {
     let kind: Option<Kind> = match request.param("kind") {
         "" => None,
-        kind => Some(api::parse("kind", kind)?),
+        kind => Some(document::parse("kind", kind)?),
     };
     let state = request.state().await?;
     let summary =

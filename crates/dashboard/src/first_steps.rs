@@ -1,7 +1,7 @@
 //! The getting-started guide that leads from an empty cluster to its first rotation. Progress is derived from the
 //! state, and the examples use the names of existing resources.
 
-use api::resource::Kind;
+use document::kind::Kind;
 use maud::{Markup, html};
 use model::{
     State,

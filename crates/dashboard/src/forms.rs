@@ -11,16 +11,13 @@ pub(super) mod secrets;
 pub(super) mod tests;
 pub(super) mod values;
 
-use api::{
-    document::{API_VERSION, Declaration, Resource, SecretRef},
-    resource::Kind,
-    v1,
-};
+use api::v1;
 use axum::{
     extract::Path,
     http::StatusCode,
     response::{IntoResponse as _, Redirect},
 };
+use document::{API_VERSION, Declaration, Resource, SecretRef, kind::Kind};
 use error::FormError;
 use maud::{Markup, html};
 use model::{State, level::Level};

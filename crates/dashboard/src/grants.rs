@@ -7,8 +7,9 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use api::{document::Tone, resource::Kind, v1};
+use api::v1;
 use axum::extract::Path;
+use document::{FromRow, Tone, kind::Kind};
 use maud::{Markup, html};
 use model::{
     State, caps,
@@ -170,7 +171,7 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
 }
 
 fn render_details(request: &PageRequest, grant: &Grant) -> Markup {
-    let (wire, now) = (v1::Grant::from(grant), request.now);
+    let (wire, now) = (v1::Grant::from_row(grant), request.now);
     let request_expires_at = grant.stage_expires_at().filter(|_| grant.stage == GrantStage::Requested);
     html! {
         dl id="facts" {

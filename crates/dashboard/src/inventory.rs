@@ -8,13 +8,9 @@ mod tests;
 
 use std::{ops::Bound, sync::Arc};
 
-use api::{
-    FieldError,
-    document::{Moment, Resource, Summary, Tone},
-    resource::Kind,
-    v1,
-};
+use api::v1;
 use axum::extract::Path;
+use document::{FieldError, Moment, Resource, Summary, Tone, kind::Kind};
 use maud::{Markup, html};
 use model::{
     State,
@@ -90,7 +86,7 @@ fn find_resources(
     let found: Vec<v1::Resource> = if kind == Kind::Identity {
         let after: Bound<IdentityName> = match after {
             "" => Bound::Unbounded,
-            name => Bound::Excluded(api::parse("after", name)?),
+            name => Bound::Excluded(document::parse("after", name)?),
         };
         let rows = state.identities().range((after, Bound::Unbounded));
         let rows = rows.filter(|(_, row)| filter.matches_identity(state, row)).take(MAX_ROWS + 1);
@@ -202,11 +198,11 @@ async fn render_kind_details(
     let unknown = || PageError::not_found(kind.as_str(), name);
     Ok(match kind {
         Kind::Credential => {
-            let row = state.credentials().get(&api::parse("name", name)?).ok_or_else(unknown)?;
+            let row = state.credentials().get(&document::parse("name", name)?).ok_or_else(unknown)?;
             credential::render_details(request, state, row).await?
         }
         Kind::Schedule => {
-            let row = state.schedules().get(&api::parse("name", name)?).ok_or_else(unknown)?;
+            let row = state.schedules().get(&document::parse("name", name)?).ok_or_else(unknown)?;
             html! {
                 p { "It rotates " (resource_link(Kind::Credential, row.credential.as_str())) }
                 div.actions id="actions" { (render_schedule_actions(request, row)) }
@@ -215,7 +211,7 @@ async fn render_kind_details(
         Kind::Consumer => consumer::render_details(
             request,
             state,
-            state.consumers().get(&api::parse("name", name)?).ok_or_else(unknown)?,
+            state.consumers().get(&document::parse("name", name)?).ok_or_else(unknown)?,
         ),
         Kind::Target => {
             let credentials = credentials::render_embedded_list(request, state, kind, name).await?;
@@ -223,7 +219,7 @@ async fn render_kind_details(
         }
         Kind::Identity => {
             let credentials = credentials::render_embedded_list(request, state, kind, name).await?;
-            let row = state.identities().get(&api::parse("name", name)?).ok_or_else(unknown)?;
+            let row = state.identities().get(&document::parse("name", name)?).ok_or_else(unknown)?;
             html! { (render_identity_details(request, state, row)) (credentials) (evidence::render_evidence_links(request, name)) }
         }
         _ => html! {},

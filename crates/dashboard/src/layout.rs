@@ -1,11 +1,11 @@
 //! The page frame, and the response to an unknown path.
 
-use api::resource::Kind;
 use axum::{
     extract::Request,
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse as _, Redirect, Response},
 };
+use document::kind::Kind;
 use maud::{Markup, PreEscaped, html};
 use tonic::Status;
 

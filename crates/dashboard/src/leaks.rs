@@ -3,12 +3,9 @@
 pub(super) mod check;
 pub(super) mod escalate;
 
-use api::{
-    document::{Span, Tone},
-    resource::Kind,
-    v1::{self, admin_service_server::AdminService as _},
-};
+use api::v1::{self, admin_service_server::AdminService as _};
 use axum::extract::Path;
+use document::{Span, Tone, kind::Kind};
 use maud::{Markup, html};
 use model::time::Time;
 use node::auth::permission::Action;

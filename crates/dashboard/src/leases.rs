@@ -1,6 +1,6 @@
 //! The leases page.
 
-use api::{document::Tone, resource::Kind, v1};
+use document::{Tone, kind::Kind};
 use maud::html;
 use model::{name::GrantId, process::grant::Grant};
 use node::auth::permission::Action;
@@ -32,8 +32,11 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
         text.split_whitespace().all(|word| searchable_text.contains(word))
     };
     let mut leases = leases.map(|(_, grant)| grant).filter(|grant| text.is_empty() || matches_query(grant));
-    let found: Vec<_> =
-        leases.by_ref().take(MAX_ROWS).filter_map(|grant| Some((grant, v1::Lease::of(grant)?))).collect();
+    let found: Vec<_> = leases
+        .by_ref()
+        .take(MAX_ROWS)
+        .filter_map(|grant| Some((grant, document::lease::to_wire(grant)?)))
+        .collect();
     let more = leases.count();
     let may_end = request.is_allowed(Action::EndLease);
     let headers = ["Lease", "Identity", "Target", "Task", "State", "Expires"].into_iter();

@@ -4,12 +4,12 @@
 #[cfg(test)]
 mod tests;
 
-use api::document::Tone;
 use axum::{
     body::{Body, to_bytes},
     http::{HeaderMap, HeaderValue, StatusCode},
     response::{IntoResponse as _, Response},
 };
+use document::Tone;
 use maud::{Markup, html};
 use model::time::Time;
 use sha2::{Digest as _, Sha256};

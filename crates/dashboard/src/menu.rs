@@ -2,7 +2,7 @@
 
 mod icons;
 
-use api::resource::Kind;
+use document::kind::Kind;
 use maud::{Markup, html};
 use node::auth::permission::Action;
 

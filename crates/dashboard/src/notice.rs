@@ -2,12 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::document::Tone;
 use axum::{
     extract::{FromRequest as _, Request},
     http::{HeaderMap, HeaderValue, Uri, header, uri::PathAndQuery},
     response::{IntoResponse as _, Redirect, Response},
 };
+use document::Tone;
 use maud::{Markup, html};
 
 use crate::{

@@ -76,7 +76,7 @@ pub(super) async fn start_sign_in(
         ("response_type", "code"),
         ("client_id", &sign_in.client_id),
         ("redirect_uri", &format!("{own_address}{CALLBACK_PATH}")),
-        ("scope", api::document::sign_in::scope_for(&sign_in.scope, &provider.scopes_supported)),
+        ("scope", document::sign_in::scope_for(&sign_in.scope, &provider.scopes_supported)),
         ("state", &code_challenge(&format!("state {verifier}"))),
         ("code_challenge", &code_challenge(&verifier)),
         ("code_challenge_method", "S256"),
@@ -141,7 +141,7 @@ pub(super) async fn handle_callback(
         ("code_verifier", verifier),
     ];
     let proof = provider.redeem(&form).await.map_err(provider_error_page)?;
-    let signed_in = person::sign_in_with(&context, &sign_in, proof.expose_secret()).await;
+    let signed_in = sign_in::sign_in_with(&context, &sign_in, proof.expose_secret()).await;
     let token = signed_in.map_err(|error| PageError::new(StatusCode::FORBIDDEN, error.to_string()))?.token;
     let session = login::session_cookie(&context, token.expose_secret()).await;
     let session = session.map_err(|error| PageError::new(StatusCode::FORBIDDEN, error.to_string()))?;

@@ -4,7 +4,7 @@
 #[cfg(test)]
 mod tests;
 
-use api::{document::Tone, resource::Kind};
+use document::{Tone, kind::Kind};
 use maud::{Markup, html};
 use model::{
     State,
@@ -50,7 +50,7 @@ pub(super) async fn overview_page(request: PageRequest) -> PageResult {
         (render_active_grants(&request, &state))
     };
     let body = html! {
-        @if !is_new { (crate::forms::buttons::render_add_button(&request, api::resource::Kind::Credential)) }
+        @if !is_new { (crate::forms::buttons::render_add_button(&request, document::kind::Kind::Credential)) }
         @if !is_new { (filter::render_form(&request, HOME, &html! {})) }
         (live_region(&request, &body))
         (history::render_since_last_visit(&request).await)

@@ -11,12 +11,12 @@ mod tests;
 
 use std::sync::Arc;
 
-use api::{document::Tone, resource::Kind};
 use axum::{
     extract::Path,
     http::{StatusCode, header},
     response::{IntoResponse as _, Response},
 };
+use document::{Tone, kind::Kind};
 use maud::{Markup, html};
 use model::{
     State,
@@ -31,7 +31,6 @@ use self::{
     receipts::EnforcementStatus,
     report::{BarEnd, RevocationReport},
 };
-use crate::rotations::progress::render_names;
 use crate::{
     change_kind::Change,
     changes::change_button,
@@ -41,6 +40,7 @@ use crate::{
     layout::{live_region, render_page},
     owners,
     request::PageRequest,
+    rotations::progress::render_names,
 };
 
 /// Maximum number of rows per table. The worst rows are shown.
@@ -49,7 +49,7 @@ const MAX_ROWS: usize = 100;
 /// Shows a revocation. With `?as=svg` or `?as=text`, returns a file to attach to an incident report.
 pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) -> PageResult {
     let state = request.state().await?;
-    let id: RevocationId = api::parse("id", &id)?;
+    let id: RevocationId = document::parse("id", &id)?;
     let revocation =
         state.revocations().get(&id).ok_or_else(|| PageError::not_found("revocation", &id.to_string()))?;
     let mut subject_owners = owners_of(&state, &revocation.subject).into_iter().chain([""]);

@@ -2,8 +2,9 @@
 
 pub(super) mod progress;
 
-use api::{document::Tone, resource::Kind, v1};
+use api::v1;
 use axum::{extract::Path, http::StatusCode};
+use document::{Tone, kind::Kind};
 use maud::{Markup, html};
 use model::{
     State,
@@ -54,7 +55,7 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
         selector: filter::requested_selector(&request, &state),
         before: match request.param("before") {
             "" => RotationId(u64::MAX),
-            id => api::parse("before", id)?,
+            id => document::parse("before", id)?,
         },
     };
     let snapshot = std::sync::Arc::clone(&state);

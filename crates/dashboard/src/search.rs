@@ -4,8 +4,8 @@ pub(super) mod credentials;
 
 use std::sync::Arc;
 
-use api::resource::Kind;
 use axum::http::StatusCode;
+use document::kind::Kind;
 use maud::{Markup, html};
 use model::{State, resource::identity::Identity};
 

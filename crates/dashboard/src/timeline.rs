@@ -7,7 +7,7 @@ mod query;
 #[cfg(test)]
 mod tests;
 
-use api::{document::Tone, resource::Kind};
+use document::{Tone, kind::Kind};
 use maud::{Markup, html};
 use model::{State, resource::schedule::DeferredBy, time::Time};
 

@@ -1,13 +1,11 @@
 //! Pages that list, create and revoke tokens.
 
-use api::{
-    document::{Span, Tone},
-    v1::{self, admin_service_server::AdminService as _},
-};
+use api::v1::{self, admin_service_server::AdminService as _};
 use axum::{
     extract::Path,
     response::{IntoResponse as _, Redirect},
 };
+use document::{Span, Tone};
 use maud::{Markup, html};
 use node::auth::permission::Action;
 use serde_json::Value;

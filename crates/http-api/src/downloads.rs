@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use api::{
-    ask::{CollectDebugInput, SaveSnapshotInput},
-    document::{DebugFile, Page},
-    endpoint, v1,
-};
+use api::v1;
 use axum::{
     body::Body,
     http::{HeaderValue, header},
     response::{IntoResponse as _, Response},
+};
+use document::{
+    DebugFile, Page,
+    ask::{CollectDebugInput, SaveSnapshotInput},
+    endpoint,
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use model::refusal::Code;

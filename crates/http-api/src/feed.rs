@@ -2,17 +2,16 @@
 
 use std::{convert::Infallible, future::ready, sync::Arc, time::Duration};
 
-use api::{
-    FieldError,
-    ask::{Acknowledgement, Ask, FeedPlace, InstanceDeparture},
-    document::{AcknowledgeResult, Event, FeedMessage, FeedPage, Heartbeat, Snapshot, Start, Timestamp},
-    endpoint::Endpoint,
-    v1,
-};
+use api::v1;
 use axum::{
     body::{Body, Bytes},
     http::{HeaderMap, HeaderValue, Method, StatusCode, header},
     response::{IntoResponse as _, Response},
+};
+use document::{
+    AcknowledgeResult, Event, FeedMessage, FeedPage, FieldError, Heartbeat, Snapshot, Start, Timestamp,
+    ask::{Acknowledgement, Ask, FeedPlace, InstanceDeparture},
+    endpoint::Endpoint,
 };
 use futures::{StreamExt as _, future::BoxFuture};
 use model::{refusal::Code, time::Time};

@@ -9,7 +9,6 @@ mod lookup;
 
 use std::{sync::Arc, time::Instant};
 
-use api::document::Leak;
 use axum::{
     Router,
     body::Bytes,
@@ -18,6 +17,7 @@ use axum::{
     response::Response,
     routing::{get, post},
 };
+use document::Leak;
 use github_keys::GitHubKeys;
 use leak::{MAX_FINDINGS, Report, ReportError};
 pub use limits::REPORT_BODIES;

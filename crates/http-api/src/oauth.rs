@@ -177,7 +177,7 @@ async fn exchange_subject_token(
             SUBJECT_TOKEN_TYPES.join(" or ")
         ));
     }
-    if let Some(signed_in) = person::sign_in(context, proof).await {
+    if let Some(signed_in) = sign_in::sign_in(context, proof).await {
         return exchange_response(signed_in);
     }
     let Some(access) = form.requested_access() else { return conflicting_scopes() };

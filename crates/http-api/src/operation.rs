@@ -2,13 +2,13 @@
 
 use std::{any::TypeId, sync::Arc};
 
-use api::{ask::Ask, endpoint::Endpoint, resource::Kind};
 use axum::{
     body::{Body, to_bytes},
     extract::{RawPathParams, Request as HttpRequest},
     http::{Extensions, HeaderMap, Method, StatusCode},
     response::{IntoResponse as _, Response},
 };
+use document::{ask::Ask, endpoint::Endpoint, kind::Kind};
 use futures::future::BoxFuture;
 use node::{
     auth::authenticator::AUTHENTICATED,

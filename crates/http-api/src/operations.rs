@@ -1,17 +1,16 @@
 //! The HTTP operations. Most are generated from `admin.proto`; those that it marks as `handwritten` are built here and in
 //! `downloads`.
 
-use api::{
-    FieldError,
-    ask::{self, Ask},
-    // The generated operations name their response documents relative to this module.
-    document::*,
-    endpoint::{self, Endpoint},
-    resource::Kind,
-    response::to_page,
-    v1,
-};
+use api::v1;
+// The generated operations name their response documents relative to this crate.
 use axum::http::Method;
+use document::{
+    ask::{self, Ask},
+    endpoint::{self, Endpoint},
+    kind::Kind,
+    response::to_page,
+    *,
+};
 use futures::{StreamExt as _, TryStreamExt as _};
 use model::refusal::Code;
 use tonic::Request;

@@ -1,10 +1,10 @@
 //! Problem documents (RFC 9457), with the same codes as gRPC errors.
 
-use api::document::Problem as Document;
 use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
+use document::Problem as Document;
 use model::refusal::Code as Refusal;
 use node::auth::authenticator::{NO_TOKEN, NOT_BEARER};
 use tonic::{Code, Status};

@@ -4,7 +4,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::document::sign_in::scope_for;
 use axum::{
     Router,
     body::{Body, to_bytes},
@@ -13,6 +12,7 @@ use axum::{
     response::Response,
     routing::{get, post},
 };
+use document::sign_in::scope_for;
 use model::resource::sign_in::{SignIn, SignInFlow};
 use node::{
     error::CallError,
@@ -79,7 +79,7 @@ async fn poll_device_flow(State(context): ContextState, name: SignInNamePath, bo
         let (provider, _permit) = provider::connect_provider(&context, &sign_in).await?;
         let proof = provider.poll(&device_code).await?;
         let issued =
-            person::sign_in_with(&context, &sign_in, proof.expose_secret()).await.map_err(sign_in_error)?;
+            sign_in::sign_in_with(&context, &sign_in, proof.expose_secret()).await.map_err(sign_in_error)?;
         Ok(json!({
             "access_token": issued.token.expose_secret(), "token_type": "Bearer", "expires_in": issued.lifetime.as_secs(),
         }))

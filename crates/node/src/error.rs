@@ -3,8 +3,8 @@
 
 use std::collections::HashMap;
 
-use api::FieldError;
 use cluster::NodeOperationError;
+use document::FieldError;
 use model::{
     outcome::CommandEffect,
     refusal::{Code, Refusal},

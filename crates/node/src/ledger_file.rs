@@ -77,7 +77,7 @@ impl LedgerLine {
             hash: hash(&self.hash)?,
             body: bytes(&self.body)?,
         };
-        self.check_readable_fields(&Self::from(api::document::ledger::to_wire(&entry)))?;
+        self.check_readable_fields(&Self::from(document::ledger::to_wire(&entry)))?;
         Ok(entry)
     }
 
@@ -167,7 +167,7 @@ pub fn check_signed(source: impl io::Read, key: &LedgerPublicKey) -> io::Result<
     let invalid = |message: &str| io::Error::new(io::ErrorKind::InvalidData, message);
     let mut lines = read_lines(source, |mut line| {
         let (entry, signature) = (line.to_entry()?, std::mem::take(&mut line.signature));
-        if line != LedgerLine::from(api::document::ledger::to_wire(&entry)) {
+        if line != LedgerLine::from(document::ledger::to_wire(&entry)) {
             return Err(invalid("it omits fields of the entry, or a newer version wrote it"));
         }
         Ok((entry.hash, signature))

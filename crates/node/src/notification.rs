@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::{document, v1};
+use api::v1;
 use model::{State, audit::AuditRecord, resource::notification::Notification, sealed::associated};
 use provider_sdk::{
     Fault, Material,
@@ -11,6 +11,7 @@ use provider_sdk::{
 use serde::Serialize;
 
 use crate::task::SecretCipher;
+use document::FromRow;
 
 /// Sends a message and returns the server's response.
 pub async fn send_message(
@@ -47,7 +48,7 @@ fn to_streamed(cluster: &str, record: &AuditRecord) -> StreamedRecord {
         #[serde(flatten)]
         record: &'a document::AuditRecord,
     }
-    let shown = document::AuditRecord::from(&v1::AuditRecord::from(record));
+    let shown = document::AuditRecord::from(&v1::AuditRecord::from_row(record));
     let json = serde_json::to_string(&RecordOfCluster { cluster, record: &shown });
     StreamedRecord {
         sequence: record.sequence,

@@ -10,7 +10,8 @@ pub mod owner;
 pub mod restore;
 
 pub use ::node::{
-    auth::claims, config, evidence, files::text, join, keys, ledger_file, logs, pki, time_zones, version,
+    auth::claims, config, evidence, features, files::text, join, keys, ledger_file, logs, pki, time_zones,
+    version,
 };
 pub use boot::{init, node, probe_certificates};
 pub use cluster::trace::TARGET as TRACE_TARGET;

@@ -4,7 +4,7 @@ mod service;
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use api::{document::Declaration, resource::Spec};
+use document::{Declaration, kind::Spec};
 use harness::tls_front::TlsFront;
 use model::{
     caps,

@@ -2,7 +2,7 @@
 
 use std::{fs, io::Write as _, net::TcpListener, os::unix::fs::OpenOptionsExt as _, path::Path};
 
-use api::resource::Kind;
+use document::kind::Kind;
 use harness::{
     Cluster, Setup,
     stage::{

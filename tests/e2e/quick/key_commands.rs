@@ -157,7 +157,8 @@ fn consumer(name: &str, keys: &Value) -> String {
 }
 
 fn document(kind: &str, name: &str, spec: &Value) -> String {
-    json!({ "apiVersion": api::document::API_VERSION, "kind": kind, "metadata": { "name": name }, "spec": spec }).to_string()
+    json!({ "apiVersion": document::API_VERSION, "kind": kind, "metadata": { "name": name }, "spec": spec })
+        .to_string()
 }
 
 #[track_caller]

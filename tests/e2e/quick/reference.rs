@@ -13,7 +13,7 @@ const GENERATED: &str = "<!-- Generated: TRYCMD=overwrite cargo xtask test -f re
 
 #[test]
 fn the_reference_of_resource_fields_is_up_to_date() {
-    let root = api::document::schema().to_value();
+    let root = document::schema().to_value();
     let tables = SchemaTables { root: &root, nested: Nested::Inline };
     let mut page = format!(
         "# Resource fields\n\n{GENERATED}\n\n\

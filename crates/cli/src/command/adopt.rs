@@ -13,10 +13,8 @@ use std::{
 };
 
 use adopt::{AdoptError, Adoption, DECLARED_KINDS, DEFAULT_INTERVAL};
-use api::{
-    document::{Change, Span},
-    v1::{ApplyRequest, ListTokensRequest, Resource},
-};
+use api::v1::{ApplyRequest, ListTokensRequest, Resource};
+use document::{Change, Span};
 use revolve_client::Client;
 use serde::Serialize;
 

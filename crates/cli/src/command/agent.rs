@@ -7,8 +7,8 @@ mod status;
 use std::path::PathBuf;
 
 use agent::{Agent, AgentError, RenewedFiles, SupervisorError, config::AgentConfig};
-use api::document::Span;
 use clap::Subcommand;
+use document::Span;
 use model::time;
 use tokio::signal::unix::{SignalKind, signal};
 

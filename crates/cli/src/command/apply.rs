@@ -2,10 +2,8 @@
 
 use std::path::PathBuf;
 
-use api::{
-    document::{self, Change},
-    v1::{ApplyRequest, Resource, resource::Kind as Message},
-};
+use api::v1::{ApplyRequest, Resource, resource::Kind as Message};
+use document::Change;
 use model::caps;
 use revolve_client::Client;
 

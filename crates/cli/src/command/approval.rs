@@ -1,21 +1,18 @@
 //! `revolve approval`: approves or denies individual calls at a gate.
 
-use api::{
-    document::approval::Approval,
-    v1::{ApproveCallRequest, DenyCallRequest, ListApprovalsRequest},
-};
+use api::v1::{ApproveCallRequest, DenyCallRequest, ListApprovalsRequest};
 use clap::Subcommand;
+use document::approval::Approval;
 use model::{name::ApprovalId, time::Time};
 
 use super::non_empty;
-use crate::app::App;
-use crate::confirm::confirm;
-use crate::exit::CommandError;
-use crate::exit::CommandResult;
-use crate::exit::ExitKind;
-use crate::output::escape_line;
-use crate::output::time_format;
-use crate::query::single_match;
+use crate::{
+    app::App,
+    confirm::confirm,
+    exit::{CommandError, CommandResult, ExitKind},
+    output::{escape_line, time_format},
+    query::single_match,
+};
 
 #[derive(Debug, Subcommand)]
 pub enum ApprovalCommand {

@@ -2,11 +2,9 @@
 
 pub(super) mod tail;
 
-use api::{
-    document::{AuditChain, AuditRecord, Date},
-    v1::{SearchAuditRequest, WatchAuditRequest},
-};
+use api::v1::{SearchAuditRequest, WatchAuditRequest};
 use clap::Subcommand;
+use document::{AuditChain, AuditRecord, Date};
 use model::time::Time;
 
 use crate::{

@@ -1,10 +1,8 @@
 //! `revolve breakglass`: requests, approves and reviews emergency access.
 
-use api::{
-    document::{Date, Grant, GrantReference, Login, Span},
-    v1::{GetClusterRequest, RequestGrantRequest},
-};
+use api::v1::{GetClusterRequest, RequestGrantRequest};
 use clap::{Args, Subcommand};
+use document::{Date, Grant, GrantReference, Login, Span};
 use model::{level::Level, time::Time};
 use revolve_client::{
     Client,

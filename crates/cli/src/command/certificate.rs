@@ -9,8 +9,8 @@ use std::{
 
 use agent::certificates::{parse_certificate_info, renew_into};
 use anyhow::Context as _;
-use api::document::{self, Certificate, IssuedCertificate, Timestamp};
 use clap::{Subcommand, builder::PossibleValuesParser};
+use document::{Certificate, IssuedCertificate, Timestamp};
 use model::{
     access::certificate::CertificateSerial,
     feed::event::ReasonCode,
@@ -18,21 +18,23 @@ use model::{
     time::{Span, Time},
 };
 use rcgen::{CertificateParams, KeyPair};
-use revolve_client::Client;
-use revolve_client::v1::{
-    IssueCertificateRequest, IssueCertificateResponse, RevokeCertificateRequest,
-    revoke_certificate_request::Party,
+use revolve_client::{
+    Client,
+    v1::{
+        IssueCertificateRequest, IssueCertificateResponse, RevokeCertificateRequest,
+        revoke_certificate_request::Party,
+    },
 };
 use zeroize::Zeroizing;
 
 use super::non_empty;
-use crate::app::App;
-use crate::confirm::confirm;
-use crate::exit::CommandError;
-use crate::exit::CommandResult;
-use crate::exit::ExitKind;
-use crate::output::{TableRow as _, time_format};
-use crate::query::single_match;
+use crate::{
+    app::App,
+    confirm::confirm,
+    exit::{CommandError, CommandResult, ExitKind},
+    output::{TableRow as _, time_format},
+    query::single_match,
+};
 
 pub const DEFAULT_TTL: Span = Span::days(90);
 

@@ -1,20 +1,13 @@
 //! `revolve target` and `revolve credential`: the common resource verbs, and checks against the target.
 
-use api::{
-    document::{Obstacle, Place},
-    resource::Kind,
-    v1::{self, CheckRequest, ForgetOldServersRequest, ReleaseCredentialRequest},
-};
+use api::v1::{self, CheckRequest, ForgetOldServersRequest, ReleaseCredentialRequest};
 use clap::Subcommand;
+use document::{Obstacle, Place, kind::Kind};
 
-use super::import;
-use super::kind;
-use super::non_empty;
-use super::resource;
-use super::split;
-use crate::command::target_test;
+use super::{import, kind, non_empty, resource, split};
 use crate::{
     app::App,
+    command::target_test,
     confirm::confirm,
     exit::{CommandResult, ExitKind},
     output::TextView as _,

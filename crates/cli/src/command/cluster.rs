@@ -6,13 +6,11 @@ mod join;
 mod listen_args;
 mod recover;
 
-use api::{
-    document::Cluster,
-    v1::{
-        GetClusterRequest, PermitRejoinRequest, PromoteNodeRequest, RemoveNodeRequest, TransferLeaderRequest,
-    },
+use api::v1::{
+    GetClusterRequest, PermitRejoinRequest, PromoteNodeRequest, RemoveNodeRequest, TransferLeaderRequest,
 };
 use clap::Subcommand;
+use document::Cluster;
 use model::name::NodeId;
 
 use super::{non_empty, snapshot};

@@ -1,14 +1,11 @@
 //! `revolve consumer`: registers consumers, waives acknowledgements, replays webhooks and reports re-encryption.
 
-use api::{
-    document::{Change, Span},
-    resource::Kind,
-    v1::{
-        self, ApplyRequest, GetResourceRequest, ReplayConsumerRequest, ReportReencryptionRequest,
-        ResourceKind, WaiveReceiptRequest, resource::Kind::Consumer,
-    },
+use api::v1::{
+    self, ApplyRequest, GetResourceRequest, ReplayConsumerRequest, ReportReencryptionRequest, ResourceKind,
+    WaiveReceiptRequest, resource::Kind::Consumer,
 };
 use clap::Subcommand;
+use document::{Change, Span, kind::Kind};
 use model::{refusal::Code, resource::key_ring::KeyRole};
 use revolve_client::{Client, Error};
 

@@ -7,11 +7,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::{
-    document::{GrantReference, Login, Span, Timestamp, grant::PrintedEnvelope},
-    v1,
-};
+use api::v1;
 use clap::Args;
+use document::{GrantReference, Login, Span, Timestamp, grant::PrintedEnvelope};
 use model::process::attempt::FailureClass;
 use provider_sdk::Material;
 use secrecy::{ExposeSecret as _, SecretString};

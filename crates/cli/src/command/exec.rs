@@ -9,22 +9,22 @@ use agent::{
     job::SUFFIX_BYTES,
     lease::{self, Logins},
 };
-use api::{document::Span, v1::EnterStepRequest};
+use api::v1::EnterStepRequest;
 use clap::builder::NonEmptyStringValueParser;
+use document::Span;
 use model::{
     caps,
     name::{JobName, NameError},
 };
 
 use super::{agent::config::parse_signal, lease::LeaseOptions};
-use crate::app;
-use crate::app::App;
-use crate::exit::CommandError;
-use crate::output::Output;
-use crate::output::write_stderr_line;
-use crate::settings::GlobalFlags;
-use crate::settings::Settings;
-use crate::token_exchange::ClientFactory;
+use crate::{
+    app::{self, App},
+    exit::CommandError,
+    output::{Output, write_stderr_line},
+    settings::{GlobalFlags, Settings},
+    token_exchange::ClientFactory,
+};
 
 /// Run a program with credentials in its environment, and restart it at each rotation
 #[derive(Debug, clap::Args)]

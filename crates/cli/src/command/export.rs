@@ -1,11 +1,8 @@
 //! `revolve export`: prints resources in the form that `apply` takes.
 
-use api::{
-    document::Resource,
-    resource::Kind,
-    v1::{self, GetResourceRequest, resource::Kind as Wire},
-};
+use api::v1::{self, GetResourceRequest, resource::Kind as Wire};
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use document::{Resource, kind::Kind};
 use provider_sdk::params::Requiredness;
 
 use super::{kind, non_empty, noun::parse_kind};

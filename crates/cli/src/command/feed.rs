@@ -10,8 +10,8 @@ use std::{
 };
 
 use anyhow::Context as _;
-use api::document::AcknowledgeResult;
 use clap::{Subcommand, ValueEnum};
+use document::AcknowledgeResult;
 use revolve_client::{Error, ReceiptStage, SubscribeOptions, Subscriber, Update};
 use server::consumer_file;
 

@@ -1,10 +1,8 @@
 //! `revolve finding`: lists and closes findings.
 
-use api::{
-    document::{ClosedFindings, Finding, Severity, Span},
-    v1::{CloseFindingRequest, CloseMatchingFindingsRequest, ListFindingsRequest},
-};
+use api::v1::{CloseFindingRequest, CloseMatchingFindingsRequest, ListFindingsRequest};
 use clap::{Subcommand, builder::PossibleValuesParser};
+use document::{ClosedFindings, Finding, Severity, Span};
 use model::finding::{self, Kind};
 
 use super::non_empty;

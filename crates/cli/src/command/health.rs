@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::document::Health;
+use document::Health;
 use revolve_client::{Client, Options, Probe};
 use server::{
     config::{ClientTls, NodeConfig},

@@ -5,15 +5,12 @@ mod reach;
 
 use std::path::PathBuf;
 
-use api::{
-    document::{Date, RevocationResult, Span},
-    resource::Kind,
-    v1::{
-        LockIdentityRequest, RecordDepartureRequest, ReviewIdentityRequest, SetRiskRequest,
-        UnlockIdentityRequest, resource::Kind as Wire,
-    },
+use api::v1::{
+    LockIdentityRequest, RecordDepartureRequest, ReviewIdentityRequest, SetRiskRequest,
+    UnlockIdentityRequest, resource::Kind as Wire,
 };
 use clap::Subcommand;
+use document::{Date, RevocationResult, Span, kind::Kind};
 
 use super::{non_empty, resource};
 use crate::{

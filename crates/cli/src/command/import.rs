@@ -3,7 +3,8 @@
 use std::{collections::BTreeSet, fmt::Write as _};
 
 use adopt::{first_review_date, quote_yaml, unique_resource_name};
-use api::{document::ExistingLogin, resource::Kind, v1::ListLoginsRequest};
+use api::v1::ListLoginsRequest;
+use document::{ExistingLogin, ResourceExt as _, kind::Kind};
 use model::time::Time;
 
 use super::non_empty;
@@ -133,7 +134,7 @@ spec:
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resource::document;
+    use crate::resource::yaml;
 
     #[test]
     fn the_generated_yaml_is_valid_for_any_login_name() {
@@ -146,11 +147,13 @@ mod tests {
         };
         let text =
             generate_yaml(&args, &[], Time(1_800_000_000_000), BTreeSet::from(["orders-app-2".to_owned()]));
-        let documents = document::parse(&text, "imported.yaml").unwrap();
+        let documents = yaml::parse(&text, "imported.yaml").unwrap();
         let names: Vec<&str> =
             documents.iter().step_by(3).map(|document| document.name.value.as_str()).collect();
         assert_eq!(names, ["orders-app", "orders-app-3", "x", "login"]);
-        let api::resource::Spec::Credential(credential) = &documents[7].spec else { panic!("{documents:?}") };
+        let document::kind::Spec::Credential(credential) = &documents[7].spec else {
+            panic!("{documents:?}")
+        };
         assert_eq!(credential.usernames, ["ü'\"\n: {x}"]);
     }
 }

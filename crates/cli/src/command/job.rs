@@ -1,11 +1,9 @@
 //! `revolve job`: registers work that must not lose its login, so that rotations wait for it.
 
 use agent::job::retry_job_start;
-use api::{
-    document::{ConsumerJob, Span},
-    v1::{EndJobRequest, ListJobsRequest, RenewJobRequest, StartJobRequest},
-};
+use api::v1::{EndJobRequest, ListJobsRequest, RenewJobRequest, StartJobRequest};
 use clap::Subcommand;
+use document::{ConsumerJob, Span};
 use revolve_client::Client;
 
 use super::non_empty;

@@ -4,28 +4,25 @@ mod file;
 
 use std::collections::BTreeSet;
 
-use api::{
-    document::{Keys, Span},
-    v1::{
-        FinishRootKeyRequest, GetAuthoritiesRequest, GetKeyStatusRequest, RotateDataKeyRequest,
-        RotateRootKeyRequest, RotateSigningKeyRequest,
-    },
+use api::v1::{
+    FinishRootKeyRequest, GetAuthoritiesRequest, GetKeyStatusRequest, RotateDataKeyRequest,
+    RotateRootKeyRequest, RotateSigningKeyRequest,
 };
 use clap::{Subcommand, ValueEnum};
+use document::{Keys, Span};
 pub use file::WrapArgs;
 use file::{CopyKeyArgs, GenerateKeyArgs, KeyFileArgs, WrapKeyArgs};
 use model::time::Time;
 
 use super::non_empty;
-use crate::app::App;
-use crate::confirm::confirm;
-use crate::exit::CommandError;
-use crate::exit::CommandResult;
-use crate::exit::ExitKind;
-use crate::output::time_format;
-use crate::show;
-use crate::wait;
-use crate::wait::PollStatus;
+use crate::{
+    app::App,
+    confirm::confirm,
+    exit::{CommandError, CommandResult, ExitKind},
+    output::time_format,
+    show,
+    wait::{self, PollStatus},
+};
 
 const STATUS_COMMAND: &str = "revolve key status";
 

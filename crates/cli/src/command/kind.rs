@@ -1,7 +1,8 @@
 //! Lists and explains the kinds of targets, stores and notifications that are built in or loaded from recipes, offline.
 
-use api::{document::NotificationTest, resource::Kind, v1::TestNotificationRequest};
+use api::v1::TestNotificationRequest;
 use clap::{Subcommand, builder::PossibleValuesParser};
+use document::{NotificationTest, kind::Kind};
 use provider_sdk::{notify, params::ParamError, store, target};
 
 use super::{non_empty, resource, store_scan};

@@ -1,7 +1,7 @@
 //! `revolve lease`: issues, renews and ends temporary logins.
 
-use api::document::{Lease, LeaseIssued, LeaseRenewed, Span};
 use clap::Subcommand;
+use document::{Lease, LeaseIssued, LeaseRenewed, Span};
 use revolve_client::v1::{EndLeasesRequest, IssueLeaseRequest, ListLeasesRequest, RenewLeaseRequest};
 
 use super::{non_empty, note_if_truncated};

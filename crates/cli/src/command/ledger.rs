@@ -8,11 +8,9 @@ use std::{
 };
 
 use anyhow::Context as _;
-use api::{
-    document::{Hex, LedgerHead as LedgerHeadDocument},
-    v1::{GetLedgerRequest, WatchLedgerRequest},
-};
+use api::v1::{GetLedgerRequest, WatchLedgerRequest};
 use clap::{Args, Subcommand};
+use document::{Hex, LedgerHead as LedgerHeadDocument};
 use model::ledger::{LedgerEntry, LedgerHead};
 use server::ledger_file::{self, LedgerLine, LedgerPublicKey};
 
@@ -89,8 +87,7 @@ async fn export_ledger(app: &App, args: ExportLedgerArgs) -> CommandResult {
             Err(status) => return Err(anyhow::anyhow!("the ledger stream was interrupted: {status}").into()),
         };
         let Some(entry) = response.entry else { continue };
-        let parsed =
-            api::document::ledger::from_wire(&entry).context("the cluster sent a malformed entry")?;
+        let parsed = document::ledger::from_wire(&entry).context("the cluster sent a malformed entry")?;
         // Verify before writing, so that an export is always a valid chain.
         match last {
             Some(last) => parsed.verify_after(last),

@@ -3,11 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::bail;
-use api::{
-    document::{Resource, Summary},
-    resource::Kind,
-    v1::{self, resource::Kind as Wire},
-};
+use api::v1::{self, resource::Kind as Wire};
+use document::{Resource, ResourceExt as _, Summary, kind::Kind};
 use revolve_client::Client;
 
 use super::non_empty;

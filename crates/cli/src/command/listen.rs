@@ -3,7 +3,7 @@
 use std::{ops::RangeInclusive, path::PathBuf};
 
 use anyhow::Context as _;
-use api::document::WebhookBody;
+use document::WebhookBody;
 use model::feed::receipt::Receipt;
 use provider_sdk::http::{OutboundHttpClient, guard::AddressGuard};
 use revolve_client::{ReceiptStage, SubscribeOptions, Update};

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
-use api::document::sign_in::scope_for;
+use document::sign_in::scope_for;
 use provider_sdk::http::{OutboundHttpClient, proxy::OutboundProxy};
 use revolve_client::Client;
 use secrecy::{ExposeSecret as _, SecretString};

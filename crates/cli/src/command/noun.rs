@@ -1,7 +1,7 @@
 //! Generates one subcommand per resource kind. Each has `list`, `get` and `delete`, and some have extra verbs.
 
-use api::resource::Kind;
 use clap::{ArgMatches, Command, FromArgMatches, Subcommand, error::ErrorKind};
+use document::kind::Kind;
 
 use super::{check, consumer, identity, kind, policy, resource, schedule, template};
 use crate::{app::App, exit::CommandResult};

@@ -2,12 +2,9 @@
 
 use std::path::PathBuf;
 
-use api::{
-    document::{PolicySimulation, Span},
-    resource::Kind,
-    v1::{Policy, SimulatePoliciesRequest, resource::Kind as Wire},
-};
+use api::v1::{Policy, SimulatePoliciesRequest, resource::Kind as Wire};
 use clap::Subcommand;
+use document::{PolicySimulation, Span, kind::Kind};
 use model::{access::decision::DecisionVerdict, time::Time};
 use policy::{Action, PolicyContext, PolicyEngine, PolicyEntity, PolicyRequest};
 use serde::{Deserialize, Serialize};
@@ -58,7 +55,7 @@ struct PolicyTestCase {
     #[serde(default)]
     context: PolicyContext,
     /// Time of the request. Defaults to now.
-    at: Option<api::document::Date>,
+    at: Option<document::Date>,
     expect: ExpectedDecision,
     /// A policy that must be among those that decide the case.
     by: Option<String>,

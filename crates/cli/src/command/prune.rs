@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use api::{
-    resource::Kind,
-    v1::{RemoveResourceRequest, Resource, ResourceKind, resource::Kind as Wire},
-};
+use api::v1::{RemoveResourceRequest, Resource, ResourceKind, resource::Kind as Wire};
+use document::{ResourceExt as _, kind::Kind};
 use revolve_client::Client;
 
 use super::list::{self, SelectorArg};

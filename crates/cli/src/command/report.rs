@@ -1,7 +1,7 @@
 //! `revolve report`: compliance controls and evidence.
 
-use api::document::Date;
 use clap::{Subcommand, builder::PossibleValuesParser};
+use document::Date;
 use model::time::Time;
 use server::evidence::DEFAULT_EVIDENCE_PERIOD;
 

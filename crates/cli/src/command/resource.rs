@@ -1,11 +1,8 @@
 //! The `list`, `get` and `delete` verbs that every resource kind has.
 
-use api::{
-    document::Resource,
-    resource::Kind,
-    v1::{GetResourceRequest, RemoveResourceRequest, ResourceKind},
-};
+use api::v1::{GetResourceRequest, RemoveResourceRequest, ResourceKind};
 use clap::Subcommand;
+use document::{Resource, kind::Kind};
 
 use super::{
     list::{self, ListFilter},

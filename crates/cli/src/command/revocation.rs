@@ -4,8 +4,8 @@ pub mod dependents;
 
 use std::collections::BTreeSet;
 
-use api::document::{Revocation, RevocationResult, RevocationStatus, Span};
 use clap::{Subcommand, ValueEnum, builder::PossibleValuesParser};
+use document::{Revocation, RevocationResult, RevocationStatus, Span};
 use model::feed::event::ReasonCode;
 use revolve_client::{
     Client,

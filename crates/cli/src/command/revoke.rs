@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use api::{
-    document::{RevocationStatus, Span},
-    v1::{self, CreateRevocationRequest, GetRevocationRequest, ListRotationsRequest, RevocationSubject},
-};
+use api::v1::{self, CreateRevocationRequest, GetRevocationRequest, ListRotationsRequest, RevocationSubject};
 use clap::builder::PossibleValuesParser;
+use document::{RevocationStatus, Span};
 use model::{feed::event::ReasonCode, process::attempt::PlaceStatus};
 use revolve_client::Client;
 

@@ -1,9 +1,9 @@
 //! `revolve rotate`: rotates a credential now, and shows the steps as they happen.
 
-use api::{
-    document::{Rotation, Span},
-    resource::{Kind, ResourceMessage as _},
-    v1::{self, GetRotationRequest, TriggerScheduleRequest, resource::Kind as Message},
+use api::v1::{self, GetRotationRequest, TriggerScheduleRequest, resource::Kind as Message};
+use document::{
+    Rotation, Span,
+    kind::{Kind, ResourceMessage as _},
 };
 use model::{features::gates::gate_password::PasswordEvidence, process::attempt::PlaceStatus, time::Time};
 use revolve_client::Client;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use api::document::{Rotation, Span};
 use clap::Subcommand;
+use document::{Rotation, Span};
 use model::name::RotationId;
 use revolve_client::{
     Client,

@@ -1,11 +1,10 @@
 //! `revolve schedule`: pauses, resumes, triggers and previews schedules.
 
-use api::{
-    document::{self, Date, Fire, Rotation, RotationReference},
-    resource::Kind,
-    v1::{self, GetRotationRequest, PauseScheduleRequest, ResumeScheduleRequest, TriggerScheduleRequest},
+use api::v1::{
+    self, GetRotationRequest, PauseScheduleRequest, ResumeScheduleRequest, TriggerScheduleRequest,
 };
 use clap::Subcommand;
+use document::{Date, Fire, FromRow, Rotation, RotationReference, kind::Kind};
 use model::{
     time::{Span, Time},
     timing::{self, CronRules, PERIOD_FLOOR, Timing},
@@ -14,16 +13,14 @@ use revolve_client::Client;
 use server::time_zones::BundledTimeZones;
 
 use super::{non_empty, resource};
-use crate::app;
-use crate::app::App;
-use crate::exit::CommandError;
-use crate::exit::CommandResult;
-use crate::exit::ExitKind;
-use crate::output::time_format;
-use crate::query::unexpected_response;
-use crate::show;
-use crate::wait;
-use crate::wait::PollStatus;
+use crate::{
+    app::{self, App},
+    exit::{CommandError, CommandResult, ExitKind},
+    output::time_format,
+    query::unexpected_response,
+    show,
+    wait::{self, PollStatus},
+};
 
 #[derive(Debug, Subcommand)]
 pub enum ScheduleCommand {
@@ -199,7 +196,7 @@ fn preview_offline(app: &App, preview: &PreviewArgs) -> CommandResult {
         timing.map_err(|error| CommandError::usage(error.to_string(), "see `revolve help resources`"))?;
     let rules = CronRules { zones: &BundledTimeZones, ..CronRules::default() };
     let fires = timing.preview_with_rules(rules, after, preview.count.into());
-    let fires: Vec<Fire> = fires.iter().map(|fire| (&v1::FireTime::from(fire)).into()).collect();
+    let fires: Vec<Fire> = fires.iter().map(|fire| (&v1::FireTime::from_row(fire)).into()).collect();
     // Relative times are measured from `--after`, if it is given.
     app.output.clone().with_now(after).print_list(&fires)?;
     if preview.every.is_some() && preview.phase.is_none() && preview.name.is_none() {

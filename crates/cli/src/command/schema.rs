@@ -1,7 +1,5 @@
 //! `revolve schema`: prints the JSON Schema of resource files.
 
-use api::document;
-
 use crate::{
     exit::{CommandResult, ExitKind},
     output,

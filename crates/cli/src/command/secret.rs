@@ -1,8 +1,9 @@
 //! `revolve secret`: reads a credential's current value.
 
 use agent::CredentialValue;
-use api::{document::Login, resource::Kind, v1::GetSecretRequest};
+use api::v1::GetSecretRequest;
 use clap::Subcommand;
+use document::{Login, kind::Kind};
 
 use super::{
     list::{self, ListFilter},

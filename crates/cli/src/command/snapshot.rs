@@ -10,11 +10,9 @@ use std::{
 };
 
 use anyhow::Context as _;
-use api::{
-    document::{Backup, Span, Status},
-    v1::{ConfirmRestoreRequest, GetStatusRequest, SaveSnapshotRequest},
-};
+use api::v1::{ConfirmRestoreRequest, GetStatusRequest, SaveSnapshotRequest};
 use clap::{Args, Subcommand};
+use document::{Backup, Span, Status};
 use restore::restore_error;
 use server::{
     backup::{BackupError, BackupReader, RootKey},

@@ -8,11 +8,8 @@ mod plan;
 use std::{collections::BTreeMap, time::Duration};
 
 use api::note::{NoteCode, coded_notes};
-use api::{
-    document::{Obstacle, Span},
-    resource::Kind,
-    v1::{self, resource::Kind as Message},
-};
+use api::v1::{self, resource::Kind as Message};
+use document::{Obstacle, Span, kind::Kind};
 use model::feed::event::ReasonCode;
 use revolve_client::{Client, Error};
 

@@ -1,6 +1,7 @@
 //! `revolve status`: one screen of cluster state and findings.
 
-use api::{document::Status, v1::GetStatusRequest};
+use api::v1::GetStatusRequest;
+use document::Status;
 
 use crate::{
     app::App,

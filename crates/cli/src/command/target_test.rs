@@ -10,14 +10,15 @@ use provider_sdk::{Material, NodeSettings, secret::PASSWORD};
 use secrecy::SecretString;
 use workers::RealTools;
 
-use crate::app::App;
-use crate::confirm::confirm;
-use crate::exit::CommandError;
-use crate::exit::CommandResult;
-use crate::exit::ExitKind;
-use crate::resource::source;
-use crate::settings::read_secret;
-use crate::show::target_test::ConformanceRow;
+use crate::{
+    app::App,
+    confirm::confirm,
+    exit::{CommandError, CommandResult, ExitKind},
+    resource::source,
+    settings::read_secret,
+    show::target_test::ConformanceRow,
+};
+use document::FromRequest;
 
 /// Timeout of one step, as in a schedule's policy.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -105,6 +106,7 @@ fn load_target(file: &PathBuf) -> Result<(Target, Option<Material>), CommandErro
         secrets.push((PASSWORD.to_owned(), password.into()));
     }
     let access = (!secrets.is_empty()).then(|| Material::new(secrets));
-    let target = PutTarget::try_from(wire).map_err(|error| CommandError::refused(error.to_string(), ""))?;
+    let target =
+        PutTarget::from_request(wire).map_err(|error| CommandError::refused(error.to_string(), ""))?;
     Ok((target, access))
 }

@@ -5,23 +5,20 @@ mod calls;
 use std::{collections::BTreeMap, path::PathBuf};
 
 use anyhow::{Context as _, bail};
-use api::{
-    document::{LeaseIssued, Span, Task},
-    v1::{
-        DeclareTaskRequest, EndLeasesRequest, EnterStepRequest, ListTasksRequest, StartTaskRequest,
-        TaskLogin, TaskStep,
-    },
+use api::v1::{
+    DeclareTaskRequest, EndLeasesRequest, EnterStepRequest, ListTasksRequest, StartTaskRequest, TaskLogin,
+    TaskStep,
 };
 use clap::Subcommand;
+use document::{LeaseIssued, Span, Task};
 
 use super::non_empty;
-use crate::app::App;
-use crate::exit::CommandError;
-use crate::exit::CommandResult;
-use crate::exit::ExitKind;
-use crate::exit::GATED_LOGINS_HINT;
-use crate::query::single_match;
-use crate::token_exchange::ClientFactory;
+use crate::{
+    app::App,
+    exit::{CommandError, CommandResult, ExitKind, GATED_LOGINS_HINT},
+    query::single_match,
+    token_exchange::ClientFactory,
+};
 
 #[derive(Debug, Subcommand)]
 pub enum TaskCommand {

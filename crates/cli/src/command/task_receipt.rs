@@ -7,13 +7,11 @@ use std::{
 };
 
 use anyhow::Context as _;
-use api::{
-    document::{Date, Span},
-    v1::GetTaskReceiptRequest,
-};
+use api::v1::GetTaskReceiptRequest;
 use clap::{Args, Subcommand};
+use document::{Date, Span};
 use server::{
-    evidence::task_receipt::{
+    features::leases::receipt::{
         self, MAX_RECEIPT_FILE_BYTES, ReceiptError, ReceiptResult, SignedTaskReceipt, TaskReceipt,
         TrustedKeys,
     },
@@ -124,7 +122,7 @@ pub fn run(app: &App, verb: TaskReceiptCommand) -> CommandResult {
         })?;
     }
     let text = read_input(&args.file)?;
-    let verified = task_receipt::verify_receipts(&text, &keys).map_err(|error| {
+    let verified = receipt::verify_receipts(&text, &keys).map_err(|error| {
         CommandError::failed(
             format!("failed to verify `{}`: {error}", args.file.display()),
             next_step(&error),

@@ -1,11 +1,8 @@
 //! `revolve template`: the common resource verbs, and `suggest`.
 
-use api::{
-    document::{Span, usage::TemplateSuggestion},
-    resource::Kind,
-    v1::SuggestTemplateRequest,
-};
+use api::v1::SuggestTemplateRequest;
 use clap::Subcommand;
+use document::{Span, kind::Kind, usage::TemplateSuggestion};
 
 use super::{non_empty, resource};
 use crate::{

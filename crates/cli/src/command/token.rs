@@ -7,11 +7,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::{
-    document::{IssuedToken, Span, Timestamp, Token, TokenRenewed},
-    v1::{IssueTokenRequest, RenewTokenRequest},
-};
+use api::v1::{IssueTokenRequest, RenewTokenRequest};
 use clap::{Subcommand, builder::PossibleValuesParser};
+use document::{IssuedToken, Span, Timestamp, Token, TokenRenewed};
 use model::{access::token::Role, caps, time::Time};
 use revolve_client::v1::RevokeTokenRequest;
 use secrecy::ExposeSecret;

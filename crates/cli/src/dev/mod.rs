@@ -21,8 +21,9 @@ use std::{
 };
 
 use anyhow::Context;
-use api::{resource::Kind, v1::Resource};
+use api::v1::Resource;
 use clap::Args as ClapArgs;
+use document::{ResourceExt as _, kind::Kind};
 use provider_sdk::shell::shell_quote;
 use revolve_client::Client;
 use tokio::signal::unix::{SignalKind, signal};

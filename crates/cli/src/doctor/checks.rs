@@ -4,7 +4,7 @@ mod restored;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::document::{Diagnosis, Severity, Status};
+use document::{Diagnosis, Severity, Status};
 use model::{caps, finding::Kind, time::Span};
 
 use super::ClusterObservation;

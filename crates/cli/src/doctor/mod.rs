@@ -6,10 +6,8 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use api::{
-    document::{Diagnosis, Finding, Report},
-    v1::{GetClusterResponse, GetKeyStatusResponse, GetStatusResponse, Member},
-};
+use api::v1::{GetClusterResponse, GetKeyStatusResponse, GetStatusResponse, Member};
+use document::{Diagnosis, Finding, Report};
 use model::{finding::Kind, time::Span};
 
 use crate::nodes::NodeQuery;

@@ -1,10 +1,8 @@
-use api::{
-    document::{Report, Severity},
-    v1::{
-        Finding, GetClusterResponse, GetKeyStatusResponse, GetStatusResponse, Look, Member, OddVersion,
-        Restoration, RootKey, Rotation,
-    },
+use api::v1::{
+    Finding, GetClusterResponse, GetKeyStatusResponse, GetStatusResponse, Look, Member, OddVersion,
+    Restoration, RootKey, Rotation,
 };
+use document::{Report, Severity};
 
 use model::time::{Span, Time};
 

@@ -7,7 +7,7 @@ use std::{
 
 use agent::host_name;
 use anyhow::ensure;
-use api::document::Span;
+use document::Span;
 use gate::config::{BoxError, DEFAULT_RECORD_RETENTION, DrainConfig, GateConfig, RawListener, parse_address};
 use model::caps::INSTANCE_BYTES;
 use serde::Deserialize;
@@ -16,7 +16,7 @@ use server::text;
 
 use crate::{
     exit::CommandError,
-    resource::document::{ErrorHints, parse_one},
+    resource::yaml::{ErrorHints, parse_one},
     settings::{self, ConnectionConfig, GlobalFlags},
 };
 

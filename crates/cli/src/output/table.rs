@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-pub use api::document::Tone;
 use comfy_table::{Attribute, Cell as StyledCell, Color, ContentArrangement, Table, presets::NOTHING};
+pub use document::Tone;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableCell {

@@ -1,9 +1,7 @@
-use api::{
-    document::{
-        AuditChain, AuditRecord, Change, Grant, Login, Receipt, Resource, Revocation, RevocationStatus,
-        Rotation, Token,
-    },
-    v1,
+use api::v1;
+use document::{
+    AuditChain, AuditRecord, Change, Grant, Login, Receipt, Resource, Revocation, RevocationStatus, Rotation,
+    Token,
 };
 
 use super::*;
@@ -114,7 +112,7 @@ fn the_name_format_prints_one_name_per_line() {
 fn a_resource_is_shown_as_the_document_that_declares_it() {
     let yaml = output(OutputFormat::Yaml).render_item(&schedule()).unwrap();
     assert!(yaml.contains("every: 30d") && yaml.contains("phase: 1h 30m"), "{yaml}");
-    let documents = crate::resource::document::parse(&yaml, "x").unwrap();
+    let documents = crate::resource::yaml::parse(&yaml, "x").unwrap();
     assert_eq!(documents[0].name.value, "orders-db");
 }
 

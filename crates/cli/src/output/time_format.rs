@@ -1,6 +1,6 @@
 //! Formats timestamps for display, as absolute and relative times.
 
-use api::document::Date;
+use document::Date;
 use model::time::{Span, Time};
 
 /// Formats a time as `2026-12-01T09:00:00Z (in 9d)`, or `-` if `at_ms` is 0.

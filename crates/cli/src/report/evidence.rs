@@ -1,22 +1,18 @@
 //! Collects the audit evidence for one identity from the cluster, and renders it.
 
 use anyhow::Context as _;
-use api::{
-    document::{Resource, Timestamp},
-    resource::Kind,
-    v1,
-};
+use api::v1;
+use document::{Resource, ResourceExt as _, Timestamp, kind::Kind};
 use model::time::Time;
 use revolve_client::Client;
 use server::evidence::{EvidenceReport, EvidenceSources};
 
-use crate::audit_log;
-use crate::exit::CommandError;
-use crate::output::Output;
-use crate::output::TextView;
-use crate::output::time_format;
-use crate::output::write_stderr_line;
-use crate::query;
+use crate::{
+    audit_log,
+    exit::CommandError,
+    output::{Output, TextView, time_format, write_stderr_line},
+    query,
+};
 
 /// Maximum number of rows scanned per kind.
 const SCAN_LIMIT: u32 = 1_000;

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use api::{
-    resource::Kind,
-    v1::{self, resource::Kind as Wire},
-};
+use api::v1::{self, resource::Kind as Wire};
+use document::kind::Kind;
 use revolve_client::Client;
 use server::evidence::legacy::{describe_key, is_legacy};
 

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::legacy;
 use crate::{exit::CommandError, query};
-use api::resource::Kind;
+use document::kind::Kind;
 
 /// How many of the newest grants and revocations are scanned.
 const SCAN_LIMIT: u32 = 1_000;

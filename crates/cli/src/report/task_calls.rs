@@ -1,7 +1,7 @@
 //! Renders a task's calls through gates as text.
 
 use model::time::Time;
-use server::evidence::task_calls::{CallGroup, GateCalls, TaskCalls};
+use server::features::gates::task_calls::{CallGroup, GateCalls, TaskCalls};
 
 use crate::output::{Output, TableCell, TableRow, TextView, escape_line};
 

@@ -1,12 +1,12 @@
 //! Renders a task receipt as text.
 
-use api::document::Date;
+use document::Date;
 use model::{
     features::usage::{AccessAction, AccessRight},
     time::Time,
 };
 use serde::Serialize;
-use server::evidence::task_receipt::{
+use server::features::leases::receipt::{
     ReceiptCount, ReceiptCoverage, ReceiptLogin, ReceiptOrigin, ReceiptRight, ReceiptSubtask, ReceiptUsage,
     TaskReceipt,
 };

@@ -1,11 +1,11 @@
 //! Fuzz entry points for documents and scalars. The tests below and the target in `fuzz/` run them.
 
-use api::document::{Date, Span};
+use document::{Date, Span};
 
-use super::document;
+use super::yaml;
 
 pub fn documents(text: &str) {
-    if let Err(failure) = document::parse(text, "file.yaml") {
+    if let Err(failure) = yaml::parse(text, "file.yaml") {
         drop(failure.to_string());
     }
 }

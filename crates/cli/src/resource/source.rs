@@ -9,13 +9,14 @@ use std::{
     rc::Rc,
 };
 
-use api::{document::SecretRef, resource::Kind, v1};
+use api::v1;
+use document::{SecretRef, kind::Kind};
 use secrecy::SecretString;
 use server::text;
 
 use super::{
     MAX_DECLARED_RESOURCES,
-    document::{self, ResourceDocument},
+    yaml::{self, ResourceDocument},
 };
 use crate::{environment, exit::CommandError, settings};
 
@@ -100,14 +101,14 @@ fn read_documents(
         (text, file.display().to_string(), file.parent().unwrap_or(Path::new(".")).to_owned())
     };
     let (name, dir): (Rc<str>, Rc<Path>) = (file_name.as_str().into(), dir.into());
-    for document in document::parse(&text, &file_name)? {
+    for document in yaml::parse(&text, &file_name)? {
         let (kind, resource) = (document.kind, &document.name.value);
         if !seen_keys.insert((kind, resource.clone())) {
             let message = format!("{file_name}: {kind} `{resource}` is declared twice");
             return Err(CommandError::usage(message, "keep one of them"));
         }
         if declared.len() == MAX_DECLARED_RESOURCES {
-            return Err(document::too_many_resources(&file_name, MAX_DECLARED_RESOURCES));
+            return Err(yaml::too_many_resources(&file_name, MAX_DECLARED_RESOURCES));
         }
         declared.push(LocatedDocument { document, file: Rc::clone(&name), dir: Rc::clone(&dir) });
     }

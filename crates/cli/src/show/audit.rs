@@ -1,14 +1,9 @@
 //! Renders audit records.
 
-use api::document::{AuditChain, AuditRecord};
+use document::{AuditChain, AuditRecord};
 use model::time::Time;
 
-use crate::output::Output;
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::TextView;
-use crate::output::Tone;
-use crate::output::time_format;
+use crate::output::{Output, TableCell, TableRow, TextView, Tone, time_format};
 
 impl TableRow for AuditRecord {
     const HEADERS: &'static [&'static str] =

@@ -2,14 +2,11 @@
 
 use std::path::Path;
 
-use api::document::{Backup, ContinuousBackup, Hex, RestoreDrill, RestoreSummary, Timestamp};
+use document::{Backup, ContinuousBackup, Hex, RestoreDrill, RestoreSummary, Timestamp};
 use model::{name::CredentialName, time::Time};
 use server::{backup::BackupInfo, restore::RestoreReport};
 
-use crate::output::Output;
-use crate::output::TextView;
-use crate::output::escape_line;
-use crate::output::time_format;
+use crate::output::{Output, TextView, escape_line, time_format};
 
 pub fn describe_backup(file: &Path, info: &BackupInfo, opened: bool) -> Backup {
     Backup {

@@ -1,14 +1,9 @@
 //! Renders certificates.
 
-use api::document::{Certificate, IssuedCertificate};
+use document::{Certificate, IssuedCertificate};
 use model::{name::NodeId, time::Time};
 
-use crate::output::Output;
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::TextView;
-use crate::output::Tone;
-use crate::output::time_format;
+use crate::output::{Output, TableCell, TableRow, TextView, Tone, time_format};
 
 impl TableRow for Certificate {
     const HEADERS: &'static [&'static str] = &["certificate", "for", "state", "expires", "reason"];

@@ -2,15 +2,11 @@
 
 use std::io;
 
-use api::document::{Change, Fire, Resource};
+use document::{Change, Fire, Resource};
 use model::time::Time;
 use similar::TextDiff;
 
-use crate::output;
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::Tone;
-use crate::output::time_format;
+use crate::output::{self, TableCell, TableRow, Tone, time_format};
 
 /// Lines of context around a difference.
 const DIFF_CONTEXT_LINES: usize = 2;

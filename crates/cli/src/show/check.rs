@@ -1,15 +1,9 @@
 //! Renders target checks and the doctor's report.
 
-use api::document::{Diagnosis, ExistingLogin, NotificationTest, Obstacle, Place, Report};
+use document::{Diagnosis, ExistingLogin, NotificationTest, Obstacle, Place, Report};
 use model::time::Time;
 
-use crate::output::Output;
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::TextView;
-use crate::output::Tone;
-use crate::output::escape_line;
-use crate::output::time_format;
+use crate::output::{Output, TableCell, TableRow, TextView, Tone, escape_line, time_format};
 
 impl TableRow for ExistingLogin {
     const HEADERS: &'static [&'static str] = &["login", "credential"];

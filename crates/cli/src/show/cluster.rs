@@ -2,15 +2,10 @@
 
 mod advice;
 
-use api::document::{Cluster, Member};
+use document::{Cluster, Member};
 use model::time::{Span, Time};
 
-use crate::output::Output;
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::TextView;
-use crate::output::Tone;
-use crate::output::time_format;
+use crate::output::{Output, TableCell, TableRow, TextView, Tone, time_format};
 
 impl TextView for Cluster {
     fn render_text(&self, output: &Output) -> String {

@@ -1,13 +1,10 @@
 //! Renders feed events.
 
-use api::document::{Event, FeedMessage, Heartbeat, Timestamp};
+use document::{Event, FeedMessage, Heartbeat, Timestamp};
 use model::time::Time;
 use revolve_client::Update;
 
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::Tone;
-use crate::output::time_format;
+use crate::output::{TableCell, TableRow, Tone, time_format};
 
 pub fn to_feed_message(update: &Update) -> FeedMessage {
     match update {

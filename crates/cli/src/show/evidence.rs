@@ -1,6 +1,6 @@
 //! Renders the table of evidence.
 
-use api::document::{self, TestResult};
+use document::TestResult;
 use model::time::Time;
 
 use crate::output::{Output, TableCell, TableRow, Tone, time_format};

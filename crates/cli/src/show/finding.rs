@@ -1,15 +1,10 @@
 //! Renders findings, tasks, issued leases and policy simulations.
 
-use api::document::{ChangedAnswer, Finding, LeaseIssued, PolicySimulation, Task, TaskStep};
+use document::{ChangedAnswer, Finding, LeaseIssued, PolicySimulation, Task, TaskStep};
 use model::time::Time;
 use secrecy::ExposeSecret as _;
 
-use crate::output::Output;
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::TextView;
-use crate::output::Tone;
-use crate::output::time_format;
+use crate::output::{Output, TableCell, TableRow, TextView, Tone, time_format};
 
 impl TableRow for Finding {
     const HEADERS: &'static [&'static str] =

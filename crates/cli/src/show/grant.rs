@@ -1,12 +1,9 @@
 //! Renders break-glass grants.
 
-use api::document::Grant;
+use document::Grant;
 use model::time::Time;
 
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::Tone;
-use crate::output::time_format;
+use crate::output::{TableCell, TableRow, Tone, time_format};
 
 impl TableRow for Grant {
     const HEADERS: &'static [&'static str] = &[

@@ -1,12 +1,9 @@
 //! Renders consumer jobs.
 
-use api::document::ConsumerJob;
+use document::ConsumerJob;
 use model::time::Time;
 
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::Tone;
-use crate::output::time_format;
+use crate::output::{TableCell, TableRow, Tone, time_format};
 
 impl TableRow for ConsumerJob {
     const HEADERS: &'static [&'static str] =

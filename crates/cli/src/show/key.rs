@@ -1,14 +1,9 @@
 //! Renders the keys and the next steps of a key rotation.
 
-use api::document::{DataKey, Keys, RootKey};
+use document::{DataKey, Keys, RootKey};
 use model::time::Time;
 
-use crate::output::Output;
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::TextView;
-use crate::output::Tone;
-use crate::output::time_format;
+use crate::output::{Output, TableCell, TableRow, TextView, Tone, time_format};
 
 /// Fills in the next steps, phrased for users of the CLI.
 pub fn with_next_steps(keys: Keys) -> Keys {

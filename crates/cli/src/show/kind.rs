@@ -1,6 +1,6 @@
 //! Renders the kinds of targets, stores and notifications.
 
-use api::resource::Kind;
+use document::kind::Kind;
 use model::time::Time;
 use provider_sdk::{
     KindDocs,

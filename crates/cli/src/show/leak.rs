@@ -1,9 +1,7 @@
 //! Renders leaked secrets and their incidents.
 
-use api::{
-    document::{Leak, LeakedSecret, Span},
-    v1,
-};
+use api::v1;
+use document::{Leak, LeakedSecret, Span};
 use model::time::Time;
 use serde::{Serialize, Serializer};
 

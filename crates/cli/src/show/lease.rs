@@ -1,16 +1,11 @@
 //! Renders leases.
 
-use api::document::{Lease, LeaseIssued, LeaseRenewed};
+use document::{Lease, LeaseIssued, LeaseRenewed};
 use model::time::Time;
 use secrecy::ExposeSecret as _;
 
 use super::secret::render_shell_assignments;
-use crate::output::Output;
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::TextView;
-use crate::output::Tone;
-use crate::output::time_format;
+use crate::output::{Output, TableCell, TableRow, TextView, Tone, time_format};
 
 impl TableRow for Lease {
     const HEADERS: &'static [&'static str] =

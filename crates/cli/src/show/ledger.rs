@@ -1,6 +1,6 @@
 //! Renders the ledger's head.
 
-use api::document::LedgerHead;
+use document::LedgerHead;
 
 use crate::output::{Output, TextView};
 

@@ -1,13 +1,10 @@
 //! Renders resources of any kind.
 
-use api::document::{Resource, Summary};
+use document::{Resource, Summary};
 use model::time::Time;
 use serde::Serialize;
 
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::Tone;
-use crate::output::time_format;
+use crate::output::{TableCell, TableRow, Tone, time_format};
 
 /// A resource in a list, with details from its related identities and credentials.
 #[derive(Debug, Serialize)]

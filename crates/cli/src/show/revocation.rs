@@ -2,17 +2,11 @@
 
 use std::fmt::Write as _;
 
-use api::document::{Receipt, Revocation, RevocationResult, RevocationStatus};
+use document::{Receipt, Revocation, RevocationResult, RevocationStatus};
 use model::{process::attempt::PlaceStatus, time::Time};
 
 use super::evidence::render_tests;
-use crate::output::Output;
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::TextView;
-use crate::output::Tone;
-use crate::output::escape_line;
-use crate::output::time_format;
+use crate::output::{Output, TableCell, TableRow, TextView, Tone, escape_line, time_format};
 
 impl TableRow for Revocation {
     const HEADERS: &'static [&'static str] = &["id", "subject", "reason code", "at", "by", "acked", "lifted"];

@@ -2,15 +2,11 @@
 
 use std::io;
 
-use api::document::Rotation;
+use document::Rotation;
 use model::time::Time;
 
 use super::evidence::render_tests;
-use crate::output::Output;
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::Tone;
-use crate::output::time_format;
+use crate::output::{Output, TableCell, TableRow, Tone, time_format};
 
 impl TableRow for Rotation {
     const HEADERS: &'static [&'static str] =

@@ -1,6 +1,6 @@
 //! Renders a credential's value.
 
-use api::document::Login;
+use document::Login;
 use secrecy::ExposeSecret as _;
 
 use crate::output::{Output, TextView};

@@ -1,14 +1,13 @@
 //! Renders `revolve status`.
 
-use api::document::{OddVersion, Status, UnconfirmedRestore};
+use document::{OddVersion, Status, UnconfirmedRestore};
 use model::time::Time;
 
 use super::check::render_findings_by_cause;
-use crate::doctor;
-use crate::output::Output;
-use crate::output::TableRow;
-use crate::output::TextView;
-use crate::output::time_format;
+use crate::{
+    doctor,
+    output::{Output, TableRow, TextView, time_format},
+};
 
 impl TextView for Status {
     fn render_text(&self, output: &Output) -> String {

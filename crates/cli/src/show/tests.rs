@@ -2,14 +2,12 @@
 
 use std::{fmt::Write as _, path::Path};
 
-use api::{
-    document::{
-        AuditChain, AuditRecord, Certificate, Change, Cluster, Finding, Fire, Grant, Hex, IssuedCertificate,
-        IssuedToken, JoinToken, Keys, Lease, LedgerHead, Login, NotificationTest, Obstacle, PolicySimulation,
-        Receipt, Resource, Revocation, RevocationResult, RevocationStatus, Rotation, Status, Task, Timestamp,
-        Token,
-    },
-    v1,
+use api::v1;
+use document::{
+    AuditChain, AuditRecord, Certificate, Change, Cluster, Finding, Fire, Grant, Hex, IssuedCertificate,
+    IssuedToken, JoinToken, Keys, Lease, LedgerHead, Login, NotificationTest, Obstacle, PolicySimulation,
+    Receipt, Resource, Revocation, RevocationResult, RevocationStatus, Rotation, Status, Task, Timestamp,
+    Token,
 };
 use model::{ledger, time::Time};
 use prost::Message;

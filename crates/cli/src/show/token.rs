@@ -1,15 +1,10 @@
 //! Renders tokens.
 
-use api::document::{IssuedToken, JoinToken, Token, TokenRenewed};
+use document::{IssuedToken, JoinToken, Token, TokenRenewed};
 use model::time::Time;
 use secrecy::ExposeSecret as _;
 
-use crate::output::Output;
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::TextView;
-use crate::output::Tone;
-use crate::output::time_format;
+use crate::output::{Output, TableCell, TableRow, TextView, Tone, time_format};
 
 impl TableRow for Token {
     const HEADERS: &'static [&'static str] = &["name", "principal", "role", "consumer", "state", "expires"];

@@ -5,14 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use agent::secret_file;
-use agent::secret_file::FileAccess;
+use agent::secret_file::{self, FileAccess};
 use anyhow::Context as _;
-use api::{
-    document::Span,
-    v1::{GetClusterRequest, InviteWorkerRequest, IssueCertificateRequest},
-};
+use api::v1::{GetClusterRequest, InviteWorkerRequest, IssueCertificateRequest};
 use clap::builder::NonEmptyStringValueParser;
+use document::Span;
 use model::{
     access::worker::{INVITATION_TTL, REUSABLE_INVITATION_TTL},
     level::Level,
@@ -26,12 +23,12 @@ use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
 use super::enrollment::Enrollment;
-use crate::app::App;
-use crate::exit::CommandError;
-use crate::exit::CommandResult;
-use crate::exit::ExitKind;
-use crate::output::time_format;
-use crate::settings::read_secret;
+use crate::{
+    app::App,
+    exit::{CommandError, CommandResult, ExitKind},
+    output::time_format,
+    settings::read_secret,
+};
 
 pub(super) const OWNER_ONLY: FileAccess = FileAccess { mode: 0o600, owner: None, group: None };
 

@@ -1,19 +1,17 @@
 //! `revolve worker list`, `get` and `delete`.
 
-use api::{document::Timestamp, v1::RevokeTokenRequest};
+use api::v1::RevokeTokenRequest;
+use document::Timestamp;
 use model::{name::NodeId, time::Time};
 use serde::Serialize;
 
-use crate::app::App;
-use crate::confirm::confirm;
-use crate::exit::CommandError;
-use crate::exit::CommandResult;
-use crate::exit::ExitKind;
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::Tone;
-use crate::output::time_format;
-use crate::query::single_match;
+use crate::{
+    app::App,
+    confirm::confirm,
+    exit::{CommandError, CommandResult, ExitKind},
+    output::{TableCell, TableRow, Tone, time_format},
+    query::single_match,
+};
 
 #[derive(Serialize)]
 struct WorkerRow {

@@ -1,8 +1,8 @@
 //! Takes over a key at a service that a recipe describes, as `revolve adopt KIND` does.
 
 use ::adopt::{KeyAdoption, KeyRequest, KeyTarget, find_recipe};
-use api::resource::Kind;
 use axum::extract::Path;
+use document::kind::Kind;
 use maud::html;
 use provider_sdk::{
     is_builtin_kind,

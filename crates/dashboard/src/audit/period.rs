@@ -1,6 +1,6 @@
 //! Parses human-readable time periods in the user's time zone.
 
-use api::document::{Date, Span};
+use document::{Date, Span};
 use jiff::{Timestamp, civil, tz::TimeZone};
 use model::time::Time;
 

@@ -8,12 +8,13 @@ use std::{
     },
 };
 
-use api::{document::Tone, v1};
+use api::v1;
 use axum::{
     extract::Path,
     http::StatusCode,
     response::{IntoResponse as _, Redirect},
 };
+use document::Tone;
 use futures::future::{BoxFuture, FutureExt as _, Shared, join_all};
 use http_api::problem::ProblemResponse;
 use maud::{Markup, html};

@@ -1,6 +1,6 @@
 //! The buttons that lead to the forms, and the mark of resources that come from Git.
 
-use api::resource::Kind;
+use document::kind::Kind;
 use maud::{Markup, html};
 use model::State;
 use node::auth::permission::Action;

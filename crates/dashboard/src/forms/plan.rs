@@ -1,9 +1,7 @@
 //! Sends resources to the `Apply` call, and renders the plan that it returns.
 
-use api::{
-    document::{Change, Resource, Tone},
-    v1::{self, admin_service_server::AdminService as _},
-};
+use api::v1::{self, admin_service_server::AdminService as _};
+use document::{Change, Resource, Tone};
 use maud::{Markup, html};
 use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use api::resource::Kind;
+use document::kind::Kind;
 use provider_sdk::{
     notify,
     params::{KindDescription, Param, ParamType, Requiredness},
@@ -41,7 +41,7 @@ const COMMON_FIELDS: [&str; 21] = [
 /// Objects that are nested deeper are edited as YAML, which also ends the recursion of a schema that refers to itself.
 const MAX_DEPTH: usize = 4;
 
-static RESOURCE_SCHEMA: LazyLock<Value> = LazyLock::new(|| api::document::schema().into());
+static RESOURCE_SCHEMA: LazyLock<Value> = LazyLock::new(|| document::schema().into());
 
 /// One value of a document, and how a form edits it.
 #[derive(Clone, Debug)]

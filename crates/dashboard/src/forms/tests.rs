@@ -5,12 +5,12 @@ mod recipes;
 
 use std::collections::BTreeMap;
 
-use api::{document::Resource, resource::Kind};
 use axum::{
     Router,
     body::Body,
     http::{Request, StatusCode},
 };
+use document::{Resource, kind::Kind};
 use model::access::token::Role;
 use node::testing::{self, TestNode};
 use serde_json::{Value, json};

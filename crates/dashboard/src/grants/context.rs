@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use api::document::Tone;
+use document::Tone;
 use maud::{Markup, html};
 use model::{
     State,

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use api::{document::Tone, resource::Kind};
+use document::{Tone, kind::Kind};
 use maud::{Markup, html};
 use model::{
     State,

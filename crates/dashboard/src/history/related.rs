@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::resource::Kind;
+use document::kind::Kind;
 use model::{
     State,
     access::token::Token,

@@ -1,6 +1,6 @@
 //! The detail page of a consumer: its outstanding events and the available actions.
 
-use api::{document::Tone, resource::Kind};
+use document::{Tone, kind::Kind};
 use maud::{Markup, html};
 use model::{
     State,

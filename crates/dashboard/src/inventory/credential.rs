@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use api::{document::Tone, resource::Kind, v1};
+use api::v1;
+use document::{FromRow, Tone, kind::Kind};
 use maud::{Markup, html};
 use model::{
     State,
@@ -19,8 +20,7 @@ use crate::{
     error::PageError,
     request::PageRequest,
     rotations::render_rotation_table,
-    search,
-    search::credentials::ActiveHolds,
+    search::{self, credentials::ActiveHolds},
 };
 
 /// The number of versions and rotations shown by default.
@@ -38,7 +38,7 @@ pub(super) async fn render_details(
         let recent: Vec<v1::Rotation> = rotations
             .by_ref()
             .take(DEFAULT_ROWS)
-            .map(|rotation| api::document::rotation::to_wire(state, rotation))
+            .map(|rotation| document::rotation::to_wire(state, rotation))
             .collect();
         (recent, rotations.count())
     })
@@ -53,7 +53,7 @@ pub(super) async fn render_details(
         (render_versions(request, state, credential))
         @if !recent.is_empty() { h2 { "Rotations" } (render_rotation_table(&recent, request)) }
         @if more > 0 { p { a href={ "/ui/rotations?credential=" (credential.name) } { "and " (more) " more" } } }
-        (render_pruned(state.pruned(&HistoryKind::Versions(credential.name.clone())), request.now))
+        (render_pruned(state.pruned(&HistoryKind::Versions(credential.name.clone())).map(FromRow::from_row), request.now))
     })
 }
 

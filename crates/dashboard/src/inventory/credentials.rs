@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{document::Tone, resource::Kind};
+use document::{Tone, kind::Kind};
 use maud::{Markup, html};
 use model::{
     State,

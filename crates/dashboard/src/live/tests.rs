@@ -2,8 +2,8 @@
 
 use std::io::Read as _;
 
-use api::resource::Kind;
 use axum::{Router, http::Request};
+use document::kind::Kind;
 use flate2::read::GzDecoder;
 use node::testing;
 use tower::ServiceExt as _;

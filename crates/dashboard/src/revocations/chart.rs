@@ -1,7 +1,7 @@
 //! Draws the timeline of a revocation as SVG. Shapes have inline light-theme colours, so the downloaded file needs no
 //! style sheet. On the page, CSS classes override them.
 
-use api::document::Tone;
+use document::Tone;
 use maud::{Markup, html};
 use model::time::{Span, Time};
 

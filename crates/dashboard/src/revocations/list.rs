@@ -17,6 +17,7 @@ use crate::{
     owners,
     request::PageRequest,
 };
+use document::FromRow;
 
 const PATH: &str = "/ui/revocations";
 const MAX_ROWS: usize = 25;
@@ -27,7 +28,7 @@ pub(crate) async fn list_page(request: PageRequest) -> PageResult {
     let state = request.state().await?;
     let before = match request.param("before") {
         "" => Bound::Unbounded,
-        id => Bound::Excluded(api::parse::<RevocationId>("before", id)?),
+        id => Bound::Excluded(document::parse::<RevocationId>("before", id)?),
     };
     run_blocking(move || {
         let owner_filter = owners::selected_owners(&request, &state);
@@ -42,7 +43,7 @@ pub(crate) async fn list_page(request: PageRequest) -> PageResult {
             @if let Some(last) = last {
                 p { a href=(owners::filtered_url(&request, PATH, &[("before", last.to_string().as_str())])) { "Older" } }
             }
-            (render_pruned(pruned, request.now))
+            (render_pruned(pruned.map(FromRow::from_row), request.now))
         };
         render_page(&request, "Revocations", &html! { (owners::render_form(&request, &[])) (live_region(&request, &content)) })
     })

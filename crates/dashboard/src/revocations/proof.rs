@@ -2,10 +2,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use api::{
-    document::{Tone, evidence},
-    v1,
-};
+use api::v1;
+use document::{Tone, evidence};
 use model::{
     State,
     feed::event::{EventSubject, ReasonCode, Revocation, RevocationSubject},

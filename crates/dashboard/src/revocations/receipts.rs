@@ -1,6 +1,6 @@
 //! Each consumer's progress in enforcing a revocation.
 
-use api::document::Tone;
+use document::Tone;
 use model::{
     State,
     feed::event::{Event, Revocation, RevocationSubject},

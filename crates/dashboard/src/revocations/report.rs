@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use api::document::Tone;
+use document::Tone;
 use model::{
     State,
     feed::event::{Revocation, RevocationSubject},

@@ -1,6 +1,6 @@
 //! Renders a rotation's progress and what it is waiting for.
 
-use api::{document::TestResult, resource::Kind};
+use document::{TestResult, kind::Kind};
 use maud::{Markup, html};
 use model::{
     State,
@@ -112,7 +112,7 @@ pub(crate) fn render_names(kind: Kind, names: &[String]) -> Markup {
 
 /// Describes the phase of a key rotation and its unmet conditions.
 fn render_key_waits(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
-    let rotation = api::document::Rotation::from(&api::document::rotation::to_wire(state, rotation));
+    let rotation = document::Rotation::from(&document::rotation::to_wire(state, rotation));
     let instances = &rotation.waiting_for_instances;
     html! {
         @if let Some(phase) = rotation.describe_phase() { p { "This is " (phase) "." } }
@@ -153,7 +153,7 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
         Vec::new()
     };
     let jobs: Vec<_> = state.jobs_awaited_by(rotation).take(MAX_NAMES).collect();
-    let jobs = jobs.into_iter().map(|job| api::document::consumer_job::to_wire(state, job));
+    let jobs = jobs.into_iter().map(|job| document::consumer_job::to_wire(state, job));
     let wait_deadline = rotation.job_wait_until.max(
         rotation.drain_until.filter(|_| rotation.stage == RotationStage::Drain && rotation.ring.is_none()),
     );
@@ -165,11 +165,11 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
                 "Waiting for " (render_names(Kind::Consumer, &awaited))
                 " to confirm that the new secret is in use."
             }
-            @let absent = api::document::rotation::to_wire(state, rotation).never_connected;
+            @let absent = document::rotation::to_wire(state, rotation).never_connected;
             @if !absent.is_empty() {
                 p { "Never connected: " (render_names(Kind::Consumer, &absent)) ". Run the application with " code { "revolve exec" } ", the agent or a client." }
             }
-            @let instances = api::document::rotation::to_wire(state, rotation).waiting_for_instances;
+            @let instances = document::rotation::to_wire(state, rotation).waiting_for_instances;
             @if !instances.is_empty() {
                 p {
                     "Instances that have not switched yet: " (instances[..instances.len().min(MAX_NAMES)].join(", "))
@@ -193,7 +193,7 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
         @if is_draining && !rotation.used_by.is_empty() { p { "The old login is still used: " (rotation.used_by) } }
         @for job in jobs { p { "Waiting for job " (job.name) " of " (resource_link(Kind::Consumer, &job.consumer)) "." } }
         @if state.pending_manual_step(Job::Rotation(rotation.id)).is_some() {
-            p { "Waiting for a manual step: " (render_message(&api::document::rotation::to_wire(state, rotation).by_hand)) "." }
+            p { "Waiting for a manual step: " (render_message(&document::rotation::to_wire(state, rotation).by_hand)) "." }
         }
         @if let Some(until) = rotation.deferred_until {
             p { "Nothing has changed yet. The rotation is waiting for its window or for a freeze to end, and continues " (render_time(until.0, request.now)) "." }
@@ -208,7 +208,7 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
 
 pub(crate) fn render_evidence(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
     let tests: Vec<_> =
-        api::document::evidence::of_rotation(state, rotation).iter().map(TestResult::from).collect();
+        document::evidence::of_rotation(state, rotation).iter().map(TestResult::from).collect();
     let rows = html! {
         @for test in &tests {
             tr {

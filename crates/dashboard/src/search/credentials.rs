@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use api::resource::Kind;
+use document::kind::Kind;
 use model::{
     State,
     feed::event::RevocationSubject,

@@ -16,8 +16,7 @@ use secrecy::{ExposeSecret as _, SecretString};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::end_signal::EndSignal;
-use crate::lock;
+use crate::{end_signal::EndSignal, lock};
 
 /// A handle to an upstream login. The rotation that replaces it is not acknowledged while a clone exists, so hold it
 /// for as long as the upstream uses it.
@@ -121,7 +120,7 @@ impl UpstreamLogin {
         };
         let to_refusal =
             |message| Refusal::new(RefusalCause::Unavailable, message, "fix the gate's configuration");
-        api::placeholder::fill(template, field)
+        text::placeholder::fill(template, field)
             .map(SecretString::from)
             .map_err(|error| to_refusal(error.to_string()))
     }

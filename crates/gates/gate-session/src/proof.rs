@@ -26,7 +26,7 @@ impl CallerProof {
     /// Refuses a name that contains a token, because names are stored and logged. `label` describes the name in the
     /// error, for example `the user name`.
     pub fn check_name(&self, label: &str, name: &str) -> Result<(), Refusal> {
-        if api::contains_token(name) && !matches!(self, Self::Password) {
+        if types::token_text::contains_token(name) && !matches!(self, Self::Password) {
             return Err(leaked_token_refusal(label));
         }
         self.check_absent_from(label, name)

@@ -9,8 +9,9 @@ use std::{
     time::Duration,
 };
 
-use api::{document::Span, v1};
+use api::v1;
 use arc_swap::ArcSwap;
+use document::Span;
 use gate_policy::{
     Refusal, RefusalCause,
     judge::{AccessRules, GatePolicies},

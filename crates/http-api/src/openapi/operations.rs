@@ -1,7 +1,7 @@
 //! Builds the OpenAPI routes of the operations, from their request and response types.
 
-use api::{document::FeedMessage, endpoint::Endpoint};
 use axum::http::{Method, StatusCode};
+use document::{FeedMessage, endpoint::Endpoint};
 use node::transport::API_PREFIX;
 use serde_json::{Map, Value, json};
 
@@ -10,10 +10,10 @@ use super::{
     route::{JSON, OpenApiRoute, string_schema},
     schemas::SchemaRegistry,
 };
-use crate::downloads;
-use crate::feed;
-use crate::operation::HttpOperation;
-use crate::operation::ResponseKind;
+use crate::{
+    downloads, feed,
+    operation::{HttpOperation, ResponseKind},
+};
 
 const OK: StatusCode = StatusCode::OK;
 

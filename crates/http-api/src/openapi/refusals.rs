@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::endpoint::Endpoint;
 use axum::http::StatusCode;
+use document::endpoint::Endpoint;
 use model::refusal::Code::{self, *};
 use node::{consensus::ConsensusError, error::CallError};
 

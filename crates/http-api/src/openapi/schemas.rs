@@ -1,7 +1,7 @@
 //! The named schemas of the OpenAPI document. A type may be read and written differently, so the names of request
 //! schemas end in `Input`.
 
-use api::document::{Problem, resource::drop_empty_default};
+use document::{Problem, resource::drop_empty_default};
 use schemars::{
     Schema, SchemaGenerator,
     generate::SchemaSettings,

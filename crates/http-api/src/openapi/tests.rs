@@ -15,7 +15,7 @@ const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 
 #[test]
 fn every_default_is_allowed_by_its_own_schema() {
-    for root in [description(), api::document::schema().to_value()] {
+    for root in [description(), document::schema().to_value()] {
         let schemas: Vec<_> =
             nested_values(&root).into_iter().filter(|part| part.get("default").is_some()).collect();
         assert!(!schemas.is_empty());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::FieldError;
+use document::FieldError;
 use model::{
     command::ChangeStream,
     name::ConsumerName,

@@ -1,7 +1,7 @@
 //! Validates an identity's authentication settings at `apply`. Rejects settings that could never authenticate a
 //! workload: an issuer that nodes may not contact, unreadable keys, or contradictory fields.
 
-use api::FieldError;
+use document::FieldError;
 use jsonwebtoken::jwk::JwkSet;
 use model::resource::identity::{Identity, KeySource, WorkloadAuthentication};
 use provider_sdk::http::guard::AddressGuard;
@@ -99,7 +99,7 @@ mod tests {
             ..Default::default()
         });
         let wire = v1::Identity { name: "report".into(), authentication, ..Default::default() };
-        check_authentication(&wire.try_into().unwrap(), &AddressGuard::default())
+        check_authentication(&document::FromRequest::from_request(wire).unwrap(), &AddressGuard::default())
             .err()
             .map(|error| error.field().to_owned())
     }

@@ -1,6 +1,6 @@
 //! Validates principal names.
 
-use api::FieldError;
+use document::FieldError;
 
 use super::authenticator::ANONYMOUS;
 

@@ -7,11 +7,10 @@ mod omissions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::features::leases::receipt::{ReceiptError, SignedTaskReceipt, TaskReceipt};
-use api::{
-    document::{
-        AuditChain, AuditRecord, Finding, Lease, Resource, Revocation, Rotation, TestResult, Timestamp,
-    },
-    v1::{self, resource::Kind as Wire},
+use api::v1::{self, resource::Kind as Wire};
+use document::{
+    AuditChain, AuditRecord, Finding, Lease, Resource, ResourceExt as _, Revocation, Rotation, TestResult,
+    Timestamp,
 };
 use model::time::{Span, Time};
 use serde::Serialize;

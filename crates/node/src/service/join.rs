@@ -6,13 +6,11 @@ use std::{
     time::Duration,
 };
 
-use api::{
-    FieldError,
-    v1::{
-        self,
-        join_service_server::{JoinService, JoinServiceServer},
-    },
+use api::v1::{
+    self,
+    join_service_server::{JoinService, JoinServiceServer},
 };
+use document::FieldError;
 use model::{
     command::{AdmitNode, Command, Invitation, IssueToken, RecoverAdmin},
     level::Level,
@@ -97,7 +95,7 @@ impl JoinHandler {
             ));
         }
         let v1::RecoverRequest { token, hash, principal, reason, .. } = request;
-        let name = api::parse("token", &token)?;
+        let name = document::parse("token", &token)?;
         let hash = hash.try_into().map_err(|_| FieldError::new("hash", "must have 32 bytes"))?;
         // Recovery must also work during an upgrade, when older nodes support only `IssueToken`.
         let command: Command = if state.level() < Level::THIRD {
@@ -130,7 +128,7 @@ impl JoinHandler {
                 }
             };
         }
-        let token: JoinTokenName = api::parse("token", &request.token)?;
+        let token: JoinTokenName = document::parse("token", &request.token)?;
         let state = self.context.shared_read.read().await?.state;
         let hash = state.join_tokens().get(&token).map(|token| token.hash);
         // Verify even if the token does not exist, so that both cases take the same time.

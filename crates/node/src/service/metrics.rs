@@ -15,12 +15,15 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use crate::consensus::readiness;
-use crate::cooperative::run_blocking;
-use crate::service::admin::finding;
-use crate::service::admin::status;
-use crate::service::call::ApiCall;
-use crate::service::limits::ServiceLoad;
+use crate::{
+    consensus::readiness,
+    cooperative::run_blocking,
+    service::{
+        admin::{finding, status},
+        call::ApiCall,
+        limits::ServiceLoad,
+    },
+};
 
 type FloatGauge = Gauge<f64, AtomicU64>;
 
@@ -240,7 +243,7 @@ fn register_resources(metrics: &mut GaugeRegistry, state: &State, now: Time) {
         "When the last backup was taken; 0 before the first",
         backup,
     );
-    if let Some(backup) = api::document::continuous_backup(state) {
+    if let Some(backup) = document::continuous_backup(state) {
         let help = "The time of the last command that the continuous backup can restore";
         metrics.set("backup_complete_until_timestamp_seconds", help, backup.complete_until_ms / 1_000);
         metrics.set(

@@ -112,10 +112,10 @@ async fn invite_worker(
     request: v1::InviteWorkerRequest,
 ) -> Result<v1::InviteWorkerResponse, CallError> {
     call.record_object("token", &request.name);
-    let bearer = BearerToken::generate(api::parse("name", &request.name)?);
+    let bearer = BearerToken::generate(document::parse("name", &request.name)?);
     check_principal(&request.name)?;
     check_replaceable(&*call.current_state().await?, bearer.name(), request.replace)?;
-    let network = api::parse("network", &request.network)?;
+    let network = document::parse("network", &request.network)?;
     let (terms, default_ttl) = match request.max_workers {
         0 => (TokenTerms::Invitation { network }, INVITATION_TTL),
         max_workers => (TokenTerms::ReusableInvitation { network, max_workers }, REUSABLE_INVITATION_TTL),
@@ -166,7 +166,7 @@ async fn enroll_worker(
     }
     let (bearer, certificate_pem) = if invitation.terms.max_workers().is_some() {
         let suffix = hex::encode(rand::random::<[u8; REPLICA_SUFFIX_BYTES / 2]>());
-        let name = api::parse("name", &format!("{}.{suffix}", invitation.name))?;
+        let name = document::parse("name", &format!("{}.{suffix}", invitation.name))?;
         // Issue the token first, so that the invitation's limit also limits the certificates.
         let bearer = issue_token(call, &invitation, name).await?;
         let pem =

@@ -1,6 +1,6 @@
 //! Overrides a target's parameters with a credential's own database and consumer address.
 
-use api::FieldError;
+use document::FieldError;
 use model::resource::{credential::ConsumerAddress, target::Target};
 
 /// The parameters that can name the database for consumers, in order of preference.

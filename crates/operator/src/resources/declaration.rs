@@ -2,11 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use api::{
-    document::{API_VERSION, Declaration, SecretRef},
-    resource::Kind,
-    v1,
-};
+use api::v1;
+use document::{API_VERSION, Declaration, SecretRef, kind::Kind};
 use k8s_openapi::api::core::v1::{Secret, SecretKeySelector};
 use kube::Api;
 use secrecy::SecretString;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::resource::Kind;
+use document::kind::Kind;
 use serde_json::Value;
 
 use super::snapshot::{RevolveSnapshot, StoredResource};

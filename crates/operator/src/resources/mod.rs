@@ -16,7 +16,7 @@ mod snapshot;
 
 use std::{collections::BTreeMap, mem, pin::pin, sync::Arc, time::Duration};
 
-use api::resource::Kind;
+use document::kind::Kind;
 use futures::{Stream, StreamExt as _, future::join_all, stream};
 use kube::{
     ResourceExt as _,

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use api::{resource::Kind, v1};
+use api::v1;
+use document::kind::Kind;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::{Api, Resource as _, ResourceExt as _, api::DynamicObject, runtime::events::EventType};
 use serde::Deserialize as _;

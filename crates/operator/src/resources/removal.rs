@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{resource::Kind, v1};
+use api::v1;
+use document::kind::Kind;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::{ResourceExt as _, runtime::events::EventType};
 

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use api::{resource::Kind, v1};
+use api::v1;
+use document::kind::Kind;
 use k8s_openapi::jiff::Timestamp;
 use kube::{Api, ResourceExt as _, api::DynamicObject, runtime::events::EventType};
 use schemars::JsonSchema;

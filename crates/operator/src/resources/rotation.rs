@@ -1,6 +1,7 @@
 //! Starts one rotation for each value of the annotation `revolve.dev/rotate`.
 
-use api::{document::check::IssueWeight, resource::Kind, v1};
+use api::v1;
+use document::{check::IssueWeight, kind::Kind};
 use kube::{ResourceExt as _, runtime::events::EventType};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

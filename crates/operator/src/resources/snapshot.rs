@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use api::{resource::Kind, v1};
+use api::v1;
+use document::{ResourceExt as _, kind::Kind};
 use revolve_client::Client;
 
 use super::isolation::SOURCE_LABEL;

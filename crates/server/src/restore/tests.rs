@@ -84,7 +84,7 @@ impl RestoreFixture {
     fn export(&self, name: &str) -> PathBuf {
         let entries: Vec<LedgerEntry> = self.cluster.history().ledger.read_range(1..=u64::MAX).unwrap();
         let lines = entries.iter().map(|entry| {
-            let line = ledger_file::LedgerLine::from(api::document::ledger::to_wire(entry));
+            let line = ledger_file::LedgerLine::from(document::ledger::to_wire(entry));
             serde_json::to_string(&line).unwrap() + "\n"
         });
         let path = self.path(name);
@@ -340,7 +340,7 @@ fn a_rebuilt_chain_lacks_the_signature_of_the_cluster() {
     let export = |sign: &dyn Fn(&[u8; 32]) -> Vec<u8>| {
         let wire = |entry: &LedgerEntry| api::v1::LedgerEntry {
             signature: sign(&entry.hash),
-            ..api::document::ledger::to_wire(entry)
+            ..document::ledger::to_wire(entry)
         };
         let lines = entries.iter().map(|entry| json!(ledger_file::LedgerLine::from(wire(entry))).to_string());
         lines.collect::<Vec<_>>().join("\r\n")

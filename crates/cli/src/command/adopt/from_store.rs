@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use adopt::{RotationTiming, StoredCredential};
-use api::{document::Span, v1};
+use api::v1;
+use document::Span;
 use model::time;
 use revolve_client::Client;
 

@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, path::Path};
 
 use adopt::{AdoptError, KeyAdoption, KeyRequest, KeyTarget};
-use api::{document::Change, v1::ApplyRequest};
+use api::v1::ApplyRequest;
+use document::Change;
 use provider_sdk::{
     params::{KindDescription, Param, Params, Requiredness},
     target::TargetKind,

@@ -8,7 +8,8 @@ use std::{
 };
 
 use adopt::{UndoPlan, YAML_HEADER};
-use api::{document::Span, resource::Kind, v1};
+use api::v1;
+use document::{Span, kind::Kind};
 use model::time::Time;
 use provider_sdk::{Login, adoption::ServerTeardown};
 use revolve_client::Client;

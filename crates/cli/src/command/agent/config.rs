@@ -16,19 +16,20 @@ use agent::config::SignalRecipient;
 use agent::config::UnitAction;
 use agent::host_name;
 use agent::secret_file::FileAccess;
-use api::{document::Span, placeholder};
+use document::Span;
 use nix::{
     sys::signal::Signal,
     unistd::{Group, User},
 };
 use serde::Deserialize;
 use server::text;
+use text::placeholder;
 
 use crate::{
     exit::{APPLICATIONS_PAGE as PAGE, CommandError},
     resource::{
         blank_fields::refuse_blank_fields,
-        document::{ErrorHints, parse_one},
+        yaml::{ErrorHints, parse_one},
     },
     settings::{ConnectionConfig, GlobalFlags},
 };

@@ -6,8 +6,8 @@ use agent::{
     FileFormat,
     config::{AgentConfig, UnitAction},
 };
-use api::document::Span;
 use clap::{Args, builder::NonEmptyStringValueParser};
+use document::Span;
 
 use super::config::{self, RawCredentialConfig, RawFileConfig, RawSignalConfig, RawUnitConfig};
 use crate::{

@@ -3,19 +3,14 @@
 use std::path::Path;
 
 use agent::state::{self, InstallStep};
-use api::document::Timestamp;
+use document::Timestamp;
 use model::time::{Span, Time};
 use serde::Serialize;
 
-use crate::exit::CommandError;
-use crate::exit::CommandResult;
-use crate::exit::ExitKind;
-use crate::output::Output;
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::TextView;
-use crate::output::Tone;
-use crate::output::time_format;
+use crate::{
+    exit::{CommandError, CommandResult, ExitKind},
+    output::{Output, TableCell, TableRow, TextView, Tone, time_format},
+};
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]

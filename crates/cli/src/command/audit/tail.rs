@@ -1,9 +1,7 @@
 //! `revolve audit tail`: prints the latest audit records, and follows the log across lost connections.
 
-use api::{
-    document::AuditRecord,
-    v1::{self, WatchAuditRequest, WatchAuditResponse},
-};
+use api::v1::{self, WatchAuditRequest, WatchAuditResponse};
+use document::AuditRecord;
 use revolve_client::{Client, Error};
 
 use super::stream_error;

@@ -1,9 +1,7 @@
 //! `revolve cluster invite`: creates, lists and revokes join tokens.
 
-use api::{
-    document::{IssuedToken, JoinToken, Span, Timestamp},
-    v1::{CreateJoinTokenRequest, ListJoinTokensRequest, RevokeJoinTokenRequest},
-};
+use api::v1::{CreateJoinTokenRequest, ListJoinTokensRequest, RevokeJoinTokenRequest};
+use document::{IssuedToken, JoinToken, Span, Timestamp};
 
 use super::non_empty;
 use crate::{

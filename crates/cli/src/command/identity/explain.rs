@@ -7,25 +7,20 @@ use std::{
     path::Path,
 };
 
-use api::{resource::Kind, v1};
+use api::v1;
+use document::{FromRequest, kind::Kind};
 use model::{resource::identity::WorkloadAuthentication, time::Time};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::Serialize;
 use serde_json::Value;
 use server::claims::{ClaimComparison, JwtClaims, JwtValidity};
 
-use crate::app::App;
-use crate::exit::CommandError;
-use crate::exit::CommandResult;
-use crate::exit::ExitKind;
-use crate::output::Output;
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::TextView;
-use crate::output::Tone;
-use crate::output::escape_line;
-use crate::output::time_format;
-use crate::query;
+use crate::{
+    app::App,
+    exit::{CommandError, CommandResult, ExitKind},
+    output::{Output, TableCell, TableRow, TextView, Tone, escape_line, time_format},
+    query,
+};
 
 /// Nodes reject requests that are larger than this.
 const MAX_TOKEN_BYTES: u64 = 64 << 10;
@@ -105,7 +100,7 @@ fn explain_token(claims: &JwtClaims, identities: Vec<v1::Identity>, now: Time) -
     let mut ranked = Vec::new();
     for identity in identities {
         let Ok(authentication) =
-            WorkloadAuthentication::try_from(identity.authentication.unwrap_or_default())
+            WorkloadAuthentication::from_request(identity.authentication.unwrap_or_default())
         else {
             continue;
         };

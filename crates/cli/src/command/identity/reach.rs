@@ -1,24 +1,17 @@
 //! `revolve identity reach`: compares granted rights with used ones.
 
-use api::{
-    document::{
-        Span,
-        usage::{AccessUsage, Reach, RightUsage},
-    },
-    v1::GetReachRequest,
+use api::v1::GetReachRequest;
+use document::{
+    Span,
+    usage::{AccessUsage, Reach, RightUsage},
 };
 use model::time::{self, Time};
 
-use crate::app::App;
-use crate::exit::CommandResult;
-use crate::exit::ExitKind;
-use crate::output::Output;
-use crate::output::TableCell;
-use crate::output::TableRow;
-use crate::output::TextView;
-use crate::output::Tone;
-use crate::output::escape_line;
-use crate::output::time_format;
+use crate::{
+    app::App,
+    exit::{CommandResult, ExitKind},
+    output::{Output, TableCell, TableRow, TextView, Tone, escape_line, time_format},
+};
 
 pub(super) async fn run(app: &App, name: String, window: Option<Span>) -> CommandResult {
     let request = GetReachRequest { name, window_ms: window.unwrap_or_default().0 };

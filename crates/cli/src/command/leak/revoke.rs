@@ -1,9 +1,7 @@
 //! `revolve leak revoke`: reports the leaked values, and follows the cluster's response to all of them together.
 
-use api::{
-    document::Span,
-    v1::{ReportLeaksRequest, ReportedIncident, ReportedValue},
-};
+use api::v1::{ReportLeaksRequest, ReportedIncident, ReportedValue};
+use document::Span;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use leak::Report;
 use model::caps::LEAK_REPORT_BATCH;

@@ -1,9 +1,7 @@
 //! Lists what depends on credentials before the user confirms their revocation.
 
-use api::{
-    resource::{Kind, ResourceMessage as _},
-    v1::{self, resource::Kind as Message},
-};
+use api::v1::{self, resource::Kind as Message};
+use document::kind::{Kind, ResourceMessage as _};
 use revolve_client::Client;
 
 use crate::{app::App, confirm::can_prompt, exit::CommandError, query};

@@ -1,6 +1,6 @@
 use std::{fs, path::Path};
 
-use api::document::{Resource, schema};
+use document::{Resource, schema};
 use regex::Regex;
 use serde_json::{Map, Value};
 

@@ -3,11 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use api::{
-    document::{Date, RestoreDrill, Timestamp},
-    v1::GetClusterRequest,
-};
+use api::v1::GetClusterRequest;
 use clap::Args;
+use document::{Date, RestoreDrill, Timestamp};
 use model::{
     name::{ConsumerName, NodeId},
     time::Time,

@@ -3,11 +3,8 @@
 use std::collections::BTreeMap;
 
 use agent::env_variable_name;
-use api::{
-    document::Span,
-    resource::ResourceMessage as _,
-    v1::{self, resource::Kind as Message},
-};
+use api::v1::{self, resource::Kind as Message};
+use document::{Span, kind::ResourceMessage as _};
 use serde::Serialize;
 
 use crate::{exit::CommandError, query::unexpected_response};

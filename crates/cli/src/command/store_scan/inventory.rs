@@ -5,10 +5,8 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
 };
 
-use api::{
-    resource::Kind,
-    v1::{self, resource::Kind as Message},
-};
+use api::v1::{self, resource::Kind as Message};
+use document::{FromRequest, kind::Kind};
 use model::{command::PutTarget, resource::target::ServerKey};
 use revolve_client::Client;
 
@@ -271,7 +269,7 @@ async fn fetch_servers(
     let mut servers = BTreeMap::new();
     for resource in query::fetch_all_resources(client, Kind::Target).await? {
         if let Some(Message::Target(message)) = resource.kind {
-            let target = PutTarget::try_from(message).map_err(anyhow::Error::from)?;
+            let target = PutTarget::from_request(message).map_err(anyhow::Error::from)?;
             let (provider, host, port) = target.server_key();
             let host = if target.params.contains_key("host") { host } else { target.name.to_string() };
             servers.insert(target.name.to_string(), (provider, host, port));

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use api::{document::Timestamp, v1};
+use api::v1;
+use document::Timestamp;
 use model::time::Time;
 use serde::Serialize;
 

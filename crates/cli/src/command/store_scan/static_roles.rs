@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use adopt::{RotationTiming, StoredCredential, static_role_target_yaml, unique_resource_name};
-use api::{resource::Kind, v1};
+use api::v1;
+use document::{ResourceExt as _, kind::Kind};
 use model::time::Span;
 
 use crate::{

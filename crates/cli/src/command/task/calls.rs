@@ -2,14 +2,12 @@
 
 use std::path::PathBuf;
 
-use api::{
-    document::{Date, Timestamp},
-    v1::GetTaskCallsRequest,
-};
+use api::v1::GetTaskCallsRequest;
+use document::{Date, Timestamp};
 use gate_records::{self as record, CallQuery, ListedCall, ListingError};
 use model::{refusal::Code, time::Time};
 use serde::Serialize;
-use server::evidence::task_calls::TaskCalls;
+use server::features::gates::task_calls::TaskCalls;
 
 use crate::{
     app::App,

@@ -1,6 +1,6 @@
 //! Checks the results of a restored cluster's login probes.
 
-use api::document::Severity;
+use document::Severity;
 
 use super::{CheckProblem, join_truncated, problem};
 use crate::doctor::ClusterObservation;

@@ -1,11 +1,11 @@
 //! Recipes in the forms.
 
-use api::resource::Kind;
 use axum::{
     Router,
     http::{HeaderMap, StatusCode},
     routing::get,
 };
+use document::kind::Kind;
 use provider_sdk::params::Requiredness;
 
 use super::{SECRET, Site, providers_of};

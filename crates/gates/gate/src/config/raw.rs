@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use api::document::Span;
+use document::Span;
 use secrecy::SecretString;
 use serde::{Deserialize, Deserializer};
 

@@ -1,7 +1,7 @@
 //! Errors in the `http` settings of a listener, and in the settings that `http` and `mcp` have in common.
 
-use api::placeholder::PlaceholderError;
 use http::HeaderName;
+use text::placeholder::PlaceholderError;
 
 use crate::session::TlsConfigError;
 

@@ -121,7 +121,7 @@ pub(super) fn template_fields(template: &str) -> Result<Vec<String>, LoginTempla
         fields.borrow_mut().push(field.to_owned());
         Ok(String::new())
     };
-    api::placeholder::fill(template, collect).map_err(LoginTemplateError::Syntax)?;
+    text::placeholder::fill(template, collect).map_err(LoginTemplateError::Syntax)?;
     Ok(fields.into_inner())
 }
 

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use api::document::Span;
+use document::Span;
 use reqwest::{Client, Url, redirect};
 use serde::{Deserialize, Deserializer, de::Error as _};
 

@@ -27,7 +27,7 @@ pub(crate) async fn seal_envelope(
     request: v1::SealEnvelopeRequest,
 ) -> Result<v1::SealEnvelopeResponse, CallError> {
     call.record_object("target", &request.target);
-    let target = api::parse("target", &request.target)?;
+    let target = document::parse("target", &request.target)?;
     if request.holders.len() > caps::MAX_ENVELOPE_HOLDERS {
         let message = format!("an envelope has at most {} holders", caps::MAX_ENVELOPE_HOLDERS);
         return Err(CallError::refused(Code::TooLong, message));

@@ -19,13 +19,14 @@ use crate::{
         call::ApiCall,
     },
 };
+use document::{FromRequest, FromRow};
 
 pub(crate) async fn request_grant(
     call: &ApiCall,
     request: v1::RequestGrantRequest,
 ) -> Result<v1::RequestGrantResponse, CallError> {
     call.record_object("target", &request.target);
-    let effect = call.propose_once(RequestGrant::try_from(request)?).await?;
+    let effect = call.propose_once(RequestGrant::from_request(request)?).await?;
     let CommandEffect::Requested(id) = effect else { return Err(CallError::unexpected_effect(&effect)) };
     Ok(v1::RequestGrantResponse { id: id.to_string() })
 }
@@ -95,7 +96,7 @@ pub(crate) async fn get_grant(
 ) -> Result<v1::GetGrantResponse, CallError> {
     let id = parse_grant_id(call, &request.id)?;
     let state = call.current_state().await?;
-    Ok(v1::GetGrantResponse { grant: Some(find_grant(&state, id)?.into()) })
+    Ok(v1::GetGrantResponse { grant: Some(v1::Grant::from_row(find_grant(&state, id)?)) })
 }
 
 pub(crate) async fn list_grants(
@@ -110,14 +111,14 @@ pub(crate) async fn list_grants(
         request.limit,
         &request.page_token,
         is_listed,
-        |grant| grant.into(),
+        |grant| v1::Grant::from_row(grant),
     )?;
     Ok(v1::ListGrantsResponse { grants: page.rows, next_page_token: page.next_token })
 }
 
 pub(crate) fn parse_grant_id(call: &ApiCall, text: &str) -> Result<GrantId, CallError> {
     call.record_object("grant", text);
-    Ok(api::parse("id", text)?)
+    Ok(document::parse("id", text)?)
 }
 
 fn find_grant(state: &State, id: GrantId) -> Result<&Grant, CallError> {

@@ -1,6 +1,7 @@
 //! Lists, approves and denies calls at gates.
 
-use api::{document::approval, v1};
+use api::v1;
+use document::approval;
 use model::command::{ApproveCall, Command, DenyCall};
 
 use crate::{
@@ -29,7 +30,7 @@ pub(crate) async fn approve_call(
     request: v1::ApproveCallRequest,
 ) -> Result<v1::ApproveCallResponse, CallError> {
     call.record_object("approval", &request.id);
-    propose_decision(call, ApproveCall { id: api::parse("id", &request.id)? }.into()).await?;
+    propose_decision(call, ApproveCall { id: document::parse("id", &request.id)? }.into()).await?;
     Ok(v1::ApproveCallResponse {})
 }
 
@@ -38,8 +39,11 @@ pub(crate) async fn deny_call(
     request: v1::DenyCallRequest,
 ) -> Result<v1::DenyCallResponse, CallError> {
     call.record_object("approval", &request.id);
-    propose_decision(call, DenyCall { id: api::parse("id", &request.id)?, reason: request.reason }.into())
-        .await?;
+    propose_decision(
+        call,
+        DenyCall { id: document::parse("id", &request.id)?, reason: request.reason }.into(),
+    )
+    .await?;
     Ok(v1::DenyCallResponse {})
 }
 

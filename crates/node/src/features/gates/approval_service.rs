@@ -54,7 +54,7 @@ async fn request_approval(
     request: v1::AskApprovalRequest,
 ) -> Result<v1::AskApprovalResponse, CallError> {
     let v1::AskApprovalRequest { identity, task, listener, target, what, call: text } = request;
-    let identity = api::parse("identity", &identity)?;
+    let identity = document::parse("identity", &identity)?;
     let gated = GatedCall { identity, task, listener, target, operation: what, text };
     call.record_object("identity", gated.identity.as_str());
     for _ in 0..MAX_ATTEMPTS {

@@ -2,14 +2,12 @@
 
 use std::sync::Arc;
 
-use api::{
-    FieldError,
-    v1::{
-        self,
-        record_service_server::{RecordService, RecordServiceServer},
-    },
+use api::v1::{
+    self,
+    record_service_server::{RecordService, RecordServiceServer},
 };
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
+use document::FieldError;
 use model::{
     command::{CommitSegment, StampedCommand},
     features::gates::calls::{CallGroup, CallOutcome, CallSummary, CallTotals},
@@ -137,7 +135,7 @@ fn parse_summary(wire: v1::CallSummary) -> Result<CallSummary, FieldError> {
     let v1::CallTotals { done, failed, refused, cut, passed, approved, rows, bytes } =
         wire.totals.unwrap_or_default();
     Ok(CallSummary {
-        identity: api::parse("identity", &wire.identity)?,
+        identity: document::parse("identity", &wire.identity)?,
         task: wire.task,
         lease: wire.lease.parse().ok(),
         is_daily: wire.daily,

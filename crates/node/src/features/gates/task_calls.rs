@@ -1,6 +1,7 @@
 //! The calls that a task made through gates, as shown by `revolve task calls` and in task receipts.
 
-use api::{document::Date, v1};
+use api::v1;
+use document::Date;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

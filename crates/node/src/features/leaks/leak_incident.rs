@@ -5,7 +5,8 @@ use std::{
     time::Instant,
 };
 
-use api::{FieldError, document::leak_incident as document, v1};
+use api::v1;
+use document::{FieldError, FromRow};
 use futures::future::join_all;
 use model::{
     State,
@@ -49,7 +50,7 @@ pub(crate) async fn check_leaks(
     let (mut matches, mut bytes, mut timer) = (Vec::new(), 0, YieldTimer::new());
     let subscribers = (found.len() > 1).then(|| SubscriberIndex::new(&state));
     for (index, found) in found {
-        let secret = v1::LeakedSecret::from(state.matched_secret(&found, subscribers.as_ref()));
+        let secret = v1::LeakedSecret::from_row(state.matched_secret(&found, subscribers.as_ref()));
         bytes += api::wire_size(&secret);
         if bytes > MAX_MATCH_BYTES {
             let message = "the matches do not fit into one response: check fewer values at a time";
@@ -134,7 +135,8 @@ pub(crate) async fn report_leaks(
     let ids = collect_incidents(results)?;
     // The caller may have just revoked its own token, which `current_state` would refuse.
     let state = call.local_state();
-    let leaks = ids.into_iter().map(|id| Ok(document::to_wire(&state, find_leak(&state, id)?)));
+    let leaks =
+        ids.into_iter().map(|id| Ok(document::leak_incident::to_wire(&state, find_leak(&state, id)?)));
     Ok(v1::ReportLeaksResponse { leaks: leaks.collect::<Result<_, CallError>>()?, is_audited: false })
 }
 
@@ -158,7 +160,7 @@ pub(crate) async fn list_leaks(
     request: v1::ListLeaksRequest,
 ) -> Result<v1::ListLeaksResponse, CallError> {
     let state = call.current_state().await?;
-    let to_wire = |leak: &Leak| document::to_wire(&state, leak);
+    let to_wire = |leak: &Leak| document::leak_incident::to_wire(&state, leak);
     let page = page::paginate_newest_first(
         state.incidents(),
         request.limit,
@@ -176,7 +178,7 @@ pub(crate) async fn get_leak(
     let id = parse_id("id", &request.id)?;
     call.record_object("leak", &request.id);
     let state = call.current_state().await?;
-    Ok(v1::GetLeakResponse { leak: Some(document::to_wire(&state, find_leak(&state, id)?)) })
+    Ok(v1::GetLeakResponse { leak: Some(document::leak_incident::to_wire(&state, find_leak(&state, id)?)) })
 }
 
 /// Returns the matches within the caller's scope. A lookup confirms guesses, so it counts against the caller's budget,

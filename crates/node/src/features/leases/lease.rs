@@ -2,7 +2,8 @@
 
 use std::{ops::Bound, time::Duration};
 
-use api::{FieldError, v1};
+use api::v1;
+use document::{FieldError, FromRequest};
 use model::{
     State,
     access::token::Role,
@@ -39,7 +40,7 @@ pub(crate) async fn issue_lease(
         );
     }
     call.record_object("identity", &request.identity);
-    let command = IssueLease::try_from(request)?;
+    let command = IssueLease::from_request(request)?;
     enter_named_step(call, &command).await?;
     issue_and_reveal_lease(call, command).await
 }
@@ -106,7 +107,7 @@ pub(crate) async fn renew_lease(
     request: v1::RenewLeaseRequest,
 ) -> Result<v1::RenewLeaseResponse, CallError> {
     call.record_object("lease", &request.id);
-    let command = RenewLease { from: call.address.clone(), ..RenewLease::try_from(request)? };
+    let command = RenewLease { from: call.address.clone(), ..RenewLease::from_request(request)? };
     check_lease_owner(call, command.id).await?;
     let id = command.id;
     call.propose(command).await?;
@@ -132,7 +133,7 @@ pub(crate) async fn end_leases(
         restrict_to_own_identity(call, &mut request.identity)?;
     }
     call.record_object("task", &request.task);
-    let command = EndLeases::try_from(request)?;
+    let command = EndLeases::from_request(request)?;
     if let Some(id) = command.id {
         call.record_object("lease", &id.to_string());
     }
@@ -180,11 +181,11 @@ pub(crate) async fn list_leases(
     let state = call.current_state().await?;
     let before = match request.page_token.as_str() {
         "" => Bound::Unbounded,
-        id => Bound::Excluded(api::parse::<GrantId>("page_token", id)?),
+        id => Bound::Excluded(document::parse::<GrantId>("page_token", id)?),
     };
     let leases = state.grants().range((Bound::Included(GrantId::FIRST_LEASE), before)).rev();
     let selected = leases.filter(|(_, grant)| !request.open_only || !grant.stage.is_terminal());
-    let rows = selected.filter_map(|(id, grant)| Some((*id, v1::Lease::of(grant)?)));
+    let rows = selected.filter_map(|(id, grant)| Some((*id, document::lease::to_wire(grant)?)));
     let page = page::paginate(
         rows,
         if request.limit == 0 { page::DEFAULT_NEWEST_FIRST_ROWS } else { request.limit },

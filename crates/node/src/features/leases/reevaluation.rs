@@ -118,13 +118,14 @@ mod tests {
 
     use super::*;
     use crate::testing::{TestNode, declare_credentials};
+    use document::FromRequest as _;
 
     #[tokio::test]
     async fn a_lease_of_an_undeclared_task_ends_once_tasks_must_be_declared() {
         let node = TestNode::start_upgraded();
         declare_credentials(&node.cluster, &node.context.keys, []);
         let (target, role) = ("db".to_owned(), "readers".to_owned());
-        let template = PutLeaseTemplate::try_from(v1::LeaseTemplate {
+        let template = PutLeaseTemplate::from_request(v1::LeaseTemplate {
             name: "read".into(),
             target: target.clone(),
             role: role.clone(),
@@ -135,7 +136,7 @@ mod tests {
         node.cluster.apply("test", template.unwrap().into()).unwrap();
         let (identity, task) = ("orders".into(), "mine".into());
         let request = v1::IssueLeaseRequest { identity, target, role, task, ..Default::default() };
-        node.cluster.apply("test", IssueLease::try_from(request).unwrap().into()).unwrap();
+        node.cluster.apply("test", IssueLease::from_request(request).unwrap().into()).unwrap();
         let open_lease_count = async || {
             reevaluate_leases(&node.context, &node.context.consensus.local()).await;
             node.context.consensus.local().open_leases().count()

@@ -1,6 +1,7 @@
 //! Calls for tasks, which hold separate leases for each step.
 
-use api::{FieldError, document::task, v1};
+use api::v1;
+use document::{FieldError, FromRequest, task};
 use futures::future::try_join_all;
 use model::{
     State,
@@ -33,7 +34,7 @@ pub(crate) async fn start_task(
     } else {
         // The holder of a task may delegate part of it to any identity.
         let state = call.current_state().await?;
-        let parent = api::parse("parent", &request.parent)?;
+        let parent = document::parse("parent", &request.parent)?;
         check_task_owner(call, &state, &parent)?;
         if let Some(parent_task) = state.tasks().get(&parent)
             && parent_task.on_behalf_of.strip_suffix(UNPROVEN_SUFFIX) == Some(&request.on_behalf_of)
@@ -46,7 +47,7 @@ pub(crate) async fn start_task(
             FieldError::new("identity", "your token has no identity; name one with `--identity`").into()
         );
     }
-    call.propose(StartTask::try_from(request)?).await?;
+    call.propose(StartTask::from_request(request)?).await?;
     Ok(v1::StartTaskResponse {})
 }
 
@@ -56,7 +57,7 @@ pub(crate) async fn declare_task(
 ) -> Result<v1::DeclareTaskResponse, CallError> {
     call.record_object("task", &request.name);
     verify_on_behalf_of(call, &mut request.on_behalf_of);
-    call.propose(DeclareTask::try_from(request)?).await?;
+    call.propose(DeclareTask::from_request(request)?).await?;
     Ok(v1::DeclareTaskResponse {})
 }
 
@@ -76,7 +77,7 @@ pub(crate) async fn enter_step(
     request: v1::EnterStepRequest,
 ) -> Result<v1::EnterStepResponse, CallError> {
     call.record_object("task", &request.task);
-    let command = EnterStep::try_from(request)?;
+    let command = EnterStep::from_request(request)?;
     check_task_owner(call, &*call.current_state().await?, &command.task)?;
     let end_step_leases = |reason: &str| EndLeases {
         id: None,

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use api::{FieldError, v1};
+use api::v1;
+use document::FieldError;
 use model::{State, name::IdentityName, refusal::Code, time::Time};
 
 use super::lease::restrict_to_own_identity;
@@ -44,11 +45,11 @@ pub(crate) async fn list_task_receipts(
 ) -> Result<v1::ListTaskReceiptsResponse, CallError> {
     call.record_object("identity", &request.identity);
     restrict_to_own_identity(call, &mut request.identity)?;
-    let identity: IdentityName = api::parse("identity", &request.identity)?;
+    let identity: IdentityName = document::parse("identity", &request.identity)?;
     let after = match request.page_token.split_once('/') {
         None if request.page_token.is_empty() => None,
         None => return Err(FieldError::new("page_token", "is not a token from a previous page").into()),
-        Some((started, task)) => Some((Time(api::parse("page_token", started)?), task)),
+        Some((started, task)) => Some((Time(document::parse("page_token", started)?), task)),
     };
     let state = call.current_state().await?;
     let all_runs = find_runs(&state, |run_identity, _| *run_identity == identity);

@@ -2,7 +2,8 @@
 
 pub(super) mod measurement;
 
-use api::{FieldError, resource::Kind, v1};
+use api::v1;
+use document::{FieldError, FromRow, kind::Kind};
 use model::{
     caps,
     features::usage::{AccessSource, RightUsage, UnusedThreshold, UsageSum},
@@ -24,7 +25,7 @@ pub(crate) async fn get_reach(
     request: v1::GetReachRequest,
 ) -> Result<v1::GetReachResponse, CallError> {
     call.record_object("identity", &request.name);
-    let identity: IdentityName = api::parse("name", &request.name)?;
+    let identity: IdentityName = document::parse("name", &request.name)?;
     let window = if request.window_ms == 0 { caps::UNUSED_AFTER } else { Span(request.window_ms) };
     if window > caps::UNUSED_AFTER {
         return Err(
@@ -54,7 +55,7 @@ pub(crate) async fn suggest_template(
     request: v1::SuggestTemplateRequest,
 ) -> Result<v1::SuggestTemplateResponse, CallError> {
     call.record_object("template", &request.name);
-    let name = api::parse("name", &request.name)?;
+    let name = document::parse("name", &request.name)?;
     let default = UnusedThreshold::default();
     let threshold = UnusedThreshold {
         runs: if request.min_tasks == 0 { default.runs } else { request.min_tasks.into() },
@@ -63,7 +64,7 @@ pub(crate) async fn suggest_template(
     let (state, now) = (call.current_state().await?, call.now());
     let suggestion = state.suggest_template(&name, threshold, now)?;
     let declared = Kind::LeaseTemplate.get(&state, &request.name, now)?.unwrap_or_default();
-    let narrower = v1::Resource::from(v1::LeaseTemplate::from(&suggestion.template));
+    let narrower = v1::Resource::from(v1::LeaseTemplate::from_row(&suggestion.template));
     Ok(v1::SuggestTemplateResponse {
         template: Some(v1::Resource { labels: declared.labels, ..narrower }),
         dropped: suggestion.dropped.iter().map(ToString::to_string).collect(),

@@ -34,8 +34,7 @@ use simulation::{ApplySimulation, simulate_apply, simulate_on_state};
 pub(super) use target_checks::describe_issue;
 
 use super::schedule;
-use crate::error::CallError;
-use crate::service::call::ApiCall;
+use crate::{error::CallError, service::call::ApiCall};
 
 /// The maximum number of concurrent proposals of one call.
 const MAX_CONCURRENT_PROPOSALS: usize = 256;
@@ -99,7 +98,7 @@ async fn compare(
     brief: bool,
 ) -> Result<v1::ApplyResponse, CallError> {
     if !dry_run {
-        return Err(api::FieldError::new("compare_only", "requires `dry_run`").into());
+        return Err(document::FieldError::new("compare_only", "requires `dry_run`").into());
     }
     let before = call.current_state().await?;
     let planned = plan_changes(call, &before, resources, SecretUse::Ignore).await?;

@@ -16,6 +16,7 @@ use crate::{
         stream::{StreamEnd, StreamSender},
     },
 };
+use document::FromRow;
 
 /// How often a verification reports its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,7 +31,8 @@ pub(super) async fn watch_audit(
     let last = if request.last == 0 { 0 } else { head.saturating_sub(request.last.into()) };
     let mut cursor = open_cursor(&call, |history| history.audit);
     cursor.after = request.after_sequence.max(last);
-    let to_message = |record: &AuditRecord| v1::WatchAuditResponse { record: Some(record.into()) };
+    let to_message =
+        |record: &AuditRecord| v1::WatchAuditResponse { record: Some(v1::AuditRecord::from_row(record)) };
     send_entries(&call, &sender, cursor, (head, request.follow), |all| {
         Ok(all.iter().map(to_message).collect())
     })
@@ -47,7 +49,8 @@ pub(super) async fn search_audit(
     let object = Some(request.object).filter(|object| !object.is_empty());
     (cursor.after, cursor.filter) =
         (request.after_sequence, EntryFilter { from: Time(request.from_ms), object });
-    let to_message = |record: &AuditRecord| v1::SearchAuditResponse { record: Some(record.into()) };
+    let to_message =
+        |record: &AuditRecord| v1::SearchAuditResponse { record: Some(v1::AuditRecord::from_row(record)) };
     send_entries(&call, &sender, cursor, (head, false), |all| Ok(all.iter().map(to_message).collect())).await
 }
 

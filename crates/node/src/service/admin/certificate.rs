@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeSet, ops::Bound, sync::Arc, time::Duration};
 
-use api::{FieldError, v1};
+use api::v1;
+use document::{FieldError, FromRow};
 use model::{
     State,
     access::certificate::{CertificateSerial, CertificateSubject},
@@ -34,7 +35,7 @@ pub(crate) async fn issue_certificate(
     request: v1::IssueCertificateRequest,
 ) -> Result<v1::IssueCertificateResponse, CallError> {
     call.record_object("certificate", &request.name);
-    let name: CertificateName = api::parse("name", &request.name)?;
+    let name: CertificateName = document::parse("name", &request.name)?;
     let lifetime = if request.ttl_ms == 0 { DEFAULT_LIFETIME } else { Span(request.ttl_ms) };
     if lifetime > MAX_LIFETIME || lifetime < Span::seconds(1) {
         let message = format!("a certificate's lifetime must be at least 1s and at most {MAX_LIFETIME}");
@@ -58,7 +59,7 @@ pub(super) async fn renew_certificate(
     let info = tls::parse_certificate(&presented.0.leaf).map_err(|error| refused(&error.to_string()))?;
     call.record_object("certificate", &info.name);
     let lifetime = Span(u64::try_from((info.not_after - info.not_before).as_millis()).unwrap_or(u64::MAX));
-    let (name, renews) = (api::parse("name", &info.name)?, info.serial.parse().ok());
+    let (name, renews) = (document::parse("name", &info.name)?, info.serial.parse().ok());
     let lifetime = lifetime.min(MAX_LIFETIME);
     if !request.request_pem.is_empty() {
         return sign_and_record(call, name, ClientKey::Requested(&request.request_pem), lifetime, renews)
@@ -147,10 +148,10 @@ pub(super) async fn list_certificates(
     let clients = serial.map(|after| state.certificates().range((after, Bound::Unbounded)));
     let clients = clients.into_iter().flatten().map(|(serial, certificate)| {
         let outdated = Some(certificate.recorded) < state.root_key_replaced_at();
-        (serial.to_string(), v1::Certificate { outdated, ..certificate.into() })
+        (serial.to_string(), v1::Certificate { outdated, ..v1::Certificate::from_row(certificate) })
     });
     let nodes = state.revoked_nodes().range((page::parse_page_token::<NodeId>(node)?, Bound::Unbounded));
-    let nodes = nodes.map(|(node, revoked)| (node.to_string(), v1::Certificate::from(revoked)));
+    let nodes = nodes.map(|(node, revoked)| (node.to_string(), v1::Certificate::from_row(revoked)));
     let page = page::page_or_all(clients.chain(nodes), request.page_size)?;
     Ok(v1::ListCertificatesResponse { certificates: page.rows, next_page_token: page.next_token })
 }
@@ -163,7 +164,7 @@ pub(super) async fn revoke_certificate(
     let party = match request.party {
         Some(WireParty::Serial(serial)) => {
             call.record_object("certificate", &serial);
-            CertificateSubject::Certificate(api::parse("serial", &serial)?)
+            CertificateSubject::Certificate(document::parse("serial", &serial)?)
         }
         Some(WireParty::Node(node)) => {
             call.record_object("node", &NodeId(node).to_string());
@@ -171,7 +172,7 @@ pub(super) async fn revoke_certificate(
         }
         None => return Err(FieldError::new("party", "name a serial or a node".to_owned()).into()),
     };
-    let code: ReasonCode = api::parse("reason_code", &request.reason_code)?;
+    let code: ReasonCode = document::parse("reason_code", &request.reason_code)?;
     let state = call.current_state().await?;
     let recorded = match &party {
         CertificateSubject::Certificate(serial) => state.certificates().contains(serial),

@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::{
+use api::v1;
+use document::{
     FieldError,
-    document::check::{EndpointKind, IssueWeight},
-    resource::Kind,
-    v1,
+    check::{EndpointKind, IssueWeight},
+    kind::Kind,
 };
 use futures::{StreamExt as _, stream};
 use model::{
@@ -51,12 +51,12 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
     let (state, keys) = (call.current_state().await?, &*call.context.keys);
     let target_check = match kind {
         Kind::Target => {
-            let name = api::parse("name", name)?;
+            let name = document::parse("name", name)?;
             state.targets().get(&name).ok_or_else(|| resource::unknown_resource(kind, name.as_str()))?;
             task::build_check(&state, keys, &name, None)
         }
         Kind::Credential => {
-            let name = api::parse("name", name)?;
+            let name = document::parse("name", name)?;
             let stored = state.credentials().get(&name);
             let stored = stored.ok_or_else(|| resource::unknown_resource(kind, name.as_str()))?;
             task::build_check(&state, keys, &stored.target, Some(stored))
@@ -189,7 +189,7 @@ pub(super) async fn list_logins(
 ) -> Result<v1::ListLoginsResponse, CallError> {
     call.record_object(Kind::Target.as_str(), &request.target);
     let (state, keys) = (call.current_state().await?, &*call.context.keys);
-    let target = api::parse("target", &request.target)?;
+    let target = document::parse("target", &request.target)?;
     state.targets().get(&target).ok_or_else(|| resource::unknown_resource(Kind::Target, &request.target))?;
     let target_check =
         task::build_check(&state, keys, &target, None).map_err(|error| CallError::Keys(error.to_string()))?;

@@ -73,7 +73,7 @@ pub(super) async fn get_cluster(
             revision: backup.revision,
             ledger_entry: backup.ledger,
         }),
-        continuous_backup: api::document::continuous_backup(&state),
+        continuous_backup: document::continuous_backup(&state),
         founded_ms: state.founded_at().0,
         unready: view.unready_reasons,
         disk_full: view.disk_full,

@@ -1,6 +1,7 @@
 //! Replays a consumer's events, and records that it has re-encrypted its data.
 
-use api::{FieldError, resource::Kind, v1};
+use api::v1;
+use document::{FieldError, kind::Kind};
 use model::{
     command::{ReplayConsumer, ReportReencryption},
     name::ConsumerName,
@@ -14,7 +15,7 @@ pub(super) async fn replay_consumer(
     request: v1::ReplayConsumerRequest,
 ) -> Result<v1::ReplayConsumerResponse, CallError> {
     call.record_object(Kind::Consumer.as_str(), &request.name);
-    let name = api::parse("name", &request.name)?;
+    let name = document::parse("name", &request.name)?;
     call.propose(ReplayConsumer { name, after: request.after_revision }).await?;
     Ok(v1::ReplayConsumerResponse {})
 }
@@ -25,9 +26,9 @@ pub(super) async fn report_reencryption(
 ) -> Result<v1::ReportReencryptionResponse, CallError> {
     let v1::ReportReencryptionRequest { credential, version, consumer, reason } = request;
     call.record_object(Kind::Credential.as_str(), &credential);
-    let credential = api::parse("credential", &credential)?;
+    let credential = document::parse("credential", &credential)?;
     let named: Option<ConsumerName> =
-        (!consumer.is_empty()).then(|| api::parse("consumer", &consumer)).transpose()?;
+        (!consumer.is_empty()).then(|| document::parse("consumer", &consumer)).transpose()?;
     let consumer = match &call.caller.consumer {
         Some(own) if named.as_ref().is_some_and(|named| named != own) => {
             let message = format!("consumer `{own}` can report only for itself");

@@ -16,22 +16,22 @@ use model::{
 };
 
 use super::page;
-use crate::consensus::ClusterView;
-use crate::cooperative::run_blocking;
-use crate::error::CallError;
-use crate::service::call::ApiCall;
+use crate::{consensus::ClusterView, cooperative::run_blocking, error::CallError, service::call::ApiCall};
+use document::FromRow;
 
 pub(super) async fn list_findings(
     call: &ApiCall,
     request: v1::ListFindingsRequest,
 ) -> Result<v1::ListFindingsResponse, CallError> {
-    let filter = request.filter(call.now())?;
+    let filter = document::finding::list_filter(&request, call.now())?;
     let range = (page::parse_page_token::<FindingPosition>(&request.page_token)?, Bound::Unbounded);
     let findings = matching_findings(call, &*call.current_state().await?, &filter);
     let rows = findings.into_iter().map(|finding| (FindingPosition::of(&finding), finding));
     let rows = rows.skip_while(|(position, _)| !range.contains(position));
-    let page =
-        page::page_or_all(rows.map(|(position, finding)| (position, finding.into())), request.page_size)?;
+    let page = page::page_or_all(
+        rows.map(|(position, finding)| (position, v1::Finding::from_row(finding))),
+        request.page_size,
+    )?;
     Ok(v1::ListFindingsResponse { findings: page.rows, next_page_token: page.next_token })
 }
 
@@ -39,11 +39,11 @@ pub(super) async fn close_matching_findings(
     call: &ApiCall,
     request: v1::CloseMatchingFindingsRequest,
 ) -> Result<v1::CloseMatchingFindingsResponse, CallError> {
-    let filter = request.filter(call.now())?;
+    let filter = document::finding::close_filter(&request, call.now())?;
     let last = if request.up_to_id.is_empty() {
         FindingId(u64::MAX)
     } else {
-        api::parse("up_to_id", &request.up_to_id)?
+        document::parse("up_to_id", &request.up_to_id)?
     };
     let findings = matching_findings(call, &*call.current_state().await?, &filter);
     let closable =
@@ -62,7 +62,7 @@ pub(super) async fn close_finding(
     request: v1::CloseFindingRequest,
 ) -> Result<v1::CloseFindingResponse, CallError> {
     call.record_object("finding", &request.id);
-    call.propose(CloseFinding { id: api::parse("id", &request.id)?, reason: request.reason }).await?;
+    call.propose(CloseFinding { id: document::parse("id", &request.id)?, reason: request.reason }).await?;
     Ok(v1::CloseFindingResponse {})
 }
 

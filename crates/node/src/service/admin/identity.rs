@@ -1,6 +1,7 @@
 //! Calls to lock and review identities, set their risk and record departed owners.
 
-use api::{FieldError, v1};
+use api::v1;
+use document::FieldError;
 use model::{
     command::{LockIdentity, RecordDeparture, ReviewIdentity, SetRisk, UnlockIdentity},
     outcome::CommandEffect,
@@ -15,7 +16,7 @@ pub(super) async fn lock_identity(
     request: v1::LockIdentityRequest,
 ) -> Result<v1::LockIdentityResponse, CallError> {
     call.record_object("identity", &request.name);
-    let command = LockIdentity { name: api::parse("name", &request.name)?, reason: request.reason };
+    let command = LockIdentity { name: document::parse("name", &request.name)?, reason: request.reason };
     let effect = call.propose_once(command).await?;
     let CommandEffect::Revoked { id, revisions } = effect else {
         return Err(CallError::unexpected_effect(&effect));
@@ -28,7 +29,8 @@ pub(super) async fn unlock_identity(
     request: v1::UnlockIdentityRequest,
 ) -> Result<v1::UnlockIdentityResponse, CallError> {
     call.record_object("identity", &request.name);
-    call.propose(UnlockIdentity { name: api::parse("name", &request.name)?, reason: request.reason }).await?;
+    call.propose(UnlockIdentity { name: document::parse("name", &request.name)?, reason: request.reason })
+        .await?;
     Ok(v1::UnlockIdentityResponse {})
 }
 
@@ -39,7 +41,8 @@ pub(super) async fn review_identity(
     call.record_object("identity", &request.name);
     let v1::ReviewIdentityRequest { name, may, when, ends, owner, used, next_ms } = request;
     let answers = ReviewAnswers { may, when, ends, owner, used };
-    call.propose(ReviewIdentity { name: api::parse("name", &name)?, answers, next: Time(next_ms) }).await?;
+    call.propose(ReviewIdentity { name: document::parse("name", &name)?, answers, next: Time(next_ms) })
+        .await?;
     Ok(v1::ReviewIdentityResponse {})
 }
 
@@ -50,7 +53,7 @@ pub(super) async fn set_risk(
     call.record_object("identity", &request.name);
     let risk = RiskLevel::ALL.into_iter().find(|risk| risk.as_str() == request.risk);
     let risk = risk.ok_or_else(|| FieldError::new("risk", "use one of `low`, `elevated`, `high`"))?;
-    let name = api::parse("name", &request.name)?;
+    let name = document::parse("name", &request.name)?;
     call.propose(SetRisk { name, risk, reason: request.reason }).await?;
     Ok(v1::SetRiskResponse {})
 }

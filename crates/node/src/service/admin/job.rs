@@ -2,7 +2,8 @@
 
 use std::ops::Bound;
 
-use api::{document::consumer_job, v1};
+use api::v1;
+use document::consumer_job;
 use model::{
     command::{EndJob, RenewJob, StartJob},
     name::{ConsumerName, CredentialName, JobName},
@@ -56,13 +57,13 @@ pub(super) async fn list_jobs(
 ) -> Result<v1::ListJobsResponse, CallError> {
     let credential: Option<CredentialName> = match request.credential.as_str() {
         "" => None,
-        name => Some(api::parse("credential", name)?),
+        name => Some(document::parse("credential", name)?),
     };
     let after = match request.page_token.as_str() {
         "" => Bound::Unbounded,
         token => {
             let (credential, name) = token.split_once('/').unwrap_or_default();
-            Bound::Excluded((api::parse::<CredentialName>("page_token", credential)?, name.to_owned()))
+            Bound::Excluded((document::parse::<CredentialName>("page_token", credential)?, name.to_owned()))
         }
     };
     let state = call.current_state().await?;
@@ -83,7 +84,7 @@ fn parse_job_key(
     name: &str,
 ) -> Result<(CredentialName, JobName), CallError> {
     call.record_object("job", &format!("{credential}/{name}"));
-    Ok((api::parse("credential", credential)?, api::parse("name", name)?))
+    Ok((document::parse("credential", credential)?, document::parse("name", name)?))
 }
 
 fn caller_consumer(call: &ApiCall) -> Result<ConsumerName, CallError> {

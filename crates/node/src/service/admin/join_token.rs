@@ -1,6 +1,7 @@
 //! Creates, lists and revokes join tokens.
 
-use api::{FieldError, v1};
+use api::v1;
+use document::{FieldError, FromRow};
 use model::{
     command::{CreateJoinToken, RevokeJoinToken},
     name::JoinTokenName,
@@ -17,7 +18,7 @@ pub(super) async fn create_join_token(
     call: &ApiCall,
     request: v1::CreateJoinTokenRequest,
 ) -> Result<v1::CreateJoinTokenResponse, CallError> {
-    let name = if request.name.is_empty() { random_name()? } else { api::parse("name", &request.name)? };
+    let name = if request.name.is_empty() { random_name()? } else { document::parse("name", &request.name)? };
     call.record_object("join-token", name.as_str());
     let token = JoinToken::generate(name.clone(), call.context.tls.authority_fingerprint());
     let ttl = if request.ttl_ms == 0 { DEFAULT_TTL } else { Span(request.ttl_ms) };
@@ -33,7 +34,7 @@ pub(super) async fn create_join_token(
 
 fn random_name() -> Result<JoinTokenName, FieldError> {
     let number: u64 = rand::random();
-    api::parse("name", &format!("join-{number:016x}"))
+    document::parse("name", &format!("join-{number:016x}"))
 }
 
 pub(super) async fn list_join_tokens(
@@ -41,7 +42,9 @@ pub(super) async fn list_join_tokens(
     _: v1::ListJoinTokensRequest,
 ) -> Result<v1::ListJoinTokensResponse, CallError> {
     let state = call.current_state().await?;
-    Ok(v1::ListJoinTokensResponse { tokens: state.join_tokens().values().map(v1::JoinToken::from).collect() })
+    Ok(v1::ListJoinTokensResponse {
+        tokens: state.join_tokens().values().map(v1::JoinToken::from_row).collect(),
+    })
 }
 
 pub(super) async fn revoke_join_token(
@@ -49,7 +52,7 @@ pub(super) async fn revoke_join_token(
     request: v1::RevokeJoinTokenRequest,
 ) -> Result<v1::RevokeJoinTokenResponse, CallError> {
     call.record_object("join-token", &request.name);
-    let name = api::parse("name", &request.name)?;
+    let name = document::parse("name", &request.name)?;
     if !call.current_state().await?.join_tokens().contains(&name) {
         return Err(CallError::refused(Code::UnknownToken, format!("there is no join token `{name}`")));
     }

@@ -39,10 +39,8 @@ pub(super) async fn watch_ledger(
     let to_messages = |entries: &[LedgerEntry]| {
         let signer = call.context.keys.ledger_signer(&call.local_state())?;
         let to_message = |entry: &LedgerEntry| {
-            let signed = v1::LedgerEntry {
-                signature: signer.sign(&entry.hash),
-                ..api::document::ledger::to_wire(entry)
-            };
+            let signed =
+                v1::LedgerEntry { signature: signer.sign(&entry.hash), ..document::ledger::to_wire(entry) };
             v1::WatchLedgerResponse { entry: Some(signed) }
         };
         Ok(entries.iter().map(to_message).collect())

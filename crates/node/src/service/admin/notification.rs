@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use api::{resource::Kind, v1};
+use api::v1;
+use document::kind::Kind;
 use model::{audit::AuditRecord, command::RecordNotificationDelivery, name::NotificationName, time::Time};
 use provider_sdk::notify::NotificationMessage;
 
@@ -18,7 +19,7 @@ pub(super) async fn test_notification(
 ) -> Result<v1::TestNotificationResponse, CallError> {
     call.record_object(Kind::Notification.as_str(), &request.name);
     let (state, keys) = (call.current_state().await?, &*call.context.keys);
-    let notifier = state.notifications().get(&api::parse("name", &request.name)?);
+    let notifier = state.notifications().get(&document::parse("name", &request.name)?);
     let notifier = notifier.ok_or_else(|| resource::unknown_resource(Kind::Notification, &request.name))?;
     let result = if notifier.settings.streams_audit {
         let records = [test_record(&notifier.name, call.now())];

@@ -73,7 +73,7 @@ pub(crate) fn page_or_all<K: Display, M: WireMessage>(
 pub(crate) fn parse_page_token<K: FromStr<Err: Display>>(token: &str) -> Result<Bound<K>, CallError> {
     match token {
         "" => Ok(Bound::Unbounded),
-        token => Ok(Bound::Excluded(api::parse("page_token", token)?)),
+        token => Ok(Bound::Excluded(document::parse("page_token", token)?)),
     }
 }
 

@@ -1,14 +1,18 @@
 //! Simulates policy changes against past requests.
 
-use api::{FieldError, v1};
+use api::v1;
+use document::FieldError;
 use model::{State, access::decision::DecisionVerdict, refusal::Code, time::Span};
 use policy::{PolicyEngine, PolicyEntity};
 
-use crate::cooperative::run_blocking;
-use crate::error::CallError;
-use crate::service::call::ApiCall;
-use crate::service::policy_evaluator;
-use crate::service::policy_evaluator::ChangedDecision;
+use crate::{
+    cooperative::run_blocking,
+    error::CallError,
+    service::{
+        call::ApiCall,
+        policy_evaluator::{self, ChangedDecision},
+    },
+};
 
 pub(super) async fn simulate_policies(
     call: &ApiCall,

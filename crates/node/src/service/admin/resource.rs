@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use api::{
-    resource::Kind,
-    v1::{self, watch_resources_response::Event},
-};
+use api::v1::{self, watch_resources_response::Event};
+use document::kind::Kind;
 use model::{
     State,
     command::{Command, ForgetOldServers, ReleaseCredential},
@@ -97,7 +95,7 @@ pub(super) async fn release_credential(
     request: v1::ReleaseCredentialRequest,
 ) -> Result<v1::ReleaseCredentialResponse, CallError> {
     call.record_object(Kind::Credential.as_str(), &request.name);
-    let name = api::parse("name", &request.name)?;
+    let name = document::parse("name", &request.name)?;
     call.propose(ReleaseCredential { name, reason: request.reason }).await?;
     Ok(v1::ReleaseCredentialResponse {})
 }
@@ -107,7 +105,7 @@ pub(super) async fn forget_old_servers(
     request: v1::ForgetOldServersRequest,
 ) -> Result<v1::ForgetOldServersResponse, CallError> {
     call.record_object(Kind::Target.as_str(), &request.name);
-    let name = api::parse("name", &request.name)?;
+    let name = document::parse("name", &request.name)?;
     call.propose(ForgetOldServers { name, reason: request.reason }).await?;
     Ok(v1::ForgetOldServersResponse {})
 }

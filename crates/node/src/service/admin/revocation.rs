@@ -14,19 +14,20 @@ use model::{
 
 use super::page;
 use crate::{error::CallError, service::call::ApiCall};
+use document::{FromRequest, FromRow};
 
 pub(super) async fn create_revocation(
     call: &ApiCall,
     request: v1::CreateRevocationRequest,
 ) -> Result<v1::CreateRevocationResponse, CallError> {
-    propose_revocation(call, request.try_into()?).await
+    propose_revocation(call, FromRequest::from_request(request)?).await
 }
 
 pub(super) async fn revoke_credentials(
     call: &ApiCall,
     request: v1::RevokeCredentialsRequest,
 ) -> Result<v1::CreateRevocationResponse, CallError> {
-    propose_revocation(call, request.try_into()?).await
+    propose_revocation(call, FromRequest::from_request(request)?).await
 }
 
 async fn propose_revocation(
@@ -45,7 +46,7 @@ pub(super) async fn list_revocations(
     request: v1::ListRevocationsRequest,
 ) -> Result<v1::ListRevocationsResponse, CallError> {
     let state = call.current_state().await?;
-    let to_wire = |revocation: &Revocation| api::document::revocation::to_wire(&state, revocation);
+    let to_wire = |revocation: &Revocation| document::revocation::to_wire(&state, revocation);
     let page = page::paginate_newest_first(
         state.revocations(),
         request.limit,
@@ -53,7 +54,7 @@ pub(super) async fn list_revocations(
         |_| true,
         to_wire,
     )?;
-    let pruned = state.pruned(&HistoryKind::Revocations).map(Into::into);
+    let pruned = state.pruned(&HistoryKind::Revocations).map(FromRow::from_row);
     Ok(v1::ListRevocationsResponse { revocations: page.rows, next_page_token: page.next_token, pruned })
 }
 
@@ -62,13 +63,13 @@ pub(super) async fn get_revocation(
     request: v1::GetRevocationRequest,
 ) -> Result<v1::GetRevocationResponse, CallError> {
     call.record_object("revocation", &request.id);
-    let id: RevocationId = api::parse("id", &request.id)?;
+    let id: RevocationId = document::parse("id", &request.id)?;
     let state = call.current_state().await?;
     let revocation = find_revocation(&state, id)?;
     Ok(v1::GetRevocationResponse {
-        revocation: Some(api::document::revocation::to_wire(&state, revocation)),
-        receipts: api::document::revocation::receipts(&state, revocation, call.now()),
-        evidence: api::document::revocation::evidence(&state, revocation),
+        revocation: Some(document::revocation::to_wire(&state, revocation)),
+        receipts: document::revocation::receipts(&state, revocation, call.now()),
+        evidence: document::revocation::evidence(&state, revocation),
     })
 }
 
@@ -77,7 +78,7 @@ pub(super) async fn lift_revocation(
     request: v1::LiftRevocationRequest,
 ) -> Result<v1::LiftRevocationResponse, CallError> {
     call.record_object("revocation", &request.id);
-    let id: RevocationId = api::parse("id", &request.id)?;
+    let id: RevocationId = document::parse("id", &request.id)?;
     match call.propose(LiftRevocation { id, reason: request.reason }).await? {
         CommandEffect::Revoked { revisions, .. } => Ok(v1::LiftRevocationResponse { revisions }),
         CommandEffect::Changed | CommandEffect::Unchanged => {
@@ -97,7 +98,7 @@ pub(super) async fn waive_receipt(
     request: v1::WaiveReceiptRequest,
 ) -> Result<v1::WaiveReceiptResponse, CallError> {
     call.record_object("consumer", &request.consumer);
-    let consumer = api::parse("consumer", &request.consumer)?;
+    let consumer = document::parse("consumer", &request.consumer)?;
     let v1::WaiveReceiptRequest { revision, reason, lasts_ms, .. } = request;
     call.propose(WaiveReceipt { consumer, revision, reason, lasts: Span(lasts_ms) }).await?;
     Ok(v1::WaiveReceiptResponse {})

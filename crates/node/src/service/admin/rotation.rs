@@ -23,14 +23,14 @@ pub(super) async fn list_rotations(
 ) -> Result<v1::ListRotationsResponse, CallError> {
     let credential: Option<CredentialName> = match request.credential.as_str() {
         "" => None,
-        name => Some(api::parse("credential", name)?),
+        name => Some(document::parse("credential", name)?),
     };
     let state = call.current_state().await?;
     let is_listed = |rotation: &Rotation| {
         credential.as_ref().is_none_or(|name| rotation.credential == *name)
             && (!request.open_only || !rotation.stage.is_terminal())
     };
-    let to_wire = |rotation: &Rotation| api::document::rotation::to_wire(&state, rotation);
+    let to_wire = |rotation: &Rotation| document::rotation::to_wire(&state, rotation);
     let page = page::paginate_newest_first(
         state.rotations(),
         request.limit,
@@ -46,13 +46,13 @@ pub(super) async fn get_rotation(
     request: v1::GetRotationRequest,
 ) -> Result<v1::GetRotationResponse, CallError> {
     call.record_object("rotation", &request.id);
-    let id: RotationId = api::parse("id", &request.id)?;
+    let id: RotationId = document::parse("id", &request.id)?;
     let state = call.current_state().await?;
     let rotation = state
         .rotations()
         .get(&id)
         .ok_or_else(|| CallError::refused(Code::UnknownRotation, format!("there is no rotation `{id}`")))?;
-    Ok(v1::GetRotationResponse { rotation: Some(api::document::rotation::to_wire(&state, rotation)) })
+    Ok(v1::GetRotationResponse { rotation: Some(document::rotation::to_wire(&state, rotation)) })
 }
 
 pub(super) async fn abort_rotation(
@@ -60,7 +60,7 @@ pub(super) async fn abort_rotation(
     request: v1::AbortRotationRequest,
 ) -> Result<v1::AbortRotationResponse, CallError> {
     call.record_object("rotation", &request.id);
-    call.propose(AbortRotation { id: api::parse("id", &request.id)?, reason: request.reason }).await?;
+    call.propose(AbortRotation { id: document::parse("id", &request.id)?, reason: request.reason }).await?;
     Ok(v1::AbortRotationResponse {})
 }
 
@@ -69,7 +69,7 @@ pub(super) async fn retry_rotation(
     request: v1::RetryRotationRequest,
 ) -> Result<v1::RetryRotationResponse, CallError> {
     call.record_object("rotation", &request.id);
-    call.propose(RetryRotation { id: api::parse("id", &request.id)? }).await?;
+    call.propose(RetryRotation { id: document::parse("id", &request.id)? }).await?;
     Ok(v1::RetryRotationResponse {})
 }
 
@@ -79,7 +79,7 @@ pub(super) async fn confirm_rotation(
 ) -> Result<v1::ConfirmRotationResponse, CallError> {
     call.record_object("rotation", &request.id);
     let v1::ConfirmRotationRequest { id, evidence, mut principal, secret } = request;
-    let (id, secret): (RotationId, SecretString) = (api::parse("id", &id)?, secret.into());
+    let (id, secret): (RotationId, SecretString) = (document::parse("id", &id)?, secret.into());
     let mut sealed = None;
     if !secret.expose_secret().is_empty() {
         let state = call.current_state().await?;

@@ -2,7 +2,8 @@
 
 mod deferrals;
 
-use api::{FieldError, resource::Kind, v1};
+use api::v1;
+use document::{FieldError, FromRow, kind::Kind};
 use model::{
     State,
     command::{PauseSchedule, ResumeSchedule, TriggerSchedule},
@@ -26,7 +27,7 @@ pub(super) async fn pause_schedule(
     request: v1::PauseScheduleRequest,
 ) -> Result<v1::PauseScheduleResponse, CallError> {
     call.record_object("schedule", &request.name);
-    let name = api::parse("name", &request.name)?;
+    let name = document::parse("name", &request.name)?;
     let until = (request.until_ms > 0).then_some(Time(request.until_ms));
     call.propose(PauseSchedule { name, reason: request.reason, until }).await?;
     Ok(v1::PauseScheduleResponse {})
@@ -37,7 +38,7 @@ pub(super) async fn resume_schedule(
     request: v1::ResumeScheduleRequest,
 ) -> Result<v1::ResumeScheduleResponse, CallError> {
     call.record_object("schedule", &request.name);
-    call.propose(ResumeSchedule { name: api::parse("name", &request.name)? }).await?;
+    call.propose(ResumeSchedule { name: document::parse("name", &request.name)? }).await?;
     Ok(v1::ResumeScheduleResponse {})
 }
 
@@ -46,7 +47,7 @@ pub(super) async fn trigger_schedule(
     request: v1::TriggerScheduleRequest,
 ) -> Result<v1::TriggerScheduleResponse, CallError> {
     call.record_object("schedule", &request.name);
-    let effect = call.propose_once(TriggerSchedule { name: api::parse("name", &request.name)? }).await?;
+    let effect = call.propose_once(TriggerSchedule { name: document::parse("name", &request.name)? }).await?;
     let CommandEffect::Started(id) = effect else { return Err(CallError::unexpected_effect(&effect)) };
     Ok(v1::TriggerScheduleResponse { rotation: id.to_string() })
 }
@@ -67,7 +68,7 @@ pub(super) async fn preview_schedule(
             return Err(FieldError::new("schedule", "cannot be combined with a timing").into());
         }
         call.record_object("schedule", &request.schedule);
-        let (name, state) = (api::parse("schedule", &request.schedule)?, call.current_state().await?);
+        let (name, state) = (document::parse("schedule", &request.schedule)?, call.current_state().await?);
         let schedule = state
             .schedules()
             .get(&name)
@@ -77,7 +78,7 @@ pub(super) async fn preview_schedule(
         return Ok(v1::PreviewScheduleResponse { next });
     }
     let wire = request.timing.ok_or_else(|| FieldError::missing("timing"))?;
-    let timing = api::document::schedule::timing(&wire, call.context.limits.period_floor, call.now())
+    let timing = document::schedule::timing(&wire, call.context.limits.period_floor, call.now())
         .map_err(|error| error.within("timing"))?;
     Ok(v1::PreviewScheduleResponse { next: fire_times(&call.local_state(), &timing, after, count) })
 }
@@ -91,7 +92,7 @@ fn fire_times(state: &State, timing: &Timing, after: Time, count: u32) -> Vec<v1
             count,
         )
         .iter()
-        .map(v1::FireTime::from)
+        .map(v1::FireTime::from_row)
         .collect()
 }
 

@@ -33,7 +33,7 @@ pub(crate) async fn get_secret(
     request: v1::GetSecretRequest,
 ) -> Result<v1::GetSecretResponse, CallError> {
     call.record_object("credential", &request.credential);
-    let name: CredentialName = api::parse("credential", &request.credential)?;
+    let name: CredentialName = document::parse("credential", &request.credential)?;
     let state = call.current_state().await?;
     let credential = find_readable_credential(&state, &call.caller, &name)?;
     if state.has_key_ring(credential) {

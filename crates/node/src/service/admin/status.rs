@@ -16,9 +16,8 @@ use model::{
 };
 
 use super::finding;
-use crate::cooperative::run_blocking;
-use crate::error::CallError;
-use crate::service::call::ApiCall;
+use crate::{cooperative::run_blocking, error::CallError, service::call::ApiCall};
+use document::FromRow;
 
 /// The maximum number of entries in each list.
 const MAX_ROWS: usize = 100;
@@ -45,7 +44,7 @@ pub(super) async fn get_status(
         leader: view.leader.map_or(0, |id| id.0),
         voters,
         reachable,
-        findings: api::document::finding::status_findings(&finding::matching_findings(
+        findings: document::finding::status_findings(&finding::matching_findings(
             call,
             &state,
             &FindingFilter::default(),
@@ -59,7 +58,7 @@ fn status_summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
     let open_rotations: Vec<&Rotation> =
         state.open_jobs().filter_map(|job| rotation_of_job(state, job)).collect();
     let grants: Vec<&Grant> = state.open_jobs().filter_map(|job| grant_of_job(state, job)).collect();
-    let to_wire = |rotation: &&Rotation| api::document::rotation::to_wire(state, rotation);
+    let to_wire = |rotation: &&Rotation| document::rotation::to_wire(state, rotation);
     let is_quarantined = |rotation: &&&Rotation| matches!(rotation.stage, RotationStage::Quarantined);
     let is_manual = |rotation: &&&Rotation| state.pending_manual_step(Job::Rotation(rotation.id)).is_some();
     let is_failing = |rotation: &&&Rotation| {
@@ -69,7 +68,7 @@ fn status_summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
         .consumers()
         .values()
         .filter(|consumer| state.outstanding_events(consumer).next().is_some())
-        .map(|consumer| api::document::consumer::to_wire(state, consumer, now));
+        .map(|consumer| document::consumer::to_wire(state, consumer, now));
     v1::GetStatusResponse {
         revision: state.revision(),
         overdue_schedules: overdue_schedules(state, now),
@@ -81,19 +80,19 @@ fn status_summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
             .iter()
             .filter(|grant| grant.lease.is_none() && may_have_user(grant) && !grant.is_sealed())
             .take(MAX_ROWS)
-            .map(|grant| (*grant).into())
+            .map(|grant| v1::Grant::from_row(*grant))
             .collect(),
         awaiting_review: grants
             .iter()
             .filter(|grant| matches!(grant.stage, GrantStage::AwaitingReview))
             .take(MAX_ROWS)
-            .map(|grant| (*grant).into())
+            .map(|grant| v1::Grant::from_row(*grant))
             .collect(),
         waiting_grants: grants
             .iter()
             .filter(|grant| matches!(grant.stage, GrantStage::Requested))
             .take(MAX_ROWS)
-            .map(|grant| (*grant).into())
+            .map(|grant| v1::Grant::from_row(*grant))
             .collect(),
         overdue_reviews: overdue_reviews(state, now),
         now_ms: now.0,
@@ -102,7 +101,7 @@ fn status_summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
         schedules: to_u32(state.schedules().len()),
         open_rotations: to_u32(open_rotations.len()),
         observing: restoration_status(state),
-        continuous_backup: api::document::continuous_backup(state),
+        continuous_backup: document::continuous_backup(state),
         refused_logins: state
             .refused_logins()
             .take(MAX_ROWS)
@@ -150,7 +149,7 @@ fn login_check_summary(state: &State) -> v1::Restoration {
             credential: check.credential.to_string(),
             version: check.version,
             state: version.state.as_str().to_owned(),
-            look: Some(check.into()),
+            look: Some(v1::Look::from_row(check)),
         })
     });
     v1::Restoration {

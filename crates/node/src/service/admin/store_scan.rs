@@ -6,8 +6,9 @@ mod plan;
 use std::{collections::BTreeMap, pin::pin, sync::Arc};
 
 use adopt::stored_secret::{TargetIndex, find_logins};
-use api::{resource::Kind, v1};
+use api::v1;
 use aws_lc_rs::hmac;
+use document::kind::Kind;
 use futures::{StreamExt as _, stream};
 use model::{State, command::RecordStoreScan, refusal::Code, resource::credential::SecretPlacement};
 use provider_sdk::{
@@ -176,7 +177,7 @@ impl StoreScan {
     async fn open(call: Arc<ApiCall>, store: &str, summary: String) -> Result<Arc<Self>, CallError> {
         call.record_object(Kind::Store.as_str(), store);
         let root =
-            SecretPlacement { store: api::parse("store", store)?, path: String::new(), keys: [].into() };
+            SecretPlacement { store: document::parse("store", store)?, path: String::new(), keys: [].into() };
         call.propose(RecordStoreScan { store: root.store.clone(), summary }).await?;
         let (state, keys) = (call.current_state().await?, &*call.context.keys);
         let placements = task::open_placements(&state, keys, &[root]);

@@ -16,7 +16,7 @@ mod usage;
 
 use std::time::Duration;
 
-use api::resource::Kind;
+use document::{ResourceExt as _, kind::Kind};
 use futures::StreamExt as _;
 use model::{access::token::Role, command::Command, time::Span};
 use tonic::Code;

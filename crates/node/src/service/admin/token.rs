@@ -21,23 +21,24 @@ use crate::{
     error::CallError,
     service::call::ApiCall,
 };
+use document::FromRow;
 
 pub(super) async fn issue_token(
     call: &ApiCall,
     request: v1::IssueTokenRequest,
 ) -> Result<v1::IssueTokenResponse, CallError> {
     call.record_object("token", &request.name);
-    let bearer = BearerToken::generate(api::parse("name", &request.name)?);
+    let bearer = BearerToken::generate(document::parse("name", &request.name)?);
     let has_principal = !request.principal.is_empty();
     let principal = if request.principal.is_empty() { request.name } else { request.principal };
     check_principal(&principal)?;
     let consumer = match request.consumer.as_str() {
         "" => None,
-        name => Some(api::parse("consumer", name)?),
+        name => Some(document::parse("consumer", name)?),
     };
     let identity = match request.identity.as_str() {
         "" => None,
-        name => Some(api::parse("identity", name)?),
+        name => Some(document::parse("identity", name)?),
     };
     let (ttl, terms) = token_lifetime(call.local_state().level(), Span(request.ttl_ms), &request.reason);
     let expires = ttl.map(|ttl| call.now().plus(ttl));
@@ -50,7 +51,7 @@ pub(super) async fn issue_token(
     let command = IssueToken {
         name: bearer.name().clone(),
         principal,
-        role: api::parse::<Role>("role", &request.role)?,
+        role: document::parse::<Role>("role", &request.role)?,
         consumer,
         hash: bearer.hash(),
         expires,
@@ -145,8 +146,8 @@ pub(super) async fn list_tokens(
     let rows =
         state.tokens().range((page::parse_page_token::<TokenName>(&request.page_token)?, Bound::Unbounded));
     let page =
-        page::page_or_all(rows.map(|(name, token)| (name, v1::Token::from(token))), request.page_size)?;
-    let pruned = state.pruned(&HistoryKind::Tokens).map(Into::into);
+        page::page_or_all(rows.map(|(name, token)| (name, v1::Token::from_row(token))), request.page_size)?;
+    let pruned = state.pruned(&HistoryKind::Tokens).map(FromRow::from_row);
     Ok(v1::ListTokensResponse { tokens: page.rows, next_page_token: page.next_token, pruned })
 }
 
@@ -155,7 +156,7 @@ pub(super) async fn revoke_token(
     request: v1::RevokeTokenRequest,
 ) -> Result<v1::RevokeTokenResponse, CallError> {
     call.record_object("token", &request.name);
-    let name = api::parse("name", &request.name)?;
+    let name = document::parse("name", &request.name)?;
     call.propose(RevokeToken { name, reason: request.reason }).await?;
     Ok(v1::RevokeTokenResponse {})
 }

@@ -69,7 +69,7 @@ impl IssuerRegistry {
 #[derive(Clone, Copy)]
 pub struct TrustedIssuer<'a> {
     pub issuer: &'a str,
-    pub(super) audience: &'a str,
+    pub(crate) audience: &'a str,
     /// The issuer's keys as a JWKS. If empty, they are fetched from the issuer.
     pub keys: &'a str,
 }

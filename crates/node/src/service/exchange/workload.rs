@@ -175,8 +175,11 @@ fn grant_access(
             })
         }
         RequestedAccess::Consumer(name) => {
-            let consumer =
-                if name.is_empty() { only_consumer(state, identity)? } else { api::parse("consumer", name)? };
+            let consumer = if name.is_empty() {
+                only_consumer(state, identity)?
+            } else {
+                document::parse("consumer", name)?
+            };
             state
                 .check_consumer_identity(&consumer, identity)
                 .map_err(|refusal| invalid_proof(&refusal.message))?;
@@ -273,7 +276,7 @@ pub(crate) async fn issue_token(
     } = spec;
     let expires = context.consensus.now().plus(ttl);
     let name = format!("{name_prefix}{:013}.{:08x}", expires.0, rand::random::<u32>());
-    let bearer = BearerToken::generate(api::parse("name", &name)?);
+    let bearer = BearerToken::generate(document::parse("name", &name)?);
     let command = IssueToken {
         name: bearer.name().clone(),
         principal,

@@ -78,7 +78,8 @@ async fn report_delivery(
     request: v1::ReportDeliveryRequest,
 ) -> Result<v1::ReportDeliveryResponse, CallError> {
     let v1::ReportDeliveryRequest { instance, credential, problem, locked_out } = request;
-    let (consumer, credential) = (caller_consumer(&call.caller)?, api::parse("credential", &credential)?);
+    let (consumer, credential) =
+        (caller_consumer(&call.caller)?, document::parse("credential", &credential)?);
     call.record_object("consumer", consumer.as_str());
     let report = ReportDelivery { consumer, instance, credential, problem, is_locked_out: locked_out };
     let state = call.current_state().await?;
@@ -113,10 +114,10 @@ async fn stream_checks(
 impl Reporter {
     fn parse(call: &ApiCall, request: v1::WatchDeliveryChecksRequest) -> Result<Self, CallError> {
         if !request.identity.is_empty() {
-            return Ok(Self::ConsumersOf(api::parse("identity", &request.identity)?));
+            return Ok(Self::ConsumersOf(document::parse("identity", &request.identity)?));
         }
         let names = request.credentials.iter().take(caps::MAX_LIST_ENTRIES);
-        let credentials = names.map(|name| api::parse("credentials", name)).collect::<Result<_, _>>()?;
+        let credentials = names.map(|name| document::parse("credentials", name)).collect::<Result<_, _>>()?;
         Ok(Self::Instance { consumer: caller_consumer(&call.caller)?, name: request.instance, credentials })
     }
 

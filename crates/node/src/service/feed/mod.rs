@@ -19,9 +19,10 @@ pub(crate) mod webhooks;
 
 use std::{sync::Arc, time::Duration};
 
-use api::{FieldError, v1};
+use api::v1;
 pub(crate) use checkpoint::CheckpointCache;
 pub use checkpoint::sign_snapshot;
+use document::FieldError;
 use model::{
     access::token::Role, caps, command::ConsumerAck, evidence::AckBasis, name::ConsumerName, refusal::Code,
 };
@@ -258,7 +259,7 @@ async fn acknowledge_events(
     let acknowledgement = ConsumerAck {
         consumer,
         basis: if has_basis { AckBasis::from_detail(&request.detail) } else { AckBasis::Unstated },
-        receipt: api::document::consumer::receipt(request.stage, request.detail)?,
+        receipt: document::consumer::receipt(request.stage, request.detail)?,
         ranges: ranges.collect(),
     };
     drop(state);
@@ -286,7 +287,7 @@ fn requested_view(caller: &Caller, request: &v1::WatchRequest) -> Result<FeedVie
         ("", false) => {
             Err(FieldError::new("consumer", "use a consumer's token, name a consumer, or set `all`").into())
         }
-        (name, false) => Ok(FeedView::Observed(api::parse("consumer", name)?)),
+        (name, false) => Ok(FeedView::Observed(document::parse("consumer", name)?)),
         (_, true) => Err(FieldError::new("all", "cannot be combined with `consumer`").into()),
     }
 }

@@ -29,7 +29,7 @@ pub fn build_snapshot(state: &State, subscription: &Subscription) -> v1::Snapsho
                 VersionState::Active | VersionState::Tainted
                     if state.is_held(&version.credential, version.number) =>
                 {
-                    api::document::event::HELD
+                    document::event::HELD
                 }
                 VersionState::Active | VersionState::Tainted => version.state.as_str(),
             };

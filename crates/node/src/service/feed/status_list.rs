@@ -63,7 +63,7 @@ pub struct StatusList {
 /// Builds a credential's list. `uri` is the address at which it was requested.
 pub async fn build_status_list(call: &ApiCall, name: &str, uri: String) -> Result<StatusList, CallError> {
     call.record_object("credential", name);
-    let name: CredentialName = api::parse("credential", name)?;
+    let name: CredentialName = document::parse("credential", name)?;
     let state = call.current_state().await?;
     let is_known = state.versions_of(&name).next().is_some() && may_read(&state, &call.caller, &name);
     if !is_known {

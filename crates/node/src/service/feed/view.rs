@@ -2,7 +2,8 @@
 
 use std::ops::Bound;
 
-use api::{document::event::to_wire, v1};
+use api::v1;
+use document::event::to_wire;
 use model::{
     State,
     feed::event::Event,

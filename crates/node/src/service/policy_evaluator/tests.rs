@@ -8,12 +8,13 @@ use model::{
 };
 
 use crate::testing::{TestNode, declare_credentials};
+use document::FromRequest;
 
 /// `orders` may lease `readers` at `db` for two hours, as far as `policy` allows.
 fn node_with(policy: &str) -> TestNode {
     let node = TestNode::start_upgraded();
     declare_credentials(&node.cluster, &node.context.keys, []);
-    let template = PutLeaseTemplate::try_from(v1::LeaseTemplate {
+    let template = PutLeaseTemplate::from_request(v1::LeaseTemplate {
         name: "read".into(),
         target: "db".into(),
         role: "readers".into(),
@@ -35,7 +36,7 @@ fn request(ttl: Span) -> v1::IssueLeaseRequest {
 
 /// Issues a lease without consulting the policies.
 fn open_lease(node: &TestNode, ttl: Span, from: &str) -> GrantId {
-    let issue = IssueLease { from: from.into(), ..IssueLease::try_from(request(ttl)).unwrap() };
+    let issue = IssueLease { from: from.into(), ..IssueLease::from_request(request(ttl)).unwrap() };
     let issued = node.cluster.apply("test", issue.into()).unwrap();
     let CommandEffect::Requested(id) = issued else { panic!("{issued:?}") };
     id
@@ -89,7 +90,7 @@ async fn a_task_supplies_the_step_and_limits_the_ttl() {
         r#"@remedy("not yet") forbid (principal, action, resource) when { context.step == "extract" };"#,
     );
     let logins = vec![v1::TaskLogin { target: "db".into(), role: "readers".into() }];
-    let start = StartTask::try_from(v1::StartTaskRequest {
+    let start = StartTask::from_request(v1::StartTaskRequest {
         name: "short".into(),
         identity: "orders".into(),
         steps: vec![v1::TaskStep { name: "extract".into(), logins }],

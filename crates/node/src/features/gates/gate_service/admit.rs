@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use api::{FieldError, v1};
+use api::v1;
+use document::FieldError;
 use model::{
     State,
     access::token::EXCHANGED_TOKEN_PREFIX,
@@ -75,7 +76,7 @@ impl AdmissionRequest {
         } else {
             check_name("role", &request.role, caps::TEXT_BYTES)?;
             let login =
-                TaskLogin { target: api::parse("target", &request.target)?, role: request.role.clone() };
+                TaskLogin { target: document::parse("target", &request.target)?, role: request.role.clone() };
             let identities = allowed_identities(state, &gate, &login, &request.identities)?;
             (Some(login), identities)
         };
@@ -93,7 +94,7 @@ pub(super) fn check_name(field: &str, name: &str, max_bytes: usize) -> Result<()
     if name.trim().is_empty() || name.len() > max_bytes || name.contains(char::is_control) {
         return Err(FieldError::new(field, format!("use 1 to {max_bytes} bytes of printable characters")));
     }
-    api::check_no_token(field, name)
+    document::check_no_token(field, name)
 }
 
 /// Returns the identities to which templates issue the login through this gate. Proofs of other identities are ignored,

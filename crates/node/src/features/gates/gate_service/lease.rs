@@ -44,7 +44,7 @@ pub(super) async fn end_gate_lease(
 async fn find_gate_lease(call: &ApiCall, id: &str) -> Result<(GrantId, Lease), CallError> {
     let state = call.current_state().await?;
     let gate = caller_gate(call, &state)?;
-    let id: GrantId = api::parse("lease", id)?;
+    let id: GrantId = document::parse("lease", id)?;
     call.record_object("lease", &id.to_string());
     let grant = state.grants().get(&id).filter(|_| state.gate_of(id) == Some(&gate));
     let unknown = || CallError::refused(Code::UnknownLease, format!("gate `{gate}` has no lease {id}"));

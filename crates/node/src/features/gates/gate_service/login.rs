@@ -37,7 +37,7 @@ async fn get_previous_login(call: &ApiCall, name: &str) -> Result<v1::GetPreviou
     let state = call.current_state().await?;
     caller_gate(call, &state)?;
     let credential =
-        secret::find_readable_credential(&state, &call.caller, &api::parse("credential", name)?)?;
+        secret::find_readable_credential(&state, &call.caller, &document::parse("credential", name)?)?;
     let Some(version) = state.replaced_version_of(credential).filter(|_| !state.has_key_ring(credential))
     else {
         return Ok(v1::GetPreviousLoginResponse::default());

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::{FieldError, v1};
+use api::v1;
+use document::FieldError;
 use model::{
     State, caps,
     command::{Command, ReportLimitUse, ReportPasswords},

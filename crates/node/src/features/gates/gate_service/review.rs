@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{FieldError, document::grant::end_reason, v1};
+use api::v1;
+use document::{FieldError, grant::end_reason};
 use model::{
     State,
     access::certificate::CertificateSerial,
@@ -16,12 +17,12 @@ use model::{
 };
 
 use super::{caller_gate, reports::GateReports};
-use crate::cooperative::YieldTimer;
-use crate::error::CallError;
-use crate::service::admin::secret::gate_connection_params;
-use crate::service::call::ApiCall;
-use crate::service::policy_evaluator;
-use crate::task::credential_target;
+use crate::{
+    cooperative::YieldTimer,
+    error::CallError,
+    service::{admin::secret::gate_connection_params, call::ApiCall, policy_evaluator},
+    task::credential_target,
+};
 
 /// Why a gate must close a session. The message is sent to the gate.
 #[derive(Debug, thiserror::Error)]

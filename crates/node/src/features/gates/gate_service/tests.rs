@@ -35,6 +35,7 @@ use crate::{
     service::limits::ServiceLimits,
     testing::{TestNode, declare_credentials},
 };
+use document::FromRequest;
 
 const ISSUER: &str = "https://issuer.example";
 /// In seconds; JWTs are checked by the wall clock.
@@ -74,7 +75,7 @@ impl GateFixture {
                 subscription,
                 ..Default::default()
             };
-            fixture.apply(PutConsumer::try_from(wire).unwrap());
+            fixture.apply(PutConsumer::from_request(wire).unwrap());
             fixture.node.issue_token(name, Role::Consumer, Some(name), None);
         }
         fixture.apply(template(&["agent", "robot", "job"]));
@@ -212,7 +213,7 @@ fn template(identities: &[&str]) -> PutLeaseTemplate {
         gates: vec!["gate-1".into()],
         ..Default::default()
     };
-    wire.try_into().unwrap()
+    FromRequest::from_request(wire).unwrap()
 }
 
 fn with_lease(token: &str) -> v1::AdmitRequest {

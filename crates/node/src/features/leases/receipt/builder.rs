@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::document::{Date, grant::end_reason};
+use document::{Date, grant::end_reason};
 use model::{
     State, caps,
     features::{

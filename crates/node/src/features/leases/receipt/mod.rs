@@ -10,7 +10,8 @@ pub mod verify;
 
 use std::collections::BTreeMap;
 
-use api::{document::Date, v1};
+use api::v1;
+use document::Date;
 use model::{State, time::Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

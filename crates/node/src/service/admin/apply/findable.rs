@@ -1,6 +1,6 @@
 //! Decides whether a declared target generates values that secret scanners can find.
 
-use api::FieldError;
+use document::FieldError;
 use model::{
     State, caps,
     level::Level,
@@ -39,10 +39,11 @@ mod tests {
 
     use super::*;
     use crate::{consensus::Consensus as _, testing::TestNode};
+    use document::FromRequest as _;
 
     fn target(length: u16, alphabet: Alphabet, findable: Option<bool>) -> Target {
         let wire = api::v1::Target { name: "db".into(), provider: "demo".into(), ..Default::default() };
-        Target { secrets: SecretPolicy { length, alphabet, findable }, ..wire.try_into().unwrap() }
+        Target { secrets: SecretPolicy { length, alphabet, findable }, ..Target::from_request(wire).unwrap() }
     }
 
     #[tokio::test]

@@ -5,7 +5,8 @@ mod labels;
 
 use std::{collections::BTreeMap, mem};
 
-use api::{FieldError, resource::Kind, v1};
+use api::v1;
+use document::{FieldError, FromRequest, ResourceExt as _, kind::Kind};
 use model::{
     State, caps,
     command::{
@@ -20,17 +21,17 @@ use model::{
     timing::{Timing, jitter},
 };
 use policy::PolicyEngine;
-use provider_sdk::bundle::IN_PLACE;
-use provider_sdk::{FULL_BUILD_ADVICE, Material, notify, params::ParamError, store, target};
+use provider_sdk::{
+    FULL_BUILD_ADVICE, Material, bundle::IN_PLACE, notify, params::ParamError, store, target,
+};
 use secrecy::{ExposeSecret as _, SecretString};
 
 use self::labels::set_labels_command;
 use super::findable::resolve_findable;
-use crate::auth::declaration;
-use crate::cooperative::YieldTimer;
-use crate::error::CallError;
-use crate::service::call::ApiCall;
-use crate::task::consumer_address;
+use crate::{
+    auth::declaration, cooperative::YieldTimer, error::CallError, service::call::ApiCall,
+    task::consumer_address,
+};
 
 /// The store that holds every credential.
 const BUILTIN_STORE: &str = "builtin";
@@ -185,11 +186,11 @@ impl ResourceParser<'_> {
             Wire::LeaseTemplate(wire) => self.parse_template(wire),
             Wire::Policy(wire) => self.parse_policy(wire),
             Wire::SignIn(wire) => self.parse_sign_in(wire),
-            Wire::Freeze(wire) => Ok((PutFreeze::try_from(wire)?.into(), None, SuppliedSecret::Absent)),
+            Wire::Freeze(wire) => Ok((PutFreeze::from_request(wire)?.into(), None, SuppliedSecret::Absent)),
             Wire::Schedule(wire) => {
                 let floor = self.call.context.limits.period_floor;
                 let old = wire.name.parse().ok().and_then(|name| self.state.schedules().get(&name));
-                let put = api::document::schedule::declared(&wire, old, floor, self.call.now())?;
+                let put = document::schedule::declared(&wire, old, floor, self.call.now())?;
                 let timing = put.timing.clone();
                 Ok((put.into(), Some(timing), SuppliedSecret::Absent))
             }
@@ -198,7 +199,7 @@ impl ResourceParser<'_> {
 
     /// Refuses an issuer that could never be queried, and keys that could never be read.
     fn parse_identity(&self, wire: v1::Identity) -> Result<ParsedResource, CallError> {
-        let put = PutIdentity::try_from(wire)?;
+        let put = PutIdentity::from_request(wire)?;
         declaration::check_authentication(&put, &self.call.context.limits.allowed_addresses)
             .map_err(|error| error.within("authentication"))?;
         Ok((put.into(), None, SuppliedSecret::Absent))
@@ -210,7 +211,7 @@ impl ResourceParser<'_> {
 
     fn parse_sign_in(&self, mut wire: v1::SignIn) -> Result<ParsedResource, CallError> {
         let secret = SecretString::from(mem::take(&mut wire.client_secret));
-        let mut put = PutSignIn::try_from(wire)?;
+        let mut put = PutSignIn::from_request(wire)?;
         self.check_issuer(&put.issuer, &put.keys)?;
         let associated_data = SecretLocation::SignIn(put.name.clone()).associated_data();
         let (sealed, supplied) =
@@ -221,7 +222,7 @@ impl ResourceParser<'_> {
 
     /// An unparsable policy would forbid everything.
     fn parse_policy(&self, wire: v1::Policy) -> Result<ParsedResource, CallError> {
-        let put = PutPolicy::try_from(wire)?;
+        let put = PutPolicy::from_request(wire)?;
         if !put.text.trim().is_empty() && put.text.len() <= caps::POLICY_BYTES {
             let policies = PolicyEngine::parse_strict([(put.name.as_str(), put.text.as_str())])
                 .map_err(|error| FieldError::new("policy", error))?;
@@ -236,7 +237,7 @@ impl ResourceParser<'_> {
 
     fn parse_target(&mut self, mut wire: v1::Target) -> Result<ParsedResource, CallError> {
         let access = take_target_access(&mut wire)?;
-        let mut put = PutTarget::try_from(wire)?;
+        let mut put = PutTarget::from_request(wire)?;
         let kind = target::find_target_kind(&put.provider).map_err(|error| kind_error("provider", error))?;
         kind.check(&put).map_err(|error| FieldError::new("params", error))?;
         put.set_profile(kind.profile());
@@ -256,7 +257,7 @@ impl ResourceParser<'_> {
 
     fn parse_store(&mut self, mut wire: v1::Store) -> Result<ParsedResource, CallError> {
         let access = access_to_json(&mem::take(&mut wire.access));
-        let mut put = PutStore::try_from(wire)?;
+        let mut put = PutStore::from_request(wire)?;
         self.store_kinds.insert(put.name.clone(), put.kind.clone());
         let kind = store::find_store_kind(&put.kind).map_err(|error| kind_error("kind", error))?;
         if self.state.level() < Level::FOURTH && !provider_sdk::is_builtin_kind(&put.kind) {
@@ -275,7 +276,7 @@ impl ResourceParser<'_> {
     fn parse_notification(&self, mut wire: v1::Notification) -> Result<ParsedResource, CallError> {
         let access = mem::take(&mut wire.access).into_iter().map(|(name, secret)| (name, secret.into()));
         let access = Material::new(access);
-        let mut put = PutNotification::try_from(wire)?;
+        let mut put = PutNotification::from_request(wire)?;
         let kind = notify::find_notifier_kind(&put.kind).map_err(|error| FieldError::new("kind", error))?;
         kind.check(&put.params).map_err(|error| FieldError::new("params", error))?;
         put.settings.streams_audit = kind.audit_sink().is_some();
@@ -292,7 +293,7 @@ impl ResourceParser<'_> {
 
     /// A template's role must pass the same checks as a break-glass role.
     fn parse_template(&self, wire: v1::LeaseTemplate) -> Result<ParsedResource, CallError> {
-        let put = PutLeaseTemplate::try_from(wire)?;
+        let put = PutLeaseTemplate::from_request(wire)?;
         if let Some(target) = self.find_target(&put.target)
             && let Ok(kind) = target::find_target_kind(&target.provider)
         {
@@ -312,9 +313,9 @@ impl ResourceParser<'_> {
                 || self.has_store(BUILTIN_STORE)
         });
         if let Some(target) = wire.target.parse().ok().and_then(|name| self.find_target(&name)) {
-            api::document::credential::fill_default_strategy(&mut wire, target);
+            document::credential::fill_default_strategy(&mut wire, target);
         }
-        let mut put = PutCredential::try_from(wire)?;
+        let mut put = PutCredential::from_request(wire)?;
         if let Some(target) = self.find_target(&put.target)
             && let Ok(kind) = target::find_target_kind(&target.provider)
         {

@@ -10,7 +10,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use api::resource::Kind;
+use document::kind::Kind;
 use model::{
     State,
     command::Command,

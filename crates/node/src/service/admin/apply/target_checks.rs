@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api::note::NoteCode;
-use api::resource::Kind;
+use document::kind::Kind;
 use futures::{
     StreamExt as _,
     future::{BoxFuture, ready},
@@ -17,9 +17,8 @@ use model::{
     outcome::CommandEffect,
     process::{attempt::Liveness, grant::Grant},
     refusal::Code,
-    resource::credential::NO_SCHEDULE_WARNING,
     resource::{
-        credential::{Credential, KeyTimes, ManagedSystem, Strategy, Version},
+        credential::{Credential, KeyTimes, ManagedSystem, NO_SCHEDULE_WARNING, Strategy, Version},
         target::Target,
     },
     sealed::{Ciphertext, associated},
@@ -32,8 +31,7 @@ use provider_sdk::{
 use tokio::time::{Instant, timeout_at};
 use workers::task::{LoginProbeRequest, TargetCheck};
 
-use super::notes::ChangeNotes;
-use super::{ApplySimulation, PlannedChange, pending_changes};
+use super::{ApplySimulation, PlannedChange, notes::ChangeNotes, pending_changes};
 use crate::{
     error::CallError,
     service::{admin::status, call::ApiCall},

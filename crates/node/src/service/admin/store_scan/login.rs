@@ -140,7 +140,7 @@ impl OpenedLogin {
         if wanted.paths.len() > caps::MAX_LIST_ENTRIES {
             return Err(problem(format!("it has more than {} copies", caps::MAX_LIST_ENTRIES)));
         }
-        let target = api::parse("target", &wanted.target).map_err(problem)?;
+        let target = document::parse("target", &wanted.target).map_err(problem)?;
         let mut check = task::build_check(state, &*scan.call.context.keys, &target, None).map_err(problem)?;
         check.target.break_glass_roles.clear();
         let mut copies = Vec::new();

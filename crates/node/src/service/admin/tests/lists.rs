@@ -10,6 +10,7 @@ use model::{
 
 use super::*;
 use crate::service::admin::page;
+use document::FromRow;
 
 const TOKENS: usize = 1_100;
 
@@ -71,7 +72,7 @@ async fn a_newest_first_list_returns_a_token_for_older_rows() {
     let state = node.context.consensus.local();
     let newest = |limit, token: &str| {
         let is_listed = |token: &model::access::token::Token| token.role != Role::Operator;
-        let to_wire = |token: &model::access::token::Token| v1::Token::from(token);
+        let to_wire = |token: &model::access::token::Token| v1::Token::from_row(token);
         let page = page::paginate_newest_first(state.tokens(), limit, token, is_listed, to_wire).unwrap();
         (page.rows.into_iter().map(|token| token.name).collect::<Vec<_>>(), page.next_token)
     };

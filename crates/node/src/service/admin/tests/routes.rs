@@ -8,6 +8,7 @@ use estate::{Estate, OWN_SECRET, VAULT_TOKEN, by_label, key_target, login, ring,
 use provider_sdk::params::ParamType;
 
 use super::*;
+use document::FromRequest;
 
 #[track_caller]
 fn assert_refused(result: Result<impl std::fmt::Debug, Status>, expected: &str) {
@@ -146,8 +147,11 @@ async fn no_parameter_of_any_kind_redirects_an_admins_secret_unless_it_is_marked
         let declared = |state: &model::State, actor: &str, params, access| {
             let (name, provider) = (name.to_owned(), description.name.to_owned());
             let command: Command = if kind == Kind::Target {
-                let put =
-                    model::command::PutTarget::try_from(v1::Target { name, provider, ..Default::default() });
+                let put = model::command::PutTarget::from_request(v1::Target {
+                    name,
+                    provider,
+                    ..Default::default()
+                });
                 model::command::PutTarget { params, admin: access, ..put.unwrap() }.into()
             } else if kind == Kind::Store {
                 model::command::PutStore { name: name.parse().unwrap(), kind: provider, params, access }

@@ -1,10 +1,8 @@
 //! Security event tokens (RFC 8417), following Shared Signals and the CAEP interoperability profile. They are
 //! deterministic: an event yields the same token on every node.
 
-use api::{
-    document::{Event, Snapshot},
-    v1::{self, EventKind},
-};
+use api::v1::{self, EventKind};
+use document::{Event, Snapshot};
 use model::{
     State,
     resource::{

@@ -1,6 +1,6 @@
 //! Builds a webhook message: its body, its id, and the keys that sign both.
 
-use api::document::WebhookBody;
+use document::WebhookBody;
 use model::{
     State,
     name::{ConsumerName, CredentialName},

@@ -7,6 +7,7 @@ use model::{
 };
 
 use super::*;
+use document::{FromRequest, FromRow as _};
 
 #[tokio::test]
 async fn each_kind_of_proof_gets_a_lease_whose_origin_names_the_gate() {
@@ -233,14 +234,14 @@ async fn misuse_detection_applies_at_a_gate() {
 #[tokio::test]
 async fn a_suspended_gate_gets_no_lease() {
     let fixture = GateFixture::start();
-    let row = api::document::consumer::to_wire(
+    let row = document::consumer::to_wire(
         &fixture.state(),
         fixture.state().consumers().get(&"gate-1".parse().unwrap()).unwrap(),
         fixture.state().now(),
     );
     let minute = Span::minutes(1);
     let silence = SilencePolicy { revoked_within: minute, suspend_after: minute, ..SilencePolicy::default() };
-    fixture.apply(PutConsumer { silence, required: true, ..PutConsumer::try_from(row).unwrap() });
+    fixture.apply(PutConsumer { silence, required: true, ..PutConsumer::from_request(row).unwrap() });
     fixture.apply(LockIdentity { name: "orders".parse().unwrap(), reason: "odd".into() });
     fixture.node.cluster.advance(Span::hours(1));
     fixture.apply(model::command::Tick {});
@@ -275,7 +276,10 @@ async fn only_an_admin_declares_a_gate_and_templates_only_name_gates() {
         })
     };
     let template_with_gate = |gate: &str| {
-        v1::Resource::from(v1::LeaseTemplate { gates: vec![gate.into()], ..(&template(&["job"])).into() })
+        v1::Resource::from(v1::LeaseTemplate {
+            gates: vec![gate.into()],
+            ..v1::LeaseTemplate::from_row(&template(&["job"]))
+        })
     };
     for name in ["gate-3", "plain"] {
         assert_refused(apply("operator", vec![gate(name, "ops")]).await, "permission_denied", "an admin");

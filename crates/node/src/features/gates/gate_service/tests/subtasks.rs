@@ -129,7 +129,10 @@ async fn a_token_as_a_name_is_refused_before_anything_is_proposed() {
             );
         }
         for (code, message) in refusals {
-            assert!(code == "invalid_request" && !api::contains_token(&message), "{code}: {message}");
+            assert!(
+                code == "invalid_request" && !model::token_text::contains_token(&message),
+                "{code}: {message}"
+            );
         }
     }
     assert_eq!(fixture.node.cluster.proposed_commands().len(), proposed);

@@ -1,6 +1,7 @@
 //! Checks the URLs and the webhook key of a declared consumer.
 
-use api::{FieldError, v1};
+use api::v1;
+use document::{FieldError, FromRequest};
 use model::{command::PutConsumer, name::CredentialName, sealed::associated};
 use provider_sdk::{Material, ValueOrigin, target};
 use secrecy::ExposeSecret as _;
@@ -17,7 +18,7 @@ impl ResourceParser<'_> {
                 .check_url(&key.check_url)
                 .map_err(|error| FieldError::new("keys.checkUrl", error))?;
         }
-        let put = PutConsumer::try_from(wire)?;
+        let put = PutConsumer::from_request(wire)?;
         if let Some(webhook) = put.channel.webhook() {
             address_guard.check_url(&webhook.url).map_err(|error| FieldError::new("webhook.url", error))?;
         }

@@ -1,6 +1,7 @@
 //! Plans the labels of a declared resource.
 
-use api::{resource::Kind, v1};
+use api::v1;
+use document::kind::Kind;
 use model::{State, command::SetLabels, resource::provenance::OPERATOR_PATHS_LABEL};
 
 use crate::service::call::ApiCall;

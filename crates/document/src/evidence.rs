@@ -1,0 +1,268 @@
+//! The table of evidence: each test behind a claim that a value works, is in use or is refused.
+
+use model::{
+    State,
+    evidence::{RefusalControl, UseCheckResult},
+    features::{gates::gate_password::PasswordEvidence, leaks::fingerprint::LeakSubject},
+    process::{
+        attempt::{PlaceObservation, PlaceStatus},
+        grant::Grant,
+        rotation::{Rotation, RotationStage},
+    },
+    resource::credential::{Version, VersionState},
+    time::Time,
+};
+
+use crate::{
+    Timestamp, Tone,
+    field::document,
+    names::{names, string_enum},
+    or_zero,
+};
+use api::v1;
+
+document! {
+    /// One test at one place
+    struct TestResult shows v1::TestResult {
+        /// Such as `orders-db@3` or `bg-7`
+        subject: String,
+        /// The target or one of its servers, a consumer or a gate
+        place: String,
+        /// What was tried
+        tried: String,
+        at: Timestamp = at_ms,
+        #[schemars(extend("enum" = names!(PlaceStatus, TestVerdict)))]
+        result: String,
+        /// The response, or why the result proves nothing
+        note: String,
+        /// What shows that the test could have had another result; empty if nothing does
+        control: String,
+        /// Whether the test is going to be repeated
+        provisional: bool,
+    }
+}
+
+string_enum! {
+    /// The results that are not the status of a place.
+    enum TestVerdict {
+        Acknowledged = "acknowledged",
+        Seen = "seen in use",
+        NotSeen = "not seen in use",
+    }
+}
+
+impl TestResult {
+    #[must_use]
+    pub fn has_status(&self, status: PlaceStatus) -> bool {
+        self.result == status.as_str()
+    }
+
+    #[must_use]
+    pub fn tone(&self) -> Tone {
+        if self.has_status(PlaceStatus::Refused) || self.result == TestVerdict::Seen.as_str() {
+            Tone::Good
+        } else if self.has_status(PlaceStatus::Works) || self.result == TestVerdict::Acknowledged.as_str() {
+            Tone::Plain
+        } else {
+            Tone::Warn
+        }
+    }
+
+    /// The result, with its note unless that only repeats a refusal.
+    #[must_use]
+    pub fn describe_result(&self) -> String {
+        if self.note.is_empty() || self.has_status(PlaceStatus::Refused) {
+            return self.result.clone();
+        }
+        format!("{}: {}", self.result, self.note)
+    }
+}
+
+/// The tests of a rotation: that its new version works and is used, and that the old ones are refused.
+#[must_use]
+pub fn of_rotation(state: &State, rotation: &Rotation) -> Vec<v1::TestResult> {
+    let version = |number: &u32| state.versions().get(&(rotation.credential.clone(), *number));
+    let mut tests = Vec::new();
+    if let Some(new) = rotation.to.iter().find_map(version) {
+        tests.extend(verification(state, new));
+        // After an abort, the acknowledgements may be those of the way back.
+        if rotation.reverting.is_none() && rotation.stage != RotationStage::Aborted {
+            tests.extend(switch_tests(state, rotation, new));
+        }
+        if rotation.stage == RotationStage::Aborted
+            && (new.verified.is_some() || !new.places.is_empty())
+            && !rotation.retiring.contains(&new.number)
+        {
+            tests.extend(of_version(state, new));
+        }
+    }
+    let retired = rotation.retiring.iter().filter_map(version).filter(|old| !old.state.is_live());
+    for old in retired {
+        tests.extend(of_version(state, old));
+        let subject = LeakSubject::Version(old.credential.clone(), old.number);
+        tests.extend(state.listeners_accepting(&subject).iter().map(of_gate_password));
+    }
+    tests
+}
+
+/// The tests of a version at each place of its target, since it was ended.
+#[must_use]
+pub fn of_version(state: &State, version: &Version) -> Vec<v1::TestResult> {
+    if version.state.is_live() {
+        return Vec::new();
+    }
+    // Earlier releases recorded only the time of a refusal at a target that is a single place.
+    let single = match version.refused {
+        Some(_) => Some(PlaceObservation::new("", PlaceStatus::Refused, "")),
+        None if version.state == VersionState::Destroyed => {
+            Some(PlaceObservation::new("", PlaceStatus::NotProven, "no test of its end is recorded"))
+        }
+        None => None,
+    };
+    let places = version.places.iter().chain(single.iter().filter(|_| version.places.is_empty()));
+    places.map(|place| at_place(state, version, place)).collect()
+}
+
+#[must_use]
+pub fn at_place(state: &State, version: &Version, observation: &PlaceObservation) -> v1::TestResult {
+    let PlaceObservation { place, found, note, test } = observation;
+    let at = test.at.or(if *found == PlaceStatus::Works { version.verified } else { version.refused });
+    let was_revived = version.evidence.as_ref().is_some_and(|evidence| evidence.revived.is_some());
+    let tried = match test.control {
+        Some(RefusalControl::IssuerStatement) => "asking for its revocation",
+        _ if was_revived => "asking whether it is enabled",
+        Some(
+            RefusalControl::AcceptsCurrent | RefusalControl::AcceptsAdmin | RefusalControl::AcceptedBefore(_),
+        )
+        | None => kind_of_test(state, version),
+    };
+    v1::TestResult {
+        place: if place.is_empty() { target_name(state, version) } else { place.clone() },
+        note: note.clone(),
+        control: describe_control(observation),
+        provisional: test.repeat_after.is_some(),
+        ..new_test(version, tried, at, found.as_str())
+    }
+}
+
+#[must_use]
+pub fn of_gate_password(evidence: &PasswordEvidence<'_>) -> v1::TestResult {
+    v1::TestResult {
+        subject: evidence.subject(),
+        place: format!("gate {}", evidence.gate),
+        tried: "asking the gate".to_owned(),
+        at_ms: or_zero(evidence.refused_at),
+        result: evidence.status.as_str().to_owned(),
+        note: evidence.note.to_owned(),
+        control: if evidence.refused_at.is_some() { "none needed".to_owned() } else { String::new() },
+        provisional: false,
+    }
+}
+
+/// The tests of a temporary login after its end.
+#[must_use]
+pub fn of_grant(grant: &Grant) -> Vec<v1::TestResult> {
+    // Earlier releases recorded only the time.
+    let single = [PlaceObservation::new("", PlaceStatus::Refused, "")];
+    let places = if grant.tested_places().is_empty() { &single } else { grant.tested_places() };
+    places.iter().filter(|_| grant.refused_at.is_some()).map(|place| of_grant_at(grant, place)).collect()
+}
+
+#[must_use]
+pub fn of_grant_at(grant: &Grant, observation: &PlaceObservation) -> v1::TestResult {
+    let PlaceObservation { place, found, note, .. } = observation;
+    v1::TestResult {
+        subject: grant.id.to_string(),
+        place: if place.is_empty() { grant.target.to_string() } else { place.clone() },
+        tried: "a login".to_owned(),
+        at_ms: or_zero(grant.refused_at),
+        result: found.as_str().to_owned(),
+        note: note.clone(),
+        control: describe_control(observation),
+        provisional: false,
+    }
+}
+
+fn describe_control(observation: &PlaceObservation) -> String {
+    match observation.test.control {
+        Some(RefusalControl::AcceptsCurrent) => "the current value was accepted".to_owned(),
+        Some(RefusalControl::AcceptsAdmin) => "the administrative login was accepted".to_owned(),
+        Some(RefusalControl::AcceptedBefore(at)) => {
+            format!("it was accepted at {}", Time(at.0 - at.0 % 1_000))
+        }
+        Some(RefusalControl::IssuerStatement) => "none needed".to_owned(),
+        None if observation.found == PlaceStatus::Refused => "not recorded".to_owned(),
+        None => String::new(),
+    }
+}
+
+/// Keys and certificates are verified even where no login can be tried, so only their places count as tests.
+fn verification(state: &State, new: &Version) -> Vec<v1::TestResult> {
+    let target = state.credentials().get(&new.credential).and_then(|row| state.targets().get(&row.target));
+    let has_login = target
+        .is_some_and(|it| !it.is_manual() && !it.profile().has_key_ring && !it.profile().is_certificate);
+    let single =
+        (has_login && new.verified.is_some()).then(|| PlaceObservation::new("", PlaceStatus::Works, ""));
+    // The places of a version that has ended since hold the tests of its end.
+    let places = if new.state.is_live() { new.places.as_slice() } else { &[] };
+    let places = places.iter().chain(single.iter().filter(|_| places.is_empty()));
+    let to_test = |place: &PlaceObservation| {
+        let is_final = place.found == PlaceStatus::Works && new.verified.is_some();
+        let control = if is_final { "a wrong value was refused" } else { "" };
+        v1::TestResult {
+            tried: kind_of_test(state, new).to_owned(),
+            control: control.to_owned(),
+            ..at_place(state, new, place)
+        }
+    };
+    places.map(to_test).collect()
+}
+
+fn switch_tests(state: &State, rotation: &Rotation, new: &Version) -> Vec<v1::TestResult> {
+    let acknowledgements = rotation.acknowledgements().map(|(consumer, basis, at)| v1::TestResult {
+        place: format!("consumer {consumer}"),
+        note: basis.describe().to_owned(),
+        ..new_test(new, "switching to it", Some(at), TestVerdict::Acknowledged.as_str())
+    });
+    let use_check = rotation.use_check().map(|check| {
+        let (result, note) = match &check.result {
+            UseCheckResult::Seen(clients) => (TestVerdict::Seen.as_str(), clients.as_str()),
+            UseCheckResult::NotSeen => (TestVerdict::NotSeen.as_str(), ""),
+            UseCheckResult::Unsupported => (PlaceStatus::CannotBeAsked.as_str(), ""),
+        };
+        v1::TestResult {
+            place: target_name(state, new),
+            note: note.to_owned(),
+            provisional: state.awaits_first_use(rotation),
+            ..new_test(new, "finding its sessions", Some(check.at), result)
+        }
+    });
+    acknowledgements.chain(use_check).collect()
+}
+
+fn new_test(version: &Version, tried: &str, at: Option<Time>, result: &str) -> v1::TestResult {
+    v1::TestResult {
+        subject: format!("{}@{}", version.credential, version.number),
+        tried: tried.to_owned(),
+        at_ms: or_zero(at),
+        result: result.to_owned(),
+        ..v1::TestResult::default()
+    }
+}
+
+fn kind_of_test(state: &State, version: &Version) -> &'static str {
+    let target =
+        state.credentials().get(&version.credential).and_then(|row| state.targets().get(&row.target));
+    match target.map(|target| target.profile()) {
+        Some(profile) if profile.has_key_ring => "a token signed with it",
+        Some(profile) if profile.is_certificate => "a TLS handshake",
+        Some(_) | None => "a login",
+    }
+}
+
+fn target_name(state: &State, version: &Version) -> String {
+    state
+        .credentials()
+        .get(&version.credential)
+        .map_or_else(|| "its target".to_owned(), |row| row.target.to_string())
+}

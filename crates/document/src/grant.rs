@@ -1,0 +1,147 @@
+//! Break-glass grants.
+
+use model::{
+    command::RequestGrant,
+    process::grant::{self, GrantEnd},
+    time,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    FieldError, FromRequest, FromRow, Span, Timestamp, field::document, names::names, or_zero, parse,
+};
+use api::v1;
+
+/// The stage of an active grant whose login is in an unopened envelope.
+const SEALED: &str = "sealed";
+
+document! {
+    /// Break-glass access of one person
+    struct Grant shows v1::Grant {
+        id: String,
+        requester: String,
+        target: String,
+        role: String,
+        ttl: Span = duration_ms,
+        /// Alias of `ttl`
+        #[schemars(extend("deprecated" = true))]
+        duration: Span = duration_ms,
+        ticket: String,
+        reason: String,
+        /// Such as `requested`, `scheduled`, `active`, `sealed`, `awaiting-review`
+        #[schemars(extend("enum" = names!(grant::GrantStage; SEALED)))]
+        stage: String,
+        /// Whether the requester took it without an approver
+        without_approver: bool,
+        decided_by: Option<String>,
+        username: Option<String>,
+        end_reason: Option<String>,
+        reviewed_by: Option<String>,
+        review_note: Option<String>,
+        failed_attempts: u32,
+        failure: Option<String>,
+        ended_revision: Option<u64>,
+        /// Why activation failed, and what was left behind at the target
+        notes: Vec<String>,
+        /// For an envelope: how many holders are needed to open it
+        threshold: Option<u32>,
+        /// For an envelope: each holder's name and the fingerprint of their key
+        holders: Vec<String>,
+        requested: Timestamp = requested_ms,
+        decided: Timestamp = decided_ms,
+        /// When the access begins, if it was requested for a later time
+        starts: Timestamp = starts_ms,
+        expires: Timestamp = expires_ms,
+        revealed: Timestamp = revealed_ms,
+        ended: Timestamp = ended_ms,
+        /// When a test login was refused
+        refused: Timestamp = refused_ms,
+        reviewed: Timestamp = reviewed_ms,
+        /// When an envelope last passed a drill
+        drilled: Timestamp = drilled_ms,
+    }
+}
+
+/// The id of a requested grant
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct GrantReference {
+    pub id: String,
+}
+
+/// An envelope, to print or to save
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct PrintedEnvelope {
+    pub text: String,
+}
+
+impl FromRequest<v1::RequestGrantRequest> for RequestGrant {
+    fn from_request(wire: v1::RequestGrantRequest) -> Result<Self, FieldError> {
+        Ok(Self {
+            target: parse("target", &wire.target)?,
+            role: wire.role,
+            duration: time::Span(wire.duration_ms),
+            ticket: wire.ticket,
+            reason: wire.reason,
+            starts: (wire.starts_ms > 0).then_some(time::Time(wire.starts_ms)),
+            without_approver: wire.without_approver,
+        })
+    }
+}
+
+impl FromRow<&grant::Grant> for v1::Grant {
+    fn from_row(grant: &grant::Grant) -> Self {
+        let (decided_by, decided_at) = grant.decided.clone().unzip();
+        let review = grant.review.as_ref();
+        let envelope = grant.envelope.as_deref();
+        let holders = envelope.into_iter().flat_map(|envelope| &envelope.holders);
+        Self {
+            id: grant.id.to_string(),
+            requester: grant.requester.clone(),
+            target: grant.target.to_string(),
+            role: grant.role.clone(),
+            duration_ms: grant.duration.0,
+            ticket: grant.ticket.clone(),
+            reason: grant.reason.clone(),
+            requested_ms: grant.requested.0,
+            stage: if grant.is_sealed() { SEALED } else { grant.stage.as_str() }.to_owned(),
+            decided_by: decided_by.unwrap_or_default(),
+            decided_ms: or_zero(decided_at),
+            starts_ms: or_zero(grant.starts),
+            without_approver: grant.without_approver,
+            expires_ms: or_zero(grant.expires),
+            username: grant.principal.clone().unwrap_or_default(),
+            revealed_ms: or_zero(grant.revealed),
+            end_reason: grant.ended.as_ref().map(|(end, _)| end_reason(end)).unwrap_or_default(),
+            ended_ms: or_zero(grant.ended.as_ref().map(|(_, at)| *at)),
+            refused_ms: or_zero(grant.proven_refused_at()),
+            reviewed_by: review.map(|review| review.by.clone()).unwrap_or_default(),
+            reviewed_ms: review.map_or(0, |review| review.at.0),
+            review_note: review.map(|review| review.note.clone()).unwrap_or_default(),
+            failed_attempts: grant.progress.retry.count,
+            failure: grant
+                .progress
+                .retry
+                .last_failure
+                .as_ref()
+                .map(|last| last.message.clone())
+                .unwrap_or_default(),
+            ended_revision: grant.ended_revision.unwrap_or_default(),
+            notes: grant.notes.clone(),
+            threshold: envelope.map_or(0, |envelope| envelope.threshold.into()),
+            holders: holders.map(|holder| format!("{} {}", holder.name, holder.fingerprint)).collect(),
+            drilled_ms: or_zero(envelope.and_then(|envelope| envelope.drilled)),
+        }
+    }
+}
+
+#[must_use]
+pub fn end_reason(end: &GrantEnd) -> String {
+    match end {
+        GrantEnd::Expired => "expired".to_owned(),
+        GrantEnd::Ended { by } => format!("ended by {by}"),
+        GrantEnd::Revoked => "revoked".to_owned(),
+        GrantEnd::ActivationFailed => "activation failed".to_owned(),
+        GrantEnd::Opened => "opened".to_owned(),
+    }
+}

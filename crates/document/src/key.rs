@@ -1,0 +1,86 @@
+//! Documents of data keys, root keys and signing keys.
+
+use model::cluster::key::{DataKeyState, RootKeyState};
+
+use crate::{Timestamp, field::document, names::names};
+use api::v1;
+
+document! {
+    /// The status of the data keys and root keys
+    struct Keys shows v1::GetKeyStatusResponse {
+        data_keys: Vec<DataKey>,
+        root_keys: Vec<RootKey>,
+        nodes: Vec<u64>,
+        /// Clients whose certificates were all issued by a replaced authority
+        outdated_clients: Vec<String>,
+        /// The remaining steps, in order; only the CLI fills this in, with its commands
+        next: Vec<String> = (|_| Vec::new()),
+    }
+}
+
+document! {
+    /// A key that seals secrets
+    struct DataKey shows v1::DataKey {
+        id: u32,
+        #[schemars(extend("enum" = names!(DataKeyState)))]
+        state: String,
+        /// How many values are sealed under it
+        values: u64,
+        /// Which root key wraps it
+        root_key: Option<String>,
+        created: Timestamp = created_ms,
+        since: Timestamp = since_ms,
+    }
+}
+
+document! {
+    /// A key that wraps data keys
+    struct RootKey shows v1::RootKey {
+        id: String,
+        #[schemars(extend("enum" = names!(RootKeyState)))]
+        state: String,
+        /// The nodes that hold it
+        holders: Vec<u64>,
+        since: Timestamp = since_ms,
+    }
+}
+
+document! {
+    /// A new data key, and the one that it replaces
+    struct DataKeyRotated shows v1::RotateDataKeyResponse {
+        id: u32,
+        retiring: u32,
+    }
+}
+
+document! {
+    /// The root key that now wraps the data keys, and the previous one
+    struct RootKeyRotated shows v1::RotateRootKeyResponse {
+        id: String,
+        former: String,
+    }
+}
+
+document! {
+    /// The retired root key
+    struct RootKeyRetired shows v1::FinishRootKeyResponse {
+        retired: String,
+    }
+}
+
+document! {
+    /// The new key that signs tokens for partners
+    struct SigningKeyRotated shows v1::RotateSigningKeyResponse {
+        id: u32,
+        signs_from: Timestamp = signs_from_ms,
+    }
+}
+
+impl Keys {
+    /// Returns how many values are still sealed under data key `id`, or `None` once the key is destroyed.
+    #[must_use]
+    pub fn values_left(&self, id: u32) -> Option<u64> {
+        let key = self.data_keys.iter().find(|key| key.id == id && key.state != "destroyed");
+        key.map(|key| key.values)
+    }
+}

@@ -1,0 +1,301 @@
+//! Documents and conversions of rotations.
+
+use model::{
+    State,
+    process::{
+        attempt::{FailureClass, Job, Step},
+        rotation::{self, RotationCause, RotationStage},
+    },
+    resource::consumer::Consumer,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    ConsumerJob, FromRow, TestResult, Timestamp, consumer_job, evidence,
+    field::document,
+    names::{names, string_enum},
+    or_zero,
+};
+use api::v1;
+
+document! {
+    /// A run of a schedule
+    struct Rotation shows v1::Rotation {
+        id: String,
+        credential: String,
+        #[schemars(extend("enum" = names!(CauseKind)))]
+        cause: String,
+        schedule: Option<String>,
+        from_version: Option<u32>,
+        to_version: u32,
+        /// Such as `verify`, `drain`, `quarantined`, `settled`
+        #[schemars(extend("enum" = names!(RotationStage)))]
+        stage: String,
+        /// For a key ring: 1 while verifiers accept the new key, 2 while signers switch to it, 3 while the old key is dropped
+        #[serde(skip_serializing_if = "Option::is_none")]
+        phase: Option<u32>,
+        failed_attempts: u32,
+        #[schemars(extend("enum" = names!(FailureClass)))]
+        failure_class: Option<String>,
+        failure: Option<String>,
+        /// Required consumers that have not switched yet
+        waiting_for: Vec<String>,
+        /// Their running instances that have not switched yet, as `CONSUMER/INSTANCE`
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        waiting_for_instances: Vec<String>,
+        /// When the token lifetime or cache time that the phase waits for ends
+        #[serde(skip_serializing_if = "Option::is_none")]
+        wait_until: Option<Timestamp> = wait_until_ms,
+        /// Whether the old key is kept until re-encryption is reported
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        awaits_reencryption: bool,
+        /// Consumers that have not reported re-encryption yet
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        waiting_for_reencryption: Vec<String>,
+        /// Certificates that must be replaced before the old authority leaves the trust bundle
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        waiting_for_certificates: Vec<String>,
+        /// When the window opens or the freeze ends, if the rotation has changed nothing yet and is waiting for that
+        #[serde(skip_serializing_if = "Option::is_none")]
+        deferred_until: Option<Timestamp> = (deferred_until),
+        attempt_node: Option<String>,
+        /// The manual step that a person must do before the rotation continues
+        by_hand: Option<String>,
+        /// Who still used the old version after consumers acknowledged the switch
+        #[serde(skip_serializing_if = "Option::is_none")]
+        used_by: Option<String>,
+        /// Running jobs that keep the rotation in its current stage
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        waiting_for_jobs: Vec<ConsumerJob>,
+        /// The latest time until which the rotation waits for those jobs
+        #[serde(skip_serializing_if = "Option::is_none")]
+        job_wait_until: Option<Timestamp> = (job_wait_until),
+        /// The consumers in `waitingFor` that have never connected
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        never_connected: Vec<String>,
+        /// Whether the target could show the new version in use, but has never shown a delivered login in use
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        switch_unconfirmed: bool,
+        /// Set while that keeps the old version working: what to do about it
+        #[serde(skip_serializing_if = "Option::is_none")]
+        first_use_advice: Option<String>,
+        /// Set while the rotation has changed nothing, because a consumer may be unable to deliver the new value
+        #[serde(skip_serializing_if = "Option::is_none")]
+        waiting_for_delivery: Option<String>,
+        /// The tests behind what the rotation claims
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        evidence: Vec<TestResult>,
+        due: Timestamp = due_ms,
+        not_before: Timestamp = not_before_ms,
+        drain_until: Timestamp = drain_until_ms,
+        started: Timestamp = started_ms,
+        ended: Timestamp = ended_ms,
+        history: Vec<HistoryEntry>,
+    }
+}
+
+impl Rotation {
+    /// Describes the phase of a key rotation, such as `phase 1 of 3: verifiers accept the new key`.
+    #[must_use]
+    pub fn describe_phase(&self) -> Option<String> {
+        let phase = self.phase?;
+        let activity = match phase {
+            1 => "verifiers accept the new key",
+            2 => "signers switch keys",
+            _ => "verifiers drop the unused key",
+        };
+        Some(format!("phase {phase} of 3: {activity}"))
+    }
+
+    /// Describes what `wait_until` waits for.
+    #[must_use]
+    pub fn timer_purpose(&self) -> &'static str {
+        if self.stage == RotationStage::Drain.as_str() {
+            "old tokens to expire"
+        } else {
+            "cached keys to expire"
+        }
+    }
+}
+
+fn job_wait_until(wire: &v1::Rotation) -> Option<Timestamp> {
+    (wire.job_wait_until_ms > 0).then_some(Timestamp(wire.job_wait_until_ms))
+}
+
+fn deferred_until(wire: &v1::Rotation) -> Option<Timestamp> {
+    (wire.deferred_until_ms > 0).then_some(Timestamp(wire.deferred_until_ms))
+}
+
+document! {
+    /// When a rotation entered a stage
+    struct HistoryEntry shows v1::Passage {
+        #[schemars(extend("enum" = names!(RotationStage)))]
+        stage: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        note: Option<String>,
+        at: Timestamp = at_ms,
+    }
+}
+
+/// A rotation that was started
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct RotationReference {
+    pub rotation: String,
+}
+
+string_enum! {
+    /// The kind of a [`RotationCause`].
+    enum CauseKind {
+        Due = "due",
+        Departure = "departure",
+        Triggered = "triggered",
+        Revoked = "revoked",
+        Leak = "leak",
+    }
+}
+
+/// Converts a rotation to its message, including the consumers and jobs that it waits for.
+#[must_use]
+pub fn to_wire(state: &State, rotation: &rotation::Rotation) -> v1::Rotation {
+    let (cause, schedule, due_ms) = match &rotation.cause {
+        RotationCause::Due { schedule, at } => (CauseKind::Due.as_str(), schedule.to_string(), at.0),
+        RotationCause::Departure => (CauseKind::Departure.as_str(), String::new(), 0),
+        RotationCause::Triggered { schedule } => (CauseKind::Triggered.as_str(), schedule.to_string(), 0),
+        RotationCause::Leak => (CauseKind::Leak.as_str(), String::new(), 0),
+        RotationCause::Revoked => (CauseKind::Revoked.as_str(), String::new(), 0),
+    };
+    let last_failure = rotation.progress.retry.last_failure.as_ref();
+    let archive_problem = (rotation.stage.step())
+        .and_then(|step| state.archive_problem_blocking(model::process::Job::Rotation(rotation.id), step))
+        .map(|problem| format!("waiting for the continuous backup: {problem}"));
+    v1::Rotation {
+        id: rotation.id.to_string(),
+        credential: rotation.credential.to_string(),
+        cause: cause.to_owned(),
+        schedule,
+        due_ms,
+        from_version: rotation.from.unwrap_or_default(),
+        to_version: rotation.to.unwrap_or_default(),
+        stage: rotation.stage.as_str().to_owned(),
+        failed_attempts: rotation.progress.retry.count,
+        not_before_ms: rotation.progress.retry.not_before.0,
+        failure_class: last_failure.map(|failure| failure.class.as_str().to_owned()).unwrap_or_default(),
+        failure: archive_problem
+            .or_else(|| last_failure.map(|failure| failure.message.clone()))
+            .unwrap_or_default(),
+        drain_until_ms: or_zero(rotation.drain_until),
+        started_ms: rotation.started.0,
+        ended_ms: or_zero(rotation.ended),
+        history: rotation.history.iter().map(v1::Passage::from_row).collect(),
+        waiting_for: awaited_consumers(state, rotation).map(|consumer| consumer.name.to_string()).collect(),
+        waiting_for_instances: awaited_instances(state, rotation),
+        deferred_until_ms: or_zero(rotation.deferred_until),
+        attempt_node: rotation
+            .progress
+            .attempt
+            .as_ref()
+            .map(|attempt| attempt.node.to_string())
+            .unwrap_or_default(),
+        by_hand: describe_manual_step(state, rotation).unwrap_or_default(),
+        used_by: rotation.used_by.clone(),
+        waiting_for_jobs: state
+            .jobs_awaited_by(rotation)
+            .map(|job| consumer_job::to_wire(state, job))
+            .collect(),
+        job_wait_until_ms: or_zero(rotation.job_wait_until),
+        phase: rotation.phase().map_or(0, u32::from),
+        wait_until_ms: or_zero(rotation.ring_wait_until()),
+        awaits_reencryption: state.awaits_reencryption(rotation),
+        waiting_for_reencryption: state
+            .awaited_reencryption(rotation)
+            .map(|consumer| consumer.name.to_string())
+            .collect(),
+        waiting_for_certificates: state
+            .awaited_certificates(rotation)
+            .map(|credential| credential.name.to_string())
+            .collect(),
+        evidence: evidence::of_rotation(state, rotation),
+        never_connected: awaited_consumers(state, rotation)
+            .filter(|consumer| state.has_never_connected(consumer))
+            .map(|consumer| consumer.name.to_string())
+            .collect(),
+        switch_unconfirmed: state.is_switch_in_doubt(rotation)
+            && (rotation.use_check().is_some() || !rotation.used_by.is_empty()),
+        waiting_for_delivery: state
+            .awaited_delivery(rotation)
+            .map(|it| it.describe_obstacle())
+            .unwrap_or_default(),
+        first_use_advice: state.first_use_advice(rotation).unwrap_or_default(),
+    }
+}
+
+/// Describes the pending manual step and its assignee, using the text from the target's parameters if there is one.
+fn describe_manual_step(state: &State, rotation: &rotation::Rotation) -> Option<String> {
+    let job = Job::Rotation(rotation.id);
+    let step = state.pending_manual_step(job)?;
+    let params = &state.target_of_job(job)?.params;
+    let (default_text, param) = match step {
+        Step::Install => ("make a new value", "install"),
+        Step::Rollback => ("see the old value work, and end the new one", "rollback"),
+        Step::Prepare
+        | Step::Probe
+        | Step::Verify
+        | Step::Publish
+        | Step::Retire
+        | Step::Sever
+        | Step::ProveRefused
+        | Step::Remove
+        | Step::Watch => ("end the old value, and see it refused", "retire"),
+    };
+    let mut instruction = params.get(param).map_or(default_text, String::as_str).to_owned();
+    let retiring: &[u32] = match step {
+        Step::Prepare | Step::Install | Step::Publish => &[],
+        Step::Rollback => rotation.to.as_slice(),
+        Step::Probe
+        | Step::Verify
+        | Step::Retire
+        | Step::Sever
+        | Step::ProveRefused
+        | Step::Remove
+        | Step::Watch => &rotation.retiring,
+    };
+    let versions =
+        retiring.iter().filter_map(|number| state.versions().get(&(rotation.credential.clone(), *number)));
+    let principals: Vec<String> = versions.map(|version| format!("`{}`", version.principal)).collect();
+    if !principals.is_empty() {
+        instruction = format!("{instruction} ({})", principals.join(", "));
+    }
+    if let Some(deadline) = state.manual_step_deadline(rotation) {
+        let text = deadline.to_string();
+        instruction =
+            format!("{instruction}, by {}", text.split_once('T').map_or(text.as_str(), |(day, _)| day));
+    }
+    Some(match params.get("assignee") {
+        Some(assignee) => format!("{assignee}: {instruction}"),
+        None => instruction,
+    })
+}
+
+impl FromRow<&rotation::HistoryEntry> for v1::Passage {
+    fn from_row(entry: &rotation::HistoryEntry) -> Self {
+        Self { at_ms: entry.at.0, stage: entry.stage.as_str().to_owned(), note: entry.note.clone() }
+    }
+}
+
+fn awaited_consumers<'a>(
+    state: &'a State,
+    rotation: &'a rotation::Rotation,
+) -> impl Iterator<Item = &'a Consumer> {
+    let may_wait = rotation.stage == RotationStage::Drain || rotation.phase().is_some();
+    may_wait.then(|| state.awaited_consumers(rotation)).into_iter().flatten()
+}
+
+fn awaited_instances(state: &State, rotation: &rotation::Rotation) -> Vec<String> {
+    let instances = awaited_consumers(state, rotation).flat_map(|consumer| {
+        let revision = state.awaited_revision(rotation, consumer).unwrap_or_default();
+        let running = state.awaited_instances(consumer, revision).running;
+        running.into_iter().map(move |instance| format!("{}/{instance}", consumer.name))
+    });
+    instances.collect()
+}

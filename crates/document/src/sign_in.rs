@@ -1,0 +1,133 @@
+//! The `SignIn` resource: single sign-on with OpenID Connect.
+
+use std::collections::BTreeMap;
+
+use model::{
+    State,
+    access::token::Role,
+    command::{Command, PutSignIn, RemoveSignIn},
+    name::SignInName,
+    refusal::Code,
+    resource::sign_in::{SignIn, SignInFlow},
+    table::Table,
+    time::{Span, Time},
+};
+
+use crate::{
+    FieldError, FromRow, SecretRef, Summary,
+    conversion::{conversions, sealed_later},
+    field::document,
+    kind::ResourceMessage,
+    names::names,
+    scalar,
+};
+use api::v1;
+
+/// Defaults that match common providers.
+const DEFAULT_SCOPE: &str = "openid email groups";
+const DEFAULT_NAME_CLAIM: &str = "email";
+const DEFAULT_GROUPS_CLAIM: &str = "groups";
+const DEFAULT_SESSION_TTL: Span = Span::hours(8);
+
+document! {
+    /// Single sign-on through an OpenID provider, whose groups are mapped to roles
+    struct SignInSpec declares v1::SignIn {
+        /// The `iss` claim, such as `https://login.example.com`
+        issuer: String,
+        /// Revolve's client id at the provider
+        client_id: String,
+        /// The client secret, if the provider requires one; omit to keep the current one for the same issuer and client
+        #[serde(default, skip_serializing)]
+        client_secret: Option<SecretRef>,
+        /// `device` for `revolve login` only, `browser` for the dashboard only; both by default
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
+        #[schemars(extend("enum" = names!(SignInFlow)))]
+        flow: Option<String>,
+        /// The role of each group, such as `platform: operator`
+        #[schemars(extend("additionalProperties" = { "type": "string", "enum": names!(Role) }))]
+        roles: BTreeMap<String, String>,
+        /// The scopes to request; `openid email groups` by default
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
+        scope: Option<String>,
+        /// The claim that names the person; `email` by default
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
+        name_claim: Option<String>,
+        /// The claim that lists their groups, by name or as a path such as `/realm_access/roles`; `groups` by default
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
+        groups_claim: Option<String>,
+        /// Session lifetime, at most `24h`; `8h` by default
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
+        ttl formerly lasts: Option<scalar::Span> = lasts_ms,
+        /// The provider's keys (JWKS), for when the nodes cannot fetch them from the provider
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
+        keys: Option<String>,
+    }
+}
+
+document! {
+    /// Read-only status
+    struct SignInStatus shows v1::SignIn {
+        has_client_secret: bool,
+    }
+}
+
+/// Returns the scopes to request. Drops `groups` from the default scopes if the provider does not list it as supported,
+/// because most providers reject it.
+#[must_use]
+pub fn scope_for<'a>(declared: &'a str, supported: &[String]) -> &'a str {
+    let lacks_groups = !supported.is_empty() && !supported.iter().any(|scope| scope == "groups");
+    if declared == DEFAULT_SCOPE && lacks_groups { "openid email" } else { declared }
+}
+
+conversions! {
+    PutSignIn / SignIn <=> v1::SignIn {
+        flow = (read_flow, |row, wire| wire.flow = row.flow.map(SignInFlow::as_str).unwrap_or_default().to_owned()),
+        name,
+        issuer,
+        client_id,
+        scope = [scope unless DEFAULT_SCOPE.to_owned()],
+        name_claim = [name_claim unless DEFAULT_NAME_CLAIM.to_owned()],
+        groups_claim = [groups_claim unless DEFAULT_GROUPS_CLAIM.to_owned()],
+        roles,
+        lasts = [lasts_ms unless DEFAULT_SESSION_TTL],
+        keys,
+        client_secret = (sealed_later, |row, wire| wire.has_client_secret = row.client_secret.is_some()),
+    }
+}
+
+fn read_flow(wire: &v1::SignIn) -> Result<Option<SignInFlow>, FieldError> {
+    let flow = SignInFlow::ALL.into_iter().find(|flow| flow.as_str() == wire.flow);
+    if flow.is_none() && !wire.flow.is_empty() {
+        return Err(FieldError::new("flow", "use `device` or `browser`, or leave it out for both"));
+    }
+    Ok(flow)
+}
+
+impl ResourceMessage for v1::SignIn {
+    type Spec = SignInSpec;
+    type Status = SignInStatus;
+    type Row = SignIn;
+
+    const UNKNOWN: Code = Code::UnknownSignIn;
+
+    fn table(state: &State) -> &Table<SignIn> {
+        state.sign_ins()
+    }
+
+    fn of_row(_state: &State, row: &SignIn, _now: Time) -> Self {
+        v1::SignIn::from_row(row)
+    }
+
+    fn removal(name: SignInName) -> Command {
+        RemoveSignIn { name }.into()
+    }
+
+    fn status(&self) -> Option<SignInStatus> {
+        self.has_client_secret.then(|| self.into())
+    }
+
+    fn summary(&self) -> Summary {
+        let roles: Vec<_> = self.roles.iter().map(|(group, role)| format!("{group} is {role}")).collect();
+        Summary { about: self.issuer.clone(), state: roles.join(", "), ..Summary::default() }
+    }
+}
