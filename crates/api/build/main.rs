@@ -2,6 +2,7 @@
 //! `options.proto` define.
 
 mod annotation;
+mod document;
 mod http;
 mod input;
 mod redact;
@@ -56,6 +57,7 @@ fn write_generated_code(pool: &DescriptorPool) -> Result<()> {
         callback_macro("for_each_sdk_method", "the generated methods of the SDK", &sdk::rows(&rpcs)),
         item_macro("http_endpoints", "the descriptions of the HTTP endpoints", &http::endpoints(&rpcs)?),
         item_macro("http_inputs", "the types of HTTP parameters and bodies", &input::structs(&rpcs)?),
+        document::restate_macro(pool),
     ];
     let files = [
         ("macros.rs", macros.concat()),

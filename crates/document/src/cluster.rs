@@ -42,15 +42,9 @@ document! {
     }
 }
 
-document! {
+api::restate! {
     /// The last backup that was downloaded completely
-    struct LastBackup shows v1::LastBackup {
-        at: Timestamp = at_ms,
-        by: String,
-        applied: u64,
-        revision: u64,
-        ledger_entry: u64,
-    }
+    LastBackup = LastBackup
 }
 
 document! {

@@ -44,12 +44,9 @@ document! {
     }
 }
 
-document! {
+api::restate! {
     /// The state as of a revision
-    struct Snapshot shows v1::Snapshot {
-        revision: u64,
-        versions: Vec<VersionStanding>,
-    }
+    Snapshot = Snapshot
 }
 
 document! {
@@ -63,12 +60,9 @@ document! {
     }
 }
 
-document! {
+api::restate! {
     /// Confirms that the feed is complete up to a revision
-    struct Heartbeat shows v1::Heartbeat {
-        revision: u64,
-        at: Timestamp = at_ms,
-    }
+    Heartbeat = Heartbeat
 }
 
 /// The next events of a consumer
@@ -94,11 +88,9 @@ pub struct Start {
     pub subscription: String,
 }
 
-document! {
+api::restate! {
     /// The revision up to which the consumer has enforced all events
-    struct AcknowledgeResult shows v1::AcknowledgeResponse {
-        enforced_up_to: u64,
-    }
+    AcknowledgeResult = AcknowledgeResponse
 }
 
 fn kind(wire: &v1::Event) -> &'static str {

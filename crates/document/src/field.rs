@@ -11,6 +11,8 @@
 //! }
 //! ```
 //!
+//! A document that has exactly the fields of its message needs no list: [`api::restate!`] generates it.
+//!
 //! In a struct that `declares`, `ttl formerly lasts: Option<Span> = lasts_ms` gives a field a deprecated second name. The
 //! field's attributes apply to both names, and must let it be absent. See [`super::renamed`].
 

@@ -30,12 +30,9 @@ document! {
     }
 }
 
-document! {
+api::restate! {
     /// The findings that a filter has closed, or would close
-    struct ClosedFindings shows v1::CloseMatchingFindingsResponse {
-        /// Oldest first
-        ids: Vec<String>,
-    }
+    ClosedFindings = CloseMatchingFindingsResponse
 }
 
 impl FromRow<finding::Finding> for v1::Finding {

@@ -45,35 +45,24 @@ document! {
     }
 }
 
-document! {
+api::restate! {
     /// A new data key, and the one that it replaces
-    struct DataKeyRotated shows v1::RotateDataKeyResponse {
-        id: u32,
-        retiring: u32,
-    }
+    DataKeyRotated = RotateDataKeyResponse
 }
 
-document! {
+api::restate! {
     /// The root key that now wraps the data keys, and the previous one
-    struct RootKeyRotated shows v1::RotateRootKeyResponse {
-        id: String,
-        former: String,
-    }
+    RootKeyRotated = RotateRootKeyResponse
 }
 
-document! {
+api::restate! {
     /// The retired root key
-    struct RootKeyRetired shows v1::FinishRootKeyResponse {
-        retired: String,
-    }
+    RootKeyRetired = FinishRootKeyResponse
 }
 
-document! {
+api::restate! {
     /// The new key that signs tokens for partners
-    struct SigningKeyRotated shows v1::RotateSigningKeyResponse {
-        id: u32,
-        signs_from: Timestamp = signs_from_ms,
-    }
+    SigningKeyRotated = RotateSigningKeyResponse
 }
 
 impl Keys {

@@ -43,11 +43,9 @@ document! {
     }
 }
 
-document! {
+api::restate! {
     /// The new expiry of a renewed lease
-    struct LeaseRenewed shows v1::RenewLeaseResponse {
-        expires: Timestamp = expires_ms,
-    }
+    LeaseRenewed = RenewLeaseResponse
 }
 
 /// A lease with its login, which is shown only once

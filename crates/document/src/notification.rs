@@ -85,13 +85,9 @@ document! {
     }
 }
 
-document! {
+api::restate! {
     /// The result of a test message
-    struct NotificationTest shows v1::TestNotificationResponse {
-        delivered: bool,
-        /// The server's response, or why there was none
-        answer: String,
-    }
+    NotificationTest = TestNotificationResponse
 }
 
 /// The name of a notification event. Only for schemas.

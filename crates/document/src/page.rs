@@ -28,13 +28,9 @@ pub struct HistoryPage<T> {
     pub pruned: Option<PrunedHistory>,
 }
 
-document! {
+api::restate! {
     /// Old entries that a list no longer has
-    struct PrunedHistory shows v1::PrunedHistory {
-        count: u64,
-        /// They had all ended by this time
-        until: Timestamp = until_ms,
-    }
+    PrunedHistory = PrunedHistory
 }
 
 impl FromRow<PrunedRows> for v1::PrunedHistory {

@@ -23,27 +23,14 @@ document! {
     }
 }
 
-document! {
+api::restate! {
     /// A request whose decision would change
-    struct ChangedAnswer shows v1::ChangedAnswer {
-        at: Timestamp = at_ms,
-        principal: String,
-        action: String,
-        resource: String,
-        /// True if it would now be denied, false if it would now be allowed
-        denied: bool,
-        /// The policies that deny the request, or why none does
-        why: String,
-    }
+    ChangedAnswer = ChangedAnswer
 }
 
-document! {
+api::restate! {
     /// The decisions that a policy change would alter
-    struct PolicySimulation shows v1::SimulatePoliciesResponse {
-        /// How many requests were evaluated again
-        judged: u32,
-        changed: Vec<ChangedAnswer>,
-    }
+    PolicySimulation = SimulatePoliciesResponse
 }
 
 /// A policy to simulate

@@ -31,11 +31,9 @@ document! {
     }
 }
 
-document! {
+api::restate! {
     /// The new expiry of a renewed token
-    struct TokenRenewed shows v1::RenewTokenResponse {
-        expires: Timestamp = expires_ms,
-    }
+    TokenRenewed = RenewTokenResponse
 }
 
 document! {
