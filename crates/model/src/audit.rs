@@ -195,8 +195,9 @@ impl AuditVerifier {
 }
 
 /// Checks the chain from the first record to `head`, and returns the first fault.
-pub fn verify_audit_chain(
-    records: impl IntoIterator<Item = impl Borrow<AuditRecord>>,
+#[cfg(test)]
+pub(crate) fn verify_audit_chain(
+    records: impl IntoIterator<Item = impl std::borrow::Borrow<AuditRecord>>,
     head: AuditHead,
 ) -> Result<u64, AuditChainError> {
     let mut verifier = AuditVerifier::default();

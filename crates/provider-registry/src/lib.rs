@@ -21,9 +21,9 @@ inventory::submit!(KindRegistry {
     stores: &[&provider_exec::ExecStore],
     notifiers: &[
         &provider_notifiers::pagerduty::PagerDuty,
-        &provider_notifiers::slack::Slack,
+        &provider_notifiers::slack::SLACK,
         &provider_notifiers::smtp::Smtp,
-        &provider_notifiers::teams::Teams,
+        &provider_notifiers::teams::TEAMS,
         &provider_notifiers::webhook::WebhookNotifier,
         &provider_notifiers::audit::http::HttpAuditSink,
         &provider_notifiers::audit::otlp::OtlpAuditSink,

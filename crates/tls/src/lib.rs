@@ -13,9 +13,9 @@ mod handshake_failure;
 mod resolver;
 mod revoked;
 mod setup;
-mod spiffe;
 mod throttle;
 mod trust;
+mod verifiers;
 
 pub use accept::{AcceptOptions, AcceptedConnection, OnRefused, accept};
 pub use authority::{Authority, AuthorityKind, CertificateSpec, CertificateWithKey, new_serial};
@@ -29,9 +29,9 @@ pub use handshake_failure::{HandshakeFailure, classify_handshake_error};
 pub use resolver::CertificateResolver;
 pub use revoked::RevocationList;
 pub use setup::{client_config, server_config};
-pub use spiffe::spiffe_client_config;
 pub use throttle::LogThrottle;
 pub use trust::TrustStore;
+pub use verifiers::{AnyHostVerifier, KeyPossessionVerifier, spiffe_client_config};
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {

@@ -17,7 +17,9 @@ use rustls::{
     },
 };
 
-use crate::{Authority, RevocationList, TlsError, chain::build_client_verifier};
+use crate::{
+    Authority, RevocationList, TlsError, chain::build_client_verifier, verifiers::verify_handshake_signatures,
+};
 
 /// Verifies the certificates of clients and servers. Clones share the authorities.
 #[derive(Clone, Debug)]
@@ -110,23 +112,7 @@ impl ServerCertVerifier for TrustStore {
         Ok(verified)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verifiers.load().server.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verifiers.load().server.verify_tls13_signature(message, certificate, signed)
-    }
+    verify_handshake_signatures!();
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.verifiers.load().server.supported_verify_schemes()
@@ -154,23 +140,7 @@ impl ClientCertVerifier for TrustStore {
         Ok(verified)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verifiers.load().client.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verifiers.load().client.verify_tls13_signature(message, certificate, signed)
-    }
+    verify_handshake_signatures!();
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.verifiers.load().client.supported_verify_schemes()

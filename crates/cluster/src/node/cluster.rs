@@ -180,6 +180,7 @@ impl Cluster {
 
     /// Returns the term and SHA-256 of each entry in this node's log, by index. Committed entries are the same on all
     /// nodes. Reads the whole log, and returns an empty map once the node has stopped.
+    #[doc(hidden)]
     pub fn log_digests(&self) -> io::Result<BTreeMap<u64, (u64, [u8; 32])>> {
         self.context().log.digests()
     }
@@ -223,6 +224,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The node is stopping.
+    #[doc(hidden)]
     pub async fn trigger_snapshot(&self) -> Result<(), ReadError> {
         self.context().raft.trigger().snapshot().await.map_err(|_| ReadError::Stopped)
     }

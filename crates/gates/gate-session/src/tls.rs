@@ -111,12 +111,11 @@ impl ListenerCertificate {
         let certified = tls.files.load()?;
         let binding = ArcSwapOption::from_pointee(certified.cert.first().and_then(channel_binding));
         let resolver = CertificateResolver::new(certified)?;
-        let provider = default_provider();
-        let verifier = KeyPossessionVerifier(provider.signature_verification_algorithms);
-        let builder = ServerConfig::builder_with_provider(Arc::new(provider));
+        let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
         let builder = builder.with_safe_default_protocol_versions()?;
         let builder = if tls.client_certificates {
-            builder.with_client_cert_verifier(Arc::new(verifier))
+            // Only the cluster knows the identities' CAs.
+            builder.with_client_cert_verifier(Arc::new(tls::KeyPossessionVerifier))
         } else {
             builder.with_no_client_auth()
         };
@@ -142,50 +141,5 @@ impl ListenerCertificate {
         self.resolver.replace(certified)?;
         self.binding.store(binding.map(Arc::new));
         Ok(())
-    }
-}
-
-/// Accepts any certificate whose key signs the handshake. Only the cluster knows the identities' CAs.
-#[derive(Debug)]
-struct KeyPossessionVerifier(WebPkiSupportedAlgorithms);
-
-impl ClientCertVerifier for KeyPossessionVerifier {
-    fn client_auth_mandatory(&self) -> bool {
-        false
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
     }
 }

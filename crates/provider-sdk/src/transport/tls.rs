@@ -317,60 +317,18 @@ fn any_host_config(
     key_family: Option<KeyFamily>,
 ) -> Result<ClientConfig, Fault> {
     let mut config = build_config(RootCertStore::empty(), identity)?;
-    let algorithms = config.crypto_provider().signature_verification_algorithms;
-    config.dangerous().set_certificate_verifier(Arc::new(AnyHostVerifier { roots, algorithms, key_family }));
-    Ok(config)
-}
-
-/// Ignores the host name. It checks the chain if there are `roots`, and always that the server holds the certificate's
-/// key.
-#[derive(Debug)]
-struct AnyHostVerifier {
-    roots: Option<RootCertStore>,
-    algorithms: WebPkiSupportedAlgorithms,
-    /// If set, only the signatures that such a key can make are offered.
-    key_family: Option<KeyFamily>,
-}
-
-impl ServerCertVerifier for AnyHostVerifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if let Some(roots) = &self.roots {
-            let certificate = ParsedCertificate::try_from(certificate)?;
-            verify_server_cert_signed_by_trust_anchor(&certificate, roots, chain, now, self.algorithms.all)?;
+    let offers = key_family.map(|family| -> fn(SignatureScheme) -> bool {
+        match family {
+            KeyFamily::Rsa => |scheme| KeyFamily::of_scheme(scheme) == KeyFamily::Rsa,
+            KeyFamily::EllipticCurve => |scheme| KeyFamily::of_scheme(scheme) == KeyFamily::EllipticCurve,
         }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let mut schemes = self.algorithms.supported_schemes();
-        schemes.retain(|scheme| self.key_family.is_none_or(|family| family == KeyFamily::of_scheme(*scheme)));
-        schemes
-    }
+    });
+    config.dangerous().set_certificate_verifier(Arc::new(::tls::AnyHostVerifier {
+        roots,
+        spiffe_id: None,
+        offers,
+    }));
+    Ok(config)
 }
 
 #[cfg(test)]

@@ -78,11 +78,6 @@ impl DemoService {
         let password = ValidPassword { digest: digest(login.password()), expires_at: None };
         self.shared.state().users.entry(login.principal.clone()).or_default().push(password);
     }
-
-    #[must_use]
-    pub fn session_count(&self, user: &str) -> usize {
-        self.shared.state().sessions.values().filter(|session| session.user == user).count()
-    }
 }
 
 impl Drop for DemoService {

@@ -1,6 +1,7 @@
 //! Notifications by mail, chat, pager or webhook, and audit streams. Text from users is never interpreted as markup.
 
 pub mod audit;
+pub mod chat;
 mod fit;
 pub mod pagerduty;
 pub mod slack;
@@ -67,11 +68,6 @@ async fn connect_tcp(
     let connected = connected
         .unwrap_or_else(|_| Err(std::io::Error::other(format!("no response within {time_limit:?}"))));
     connected.map_err(|error| Fault::unreachable(format!("failed to connect: {error}")))
-}
-
-/// Validates the secret `url`.
-fn check_secret_url(access: &Material) -> Result<(), AccessError> {
-    check_url(access.get("url").trim()).map_err(|error| AccessError::Url { name: "url", error })
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use provider_sdk::{
 };
 use serde_json::{Value, json};
 
-use crate::{REQUEST_TIMEOUT, check_secret_url, fit, post_json};
+use crate::{REQUEST_TIMEOUT, chat::ChatWebhook, fit, post_json};
 
 /// Slack allows 3,000 characters per text. With this limit, a note with three such texts still fits into a message.
 const MAX_TEXT_BYTES: usize = 1_500;
@@ -24,48 +24,10 @@ static DESCRIPTION: KindDescription = KindDescription {
     is_open: false,
 };
 
-pub struct Slack;
-
-#[async_trait]
-impl NotifierKind for Slack {
-    fn description(&self) -> &'static KindDescription {
-        &DESCRIPTION
-    }
-
-    fn check(&self, params: &NotifierParams) -> Result<(), ParamError> {
-        Params::read(params, &DESCRIPTION).map(drop)
-    }
-
-    fn check_access(&self, access: &Material) -> Result<(), AccessError> {
-        check_secret_url(access)
-    }
-
-    fn notes_per_message(&self, message: &NotificationMessage) -> usize {
-        fit::covered_notes(message, MAX_BODY_BYTES, |shown| render_blocks(message, shown))
-    }
-
-    async fn send(
-        &self,
-        _: &NotifierParams,
-        access: &Material,
-        message: &NotificationMessage,
-    ) -> Result<String, Fault> {
-        post_json(
-            &OutboundHttpClient::new(None, REQUEST_TIMEOUT)?,
-            access.get("url").trim(),
-            &render_body(message),
-            &[],
-            access,
-        )
-        .await
-    }
-}
+pub static SLACK: ChatWebhook =
+    ChatWebhook { description: &DESCRIPTION, max_body_bytes: MAX_BODY_BYTES, render: render_blocks };
 
 /// Puts user text in escaped plain-text blocks, so that Slack reads no markup in it.
-pub(super) fn render_body(message: &NotificationMessage) -> Value {
-    fit::render_within(message, MAX_BODY_BYTES, |shown| render_blocks(message, shown))
-}
-
 fn render_blocks(message: &NotificationMessage, shown: usize) -> Value {
     let mut blocks = Vec::new();
     for note in &message.notes[..shown] {
@@ -111,7 +73,7 @@ mod tests {
         let mut message =
             NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), types::time::Time(0));
         message.notes[0].text = "<!channel> *now* & <https://evil|here>".into();
-        let body = render_body(&message);
+        let body = SLACK.render_body(&message);
         assert_eq!(body["text"], "Revolve: &lt;!channel&gt; *now* &amp; &lt;https://evil|here&gt;");
         assert_eq!(body["blocks"][0]["text"]["type"], "plain_text");
         assert!(!body.to_string().contains('<'));
@@ -123,7 +85,7 @@ mod tests {
             NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), types::time::Time(0));
         message.notes[0].owners = vec!["somebody".into(); 90];
         message.notes = vec![message.notes[0].clone(); 200];
-        let body = render_body(&message);
+        let body = SLACK.render_body(&message);
         assert!(body["blocks"].as_array().unwrap().len() <= 50);
         assert!(body.to_string().contains("and 180 others: revolve status"));
         assert!(body.to_string().contains("and 87 others"));

@@ -9,7 +9,7 @@ use provider_sdk::{
 };
 use serde_json::{Value, json};
 
-use crate::{REQUEST_TIMEOUT, check_secret_url, fit, post_json};
+use crate::{REQUEST_TIMEOUT, chat::ChatWebhook, fit, post_json};
 
 /// Teams allows 28 KB, counted in UTF-16. A workflow accepts a longer message and then drops it.
 const MAX_BODY_BYTES: usize = 14_000;
@@ -22,46 +22,8 @@ static DESCRIPTION: KindDescription = KindDescription {
     is_open: false,
 };
 
-pub struct Teams;
-
-#[async_trait]
-impl NotifierKind for Teams {
-    fn description(&self) -> &'static KindDescription {
-        &DESCRIPTION
-    }
-
-    fn check(&self, params: &NotifierParams) -> Result<(), ParamError> {
-        Params::read(params, &DESCRIPTION).map(drop)
-    }
-
-    fn check_access(&self, access: &Material) -> Result<(), AccessError> {
-        check_secret_url(access)
-    }
-
-    fn notes_per_message(&self, message: &NotificationMessage) -> usize {
-        fit::covered_notes(message, MAX_BODY_BYTES, |shown| adaptive_card(message, shown))
-    }
-
-    async fn send(
-        &self,
-        _: &NotifierParams,
-        access: &Material,
-        message: &NotificationMessage,
-    ) -> Result<String, Fault> {
-        post_json(
-            &OutboundHttpClient::new(None, REQUEST_TIMEOUT)?,
-            access.get("url").trim(),
-            &render_body(message),
-            &[],
-            access,
-        )
-        .await
-    }
-}
-
-pub(super) fn render_body(message: &NotificationMessage) -> Value {
-    fit::render_within(message, MAX_BODY_BYTES, |shown| adaptive_card(message, shown))
-}
+pub static TEAMS: ChatWebhook =
+    ChatWebhook { description: &DESCRIPTION, max_body_bytes: MAX_BODY_BYTES, render: adaptive_card };
 
 /// Builds an Adaptive Card. Texts are `TextRun`s, which have no markup; a `TextBlock` would interpret Markdown.
 fn adaptive_card(message: &NotificationMessage, shown: usize) -> Value {
@@ -111,7 +73,7 @@ mod tests {
         let mut message =
             NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), types::time::Time(0));
         message.notes[0].text = "[here](https://evil) **now**".into();
-        let body = render_body(&message);
+        let body = TEAMS.render_body(&message);
         let first = &body["attachments"][0]["content"]["body"][0];
         assert_eq!(
             (&first["type"], &first["inlines"][0]["type"]),

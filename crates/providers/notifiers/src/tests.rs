@@ -7,7 +7,7 @@ use provider_sdk::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use types::{observation::FailureClass, time::Time};
 
-use crate::{pagerduty::PagerDuty, slack::Slack, smtp::Smtp, teams::Teams, webhook::WebhookNotifier};
+use crate::{pagerduty::PagerDuty, slack::SLACK, smtp::Smtp, teams::TEAMS, webhook::WebhookNotifier};
 
 fn material(pairs: &[(&str, &str)]) -> Material {
     Material::new(pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).into())))
@@ -16,12 +16,12 @@ fn material(pairs: &[(&str, &str)]) -> Material {
 #[test]
 fn missing_unknown_and_malformed_secrets_are_rejected() {
     let check = |kind: &dyn NotifierKind, pairs: &[(&str, &str)]| check_access(kind, &material(pairs));
-    assert!(check(&Slack, &[("url", "https://hooks.slack.com/services/T/B/x")]).is_ok());
+    assert!(check(&SLACK, &[("url", "https://hooks.slack.com/services/T/B/x")]).is_ok());
     assert!(check(&Smtp, &[]).is_ok());
     for (kind, pairs) in [
-        (&Slack as &dyn NotifierKind, &[][..]),
-        (&Slack, &[("url", "http://hunter2.example.com/")]),
-        (&Teams, &[("url", "hunter2")]),
+        (&SLACK as &dyn NotifierKind, &[][..]),
+        (&SLACK, &[("url", "http://hunter2.example.com/")]),
+        (&TEAMS, &[("url", "hunter2")]),
         (&PagerDuty, &[("key", "hunter2")]),
         (&WebhookNotifier, &[("secret", "hunter2!")]),
     ] {
@@ -35,7 +35,7 @@ async fn an_unreachable_server_gives_a_fault_without_the_secret_url() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/hunter2", listener.local_addr().unwrap());
     drop(listener);
-    let (slack, message) = (&Slack, NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), Time(0)));
+    let (slack, message) = (&SLACK, NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), Time(0)));
     let access = material(&[("url", &url)]);
     let result = send(slack, &NotifierParams::new(), &access, &message, Duration::from_secs(5)).await;
     let fault = result.unwrap_err();
@@ -60,6 +60,6 @@ async fn shortening_a_response_leaves_no_part_of_the_secret_url() {
     });
     let message = NotificationMessage::test(&"ops".parse().unwrap(), "c".into(), Time(0));
     let access = material(&[("url", &format!("{url}\n"))]);
-    let result = send(&Slack, &NotifierParams::new(), &access, &message, Duration::from_secs(60)).await;
+    let result = send(&SLACK, &NotifierParams::new(), &access, &message, Duration::from_secs(60)).await;
     assert_eq!(result.unwrap_err().message, format!("HTTP 404: {padding}…"));
 }

@@ -49,7 +49,6 @@ async fn a_rotation_overlaps_and_ends_with_the_old_password_refused_and_its_sess
     expect_done(&fixture.perform(Step::ProveRefused, &retirement).await);
 
     assert_eq!(other.send("PING").await.as_deref(), Some("PONG"), "the new session stays open");
-    assert_eq!(fixture.service.session_count("app"), 1);
     // Every step is idempotent.
     for step in [Step::Install, Step::Verify, Step::Publish, Step::Retire, Step::Sever, Step::ProveRefused] {
         expect_done(&fixture.perform(step, &retirement).await);

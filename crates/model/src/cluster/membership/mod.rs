@@ -75,7 +75,8 @@ impl JoinToken {
 
 impl State {
     /// Removal is permanent, and the ids are never reused.
-    pub fn removed_nodes(&self) -> impl Iterator<Item = (NodeId, &NodeRemoval)> {
+    #[cfg(test)]
+    pub(crate) fn removed_nodes(&self) -> impl Iterator<Item = (NodeId, &NodeRemoval)> {
         self.memberships.values().filter_map(|membership| Some((membership.id, membership.removal.as_ref()?)))
     }
 

@@ -31,7 +31,7 @@ fn truncation_never_splits_a_character_or_an_escape() {
 #[test]
 fn every_message_is_within_the_limits_of_slack() {
     for (seed, message) in messages() {
-        let body = slack::render_body(&message);
+        let body = slack::SLACK.render_body(&message);
         let blocks = body["blocks"].as_array().unwrap();
         assert!(blocks.len() <= 50 && body.to_string().len() <= 12_000, "seed {seed}");
         let contexts: Vec<&Vec<Value>> =
@@ -51,7 +51,7 @@ fn every_message_is_within_the_limits_of_slack() {
 #[test]
 fn every_message_is_within_the_limits_of_teams() {
     for (seed, message) in messages() {
-        let body = teams::render_body(&message);
+        let body = teams::TEAMS.render_body(&message);
         assert!(body.to_string().encode_utf16().count() * 2 <= 28_000, "seed {seed}");
         let card = &body["attachments"][0]["content"];
         assert_complete(&message, &format!("{}{}", card["body"], card["actions"]), seed);
