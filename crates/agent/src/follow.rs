@@ -109,7 +109,8 @@ impl<H: ValueSink> FeedFollower<H> {
                 continue;
             }
             if !self.sink.is_serving() {
-                return Err(explain_token_error(error, self.options.consumer.as_deref()));
+                let consumer = self.options.consumer.as_deref().filter(|_| !self.has_watched);
+                return Err(explain_token_error(error, consumer));
             }
             // A connection that has worked outlives the token or certificate that it began with, which has been renewed
             // since. That is no failure unless the next connection is rejected too.

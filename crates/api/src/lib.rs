@@ -42,6 +42,7 @@ pub mod v1 {
 include!(concat!(env!("OUT_DIR"), "/macros.rs"));
 
 pub mod note;
+pub mod position;
 pub mod records;
 pub mod released;
 

@@ -24,6 +24,10 @@ pub enum FaultCause {
     ReplicaLag,
     /// The HTTP status 403.
     Forbidden,
+    /// The host has no address to which a guarded client may connect.
+    NonPublicAddress,
+    /// The worker is too old for the call.
+    UnknownCall,
     /// A cause that a later release has added.
     #[serde(other)]
     Other,
@@ -97,6 +101,12 @@ impl Fault {
     #[must_use]
     pub fn with_context(mut self, context: &str) -> Self {
         self.message = format!("{context}: {}", self.message);
+        self
+    }
+
+    #[must_use]
+    pub const fn with_cause(mut self, cause: FaultCause) -> Self {
+        self.cause = Some(cause);
         self
     }
 }

@@ -255,10 +255,8 @@ fn locate_refusal(
     total: usize,
 ) -> CommandError {
     let revolve_client::Error::Refused(mut refused) = error else { return error.into() };
-    let culprit = refused.message.strip_prefix("resources[").and_then(|rest| {
-        let (number, rest) = rest.split_once(']')?;
-        Some((batch.get(number.parse::<usize>().ok()?)?, rest.trim_start().to_owned()))
-    });
+    let culprit = api::position::split(&refused.message)
+        .and_then(|(index, rest)| Some((batch.get(index)?, rest.to_owned())));
     if let Some((located, rest)) = culprit {
         refused.message = format!("{}: {}", located.location, with_yaml_field_names(&rest));
     }

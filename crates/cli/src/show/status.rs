@@ -71,9 +71,9 @@ fn render_unconfirmed_restore(restore: &UnconfirmedRestore) -> String {
     let loss =
         restore.accepted_loss.as_ref().map(|reason| format!("\nLOSS ACCEPTED: {reason}")).unwrap_or_default();
     let entries = match (restore.backup_entry.saturating_add(1), restore.ledger_entry) {
-        (first, last) if first > last => "no ledger entry carried out".to_owned(),
-        (first, last) if first == last => format!("ledger entry {first} carried out"),
-        (first, last) => format!("ledger entries {first} to {last} carried out"),
+        (first, last) if first > last => "no ledger entry replayed".to_owned(),
+        (first, last) if first == last => format!("ledger entry {first} replayed"),
+        (first, last) => format!("ledger entries {first} to {last} replayed"),
     };
     format!(
         "\nOBSERVING: put back at {} from a backup of {}, {entries}. NOTHING FIRES.{loss}\n\

@@ -103,7 +103,7 @@ fn render_next_step(request: &PageRequest, change: Change, name: &str, problem: 
         @if let Some((url, text)) = help_link { p { a href=(url) { (text) } } }
         @else if problem.code == "rotation_in_flight" { p { "The page of that rotation shows what it waits for." } }
         // Resuming a restored cluster needs the CLI. Other suggested commands only show what the link below shows.
-        @else if problem.remedy.contains("snapshot confirm") || !problem.remedy.is_empty() && !problem.remedy.contains(COMMAND_PREFIX) {
+        @else if problem.code == "observing" || !problem.remedy.is_empty() && !problem.remedy.contains(COMMAND_PREFIX) {
             p { "Next: " (render_message(&problem.remedy)) }
         }
     }

@@ -28,7 +28,7 @@ use zeroize::Zeroizing;
 
 pub use crate::url_error::UrlError;
 use crate::{
-    Fault,
+    Fault, FaultCause,
     outbound::OutboundSettings,
     tls::{client_config, client_config_with, load_trusted_cas},
 };
@@ -180,7 +180,7 @@ impl OutboundHttpClient {
             // An IP literal bypasses the resolver.
             address_guard
                 .check_host(request.url().host_str().unwrap_or_default())
-                .map_err(Fault::rejected)?;
+                .map_err(|error| Fault::rejected(error).with_cause(FaultCause::NonPublicAddress))?;
         }
         let max_bytes =
             if self.address_guard.is_some() { MAX_UNTRUSTED_RESPONSE_BYTES } else { MAX_RESPONSE_BYTES };
@@ -190,7 +190,12 @@ impl OutboundHttpClient {
                 let response = self.client.execute(request).await.map_err(|error| {
                     let is_unsent = error.is_connect() || error.is_builder();
                     let message = describe_request_error(&error);
-                    if is_unsent { Fault::unreachable(message) } else { Fault::response_lost(message) }
+                    let fault =
+                        if is_unsent { Fault::unreachable(message) } else { Fault::response_lost(message) };
+                    let mut causes =
+                        std::iter::successors(Some::<&dyn std::error::Error>(&error), |error| error.source());
+                    let is_guarded = causes.any(<dyn std::error::Error>::is::<guard::NonPublicAddressError>);
+                    Fault { cause: is_guarded.then_some(FaultCause::NonPublicAddress), ..fault }
                 })?;
                 read_response(response, max_bytes).await?
             }
@@ -286,7 +291,7 @@ impl ParsedResponse {
         let message = format!("HTTP {}: {}", self.status.as_u16(), one_line_excerpt(detail));
         match self.status.as_u16() {
             401 => Fault::wrong_credential(message),
-            403 => Fault { cause: Some(crate::FaultCause::Forbidden), ..Fault::rejected(message) },
+            403 => Fault::rejected(message).with_cause(FaultCause::Forbidden),
             408 | 409 | 423 | 425 | 429 => Fault::retryable(message),
             500..=599 => Fault { effect: crate::Effect::Unknown, ..Fault::retryable(message) },
             _ => Fault::rejected(message),

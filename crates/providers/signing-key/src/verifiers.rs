@@ -7,8 +7,8 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64_URL};
 use futures::{StreamExt as _, stream};
 use http::Method;
 use provider_sdk::{
-    ClosedSessions, Fault, InstallRequest, Login, Material, NodeSettings, PlaceKind, PreflightIssue, Probe,
-    Provider, Requirements, RetireRequest, TargetPlace, Topology, Verification,
+    ClosedSessions, Fault, FaultCause, InstallRequest, Login, Material, NodeSettings, PlaceKind,
+    PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology, Verification,
     http::{OutboundHttpClient, guard::AddressGuard},
     key_ring::CHECK_URL_PREFIX,
 };
@@ -76,7 +76,7 @@ impl Verifiers {
 
     /// The error about a forbidden address names only the nodes' setting.
     fn with_worker_advice(&self, fault: Fault) -> Fault {
-        if self.is_remote && fault.message.contains("[webhooks] allow") {
+        if self.is_remote && fault.cause == Some(FaultCause::NonPublicAddress) {
             return fault.with_advice("a worker needs `--allow-check-urls`");
         }
         fault
@@ -89,7 +89,7 @@ impl Verifiers {
         url: &str,
         token: &SecretString,
     ) -> Result<Probe, Fault> {
-        self.allowed_addresses.check_url(url).map_err(Fault::rejected)?;
+        provider_sdk::http::check_url(url).map_err(Fault::rejected)?;
         let request = http.request(Method::GET, url).header("cache-control", "no-cache, no-store");
         match http.send(request.bearer_auth(token.expose_secret())).await?.status.as_u16() {
             200..=299 => Ok(Probe::Live),

@@ -1,18 +1,23 @@
 //! The message for one provider call, and its execution on a worker.
 
 use model::resource::target::Target;
-use provider_sdk::{Fault, Material};
+use provider_sdk::{Fault, FaultCause, Material};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{Payload, operations::Operation, wire::SentMaterial};
 use crate::StepTools;
 
-/// Released workers send exactly this text, and no code.
+/// Fallback: workers of release 0.4 and earlier send exactly this text, and no cause.
 const UNKNOWN_CALL: &str = "the worker does not understand the call: run the same version as the nodes";
 
 /// Treats a query that a worker is too old for as one that its target cannot answer.
 pub(crate) fn none_if_unknown<T>(result: Result<Option<T>, Fault>) -> Result<Option<T>, Fault> {
-    result.or_else(|fault| if fault.message.contains(UNKNOWN_CALL) { Ok(None) } else { Err(fault) })
+    result.or_else(|fault| {
+        let is_unknown = fault
+            .cause
+            .map_or_else(|| fault.message.contains(UNKNOWN_CALL), |cause| cause == FaultCause::UnknownCall);
+        if is_unknown { Ok(None) } else { Err(fault) }
+    })
 }
 
 #[derive(Serialize, Deserialize)]
@@ -46,7 +51,8 @@ pub(super) fn decode_response<T: DeserializeOwned>(response: &Payload) -> Result
 
 impl ProviderCall {
     pub(super) fn read(call: &Payload) -> Result<Self, Fault> {
-        serde_json::from_slice(&call.0).map_err(|_| Fault::unreachable(UNKNOWN_CALL))
+        serde_json::from_slice(&call.0)
+            .map_err(|_| Fault::unreachable(UNKNOWN_CALL).with_cause(FaultCause::UnknownCall))
     }
 
     pub(super) async fn execute(self, tools: &dyn StepTools) -> Result<Payload, Fault> {

@@ -12,9 +12,6 @@ import (
 // positionPrefix is a resource's place in a request, which says nothing when each request has only one.
 var positionPrefix = regexp.MustCompile(`^resources: |resources\[0\]( \([^)]*\))?(: |\.)(spec\.)?`)
 
-// blockedByLease matches the refusal to remove a lease's target or identity. Its code is the same for other causes.
-var blockedByLease = regexp.MustCompile("(grant `|has )lease-[0-9]")
-
 // reportError adds a diagnostic and returns true, unless err is nil.
 func reportError(diagnostics *diag.Diagnostics, action string, err error) bool {
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"net/url"
 	"reflect"
 	"slices"
 	"strings"
@@ -178,10 +179,26 @@ func (r *kindResource) remove(ctx context.Context, name string) error {
 	}
 	request := revolve.Request{Method: http.MethodDelete, Path: itemPath(r.collection, name), Idempotent: true}
 	return r.cluster.waitForRotation(ctx, func() (bool, error) {
-		err := r.cluster.call(ctx, manageScope, request, nil)
 		// A lease ends only some time after this run has revoked it or removed its template.
-		return revolve.ErrorCode(err) != "in_use" || !blockedByLease.MatchString(err.Error()), err
+		isLeased, err := r.hasOpenLease(ctx, name)
+		if err != nil {
+			return true, err
+		}
+		err = r.cluster.call(ctx, manageScope, request, nil)
+		return !isLeased || revolve.ErrorCode(err) != "in_use", err
 	})
+}
+
+// hasOpenLease reports whether the resource is the target or the identity of a lease that has not ended.
+func (r *kindResource) hasOpenLease(ctx context.Context, name string) (bool, error) {
+	if r.name != "Target" && r.name != "Identity" {
+		return false, nil
+	}
+	type lease struct{ Target, Identity string }
+	found, err := findItem(ctx, r.cluster, "/v1/leases", url.Values{"open": {"true"}}, func(open lease) bool {
+		return r.name == "Target" && open.Target == name || r.name == "Identity" && open.Identity == name
+	})
+	return found != nil, err
 }
 
 // isNotFound goes by the code, because a proxy's status 404 must not remove a resource from the state.

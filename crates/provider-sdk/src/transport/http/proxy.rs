@@ -171,7 +171,10 @@ impl OutboundProxy {
         address_guard: &AddressGuard,
         route: &Intercept,
     ) -> Result<Vec<String>, Fault> {
-        let to_fault = |error| Fault::unreachable(format!("failed to connect: {error}"));
+        let to_fault = |error| {
+            Fault::unreachable(format!("failed to connect: {error}"))
+                .with_cause(crate::FaultCause::NonPublicAddress)
+        };
         if self.resolves_names {
             if let Ok(Ok(addresses)) = timeout(DNS_TIMEOUT, resolve_host(host)).await {
                 // The proxy may choose any of them.

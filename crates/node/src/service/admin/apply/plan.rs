@@ -104,14 +104,14 @@ pub(super) async fn plan_changes(
     }
     let mut ordered = BTreeMap::new();
     for (index, resource) in resources.into_iter().enumerate() {
-        let position = format!("resources[{index}]");
+        let position = api::position::prefix(index);
         let Some((kind, name)) = resource.key() else {
             return Err(FieldError::new(position, "has no kind").into());
         };
         let key = (kind, name.to_owned());
         if ordered.insert(key, (position, resource)).is_some() {
             return Err(
-                FieldError::new(format!("resources[{index}]"), "is declared twice in this request").into()
+                FieldError::new(api::position::prefix(index), "is declared twice in this request").into()
             );
         }
     }
