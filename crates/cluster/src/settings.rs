@@ -180,7 +180,7 @@ impl ClusterSettings {
             replication_lag_threshold: MAX_LAG_ENTRIES.max(self.retention.snapshot_every.saturating_mul(2)),
             max_payload_entries: MAX_APPEND_ENTRIES,
             install_snapshot_timeout: millis(SNAPSHOT_TIMEOUT),
-            backoff: constant_backoff(heartbeat),
+            backoff: Some(constant_backoff(heartbeat)),
             ..openraft::Config::default()
         }
         .validate()
@@ -215,7 +215,7 @@ mod tests {
     fn an_unresponsive_peer_is_retried_at_the_heartbeat_interval() {
         let mut settings = settings();
         settings.timing.heartbeat = Duration::from_millis(70);
-        assert_eq!(settings.raft_config().unwrap().backoff, "70ms 70ms 70ms");
+        assert_eq!(settings.raft_config().unwrap().backoff.unwrap(), "70ms 70ms 70ms");
     }
 
     #[test]

@@ -3,8 +3,6 @@
 mod chain;
 mod log;
 
-use std::borrow::Borrow;
-
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 

@@ -27,8 +27,8 @@ use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 
 use crate::raft::{
-    BatchOutcomes, CommittedLeaderId, Entry, LogId, Payload, RaftMember, SnapshotMeta, StoredMembership,
-    TypeConfig, log_id, term_and_index,
+    BatchOutcomes, CommittedLeaderId, Entry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig,
+    log_id, term_and_index,
 };
 
 pub(crate) use loader::{RecordList, StateLoader};
@@ -38,7 +38,8 @@ pub(crate) use storage::{DiskStorage, StateStorage};
 pub use view::RaftProgress;
 pub(crate) use view::StateView;
 
-pub(crate) type Snapshot<Data = SnapshotFile> = openraft::Snapshot<CommittedLeaderId, u64, RaftMember, Data>;
+pub(crate) type Snapshot<Data = SnapshotFile> =
+    openraft::Snapshot<CommittedLeaderId, crate::raft::Membership, Data>;
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// The log position that a state corresponds to.

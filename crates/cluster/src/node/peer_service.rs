@@ -9,7 +9,7 @@ use api::v1::{
 use futures::{Stream, StreamExt as _, future::join_all};
 use history::{ChainEntry, SegmentLog};
 use model::{level::Level, name::NodeId};
-use openraft::{RaftMetrics, ReadPolicy};
+use openraft::{RaftMetrics, ReadPolicy, async_runtime::WatchReceiver as _};
 use rustls_pki_types::CertificateDer;
 use tls::HandshakeFailure;
 use tokio::{net::TcpListener, task::JoinHandle};
@@ -264,7 +264,8 @@ impl PeerService {
         let certificates = request.peer_certs();
         let message = request.into_inner();
         let pre_vote = message.pre_vote;
-        let vote = wire::read_vote_request(message).map_err(malformed_status)?;
+        let own_vote = self.context.raft.metrics().borrow_watched().vote;
+        let vote = wire::read_vote_request(message, own_vote).map_err(malformed_status)?;
         check_sender(&self.context.tls, &certificates, vote.vote.leader_id.voted_for)?;
         let response = if pre_vote {
             self.context.raft.pre_vote(vote).await

@@ -12,7 +12,7 @@ pub(crate) fn message(bytes: &[u8]) {
     match kind % 14 {
         0 => read(bytes, wire::read_append_request),
         1 => read(bytes, wire::read_append_response),
-        2 => read(bytes, wire::read_vote_request),
+        2 => read(bytes, |message| wire::read_vote_request(message, crate::raft::Vote::new_committed(1, 1))),
         3 => read(bytes, wire::read_vote_response),
         4 => read(bytes, wire::read_transfer_request),
         5 => read(bytes, wire::read_transfer_response),

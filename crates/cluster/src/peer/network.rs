@@ -9,15 +9,19 @@ use std::{
     time::Duration,
 };
 
-use futures::{Stream, StreamExt as _, future::BoxFuture, stream, stream::BoxStream};
+use futures::{
+    Stream, StreamExt as _,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
 use model::name::NodeId;
 use openraft::{
     RaftNetworkFactory, RaftNetworkV2,
     errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
     network::{RPCOption, RPCTypes},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use tokio::sync::mpsc;
@@ -93,11 +97,11 @@ impl NetworkClient {
     fn check_appended(
         &self,
         term: u64,
-        result: Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>,
-    ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        result: Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>,
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         match &result {
             Ok(Ok(last @ Some(_))) => self.record_ack(term, *last),
-            Ok(Err(StreamAppendError::Conflict(conflict)))
+            Ok(Err(AppendError::Conflict { log_id: conflict, .. }))
                 if self.factory.acked.covers(self.storage, term, conflict.index) =>
             {
                 tracing::error!(peer = %self.target, at = conflict.index, "the peer has lost entries that it acknowledged");
@@ -146,11 +150,9 @@ impl RaftNetworkV2<TypeConfig> for NetworkClient {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let mut responses = self.stream_append(Box::pin(stream::once(async { request })), option).await?;
-        let response =
-            responses.next().await.unwrap_or_else(|| Err(Unreachable::from_string("no response").into()))?;
-        Ok(response.into())
+        responses.next().await.unwrap_or_else(|| Err(Unreachable::from_string("no response").into()))
     }
 
     /// Waits for the first request before it calls the peer. openraft backs off inside the request stream, so an
@@ -161,10 +163,7 @@ impl RaftNetworkV2<TypeConfig> for NetworkClient {
         option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
-            RPCError<TypeConfig>,
-        >,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
     >
     where
         Requests: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
@@ -261,7 +260,7 @@ async fn next_append_response(
     responses: &mut tonic::Streaming<api::v1::PeerAppendResponse>,
     in_flight: &AtomicU64,
     timeout_error: Timeout<TypeConfig>,
-) -> Option<Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> {
+) -> Option<Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>> {
     let mut in_flight_before = 0;
     loop {
         match tokio::time::timeout(timeout_error.timeout, responses.message()).await {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use history::ChainEntry;
 use model::{level::Level, name::NodeId, outcome::CommandOutcome, time::Time};
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
@@ -78,24 +78,22 @@ pub(crate) fn read_append_request(
     })
 }
 
-pub(crate) fn write_append_response(result: StreamAppendResult<TypeConfig>) -> v1::PeerAppendResponse {
+pub(crate) fn write_append_response(result: AppendResult<TypeConfig>) -> v1::PeerAppendResponse {
     use v1::peer_append_response::Result as Message;
     let result = match result {
         Ok(last) => Message::Matched(v1::PeerAppendMatched { last: last.map(write_log_id) }),
-        Err(StreamAppendError::Conflict(id)) => Message::Conflict(write_log_id(id)),
-        Err(StreamAppendError::HigherVote(vote)) => Message::Higher(write_vote(&vote)),
+        Err(AppendError::Conflict { log_id, .. }) => Message::Conflict(write_log_id(log_id)),
+        Err(AppendError::HigherVote(vote)) => Message::Higher(write_vote(&vote)),
     };
     v1::PeerAppendResponse { result: Some(result) }
 }
 
-pub(crate) fn read_append_response(
-    message: v1::PeerAppendResponse,
-) -> io::Result<StreamAppendResult<TypeConfig>> {
+pub(crate) fn read_append_response(message: v1::PeerAppendResponse) -> io::Result<AppendResult<TypeConfig>> {
     use v1::peer_append_response::Result as Message;
     Ok(match message.result.ok_or_else(|| missing_field("result"))? {
         Message::Matched(matched) => Ok(matched.last.map(read_log_id)),
-        Message::Conflict(id) => Err(StreamAppendError::Conflict(read_log_id(id))),
-        Message::Higher(vote) => Err(StreamAppendError::HigherVote(read_vote(Some(vote))?)),
+        Message::Conflict(id) => Err(AppendError::Conflict { log_id: read_log_id(id), hint: None }),
+        Message::Higher(vote) => Err(AppendError::HigherVote(read_vote(Some(vote))?)),
     })
 }
 
@@ -103,14 +101,21 @@ pub(crate) fn write_vote_request(request: &VoteRequest<TypeConfig>, pre_vote: bo
     v1::PeerVoteRequest {
         ballot: Some(write_vote(&request.vote)),
         last: request.last_log_id.map(write_log_id),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
         pre_vote,
     }
 }
 
-pub(crate) fn read_vote_request(message: v1::PeerVoteRequest) -> io::Result<VoteRequest<TypeConfig>> {
-    let mut request = VoteRequest::new(read_vote(message.ballot)?, message.last.map(read_log_id));
-    request.leadership_transfer = message.leadership_transfer;
+/// The message says only whether a leader has handed over to the candidate. That was the leader of the term before, and
+/// a term has one leader, so it is the one that this node follows if `own_vote` is of that term.
+pub(crate) fn read_vote_request(
+    message: v1::PeerVoteRequest,
+    own_vote: Vote,
+) -> io::Result<VoteRequest<TypeConfig>> {
+    let mut request =
+        VoteRequest::<TypeConfig>::new(read_vote(message.ballot)?, message.last.map(read_log_id));
+    let is_next_term = request.vote.leader_id.term.checked_sub(1) == Some(own_vote.leader_id.term);
+    request.leadership_transfer_from = (message.leadership_transfer && is_next_term).then_some(own_vote);
     Ok(request)
 }
 
@@ -413,4 +418,21 @@ fn read_outcome(bytes: &Bytes) -> io::Result<CommandOutcome> {
 pub(crate) fn read_history<E: ChainEntry>(entries: &[Vec<u8>]) -> io::Result<Vec<E>> {
     let malformed = || io::Error::new(io::ErrorKind::InvalidData, "an entry cannot be decoded");
     entries.iter().map(|bytes| E::decode(bytes).ok_or_else(malformed)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_leader_of_the_term_before_authorizes_a_transfer() {
+        let leader = Vote::new_committed(4, 1);
+        let ordinary = VoteRequest::new(Vote::new(5, 2), None);
+        let transfer = VoteRequest { leadership_transfer_from: Some(leader), ..ordinary.clone() };
+        let received =
+            |request, own_vote| read_vote_request(write_vote_request(request, false), own_vote).unwrap();
+        assert_eq!(received(&transfer, leader), transfer);
+        assert_eq!(received(&ordinary, leader), ordinary);
+        assert_eq!(received(&transfer, Vote::new_committed(5, 3)), ordinary);
+    }
 }

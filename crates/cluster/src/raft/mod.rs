@@ -38,6 +38,7 @@ pub(crate) trait SharedTypeConfig:
         Term = u64,
         LeaderId = LeaderId,
         Vote = Vote,
+        Membership = Membership,
         Payload = Payload,
         Entry = Entry,
     >
@@ -50,11 +51,11 @@ pub(crate) type LeaderId = leader_id_std::LeaderId<u64, u64>;
 pub(crate) type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
 pub(crate) type LogId = openraft::LogId<CommittedLeaderId>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
-pub(crate) type Payload = openraft::EntryPayload<CommandBatch, u64, RaftMember>;
+pub(crate) type Payload = openraft::EntryPayload<CommandBatch, Membership>;
 pub(crate) type Entry = openraft::Entry<CommittedLeaderId, Payload>;
 pub(crate) type Membership = openraft::Membership<u64, RaftMember>;
-pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, RaftMember>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, RaftMember>;
+pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Membership>;
 
 /// A member in Raft's membership. Acknowledgements are tied to the member's storage: with a different storage, the node
 /// counts as having acknowledged nothing.

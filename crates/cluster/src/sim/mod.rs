@@ -10,9 +10,11 @@ mod log;
 mod membership;
 mod network;
 mod node;
+mod runtime;
 mod storage;
 pub mod time;
 mod types;
+mod watch;
 
 pub use disk::{CrashLoss, SimDisk};
 pub use membership::MembershipError;

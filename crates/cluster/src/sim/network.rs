@@ -14,7 +14,7 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
     network::{RPCOption, RPCTypes},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
@@ -295,12 +295,17 @@ impl RaftNetworkV2<SimTypeConfig> for NetworkClient {
         &mut self,
         request: AppendEntriesRequest<SimTypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<SimTypeConfig>, RPCError<SimTypeConfig>> {
+    ) -> Result<AppendResult<SimTypeConfig>, RPCError<SimTypeConfig>> {
         self.call(RPCTypes::AppendEntries, option.soft_ttl(), request, |node, (storage, request)| {
             Box::pin(async move {
                 let raft = node.raft_for_storage(storage)?;
                 node.admission.heartbeat.record();
-                raft.append_entries(request).await.ok()
+                let mut result = raft.append_entries(request).await.ok()?;
+                // The peer port does not carry the hint.
+                if let Err(AppendError::Conflict { hint, .. }) = &mut result {
+                    *hint = None;
+                }
+                Some(result)
             })
         })
         .await

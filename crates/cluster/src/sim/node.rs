@@ -157,7 +157,7 @@ impl SimNode {
         lock(&self.inner.watchers).clear();
         if let Some(raft) = self.inner.raft() {
             // Releases its memory; the disk already belongs to the next run.
-            spawn(async move { drop(raft.shutdown().await) });
+            spawn(async move { raft.shutdown().await.unwrap_or_default() });
         }
         lost
     }

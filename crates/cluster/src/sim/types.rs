@@ -1,9 +1,8 @@
 //! The type configuration of a simulation.
 
 use openraft::{RaftTypeConfig, impls::leader_id_std};
-use openraft_rt_sim::SimRuntime;
 
-use super::storage::MemoryStorage;
+use super::{runtime::SimRuntime, storage::MemoryStorage};
 use crate::{
     machine::StateMachine,
     raft::{BatchOutcomes, CommandBatch, SharedTypeConfig, TypeConfig},

@@ -9,18 +9,10 @@ use std::{
 use arc_swap::ArcSwapOption;
 use aws_lc_rs::digest;
 use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
-    client::danger::HandshakeSignatureValid,
-    crypto::{
-        WebPkiSupportedAlgorithms, aws_lc_rs::default_provider, verify_tls12_signature,
-        verify_tls13_signature,
-    },
-    server::{
-        NoServerSessionStorage,
-        danger::{ClientCertVerified, ClientCertVerifier},
-    },
+    ClientConfig, RootCertStore, ServerConfig, crypto::aws_lc_rs::default_provider,
+    server::NoServerSessionStorage,
 };
-use rustls_pki_types::{CertificateDer, UnixTime, pem::PemObject as _};
+use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 use tls::{CertificateFiles, CertificateResolver, TlsError};
 use tokio_rustls::TlsAcceptor;
 use x509_parser::{parse_x509_certificate, signature_algorithm::SignatureAlgorithm};

@@ -13,9 +13,8 @@ use std::time::Duration;
 
 use provider_sdk::{
     Fault, Material,
-    http::{OutboundHttpClient, check_url, one_line_excerpt},
+    http::{OutboundHttpClient, one_line_excerpt},
     outbound::OutboundSettings,
-    params::AccessError,
     secret::redact_secrets,
 };
 use reqwest::Method;

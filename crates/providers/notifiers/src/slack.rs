@@ -1,15 +1,12 @@
 //! Posts notifications to a Slack incoming webhook. Its URL is the secret.
 
-use async_trait::async_trait;
 use provider_sdk::{
-    Fault, Material,
-    http::OutboundHttpClient,
-    notify::{NotificationMessage, NotifierKind, NotifierParams},
-    params::{AccessError, KindDescription, Param, ParamError, ParamType, Params},
+    notify::NotificationMessage,
+    params::{KindDescription, Param, ParamType},
 };
 use serde_json::{Value, json};
 
-use crate::{REQUEST_TIMEOUT, chat::ChatWebhook, fit, post_json};
+use crate::chat::ChatWebhook;
 
 /// Slack allows 3,000 characters per text. With this limit, a note with three such texts still fits into a message.
 const MAX_TEXT_BYTES: usize = 1_500;

@@ -1,15 +1,12 @@
 //! Posts notifications to a Microsoft Teams workflow. Its webhook URL is the secret.
 
-use async_trait::async_trait;
 use provider_sdk::{
-    Fault, Material,
-    http::OutboundHttpClient,
-    notify::{NotificationMessage, NotifierKind, NotifierParams},
-    params::{AccessError, KindDescription, Param, ParamError, ParamType, Params},
+    notify::NotificationMessage,
+    params::{KindDescription, Param, ParamType},
 };
 use serde_json::{Value, json};
 
-use crate::{REQUEST_TIMEOUT, chat::ChatWebhook, fit, post_json};
+use crate::chat::ChatWebhook;
 
 /// Teams allows 28 KB, counted in UTF-16. A workflow accepts a longer message and then drops it.
 const MAX_BODY_BYTES: usize = 14_000;
