@@ -1,6 +1,8 @@
 //! The replicated state machine of Revolve. It holds every fact and decides every transition. It uses no clock,
 //! randomness or IO, and sees only sealed secrets.
 //!
+//! The core is every module but [`features`].
+//!
 //! [`State::apply`] takes a [`command::StampedCommand`] and returns an [`outcome::CommandOutcome`]. Time is an argument:
 //! the leader stamps commands and proposes [`command::Tick`] at [`State::next_due`].
 
