@@ -1,5 +1,12 @@
-//! Follows the feed for one consumer instance, installs the newest values and acknowledges them. Work is derived by
-//! comparing versions, so repeated events and restarts are idempotent.
+//! Follows the feed for one consumer instance, installs the newest values and acknowledges them.
+//!
+//! - Work is derived by comparing versions, so repeated events and restarts are idempotent.
+//! - Revoked values are handled first. A snapshot, an abort, or the revocation of a current or pending value cancels
+//!   the work in progress, because none of them may wait for a slow check.
+//! - A new value is acknowledged as enforced only once it is in use and its grace period has passed. A snapshot is
+//!   acknowledged only when no credential is failing or waiting, and never if it lists one that is not followed here.
+//! - The recorded cursor never passes an unacknowledged event. If the cluster rejects it, all values are refetched.
+//! - Errors are fatal only until an application depends on this process. After that, it keeps its values and retries.
 
 mod acknowledge;
 mod install;

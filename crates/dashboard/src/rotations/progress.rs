@@ -1,4 +1,12 @@
-//! Renders a rotation's progress and what it is waiting for.
+//! Renders a rotation's progress, what it is waiting for, and its evidence.
+//!
+//! - Steps appear in the order in which the rotation runs them. A rotation with no old version to retire shows no
+//!   overlap or retirement steps, unless it revokes first. Key rotations have their own steps and wait reasons.
+//! - A rollback shows only the completed steps that introduced the new version, followed by the rollback step.
+//! - The current step is marked as stopped if the rotation is quarantined, and otherwise as failing if it has a
+//!   failure.
+//! - One main reason explains an overlap, and awaited consumers take precedence. Remaining use of the old login, jobs,
+//!   manual steps, deferrals and the deadline are listed in addition.
 
 use document::{TestResult, kind::Kind};
 use maud::{Markup, html};

@@ -1,5 +1,12 @@
-//! The instances of a consumer. An event counts as enforced once every running instance has enforced it, and at least
-//! as many instances as the consumer declares. An instance that shuts down cleanly is no longer expected.
+//! Tracks the running instances of a consumer, which decide when the consumer has enforced an event.
+//!
+//! - An event is enforced once every running instance that follows its credential has enforced it, and at least the
+//!   expected number of instances have. That is the declared number less the departed ones, and at least one.
+//! - An instance that shuts down cleanly counts as departed until a new one fills its vacancy.
+//! - An instance that is not reported in time expires. It may have crashed, so it is still expected.
+//! - If the expiry timer fires late, the cluster was unavailable, so the instance is renewed instead.
+//!
+//! Running instances are tracked from feature level 4 on. Below it, and for waived events, only receipts count.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,12 @@
 //! Records which events were delivered to consumers, and their acknowledgements.
+//!
+//! - A consumer can acknowledge only revisions that were delivered to it. A range may span events that are not for the
+//!   consumer, but must not consist of a single such event.
+//! - Each acknowledgement in a batch is applied separately. A refused one is audited and does not block the others.
+//! - Every receipt for an event marks it as received. A failure never undoes an enforcement or a waiver.
+//! - A consumer that declares several instances must name the one that enforced an event.
+//! - Cursors skip events that are not for the consumer, but never one that a rotation waits for, even if it is pruned.
+//! - Required consumers that have not enforced an event by its deadline, or by the time it is pruned, are audited once.
 
 use std::collections::{BTreeMap, BTreeSet};
 

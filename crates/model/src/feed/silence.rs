@@ -1,4 +1,12 @@
 //! Consumers that do not acknowledge: deadlines, escalation, suspension and waivers.
+//!
+//! - A consumer's own timeout for revocations or for other events replaces the event's deadline, unless it is 0.
+//! - Escalation and suspension each follow a missed deadline after their own delay. A delay of 0 disables them.
+//! - Suspension is derived from the outstanding events, so it stops when the overdue ones are enforced or waived.
+//! - A permanent waiver names one event. A temporary waiver may cover all outstanding events, and is refused if it
+//!   comes from the consumer's owner or from a principal that holds one of its tokens.
+//! - A temporary waiver can get a new expiry or become permanent. If it expires, unenforced events are outstanding
+//!   again.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,13 @@
-//! Restores a state from a backup and replays the ledger on it, so that nothing revoked comes back. The cluster only
-//! observes until an operator confirms the restore.
+//! Restores a state from a backup and replays the ledger on it, so that nothing revoked comes back.
+//!
+//! - The ledger must continue the backup's chain. Consumers' records of the feed are replayed after it.
+//! - Secrets come only from the backup. A current version without one is recorded as lost, and a grant's login is
+//!   retired.
+//! - For each credential that the replay affects, open rotations are aborted. Its other versions are retired, or
+//!   reported as unproven if their secret is missing. The tainted keys of a key ring are kept.
+//! - Counters skip ahead, so that numbers issued after the backup are not reused.
+//! - The cluster only observes until an operator confirms the restore: probes run, but nothing changes at targets or
+//!   stores. Scheduled runs that were missed by then are skipped.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,13 @@
 //! Checks outside of a rotation: what is missing at a target, and whether a login works.
+//!
+//! - Every check is read-only and has a timeout. A problem that a preflight check finds is returned as an issue,
+//!   whereas a `Fault` means that the check could not be completed.
+//! - A lease template is checked only for its permissions or its role. A confined role must not have access to all
+//!   data.
+//! - Otherwise the provider's requirements are checked, then inherited rights, unrecorded keys and the current login.
+//! - A refused login is reported as a lockout. One that is untestable, or accepted without a session, is only a notice.
+//!   The preflight check does not try the login of a manual target.
+//! - Lists of logins leave out temporary users.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -1,5 +1,13 @@
-//! Offboarding. When a person leaves, their tokens and break-glass logins are revoked, and the secrets that they know
-//! are rotated.
+//! Offboarding: revokes the access of a person who has left, and rotates the secrets that they know.
+//!
+//! - A departure applies to all of the person's known names, ignoring case. A directory cannot lift one that a person
+//!   has recorded or confirmed.
+//! - Personal tokens and unsealed break-glass grants are revoked. Machine tokens and tokens that the person issued keep
+//!   working, and a finding lists them. A departure that would revoke the last non-expiring admin token is refused.
+//! - A person knows a secret if they read a version that is still live, or own a login that has not been rotated yet.
+//!   No rotation starts during a pause, a hold, a rotation exception or an unconfirmed restore.
+//!
+//! Feature level 2 only records departures. Level 3 revokes machine tokens too, but only under newly recorded names.
 
 use serde::{Deserialize, Serialize};
 

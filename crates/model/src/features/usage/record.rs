@@ -1,4 +1,13 @@
 //! Records the usage of leases and long-lived logins, and detects anomalies.
+//!
+//! - A lease is measured before its login is removed, and counts towards the sum only if the login was revealed.
+//! - A long-lived login counts the increase of the target's counters. A use counter that has decreased is recorded as a
+//!   gap.
+//! - Sums are kept for each identity and template or credential. They start over when the target or role changes.
+//! - A run is compared with the sum before it is added. Refused access is always an anomaly. The first use of a right
+//!   is one only after `caps::BASELINE_RUNS` fully measured runs.
+//! - A burst is at least `caps::UNUSUAL_FACTOR` times the peak, and at least `caps::UNUSUAL_MIN_COUNT`. Partly measured
+//!   runs count towards its baseline too, if the peak is not zero.
 
 use std::collections::{BTreeMap, BTreeSet};
 

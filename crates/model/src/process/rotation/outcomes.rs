@@ -1,4 +1,13 @@
 //! Applies the outcome of a step to its rotation: derives the event, records the result and schedules the next attempt.
+//!
+//! - An outcome that does not fit the stage is refused, as is a second candidate or one for an unexpected user.
+//! - From feature level 2 on, a rotation never gives up where that would lock users out or leave a revoked login
+//!   working. This covers retirement, rollback, verifying and publishing a replacement, and replacing a revoked current
+//!   version.
+//! - Such a step repeats until it succeeds. After `caps::MAX_PERMANENT_FAILURES` failures, one that is not transient
+//!   rolls the rotation back if possible. From level 5 on, a permanent failure to verify does so at once, unless a
+//!   rollback was already tried.
+//! - While a renewal is due, preparing and installing give up only on a permanent failure.
 
 use crate::{
     State,

@@ -1,4 +1,13 @@
 //! The overlap: how long the old version stays valid alongside the new one, and what ends that period.
+//!
+//! - The overlap does not end before its minimum has passed, or while a consumer job still needs it.
+//! - It ends early once every required consumer has acknowledged. From feature level 3 on, the target is first watched
+//!   for use of the old version. A version that was seen in use must then stay idle for the quiet period.
+//! - From level 2 on, it normally runs its full length if there is no required consumer. The next rotation may take
+//!   over such an overlap, and then retires the old version first.
+//! - If it expires with a consumer missing or the old version in use, the policy decides: retire, hold or abort.
+//! - The rotation is held instead of retiring if the rollout has halted or the first use of the new version is awaited,
+//!   and instead of aborting if it was already aborted or the old version cannot be served.
 
 use crate::{
     State, caps,

@@ -1,5 +1,12 @@
-//! Retirements that are pending because a place is unreachable or a test is provisional. The rotation continues, and a
-//! second rotation completes them. Only one of the two runs at a time, because both change the same accounts.
+//! Retirements that are pending because a place is unreachable or a test is provisional.
+//!
+//! - The rotation continues, and hands these versions to a follow-up rotation, which alone waits for them. A credential
+//!   has at most one follow-up rotation, and later versions are added to it.
+//! - If only provisional tests remain, a new follow-up rotation starts at the proof, because retiring again would close
+//!   the sessions that the same user has opened with its next password.
+//! - Both rotations change the same accounts, so each waits while the other has an attempt with side effects in flight.
+//!   From feature level 5 on, the follow-up rotation also waits if it would disable a user that the other one needs.
+//! - Pending retirements are abandoned when the credential is no longer managed.
 
 use crate::{
     State,

@@ -1,4 +1,10 @@
 //! What a revocation does to a rotation that is already running.
+//!
+//! - The attempt in flight is cancelled. A cancelled install may have reached the target, so it counts as uncertain.
+//! - Retirement starts over and covers only revoked versions. One that was due for normal retirement is left for later.
+//! - A revoked candidate is dropped, together with the stages that it had completed. Any other candidate is kept, but
+//!   after a rollback it is withdrawn until it is published again, because the target may no longer have it.
+//! - A rotation that an abort has reverted still ends as aborted, unless the version that it restored is revoked.
 
 use super::{Rotation, RotationEvent, RotationOrder, RotationStage, TargetChange, transition};
 use crate::{State, name::RotationId, process::attempt::Step, resource::credential::VersionState};

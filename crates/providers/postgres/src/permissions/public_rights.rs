@@ -1,5 +1,12 @@
 //! Finds the rights that `PUBLIC` gives a login beyond its permissions. They cannot be revoked from a single role, and
-//! Revolve does not change the rights of other roles.
+//! Revolve does not change the rights of other roles, so each issue suggests a `REVOKE` statement.
+//!
+//! - Relations and routines count only in schemas that the login can use: those of its tables and those open to
+//!   `PUBLIC`.
+//! - A right on a granted table or its partitions is blocking if it exceeds the permitted privileges or columns. With a
+//!   row limit, any right on a partition is blocking, because the table's policies do not apply there.
+//! - A right on any other sensitive relation or routine is blocking too. All remaining rights are notices.
+//! - At most `MAX_REPORTED` rights get an issue of their own, blocking ones first. A final notice counts the rest.
 
 use provider_sdk::{Fault, IssueSeverity, PreflightIssue};
 use types::permissions::LeasePermissions;

@@ -1,4 +1,13 @@
-//! Carries out the response to each open incident, and records its timeline.
+//! Carries out the response to each open incident after every accepted command, and records its timeline.
+//!
+//! - Nothing is done for the action `alert`, for a secret that is not known to work, or after a refused revocation.
+//! - The action `revoke` revokes at once. `replace-first` rotates regardless of windows and freezes, and revokes when
+//!   the leaked version is unused or the deadline has passed. Tokens and grants are revoked at once under either
+//!   action.
+//! - A version is not revoked while Revolve needs it to log in to its target, or while it protects data.
+//! - Only a person can replace a gate's fixed password, so `replace-first` waits for its deadline there.
+//! - An incident closes when the secret is no longer accepted and the required consumers have its replacement, if one
+//!   follows. If the secret's status is unknown and it was not retired manually, a finding remains.
 
 use super::{Leak, SecretStatus};
 use crate::{

@@ -1,4 +1,12 @@
 //! Turns a request into commands, with its secrets sealed.
+//!
+//! - One invalid or duplicate resource fails the whole plan.
+//! - Commands are ordered by kind. Within a kind, resources that depend on their own kind come last. A target in the
+//!   request takes precedence over the stored one when other resources are checked against it.
+//! - A secret that is empty or equals the stored one is not sealed, so that applying a file again changes nothing.
+//! - A password is adopted only for a new credential, because an existing one may have been rotated since.
+//! - With `SecretUse::Ignore`, secrets are neither required nor compared with the stored ones, because a reader could
+//!   otherwise test guesses.
 
 mod consumer;
 mod labels;
