@@ -72,6 +72,12 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
         self.peers.add_member(NodeId(target), &member.address);
         NetworkClient { factory: self.clone(), target: NodeId(target), storage: member.storage }
     }
+
+    /// openraft sends no further heartbeat while one is in flight, so one must fail long before the peer's election
+    /// timeout. It gets only openraft's own time limit, which is the heartbeat interval.
+    async fn new_heartbeat_client(&mut self, target: u64, member: &RaftMember) -> NetworkClient {
+        Self { append_timeout: Duration::ZERO, ..self.clone() }.new_client(target, member).await
+    }
 }
 
 /// The Raft client for one peer.

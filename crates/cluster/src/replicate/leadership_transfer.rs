@@ -53,7 +53,10 @@ pub(crate) async fn step_down(context: &NodeContext, timeout: Duration) {
     if context.raft.trigger().transfer_leader(successor.0).await.is_err() {
         return;
     }
-    let has_stepped_down = |metrics: &RaftMetrics<TypeConfig>| metrics.state != ServerState::Leader;
+    // A leader whose successor is slow becomes a candidate itself.
+    let has_stepped_down = |metrics: &RaftMetrics<TypeConfig>| {
+        !matches!(metrics.state, ServerState::Leader | ServerState::Candidate)
+    };
     if context.raft.wait(Some(timeout)).metrics(has_stepped_down, "another leader").await.is_err() {
         tracing::warn!(to = %successor, "the leadership transfer timed out");
     }
