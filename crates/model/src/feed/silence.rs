@@ -70,7 +70,7 @@ impl Consumer {
     }
 }
 
-/// Excuses a consumer from one event, or from all outstanding events if `revision` is 0.
+/// Excuses a consumer from one event. A temporary waiver covers all outstanding events if `revision` is 0.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaiveReceipt {
     pub consumer: ConsumerName,

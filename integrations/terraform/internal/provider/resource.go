@@ -2,6 +2,7 @@ package provider
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -179,21 +180,22 @@ func (r *kindResource) remove(ctx context.Context, name string) error {
 	}
 	request := revolve.Request{Method: http.MethodDelete, Path: itemPath(r.collection, name), Idempotent: true}
 	return r.cluster.waitForRotation(ctx, func() (bool, error) {
-		// A lease ends only some time after this run has revoked it or removed its template.
-		isLeased, err := r.hasOpenLease(ctx, name)
-		if err != nil {
+		err := r.cluster.call(ctx, manageScope, request, nil)
+		if revolve.ErrorCode(err) != "in_use" || r.name != "Target" && r.name != "Identity" {
 			return true, err
 		}
-		err = r.cluster.call(ctx, manageScope, request, nil)
-		return !isLeased || revolve.ErrorCode(err) != "in_use", err
+		// A lease ends only some time after this run has revoked it or removed its template.
+		isLeased, listErr := r.hasOpenLease(ctx, name)
+		if isLeased || listErr != nil {
+			return listErr != nil, errors.Join(err, listErr)
+		}
+		// The last lease may have ended since the refusal.
+		return true, r.cluster.call(ctx, manageScope, request, nil)
 	})
 }
 
 // hasOpenLease reports whether the resource is the target or the identity of a lease that has not ended.
 func (r *kindResource) hasOpenLease(ctx context.Context, name string) (bool, error) {
-	if r.name != "Target" && r.name != "Identity" {
-		return false, nil
-	}
 	type lease struct{ Target, Identity string }
 	found, err := findItem(ctx, r.cluster, "/v1/leases", url.Values{"open": {"true"}}, func(open lease) bool {
 		return r.name == "Target" && open.Target == name || r.name == "Identity" && open.Identity == name
