@@ -30,7 +30,10 @@ use super::{
 };
 use crate::{
     disk::{FreeSpace, create_dir_durably, sync_dir},
-    raft::{EncodedPayload, Entry, LogId, LogPosition, TypeConfig, Vote, log_id, new_entry, term_and_index},
+    raft::{
+        EncodedPayload, Entry, LogId, LogPosition, TypeConfig, Vote, log_id, new_entry, term_and_index,
+        without_lease,
+    },
     sync::lock,
     trace,
 };
@@ -52,6 +55,8 @@ pub(crate) struct DiskLog {
     /// The position in the durable mark when the log was opened.
     initial_mark: Option<LogPosition>,
     preallocation: Option<Arc<Preallocation>>,
+    /// Raft reads this vote [`without_lease`].
+    vote_at_start: Option<Vote>,
 }
 
 /// Fields are dropped in order, so once `open` is dropped, the files are closed and unlocked.
@@ -88,7 +93,20 @@ impl DiskLog {
         let durable = Arc::new(Mutex::new(log_end(&log)));
         let log = Arc::new(OpenLog { log: Mutex::new(log), open: Arc::new(()) });
         let flusher = Flusher::start(Arc::clone(&log), Arc::clone(&durable), mark)?;
-        Ok(Self { log, flusher, durable, initial_mark: mark_position, preallocation: None })
+        Ok(Self {
+            log,
+            flusher,
+            durable,
+            initial_mark: mark_position,
+            preallocation: None,
+            vote_at_start: None,
+        })
+    }
+
+    /// Prepares the log for the start of Raft.
+    pub(crate) fn for_start(self) -> Self {
+        let vote_at_start = self.log.lock().log_state().vote().map(Vote::from);
+        Self { vote_at_start, ..self }
     }
 
     /// Enables allocating disk space ahead of writes.
@@ -248,7 +266,8 @@ impl RaftLogReader<TypeConfig> for DiskLog {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.log.lock().log_state().vote().map(Vote::from))
+        let vote = self.log.lock().log_state().vote().map(Vote::from);
+        Ok(if vote == self.vote_at_start { vote.map(without_lease) } else { vote })
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {

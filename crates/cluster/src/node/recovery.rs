@@ -55,7 +55,7 @@ impl RecoveredData {
         }
         let opening = data.clone();
         let log = run_blocking(move || open_log(&opening, may_repair)).await.map_err(log_error(data))?;
-        let log = log.with_preallocation(Arc::clone(space));
+        let log = log.with_preallocation(Arc::clone(space)).for_start();
         let dir = data.snapshots_dir();
         let snapshots = run_blocking(move || SnapshotDir::open(dir))
             .await

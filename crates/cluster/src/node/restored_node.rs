@@ -16,8 +16,9 @@ use crate::{
     raft::{Membership, RaftMember, StoredMembership, log_id},
 };
 
-/// Term and index of the new cluster's first entry, which represents the whole restored state.
-pub(crate) const FIRST_ENTRY: (u64, u64) = (1, 1);
+/// Term and index of the new cluster's first entry, which represents the whole restored state. The node has not voted
+/// yet, and the term of its first election must be later than this one.
+pub(crate) const FIRST_ENTRY: (u64, u64) = (0, 1);
 
 /// The first node of a new cluster.
 #[derive(Clone, Debug)]

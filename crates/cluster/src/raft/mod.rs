@@ -57,6 +57,13 @@ pub(crate) type Membership = openraft::Membership<u64, RaftMember>;
 pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Membership>;
 
+/// The stored vote as Raft gets it at a start. With a committed one, the node would refuse every candidate for an
+/// election timeout, to protect reads under a leader's lease. No read here relies on a lease, and a cluster that
+/// restarts should elect a leader at once.
+pub(crate) const fn without_lease(vote: Vote) -> Vote {
+    Vote { committed: false, ..vote }
+}
+
 /// A member in Raft's membership. Acknowledgements are tied to the member's storage: with a different storage, the node
 /// counts as having acknowledged nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     log::MemoryLog,
-    raft::{EncodedPayload, Entry, LogId, Payload, Vote, term_and_index},
+    raft::{EncodedPayload, Entry, LogId, Payload, Vote, term_and_index, without_lease},
 };
 
 /// Maximum entries in one append to a follower. It is small so that faults can hit a follower while it catches up.
@@ -40,7 +40,7 @@ impl RaftLogReader<SimTypeConfig> for SimLog {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        self.log.read_vote().await
+        Ok(self.log.read_vote().await?.map(without_lease))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
