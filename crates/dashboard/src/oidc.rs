@@ -10,7 +10,7 @@ use axum::{
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use http_api::signals::issuer_url;
 use model::resource::sign_in::{SignIn, SignInFlow};
-use node::features::people::sign_in::{self, provider::connect_provider};
+use node::features::people::openid::{self, provider::connect_provider};
 use secrecy::ExposeSecret as _;
 use sha2::{Digest as _, Sha256};
 use workers::openid::OpenIdError;
@@ -141,7 +141,7 @@ pub(super) async fn handle_callback(
         ("code_verifier", verifier),
     ];
     let proof = provider.redeem(&form).await.map_err(provider_error_page)?;
-    let signed_in = sign_in::sign_in_with(&context, &sign_in, proof.expose_secret()).await;
+    let signed_in = openid::sign_in_with(&context, &sign_in, proof.expose_secret()).await;
     let token = signed_in.map_err(|error| PageError::new(StatusCode::FORBIDDEN, error.to_string()))?.token;
     let session = login::session_cookie(&context, token.expose_secret()).await;
     let session = session.map_err(|error| PageError::new(StatusCode::FORBIDDEN, error.to_string()))?;

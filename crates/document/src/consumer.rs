@@ -17,7 +17,6 @@ use model::{
     time::{Span, Time},
 };
 
-use crate as document;
 use crate::{
     FieldError, FromRow, Moment, Summary, Timestamp, Tone,
     conversion::{conversions, read, read_or, write, write_unless},
@@ -80,17 +79,17 @@ document! {
         contact: String,
         /// Time to enforce a revoked version or ended grant; the event's deadline by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
-        revoked_within: Option<document::Span> = revoked_within_ms,
+        revoked_within: Option<crate::Span> = revoked_within_ms,
         /// Time to switch to a new version; the event's deadline by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
-        rotated_within: Option<document::Span> = rotated_within_ms,
+        rotated_within: Option<crate::Span> = rotated_within_ms,
         /// How long after a missed deadline the `consumer-silent` notification is sent; never by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
-        escalate_after formerly tell_after: Option<document::Span> = tell_after_ms,
+        escalate_after formerly tell_after: Option<crate::Span> = tell_after_ms,
         /// How long after a missed deadline the consumer is suspended; never by default. A suspended consumer can read
         /// only the versions that it must switch to
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
-        suspend_after: Option<document::Span> = suspend_after_ms,
+        suspend_after: Option<crate::Span> = suspend_after_ms,
     }
 }
 
@@ -142,9 +141,9 @@ document! {
         #[serde(skip_serializing_if = "Option::is_none")]
         undelivered: Option<String>,
         /// How long it took to receive its newest event
-        received_after: Option<document::Span> = received_after_ms,
+        received_after: Option<crate::Span> = received_after_ms,
         /// How long it took to enforce its newest enforced event
-        enforced_after: Option<document::Span> = enforced_after_ms,
+        enforced_after: Option<crate::Span> = enforced_after_ms,
         /// When its last waiver expires
         excused_until: Timestamp = excused_until_ms,
         /// Whether it can read only the versions it must switch to, until it enforces the outstanding events

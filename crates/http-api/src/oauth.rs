@@ -16,7 +16,7 @@ use model::{access::token::Role, refusal::Code};
 use node::{
     auth::{authenticator::ClientCertificate, scope::TokenScope},
     error::CallError,
-    features::people::sign_in,
+    features::people::openid,
     service::{
         context::ServiceContext,
         exchange::workload::{self, ExchangedToken, RequestedAccess},
@@ -177,7 +177,7 @@ async fn exchange_subject_token(
             SUBJECT_TOKEN_TYPES.join(" or ")
         ));
     }
-    if let Some(signed_in) = sign_in::sign_in(context, proof).await {
+    if let Some(signed_in) = openid::sign_in(context, proof).await {
         return exchange_response(signed_in);
     }
     let Some(access) = form.requested_access() else { return conflicting_scopes() };

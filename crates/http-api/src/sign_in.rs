@@ -16,7 +16,7 @@ use document::sign_in::scope_for;
 use model::resource::sign_in::{SignIn, SignInFlow};
 use node::{
     error::CallError,
-    features::people::sign_in::{self, provider},
+    features::people::openid::{self, provider},
     service::context::ServiceContext,
 };
 use secrecy::ExposeSecret as _;
@@ -79,7 +79,7 @@ async fn poll_device_flow(State(context): ContextState, name: SignInNamePath, bo
         let (provider, _permit) = provider::connect_provider(&context, &sign_in).await?;
         let proof = provider.poll(&device_code).await?;
         let issued =
-            sign_in::sign_in_with(&context, &sign_in, proof.expose_secret()).await.map_err(sign_in_error)?;
+            openid::sign_in_with(&context, &sign_in, proof.expose_secret()).await.map_err(sign_in_error)?;
         Ok(json!({
             "access_token": issued.token.expose_secret(), "token_type": "Bearer", "expires_in": issued.lifetime.as_secs(),
         }))

@@ -1,3 +1,3 @@
 //! People: signing in through an OpenID provider.
 
-pub mod sign_in;
+pub mod openid;
