@@ -25,11 +25,11 @@ macro_rules! caught {
 }
 
 caught! {
-    an_append_acknowledged_before_its_flush_is_caught: AckBeforeFlush breaks SameEntries from 311;
+    an_append_acknowledged_before_its_flush_is_caught: AckBeforeFlush breaks SameEntries from 37;
     a_vote_given_before_its_flush_is_caught: VoteUnflushed breaks TermsNeverBack from 5;
-    an_election_by_an_outdated_majority_is_caught: FormerMajority breaks MajorityChooses from 9;
+    an_election_by_an_outdated_majority_is_caught: FormerMajority breaks MajorityChooses from 7;
     a_stale_read_is_caught: StaleRead breaks ReadsAreFresh from 7;
-    a_stale_fence_is_caught: StaleFence breaks StaleOutcomesRefused from 347;
+    a_stale_fence_is_caught: StaleFence breaks StaleOutcomesRefused from 28;
     a_skipped_revision_is_caught: RevisionSkipped breaks DenseRevisions from 0;
     a_cursor_that_goes_back_is_caught: CursorBack breaks CursorsNeverBack from 0;
     a_version_retired_before_the_next_is_verified_is_caught: RetiredUnverified breaks RetiredAfterVerified from 0;
