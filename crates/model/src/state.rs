@@ -143,6 +143,8 @@ macro_rules! tables {
             }
         }
 
+        $(impl crate::table::HasTag<{ <$row as Row>::TAG }> for State {})*
+
         /// Runs an expression on every table.
         macro_rules! each_table {
             (read $state:ident, $each:ident => $do:expr) => {

@@ -29,6 +29,13 @@ pub trait Row: Clone + Serialize + DeserializeOwned + 'static {
     }
 }
 
+/// The state implements this once for the tag of each table, so a tag that is already taken does not compile.
+pub(crate) trait HasTag<const TAG: u8> {}
+
+impl HasTag<{ <crate::audit::AuditRecord as Row>::TAG }> for crate::State {}
+impl HasTag<{ crate::audit::AUDIT_GROUPS_TAG }> for crate::State {}
+impl HasTag<{ crate::ledger::LedgerEntry::BACKUP_TAG }> for crate::State {}
+
 /// One row as it is persisted or sent in a snapshot, or the deletion of a row.
 ///
 /// In postcard, `serde_bytes` gives the same encoding as a list of numbers, but copies the bytes in one step.

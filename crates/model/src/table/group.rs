@@ -69,6 +69,8 @@ macro_rules! feature_tables {
             })*
         }
 
+        $(impl $crate::table::HasTag<{ <$row as $crate::table::Row>::TAG }> for $crate::State {})*
+
         $(#[cfg(test)]
         impl $crate::table::group::PutRow<$row> for $crate::State {
             fn put_row(&mut self, key: <$row as $crate::table::Row>::Key, row: $row) {
