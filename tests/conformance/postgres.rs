@@ -1,5 +1,6 @@
 //! Tests against PostgreSQL with alternating users.
 
+mod cancelled;
 mod may;
 mod shop;
 mod used;

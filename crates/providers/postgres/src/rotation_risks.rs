@@ -52,12 +52,12 @@ pub async fn check_password_accepted(
 ) -> Result<Option<PreflightIssue>, Fault> {
     let name = &login.principal;
     let (password, _) = roles::password_literal(client, login, form).await?;
-    let statement = Zeroizing::new(format!("ALTER ROLE {} PASSWORD {}", escape_identifier(name), *password));
-    let begin = client.batch_execute("BEGIN").await;
-    begin.map_err(|error| errors::classify_read_error(&error))?;
-    let result = client.batch_execute(&statement).await;
+    // One message, because this check can be cancelled. Later steps reuse the session, and a transaction that stayed
+    // open would swallow their changes. One that has failed makes the cache discard the session.
+    let role = escape_identifier(name);
+    let trial = Zeroizing::new(format!("BEGIN; ALTER ROLE {role} PASSWORD {}; ROLLBACK", *password));
+    let Err(error) = client.batch_execute(&trial).await else { return Ok(None) };
     client.batch_execute("ROLLBACK").await.map_err(|error| errors::classify_read_error(&error))?;
-    let Err(error) = result else { return Ok(None) };
     let fault = roles::classify_password_error(&error, login, form);
     // A transient failure, such as a concurrent change to the role, is not an issue.
     Ok((!fault.class.is_transient()).then(|| {
