@@ -70,7 +70,7 @@ pub struct Summary {
     pub state: String,
     pub tone: Tone,
     pub moment: Option<Moment>,
-    /// Set if the resource concerns exactly one credential; for several see [`v1::Resource::concerns`].
+    /// Set if the resource concerns exactly one credential; for several see [`crate::ResourceExt::concerns`].
     pub credential: Option<String>,
     /// Owner, environment and target are set only if the resource declares them itself.
     pub owner: Option<String>,

@@ -21,7 +21,7 @@ impl Row for FingerprintKey {
 }
 
 impl State {
-    /// The key, sealed for [`SecretLocation::FingerprintKey`].
+    /// The key, sealed for [`crate::sealed::SecretLocation::FingerprintKey`].
     #[must_use]
     pub fn fingerprint_key(&self) -> Option<&Ciphertext> {
         self.fingerprint_keys.get(&0).map(|key| &key.sealed)
