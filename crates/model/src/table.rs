@@ -30,6 +30,7 @@ pub trait Row: Clone + Serialize + DeserializeOwned + 'static {
 }
 
 /// The state implements this once for the tag of each table, so a tag that is already taken does not compile.
+#[allow(dead_code, reason = "only its implementations matter")]
 pub(crate) trait HasTag<const TAG: u8> {}
 
 impl HasTag<{ <crate::audit::AuditRecord as Row>::TAG }> for crate::State {}
