@@ -3,7 +3,7 @@
 //! - Only a revocation for compromise invalidates a password, and it does so at every listener that uses the same one.
 //! - Neither a later report nor declaring the gate again makes an invalidated password valid. It counts as refused once
 //!   the gate reports that it refuses the password or no longer has it.
-//! - A new password is unverified if the cluster cannot tell whether the listener had it during such a revocation. It
+//! - A new password is unverified if the cluster does not know whether the listener had it during such a revocation. It
 //!   stays accepted and raises a finding. A gate that has not reported by the time of the revocation raises one too.
 //! - A gate on standard input reports one listener, and is authoritative for it only until a complete report arrives.
 //! - Above `MAX_PASSWORDS_PER_GATE`, the oldest passwords that the gate no longer reports are dropped.
