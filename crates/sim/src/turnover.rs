@@ -148,7 +148,7 @@ fn spawn_proposal(leader: SimNode, command: impl Into<Command>) {
     time::spawn(async move { drop(leader.propose("operator".into(), command).await) });
 }
 
-/// Crashes the leader during joint consensus, before it knows whether both the old and the new voters agree.
+/// Crashes the leader during a change of the voters, before it knows whether that is committed.
 pub(crate) async fn crash_during_change(world: &Arc<World>, rng: &mut SeededRng) {
     let Some(leader) = time::with_timeout(CHANGE_TIMEOUT, world.checker.wait_for_voter_change()).await else {
         return;

@@ -2,7 +2,8 @@
 //! up. Removed nodes are dropped. A node whose storage has changed is removed and added again.
 //!
 //! The next step is always derived from the state and the current membership, so if a leader fails during a change, the
-//! next leader completes it.
+//! next leader completes it. Raft adds or removes one voter with a single entry. Releases up to 0.4 used a joint
+//! configuration for that, which one of their leaders may have left unfinished.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -156,7 +157,7 @@ async fn promote_caught_up(
 /// Makes a learner a voter if it is reachable and has caught up.
 pub(crate) async fn promote(context: &NodeContext, node: NodeId) -> Result<(), OperationError> {
     let _guard = context.membership_change.lock().await;
-    let metrics = leader_metrics(context)?;
+    let metrics = settled_leader_metrics(context).await?;
     let membership = metrics.membership_config.membership();
     if membership.voter_ids().any(|id| id == node.0) {
         return Ok(());
@@ -188,7 +189,7 @@ pub(crate) fn check_removal(context: &NodeContext, node: NodeId) -> Result<(), O
 /// Removes `node` from the membership. If `node` is the leader, it transfers leadership and the next leader removes it.
 pub(crate) async fn remove(context: &NodeContext, node: NodeId) -> Result<(), OperationError> {
     let _guard = context.membership_change.lock().await;
-    let metrics = leader_metrics(context)?;
+    let metrics = settled_leader_metrics(context).await?;
     let membership = metrics.membership_config.membership();
     if membership.get_node(&node.0).is_none() {
         return Ok(());
@@ -275,6 +276,19 @@ fn leader_metrics(context: &NodeContext) -> Result<RaftMetrics<TypeConfig>, Oper
         Ok(metrics)
     } else {
         Err(OperationError::NotLeader(metrics.current_leader.map(NodeId)))
+    }
+}
+
+/// Like [`leader_metrics`], once the membership in them is committed. Until then, the next leader may discard it.
+async fn settled_leader_metrics(context: &NodeContext) -> Result<RaftMetrics<TypeConfig>, OperationError> {
+    let is_settled = |metrics: &RaftMetrics<TypeConfig>| {
+        metrics.state != ServerState::Leader
+            || metrics.membership_config.log_id() == metrics.committed_membership_config.log_id()
+    };
+    let wait = context.raft.wait(Some(context.settings.timeout));
+    match wait.metrics(is_settled, "the membership is committed").await {
+        Ok(_) => leader_metrics(context),
+        Err(_) => Err(refused("an earlier membership change was not committed in time".into())),
     }
 }
 

@@ -93,7 +93,8 @@ impl ClusterNodeStatus {
             snapshot_frames: context.snapshots.frames_received(),
             digest: state.digest(),
             voters: membership.voter_ids().map(NodeId).collect(),
-            voters_changing: membership.membership().get_joint_config().len() > 1,
+            voters_changing: membership.membership().get_joint_config().len() > 1
+                || !membership.voter_ids().eq(metrics.committed_membership_config.voter_ids()),
             members: member_addresses(membership),
             storages: membership
                 .nodes()

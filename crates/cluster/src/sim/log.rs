@@ -80,7 +80,7 @@ impl RaftLogStorage<SimTypeConfig> for SimLog {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        let mut appended: Vec<AppendedEntry> = entries
+        let appended: Vec<AppendedEntry> = entries
             .iter()
             .map(|entry| {
                 let (term, index) = term_and_index(entry.log_id);
@@ -90,14 +90,14 @@ impl RaftLogStorage<SimTypeConfig> for SimLog {
                     term,
                     previous_term: None,
                     checksum,
-                    begins_change: begins_change(&entry.payload),
+                    voters: voters_of(&entry.payload),
                 }
             })
             .collect();
         self.log.append(entries, callback).await?;
-        for entry in &mut appended {
+        for mut entry in appended {
             entry.previous_term = entry.index.checked_sub(1).and_then(|before| self.log.term_of(before));
-            self.observer.on_appended(self.node, *entry);
+            self.observer.on_appended(self.node, entry);
         }
         self.written.notify_one();
         Ok(())
@@ -138,8 +138,9 @@ impl From<&crate::raft::Membership> for SimMembership {
     }
 }
 
-fn begins_change(payload: &Payload) -> bool {
-    matches!(payload, Payload::Membership(membership) if membership.get_joint_config().len() > 1)
+fn voters_of(payload: &Payload) -> Option<Vec<BTreeSet<NodeId>>> {
+    let Payload::Membership(membership) = payload else { return None };
+    Some(SimMembership::from(membership).voters)
 }
 
 fn checksum(payload: &Payload) -> u64 {

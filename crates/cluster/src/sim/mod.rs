@@ -46,7 +46,7 @@ pub struct SimMembership {
 }
 
 /// An entry that was appended to the log of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppendedEntry {
     pub index: u64,
     pub term: u64,
@@ -54,8 +54,8 @@ pub struct AppendedEntry {
     pub previous_term: Option<u64>,
     /// Checksum of its payload.
     pub checksum: u64,
-    /// Whether it begins a change of the voters.
-    pub begins_change: bool,
+    /// The voters, if the entry is a membership.
+    pub voters: Option<Vec<BTreeSet<NodeId>>>,
 }
 
 /// A change of the state of a node.

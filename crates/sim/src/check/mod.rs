@@ -318,8 +318,9 @@ impl CheckerState {
 
 impl NodeObserver for CheckerState {
     fn on_appended(&self, node: NodeId, entry: AppendedEntry) {
+        let is_membership = entry.voters.is_some();
         self.run_check(|history| raft::check_appended(history, node, entry));
-        if entry.begins_change {
+        if is_membership {
             self.voter_change_started.notify_one();
         }
     }

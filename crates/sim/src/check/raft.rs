@@ -14,11 +14,11 @@ pub(super) fn check_appended(
     node: NodeId,
     entry: AppendedEntry,
 ) -> InvariantResult {
-    let AppendedEntry { index, term, previous_term, checksum, begins_change } = entry;
+    let AppendedEntry { index, term, previous_term, checksum, voters } = entry;
     let Some((known_checksum, known_previous_term)) = history.entries.get_mut(&(index, term)) else {
         history.entries.insert((index, term), (checksum, previous_term));
         // The entry appears in the leader's log first.
-        if begins_change {
+        if voters.is_some_and(|voters| voters != history.membership.voters) {
             history.voter_changes += 1;
             history.voter_change_leader = Some(node);
         }
