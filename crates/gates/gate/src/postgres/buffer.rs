@@ -162,8 +162,3 @@ impl BufferedPeer {
     }
 }
 
-impl From<ProtocolError> for io::Error {
-    fn from(error: ProtocolError) -> Self {
-        Self::new(io::ErrorKind::InvalidData, error)
-    }
-}

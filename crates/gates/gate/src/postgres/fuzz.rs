@@ -4,12 +4,12 @@ use std::{
     cell::RefCell,
     sync::{Arc, LazyLock},
 };
+use postgres_scram::{ScramBinding, ScramClient, ScramKeys, ScramSalt, ScramServer};
 
 use super::{
     buffer::MessageBuffer,
     hints::{CustomSettings, SqlHints, find_prepare, is_fetch_or_execute, query_of_prepare},
     relay::{PauseRequest, ProtocolRelay, RelayGuard, RelayMode, StopReason},
-    scram::{ScramBinding, ScramClient, ScramKeys, ScramSalt, ScramServer},
     startup::StartupPacket,
     wire::{self, CancelKey, FieldReader, HEADER_BYTES, RowShape, SqlError},
 };

@@ -8,6 +8,7 @@ use tokio::{
     net::TcpStream,
     time::timeout,
 };
+use postgres_scram::{self as scram, ScramBinding, ScramKeys};
 
 use super::{
     DatabaseSession, PostgresListener,
@@ -17,7 +18,6 @@ use super::{
     default_database, lock,
     relay::{RelayGuard as _, instant_call},
     require_login,
-    scram::{self, ScramBinding, ScramKeys},
     startup::{MAX_PACKET_BYTES, StartupMessage, StartupPacket},
     upstream::{UpstreamConnection, UpstreamError},
     wire::{FieldReader, ProtocolError, SqlError},

@@ -14,7 +14,6 @@ pub mod fuzz;
 mod handshake;
 mod hints;
 mod relay;
-mod scram;
 mod session_state;
 mod settings;
 mod startup;
@@ -27,6 +26,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use postgres_scram::{ScramKeys, ScramSalt};
 use tokio::{net::TcpListener, sync::Semaphore};
 use tokio_util::task::TaskTracker;
 
@@ -34,7 +34,6 @@ pub(crate) use self::catalog::CatalogConnections;
 use self::{
     database_session::DatabaseSession,
     databases::UsedDatabases,
-    scram::{ScramKeys, ScramSalt},
     upstream::{ScramKeyCache, UpstreamConnection, UpstreamError},
 };
 pub use self::{

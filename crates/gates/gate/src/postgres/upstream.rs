@@ -3,6 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use postgres_protocol::authentication::md5_hash;
+use postgres_scram::{self as scram, ScramBinding, ScramKeys, ScramSalt};
 use rustls_pki_types::ServerName;
 use secrecy::{ExposeSecret as _, SecretString};
 use sha2::{Digest as _, Sha256};
@@ -17,7 +18,6 @@ use tokio_rustls::TlsConnector;
 
 use super::{
     buffer::{BufferedPeer, MessageBuffer},
-    scram::{self, ScramBinding, ScramKeys, ScramSalt},
     settings::UpstreamRoute,
     startup,
     wire::{self, FieldReader, HEADER_BYTES, ProtocolError, SqlError},

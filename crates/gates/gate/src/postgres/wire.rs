@@ -2,6 +2,7 @@
 
 use std::hash::{DefaultHasher, Hasher as _};
 
+pub(super) use postgres_scram::ProtocolError;
 use super::buffer::MessageBuffer;
 use crate::{Refusal, RefusalCause};
 
@@ -19,11 +20,6 @@ pub(super) const OWN_NAME: &[u8] = b"revolve gate";
 
 /// The process id and secret that the gate gives a caller for cancel requests.
 pub(super) type CancelKey = [u8; 8];
-
-/// The peer violated the protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub(super) struct ProtocolError(pub &'static str);
 
 /// The tag of the first message, and its length with the header. `None` while the header is incomplete.
 pub(super) fn parse_header(bytes: &[u8]) -> Result<Option<(u8, usize)>, ProtocolError> {

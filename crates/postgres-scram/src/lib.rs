@@ -1,25 +1,34 @@
-//! Both sides of SCRAM-SHA-256 (RFC 5802 and 7677), with channel binding (RFC 5929). Keys are derived separately from
-//! the exchange, so a password is hashed once rather than for each connection.
+//! Both sides of PostgreSQL's SCRAM-SHA-256 (RFC 5802 and 7677), with channel binding (RFC 5929). Keys are derived
+//! separately from the exchange, so a password is hashed once rather than for each connection.
 
-use std::{borrow::Cow, num::NonZeroU32};
+use std::{borrow::Cow, io, num::NonZeroU32};
 
 use aws_lc_rs::{constant_time::verify_slices_are_equal, digest, hmac, pbkdf2};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use secrecy::{ExposeSecret as _, SecretBox, SecretString};
 
-use super::wire::ProtocolError;
-
-pub(super) const MECHANISM: &[u8] = b"SCRAM-SHA-256";
-pub(super) const MECHANISM_PLUS: &[u8] = b"SCRAM-SHA-256-PLUS";
+pub const MECHANISM: &[u8] = b"SCRAM-SHA-256";
+pub const MECHANISM_PLUS: &[u8] = b"SCRAM-SHA-256-PLUS";
 /// PostgreSQL's default.
-const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("not zero");
-/// Bounds the hashing time that an upstream can demand.
+pub const DEFAULT_ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("not zero");
+/// Bounds the hashing time that a server can demand.
 const MAX_ITERATIONS: u32 = 1_000_000;
 const MALFORMED: ProtocolError = ProtocolError("a SCRAM message is malformed");
 
+/// The peer violated the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ProtocolError(pub &'static str);
+
+impl From<ProtocolError> for io::Error {
+    fn from(error: ProtocolError) -> Self {
+        Self::new(io::ErrorKind::InvalidData, error)
+    }
+}
+
 /// Whether an exchange is bound to its TLS connection.
 #[derive(Clone, Copy)]
-pub(super) enum ScramBinding<'a> {
+pub enum ScramBinding<'a> {
     /// This side cannot bind.
     Unsupported,
     /// This side supports binding, but the peer did not offer or choose it.
@@ -58,19 +67,24 @@ impl<'a> ScramBinding<'a> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ScramSalt {
+pub struct ScramSalt {
     bytes: Vec<u8>,
     iterations: NonZeroU32,
 }
 
 impl ScramSalt {
     pub fn random() -> Self {
-        Self { bytes: rand::random::<[u8; 16]>().to_vec(), iterations: ITERATIONS }
+        Self::with_iterations(DEFAULT_ITERATIONS)
+    }
+
+    /// A random salt, for a server that has its own iteration count.
+    pub fn with_iterations(iterations: NonZeroU32) -> Self {
+        Self { bytes: rand::random::<[u8; 16]>().to_vec(), iterations }
     }
 }
 
 /// A salted password.
-pub(super) struct ScramKeys {
+pub struct ScramKeys {
     pub salt: ScramSalt,
     salted: SecretBox<[u8; 32]>,
 }
@@ -93,6 +107,15 @@ impl ScramKeys {
         Self { salt, salted }
     }
 
+    /// The form in which a server stores the password (RFC 5803). It is not enough to log in.
+    pub fn verifier(&self) -> String {
+        let key = |name| hmac_sha256(self.salted.expose_secret(), name);
+        let (stored, server) = (digest::digest(&digest::SHA256, key("Client Key").as_ref()), key("Server Key"));
+        let [salt, stored, server] =
+            [&self.salt.bytes[..], stored.as_ref(), server.as_ref()].map(|bytes| STANDARD.encode(bytes));
+        format!("SCRAM-SHA-256${}:{salt}${stored}:{server}", self.salt.iterations)
+    }
+
     fn client_proof(&self, exchange: &str) -> Vec<u8> {
         let key = hmac_sha256(self.salted.expose_secret(), "Client Key");
         let signature = hmac_sha256(digest::digest(&digest::SHA256, key.as_ref()).as_ref(), exchange);
@@ -105,8 +128,8 @@ impl ScramKeys {
     }
 }
 
-/// The server side of an exchange, used with callers.
-pub(super) struct ScramServer {
+/// The server side of an exchange.
+pub struct ScramServer {
     /// The start of the client's final message, up to its proof.
     expected: String,
     client_first: String,
@@ -119,7 +142,7 @@ impl ScramServer {
         binding: ScramBinding<'_>,
         client_first: &[u8],
     ) -> Result<Self, ProtocolError> {
-        // A client that supports binding but believes that the gate does not indicates a downgrade attack.
+        // A client that supports binding but believes that the server does not indicates a downgrade attack.
         let accepted = match binding {
             ScramBinding::Unsupported => [ScramBinding::Unsupported, ScramBinding::Unused],
             ScramBinding::Unused => [ScramBinding::Unsupported; 2],
@@ -149,13 +172,13 @@ impl ScramServer {
     }
 }
 
-/// The client side of an exchange, used with the upstream.
-pub(super) struct ScramClient<'a> {
+/// The client side of an exchange.
+pub struct ScramClient<'a> {
     binding: ScramBinding<'a>,
     nonce: String,
 }
 
-pub(super) struct ScramChallenge {
+pub struct ScramChallenge {
     pub salt: ScramSalt,
     final_without_proof: String,
     exchange: String,
@@ -221,6 +244,17 @@ mod tests {
     use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 
     use super::*;
+
+    /// Password, salt and rounds are those of the example in RFC 7677, section 3.
+    #[test]
+    fn verifier_matches_what_the_server_would_store() {
+        let bytes = STANDARD.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
+        assert_eq!(
+            ScramKeys::new(&"pencil".into(), ScramSalt { bytes, iterations: DEFAULT_ITERATIONS }).verifier(),
+            "SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==$WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=:wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU="
+        );
+        assert_ne!(ScramSalt::random(), ScramSalt::random());
+    }
 
     #[test]
     fn the_server_rejects_a_wrong_password_and_a_replayed_proof() {
