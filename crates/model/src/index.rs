@@ -51,6 +51,8 @@ pub(crate) struct SecondaryIndex {
     certificates: OrdSet<(CredentialName, CredentialName)>,
     /// The schedule that rotates a credential.
     schedules: OrdMap<CredentialName, ScheduleName>,
+    /// The credentials without a schedule.
+    unscheduled: OrdSet<CredentialName>,
     /// The rotations of a credential that have ended, oldest first.
     ended_rotations: OrdSet<(CredentialName, RotationId)>,
     /// Reviews by due date.
@@ -104,6 +106,9 @@ impl SecondaryIndex {
         if let Some(bundle) = &credential.settings.issued_by {
             self.certificates.insert((bundle.clone(), credential.name.clone()));
         }
+        if !self.schedules.contains_key(&credential.name) {
+            self.unscheduled.insert(credential.name.clone());
+        }
         self.credentials.insert((credential.identity.clone(), credential.name.clone()));
         self.own_logins.extend(
             credential
@@ -128,6 +133,7 @@ impl SecondaryIndex {
         if let Some(bundle) = &credential.settings.issued_by {
             self.certificates.remove(&(bundle.clone(), credential.name.clone()));
         }
+        self.unscheduled.remove(&credential.name);
         self.credentials.remove(&(credential.identity.clone(), credential.name.clone()));
         if let Some(access) = &credential.settings.access_for {
             self.own_logins.remove(&access.system);
@@ -152,11 +158,13 @@ impl SecondaryIndex {
     }
 
     pub(crate) fn add_schedule(&mut self, schedule: &Schedule) {
+        self.unscheduled.remove(&schedule.credential);
         self.schedules.insert(schedule.credential.clone(), schedule.name.clone());
         self.zones.extend(zones_of(schedule).map(|zone| (zone.into(), schedule.name.clone())));
     }
 
     pub(crate) fn remove_schedule(&mut self, schedule: &Schedule) {
+        self.unscheduled.insert(schedule.credential.clone());
         self.schedules.remove(&schedule.credential);
         for zone in zones_of(schedule) {
             self.zones.remove(&(zone.into(), schedule.name.clone()));
@@ -181,6 +189,10 @@ impl SecondaryIndex {
 
     pub(crate) fn schedule_of(&self, credential: &CredentialName) -> Option<&ScheduleName> {
         self.schedules.get(credential)
+    }
+
+    pub(crate) fn unscheduled(&self) -> impl Iterator<Item = &CredentialName> {
+        self.unscheduled.iter()
     }
 
     /// The credentials at `target`. A credential appears once for each of its users.

@@ -5,7 +5,7 @@ pub(crate) mod group;
 
 use std::{collections::BTreeSet, fmt, mem, ops::Deref, sync::Arc};
 
-use imbl::{OrdMap, ordmap::DiffItem};
+use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
 
@@ -26,6 +26,11 @@ pub trait Row: Clone + Serialize + DeserializeOwned + 'static {
     /// The sealed secret in this row, if any.
     fn sealed_secret(&self) -> Option<&Ciphertext> {
         None
+    }
+
+    /// Whether [`Table::marked`] lists this row. A search for findings reads only these, instead of a large table.
+    fn is_marked(&self) -> bool {
+        false
     }
 }
 
@@ -182,6 +187,7 @@ struct TableContent<V: Row> {
     /// How many rows hold a secret under each data key.
     sealed_counts: OrdMap<u32, u64>,
     without_fingerprints: u64,
+    marked: OrdSet<V::Key>,
     /// Previous values of the rows that the current command changed, if [`Row::IN_LEDGER`].
     previous_rows: Vec<PreviousRow<V>>,
 }
@@ -194,6 +200,7 @@ impl<V: Row> Default for Table<V> {
             changes: Vec::new(),
             sealed_counts: OrdMap::new(),
             without_fingerprints: 0,
+            marked: OrdSet::new(),
             previous_rows: Vec::new(),
         }))
     }
@@ -227,6 +234,11 @@ impl<V: Row> Table<V> {
 
     pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> + Clone {
         self.0.rows.iter().map(|(_, row)| &row.value)
+    }
+
+    /// The rows for which [`Row::is_marked`] holds, in key order.
+    pub(crate) fn marked(&self) -> impl Iterator<Item = (&V::Key, &V)> {
+        self.0.marked.iter().filter_map(|key| Some((key, self.get(key)?)))
     }
 
     #[must_use]
@@ -288,8 +300,7 @@ impl<V: Row> Table<V> {
 
     pub(crate) fn remove(&mut self, key: &V::Key) -> Option<V> {
         let content = Arc::make_mut(&mut self.0);
-        let row = content.rows.remove(key)?;
-        content.subtract_row(&row);
+        let row = content.remove(key)?;
         content.changes.push(RowRecord { table: V::TAG, key: encode(key), value: None });
         if V::IN_LEDGER {
             content.previous_rows.push((key.clone(), Some(Arc::clone(&row))));
@@ -300,8 +311,7 @@ impl<V: Row> Table<V> {
     /// Removes a row that will be stored elsewhere, and returns it with its digest. No deletion is recorded.
     pub(crate) fn take_untracked(&mut self, key: &V::Key) -> Option<(V, StateDigest)> {
         let content = Arc::make_mut(&mut self.0);
-        let row = content.rows.remove(key)?;
-        content.subtract_row(&row);
+        let row = content.remove(key)?;
         let digest = row.digest;
         Some((Arc::unwrap_or_clone(row).value, digest))
     }
@@ -346,6 +356,7 @@ impl<V: Row> Table<V> {
         }
         for (key, row) in every_other_first(other.0.rows.iter()) {
             content.digest.add(row.digest);
+            content.update_mark(key, row.is_marked());
             if let Some(old) = content.rows.insert(key.clone(), Arc::clone(row)) {
                 content.subtract_row(&old);
                 are_new = false;
@@ -368,11 +379,7 @@ impl<V: Row> Table<V> {
                 let value = stored::decode(bytes, V::SINCE).ok_or(undecodable)?;
                 content.insert_hashed(key, value, record.key, bytes);
             }
-            None => {
-                if let Some(row) = content.rows.remove(&key) {
-                    content.subtract_row(&row);
-                }
-            }
+            None => drop(content.remove(&key)),
         }
         Ok(())
     }
@@ -392,11 +399,27 @@ impl<V: Row> TableContent<V> {
         if let Some(key) = value.sealed_secret().and_then(Ciphertext::data_key_id) {
             *self.sealed_counts.entry(key).or_default() += 1;
         }
+        self.update_mark(&key, value.is_marked());
         let old = self.rows.insert(key, Arc::new(HashedRow { value, digest }));
         if let Some(old) = &old {
             self.subtract_row(old);
         }
         old
+    }
+
+    fn remove(&mut self, key: &V::Key) -> Option<Arc<HashedRow<V>>> {
+        let row = self.rows.remove(key)?;
+        self.subtract_row(&row);
+        self.update_mark(key, false);
+        Some(row)
+    }
+
+    fn update_mark(&mut self, key: &V::Key, is_marked: bool) {
+        match (self.marked.contains(key), is_marked) {
+            (false, true) => drop(self.marked.insert(key.clone())),
+            (true, false) => drop(self.marked.remove(key)),
+            (false, false) | (true, true) => {}
+        }
     }
 
     /// Subtracts a row from the digest and the counts.
@@ -444,6 +467,26 @@ mod tests {
     impl Row for Note {
         type Key = u64;
         const TAG: u8 = 250;
+
+        fn is_marked(&self) -> bool {
+            self.0 == "x"
+        }
+    }
+
+    #[test]
+    fn marks_follow_writes_loading_and_merging() {
+        let marked = |table: &Table<Note>| table.marked().map(|(key, _)| *key).collect::<Vec<_>>();
+        let (mut written, mut loaded, mut merged) = (Table::default(), Table::default(), Table::default());
+        for (key, text) in [(1, "x"), (2, "x"), (3, "y"), (4, "x"), (2, "y"), (3, "x")] {
+            written.put(key, Note(text.into()));
+        }
+        written.remove(&4);
+        let mut records = Vec::new();
+        written.drain_changes(&mut records);
+        records.iter().for_each(|record| loaded.load(record.into()).unwrap());
+        assert!(merged.merge_rows(loaded.clone()));
+        assert_eq!([&written, &loaded, &merged].map(marked), [[1, 3]; 3]);
+        assert_eq!(written.0.marked.len(), 2);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::{
 impl<'a> FindingSearch<'a> {
     pub(super) fn destinations_unapproved(self) -> impl Iterator<Item = Finding> + 'a {
         let state = self.state;
-        let mut unapproved = state.provenances.iter().filter(|(_, row)| row.needs_approval).peekable();
+        let mut unapproved = state.provenances.marked().peekable();
         let mut exposed: BTreeMap<&StoreName, Vec<&Credential>> = BTreeMap::new();
         if unapproved.peek().is_some() {
             for credential in state.credentials.values() {

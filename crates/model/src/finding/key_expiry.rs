@@ -18,7 +18,7 @@ use crate::{
 
 impl<'a> FindingSearch<'a> {
     pub(super) fn keys_expiring(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.versions.values().filter_map(move |version| {
+        self.state.versions.marked().filter_map(move |(_, version)| {
             let expires = version.times.expires.filter(|_| version.state == VersionState::Active)?;
             let warn_from = Time(expires.0.saturating_sub(caps::KEY_EXPIRY_WARNING.0));
             let (name, number) = (&version.credential, version.number);

@@ -122,7 +122,7 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(crate) fn legacy_keys(self) -> impl Iterator<Item = LegacyKey<'a>> + 'a {
-        self.state.credentials.values().filter_map(move |credential| self.legacy_key(credential))
+        self.state.credentials.marked().filter_map(move |(_, credential)| self.legacy_key(credential))
     }
 
     /// The credential, if it is a legacy key and selected by either of its owners.

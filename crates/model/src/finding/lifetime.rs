@@ -38,7 +38,7 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn exceptions_unbounded(self) -> impl Iterator<Item = Finding> + 'a {
-        let credentials = self.state.credentials.values().flat_map(move |credential| {
+        let credentials = self.state.credentials.marked().flat_map(move |(_, credential)| {
             let exceptions = [("shared", &credential.shared), ("unrotated", &credential.unrotated)];
             exceptions.into_iter().filter_map(move |(field, exception)| {
                 let finding = self.exception_unbounded(

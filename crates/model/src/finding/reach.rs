@@ -148,8 +148,7 @@ impl<'a> FindingSearch<'a> {
 
     /// Logins with neither a schedule nor an exception.
     pub(super) fn never_rotated(self) -> impl Iterator<Item = Finding> + 'a {
-        let credentials = self.state.credentials.values();
-        credentials.filter(|credential| self.state.index.schedule_of(&credential.name).is_none()).filter_map(
+        self.state.index.unscheduled().filter_map(|name| self.state.credentials.get(name)).filter_map(
             move |credential| {
                 let name = &credential.name;
                 let (since, text) = match &credential.unrotated {

@@ -79,4 +79,9 @@ pub struct LoginCheck {
 impl Row for LoginCheck {
     type Key = (CredentialName, u32);
     const TAG: u8 = 30;
+
+    /// The checks that have found a problem.
+    fn is_marked(&self) -> bool {
+        matches!(self.found, Liveness::Refused | Liveness::Absent) || !self.stores.is_empty()
+    }
 }

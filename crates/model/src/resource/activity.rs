@@ -43,6 +43,11 @@ pub struct IdentityActivity {
 impl Row for IdentityActivity {
     type Key = IdentityName;
     const TAG: u8 = 75;
+
+    /// The identities whose credentials have been read.
+    fn is_marked(&self) -> bool {
+        !self.readers.is_empty()
+    }
 }
 
 /// The risk level reported for an identity.

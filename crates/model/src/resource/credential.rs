@@ -99,6 +99,11 @@ impl Row for Credential {
     type Key = CredentialName;
     const TAG: u8 = 4;
     const IN_LEDGER: bool = true;
+
+    /// The credentials with an exception.
+    fn is_marked(&self) -> bool {
+        self.shared.is_some() || self.unrotated.is_some()
+    }
 }
 
 /// A store that holds a credential, and the secret's name in that store.

@@ -42,6 +42,11 @@ impl Row for Provenance {
     type Key = String;
     const TAG: u8 = 251;
     const SINCE: Level = Level::FIFTH;
+
+    /// The resources that wait for an approval.
+    fn is_marked(&self) -> bool {
+        self.needs_approval
+    }
 }
 
 /// The name of a removed resource that an admin provided.

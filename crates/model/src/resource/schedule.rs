@@ -95,6 +95,11 @@ impl Row for Schedule {
     type Key = ScheduleName;
     const TAG: u8 = 6;
     const IN_LEDGER: bool = true;
+
+    /// The schedules that their own settings may defer.
+    fn is_marked(&self) -> bool {
+        self.settings.all_windows().next().is_some() || self.settings.stagger.is_some()
+    }
 }
 
 impl Schedule {

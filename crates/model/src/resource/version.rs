@@ -49,6 +49,11 @@ impl Row for Version {
     fn sealed_secret(&self) -> Option<&Ciphertext> {
         self.sealed.as_ref()
     }
+
+    /// The active versions that expire.
+    fn is_marked(&self) -> bool {
+        self.state == VersionState::Active && self.times.expires.is_some()
+    }
 }
 
 impl Version {

@@ -223,7 +223,12 @@ impl State {
             version.is_some_and(|version| version.state == VersionState::Active)
         };
         let is_refused = |result: &&LoginCheck| matches!(result.found, Liveness::Refused | Liveness::Absent);
-        self.login_checks.values().filter(is_refused).filter(is_active).filter(|_| !self.is_observing())
+        self.login_checks
+            .marked()
+            .map(|(_, row)| row)
+            .filter(is_refused)
+            .filter(is_active)
+            .filter(|_| !self.is_observing())
     }
 
     /// The checks of active versions that are missing from a store, or whose stores are not writable.
@@ -232,7 +237,11 @@ impl State {
             let version = self.versions.get(&(result.credential.clone(), result.version));
             version.is_some_and(|version| version.state == VersionState::Active)
         };
-        self.login_checks.values().filter(|result| !result.stores.is_empty()).filter(is_active)
+        self.login_checks
+            .marked()
+            .map(|(_, row)| row)
+            .filter(|result| !result.stores.is_empty())
+            .filter(is_active)
     }
 
     fn record_key_times(&mut self, key: &(CredentialName, u32), reported: KeyTimes) {

@@ -76,7 +76,7 @@ impl State {
     /// The credentials that some consumer has read.
     pub(crate) fn credentials_with_readers(&self) -> impl Iterator<Item = &Credential> {
         let with_first_reader =
-            self.identity_activities.values().flat_map(|activity| activity.readers.keys());
+            self.identity_activities.marked().flat_map(|(_, activity)| activity.readers.keys());
         let names: BTreeSet<&CredentialName> = self.readers.keys().chain(with_first_reader).collect();
         names.into_iter().filter_map(|name| self.credentials.get(name))
     }
