@@ -317,7 +317,10 @@ impl EndLeases {
                 && matches_filter(&self.step, &lease.step)
                 && self.identity.as_ref().is_none_or(|name| *name == lease.identity)
         };
-        state.open_leases().filter(is_selected).map(|(id, _)| id)
+        state
+            .open_leases_in(self.id.unwrap_or(GrantId::FIRST_LEASE)..=self.id.unwrap_or(GrantId(u64::MAX)))
+            .filter(is_selected)
+            .map(|(id, _)| id)
     }
 }
 

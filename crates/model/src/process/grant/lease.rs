@@ -1,5 +1,7 @@
 //! Grants that are leases. The commands that issue them belong to the feature `leases`.
 
+use std::ops::RangeInclusive;
+
 use crate::{
     State,
     name::{GrantId, IdentityName, TemplateName},
@@ -22,7 +24,14 @@ pub struct Lease {
 impl State {
     /// The leases that have not begun to end.
     pub fn open_leases(&self) -> impl Iterator<Item = (GrantId, &Lease)> {
-        let open = self.open.range(Job::Grant(GrantId::FIRST_LEASE)..);
+        self.open_leases_in(GrantId::FIRST_LEASE..=GrantId(u64::MAX))
+    }
+
+    pub(crate) fn open_leases_in(
+        &self,
+        ids: RangeInclusive<GrantId>,
+    ) -> impl Iterator<Item = (GrantId, &Lease)> {
+        let open = self.open.range(Job::Grant(*ids.start())..=Job::Grant(*ids.end()));
         open.filter_map(|job| match job {
             Job::Grant(id) => {
                 let grant = self.grants.get(id).filter(|grant| grant.ended.is_none())?;

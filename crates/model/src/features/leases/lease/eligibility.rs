@@ -126,8 +126,11 @@ impl State {
         template: &LeaseTemplate,
         identity: &IdentityName,
     ) -> Result<(), Refusal> {
-        let open_count = self.open_leases().filter(|(_, lease)| lease.template == template.name).count();
-        if template.at_once > 0 && open_count >= template.at_once as usize {
+        let count_open = || self.open_leases().filter(|(_, lease)| lease.template == template.name).count();
+        if template.at_once > 0
+            && let open_count = count_open()
+            && open_count >= template.at_once as usize
+        {
             let message = format!("there are {open_count} leases of template `{}` already", template.name);
             return refuse(Code::TooManyLeases, message);
         }
