@@ -15,7 +15,7 @@ use model::{
     level::Level,
     name::CredentialName,
     process::{
-        attempt::{Liveness, StepOutcome},
+        attempt::{Job, Liveness, StepOutcome},
         grant::Grant,
     },
     resource::{
@@ -32,13 +32,13 @@ use node::{
     notification::send_audit_records,
     task::{self, TaskError},
 };
-use provider_sdk::Fault;
+use provider_sdk::{Fault, ValueOrigin};
 use workers::{
     StepTools,
     steps::{RepairMode, StoreCheckReport},
 };
 
-use crate::{StepExecutor, former_servers, notifications::delivery, time_zones::NewestTimeZones};
+use crate::{StepExecutor, former_servers, notifications::delivery, runtime, time_zones::NewestTimeZones};
 
 /// The reason in the audit log.
 const FIRST_DATA_KEY_REASON: &str = "the cluster is formed";
@@ -217,6 +217,21 @@ impl StepExecutor for NodeExecutor {
     ) -> BoxFuture<'a, Result<(), Fault>> {
         Box::pin(async move {
             send_audit_records(state, &*self.keys, stream, &records, AUDIT_BATCH_TIMEOUT).await.map(drop)
+        })
+    }
+
+    fn generate_value<'a>(
+        &'a self,
+        state: &'a State,
+        work: &'a WorkItem,
+    ) -> BoxFuture<'a, Option<StepOutcome>> {
+        Box::pin(async move {
+            let origin = self.tools.capabilities(state.target_of_job(work.job)?).ok()?.origin;
+            if origin != ValueOrigin::Generated && matches!(work.job, Job::Rotation(_)) {
+                return None;
+            }
+            // After a failure, the step is performed as usual, which reports it.
+            self.perform_step(state, work, runtime::to_duration(work.timeout)).await.ok()
         })
     }
 

@@ -167,6 +167,11 @@ pub trait StepExecutor: Send + Sync + 'static {
         Box::pin(async { Err(Fault::permanent("this node cannot send audit records")) })
     }
 
+    /// Performs `Prepare` without an intent, if that step only generates a value.
+    fn generate_value<'a>(&'a self, _: &'a State, _: &'a WorkItem) -> BoxFuture<'a, Option<StepOutcome>> {
+        Box::pin(async { None })
+    }
+
     /// Performs a step. `fence` is the fencing number of its intent, which `state` includes.
     fn perform<'a>(
         &'a self,

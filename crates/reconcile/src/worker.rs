@@ -1,6 +1,6 @@
 //! Performs the pending steps that are assigned to this node. `Begin` is committed before the target is touched.
 //! `Finish` is committed afterwards, with the fencing number that `Begin` returned. From feature level 4 on, `Finish`
-//! also begins the job's next step if that is ready.
+//! also begins the job's next step if that is ready. From level 5 on, a generated value is recorded without a `Begin`.
 
 use std::{
     collections::BTreeMap,
@@ -10,7 +10,7 @@ use std::{
 
 use model::{
     State, WorkItem, caps,
-    command::{BeginAttempt, Command, FinishAttempt},
+    command::{BeginAttempt, Command, FinishAttempt, RecordPrepared},
     features::usage::UsageMeasurement,
     level::Level,
     mutations::{Mutation, is_mutated},
@@ -59,25 +59,9 @@ struct StepGuard {
 }
 
 impl StepGuard {
-    /// Whether the job may go on with its next step in this slot. `Prepare` does not count against the target's limit,
-    /// so the step after it has to claim a place there, unless the slot is a reserved one.
-    fn claim_next_step(&self, state: &State) -> bool {
-        let StepWorker { context, reserved_slots, shutdown, .. } = &*self.worker;
-        if state.level() < Level::FOURTH || shutdown.is_cancelled() {
-            return false;
-        }
-        let is_reserved =
-            self.slot.as_ref().is_some_and(|slot| Arc::ptr_eq(slot.semaphore(), reserved_slots));
-        let mut running_jobs = self.worker.lock_running_jobs();
-        if is_reserved || running_jobs.get(&self.job).is_some_and(Option::is_some) {
-            return true;
-        }
-        let Some(target) = state.target_of_job(self.job) else { return false };
-        let has_room = steps_at(&running_jobs, target) < context.executor.max_concurrent_steps(target);
-        if has_room {
-            running_jobs.insert(self.job, Some(target.name.clone()));
-        }
-        has_room
+    /// Whether the job may go on with its next step in this slot.
+    fn may_continue(&self, state: &State) -> bool {
+        state.level() >= Level::FOURTH && !self.worker.shutdown.is_cancelled()
     }
 }
 
@@ -136,12 +120,11 @@ impl StepWorker {
         // Finding a limit parses the target's parameters, and hundreds of steps may wait for one target.
         let mut limits = BTreeMap::new();
         for work in state.ready_work(*node, now) {
-            // Held until the step is counted, because a running job may claim a place at the target too.
             let running_jobs = self.lock_running_jobs();
             if running_jobs.contains_key(&work.job) || state.awaits_gate_calls(work.job, now) {
                 continue;
             }
-            let target = state.target_of_job(work.job).filter(|_| work.step != Step::Prepare);
+            let target = state.target_of_job(work.job);
             if let Some(target) = target {
                 let limit =
                     *limits.entry(&target.name).or_insert_with(|| executor.max_concurrent_steps(target));
@@ -214,21 +197,42 @@ impl StepWorker {
 /// proposed, so it expires before the model's timeout, which starts at the commit.
 async fn run_attempts(guard: &StepGuard, first: &WorkItem) {
     let (context, job) = (&guard.worker.context, first.job);
-    let measured = measure_before_removal(context, first).await;
+    let command = match generate_value(guard, first).await {
+        Some(prepared) => prepared.into(),
+        None => {
+            let measured = measure_before_removal(context, first).await;
+            BeginAttempt { job, step: first.step, node: context.node, measured }.into()
+        }
+    };
     let mut proposed_at = context.runtime.uptime();
     if is_mutated(Mutation::EffectBeforeIntent)
         && let Ok(state) = context.consensus.read().await
     {
         drop(context.executor.perform(&state, first, 0, runtime::to_duration(first.timeout)).await);
     }
-    let mut begun = commit_intent(context, first, measured).await;
+    let mut begun = commit_intent(context, first, command).await;
     while let Some(fence) = begun {
         let deadline = context.runtime.now().plus(first.timeout).plus(caps::ATTEMPT_GRACE);
         let outcome = execute_step(context, job, fence, proposed_at).await;
-        let begin_next_on = guard.claim_next_step(&context.consensus.local()).then_some(context.node);
+        let begin_next_on = guard.may_continue(&context.consensus.local()).then_some(context.node);
         proposed_at = context.runtime.uptime();
         begun = commit_outcome(context, FinishAttempt { job, fence, outcome, begin_next_on }, deadline).await;
     }
+}
+
+/// Performs `work` before anything is committed, if it only generates a value.
+async fn generate_value(guard: &StepGuard, work: &WorkItem) -> Option<RecordPrepared> {
+    let (context, job) = (&guard.worker.context, work.job);
+    let state = context.consensus.local();
+    if work.step != Step::Prepare || state.level() < Level::FIFTH {
+        return None;
+    }
+    let StepOutcome::Prepared { principal, sealed } = context.executor.generate_value(&state, work).await?
+    else {
+        return None;
+    };
+    let (version, begins_next) = (state.version_to_prepare(job), guard.may_continue(&state));
+    Some(RecordPrepared { job, node: context.node, version, principal, sealed, begins_next })
 }
 
 /// Measures the activity of a lease's login if `work` is its first removal. This is read-only, so it needs no intent.
@@ -246,13 +250,8 @@ async fn measure_before_removal(
 
 /// Commits the intent and returns its fencing number. Returns `None` if another node has started the step, or it is no
 /// longer pending.
-async fn commit_intent(
-    context: &ReconcileContext,
-    work: &WorkItem,
-    measured: Option<Box<UsageMeasurement>>,
-) -> Option<u64> {
-    let command = BeginAttempt { job: work.job, step: work.step, node: context.node, measured };
-    match context.consensus.propose(context.actor().into(), command.into()).await {
+async fn commit_intent(context: &ReconcileContext, work: &WorkItem, command: Command) -> Option<u64> {
+    match context.consensus.propose(context.actor().into(), command).await {
         Ok(Ok(CommandEffect::Begun { fence })) => Some(fence),
         Ok(Ok(_)) => None,
         Ok(Err(refusal)) => {

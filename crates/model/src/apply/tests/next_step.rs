@@ -6,7 +6,7 @@ use super::{
     machine::{failed, prepared_for},
 };
 use crate::{
-    command::{AnnounceNode, Command, FinishAttempt, ReportReachable},
+    command::{AnnounceNode, Command, FinishAttempt, RecordPrepared, ReportReachable},
     level::Level,
     name::{GrantId, NodeId},
     outcome::CommandEffect,
@@ -87,4 +87,32 @@ fn the_removal_of_a_login_waits_for_its_measurement() {
     }
     assert_eq!(machine.ok(finish_and_begin(job, retire + 2, done())), CommandEffect::Changed);
     assert!(machine.state.lease_to_measure(job).is_some());
+}
+
+fn prepared(job: Job, principal: &str) -> RecordPrepared {
+    let StepOutcome::Prepared { principal, sealed } = prepared_for(principal) else { unreachable!() };
+    RecordPrepared { job, node: NODE, version: None, principal, sealed, begins_next: true }
+}
+
+#[test]
+fn a_generated_value_is_recorded_once_and_without_an_intent() {
+    let (mut machine, id, job) = new_lease();
+    assert_eq!(Command::from(prepared(job, "u")).level(), Level::FIFTH);
+    assert_eq!(machine.ok(prepared(job, "u")), CommandEffect::Begun { fence: 2 });
+    assert_eq!(machine.state.begun_work(job, 2).map(|work| work.step), Some(Step::Install));
+    let record = machine.state.audit().get(machine.state.audit_head().sequence).unwrap();
+    assert_eq!(record.detail, "prepare on node-1; next: install on node-1; attempt 2");
+    machine.refused(Code::WrongStep, prepared(job, "other"));
+    assert_eq!(lease(&machine, id).principal.as_deref(), Some("u"));
+}
+
+#[test]
+fn a_generated_value_that_does_not_fit_is_dropped_and_prepared_again() {
+    let (_, _, job) = new_lease();
+    for unfit in [RecordPrepared { version: Some(2), ..prepared(job, "u") }, prepared(job, "")] {
+        let (mut machine, id, _) = new_lease();
+        assert_eq!(machine.ok(unfit), CommandEffect::Begun { fence: 1 });
+        assert_eq!(machine.state.begun_work(job, 1).map(|work| work.step), Some(Step::Prepare));
+        assert_eq!(lease(&machine, id).sealed, None);
+    }
 }

@@ -123,8 +123,7 @@ impl Apply for FinishAttempt {
     }
 
     fn context(&self, state: &State) -> String {
-        let next = self.begin_next_on.and_then(|_| state.job_process(self.job)?.progress().attempt.as_ref());
-        next.map(|next| format!("next: {} on {}", next.step.as_str(), next.node)).unwrap_or_default()
+        self.begin_next_on.map(|_| state.describe_next_attempt(self.job)).unwrap_or_default()
     }
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
@@ -162,6 +161,11 @@ impl Apply for FinishAttempt {
 }
 
 impl State {
+    pub(super) fn describe_next_attempt(&self, job: Job) -> String {
+        let next = self.job_process(job).and_then(|process| process.progress().attempt.as_ref());
+        next.map(|next| format!("next: {} on {}", next.step.as_str(), next.node)).unwrap_or_default()
+    }
+
     /// Begins a step that `node` would otherwise begin with its next command. Retries are left to the backoff, and the
     /// removal of a lease's login has to be begun with its measurement.
     fn begin_next_step(&mut self, job: Job, node: NodeId) -> Option<CommandEffect> {

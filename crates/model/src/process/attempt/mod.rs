@@ -3,6 +3,7 @@
 pub(super) mod commands;
 mod measurement;
 mod place;
+mod prepared;
 mod unfinished;
 
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,7 @@ use crate::{
 pub use super::{BeginAttempt, FinishAttempt, Job, StepProgress};
 pub use measurement::UsageMeasurement;
 pub use place::{PlaceObservation, PlaceStatus, VersionObservation};
+pub use prepared::RecordPrepared;
 pub use types::observation::{FailureClass, Liveness};
 pub use unfinished::{PlaceholderKey, UnfinishedStep};
 
