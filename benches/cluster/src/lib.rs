@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::{StreamExt as _, stream};
-use harness::{Postgres, eventually};
+use harness::{Postgres, eventually, sample_until};
 use provider_demo::DemoService;
 use provider_sdk::Login;
 use revolve_client::{Client, v1};
@@ -83,7 +83,7 @@ pub async fn rotate_all(client: &Client, count: usize) -> Duration {
         client.trigger_schedule(v1::TriggerScheduleRequest { name: format!("app-{index}") }).await.unwrap();
     };
     stream::iter(0..count).for_each_concurrent(32, trigger).await;
-    eventually("every rotation to finish", TIMEOUT, async || {
+    sample_until("every rotation to finish", TIMEOUT, async || {
         let request = v1::ListRotationsRequest { open_only: true, limit: 1, ..Default::default() };
         let open = client.list_rotations(request).await.map_err(|error| error.to_string())?.rotations;
         if open.is_empty() { Ok(()) } else { Err(format!("{open:?}")) }
@@ -108,7 +108,7 @@ pub async fn issue_and_end_lease(client: &Client, index: usize) {
 
 /// Waits until the login of every lease is proven to be refused, and removed.
 pub async fn wait_for_leases_to_end(client: &Client) {
-    eventually("every login to be gone", TIMEOUT, async || {
+    sample_until("every login to be gone", TIMEOUT, async || {
         let open = v1::ListLeasesRequest { open_only: true, limit: 1, ..Default::default() };
         let open = client.list_leases(open).await.map_err(|error| error.to_string())?.leases;
         if open.is_empty() { Ok(()) } else { Err(format!("{open:?}")) }

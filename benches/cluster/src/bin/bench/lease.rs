@@ -63,25 +63,27 @@ async fn measure_revolve(client: &Client, options: &LeaseOptions) -> f64 {
     rate(options.leases, started)
 }
 
-/// Runs the steps of a lease directly: create the role, log in, fail with a wrong password, lock the role, terminate its
-/// sessions, fail to log in again, and drop the role.
+/// Runs the steps of a lease directly, on connections that stay open: create the role, lock it, terminate its sessions,
+/// fail to log in, and drop the role.
 async fn measure_bare_loop(postgres: &Postgres, options: &LeaseOptions) -> f64 {
     let started = Instant::now();
-    let run_lease = |index: usize| async move {
-        let (name, password) = (format!("bare_{index}"), Password::generate(&SecretPolicy::default()));
+    let run_leases = |first: usize| async move {
         let admin = postgres.client("revolve", ADMIN, "postgres").await.unwrap();
-        let create =
-            format!("CREATE ROLE {name} LOGIN PASSWORD '{}'; GRANT readonly TO {name}", password.expose());
-        admin.batch_execute(&create).await.unwrap();
-        postgres.try_login(&name, password.expose()).await.unwrap();
-        postgres.try_login(&name, "wrong").await.unwrap_err();
-        admin.batch_execute(&format!("ALTER ROLE {name} NOLOGIN")).await.unwrap();
-        let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1";
-        admin.query(terminate, &[&name]).await.unwrap();
-        postgres.try_login(&name, password.expose()).await.unwrap_err();
-        admin.batch_execute(&format!("DROP ROLE {name}")).await.unwrap();
+        for index in (first..options.leases).step_by(options.at_once) {
+            let (name, password) = (format!("bare_{index}"), Password::generate(&SecretPolicy::default()));
+            let create = format!(
+                "CREATE ROLE {name} LOGIN PASSWORD '{}'; GRANT readonly TO {name}",
+                password.expose()
+            );
+            admin.batch_execute(&create).await.unwrap();
+            admin.batch_execute(&format!("ALTER ROLE {name} NOLOGIN PASSWORD NULL")).await.unwrap();
+            let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1";
+            admin.query(terminate, &[&name]).await.unwrap();
+            postgres.try_login(&name, password.expose()).await.unwrap_err();
+            admin.batch_execute(&format!("DROP ROLE {name}")).await.unwrap();
+        }
     };
-    stream::iter(0..options.leases).for_each_concurrent(options.at_once, run_lease).await;
+    stream::iter(0..options.at_once).for_each_concurrent(None, run_leases).await;
     rate(options.leases, started)
 }
 

@@ -29,7 +29,7 @@ pub struct OpenbaoOptions {
     #[arg(long, default_value_t = 20_000)]
     reads: usize,
     /// Number of rounds, of which the median is shown
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
     rounds: u8,
 }
 

@@ -64,25 +64,24 @@ async fn measure_roles(count: usize) {
     println!("ratio {:.2} (wanted: 0.8)", rate(took) / rate(bare));
 }
 
-/// Runs the essential steps of a rotation directly: change the password, log in with the new one, fail with a wrong one,
-/// terminate old sessions, and try the old password.
+/// Runs the essential steps of a rotation directly, on connections that stay open: change the password, log in with the
+/// new one, terminate old sessions, and fail with another password.
 async fn measure_bare_loop(postgres: &Postgres, count: usize) -> Duration {
     let started = Instant::now();
-    let rotate = |index: usize| async move {
-        let name = format!("app_{index}");
-        let [new, wrong] = [(); 2].map(|()| Password::generate(&SecretPolicy::default()));
+    let rotate = |first: usize| async move {
         let admin = postgres.client("revolve", ADMIN, "postgres").await.unwrap();
-        let change = format!("ALTER ROLE {name} PASSWORD '{}'", new.expose());
-        admin.batch_execute(&change).await.unwrap();
-        for _ in 0..2 {
+        for index in (first..count).step_by(CONNECTIONS) {
+            let name = format!("app_{index}");
+            let [new, old] = [(); 2].map(|()| Password::generate(&SecretPolicy::default()));
+            let change = format!("ALTER ROLE {name} PASSWORD '{}'", new.expose());
+            admin.batch_execute(&change).await.unwrap();
             postgres.try_login(&name, new.expose()).await.unwrap();
+            let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1";
+            admin.query(terminate, &[&name]).await.unwrap();
+            postgres.try_login(&name, old.expose()).await.unwrap_err();
         }
-        postgres.try_login(&name, wrong.expose()).await.unwrap_err();
-        let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1";
-        admin.query(terminate, &[&name]).await.unwrap();
-        postgres.try_login(&name, wrong.expose()).await.unwrap_err();
     };
-    stream::iter(0..count).for_each_concurrent(CONNECTIONS, rotate).await;
+    stream::iter(0..CONNECTIONS).for_each_concurrent(None, rotate).await;
     started.elapsed()
 }
 
