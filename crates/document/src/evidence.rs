@@ -132,7 +132,10 @@ pub fn at_place(state: &State, version: &Version, observation: &PlaceObservation
         Some(RefusalControl::IssuerStatement) => "asking for its revocation",
         _ if was_revived => "asking whether it is enabled",
         Some(
-            RefusalControl::AcceptsCurrent | RefusalControl::AcceptsAdmin | RefusalControl::AcceptedBefore(_),
+            RefusalControl::AcceptsCurrent
+            | RefusalControl::AcceptsAdmin
+            | RefusalControl::AcceptedBefore(_)
+            | RefusalControl::AcceptedOtherLease,
         )
         | None => kind_of_test(state, version),
     };
@@ -187,6 +190,9 @@ fn describe_control(observation: &PlaceObservation) -> String {
     match observation.test.control {
         Some(RefusalControl::AcceptsCurrent) => "the current value was accepted".to_owned(),
         Some(RefusalControl::AcceptsAdmin) => "the administrative login was accepted".to_owned(),
+        Some(RefusalControl::AcceptedOtherLease) => {
+            "a lease with the same access was accepted in the minute before it was issued".to_owned()
+        }
         Some(RefusalControl::AcceptedBefore(at)) => {
             format!("it was accepted at {}", Time(at.0 - at.0 % 1_000))
         }

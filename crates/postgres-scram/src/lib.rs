@@ -5,7 +5,9 @@ use std::{borrow::Cow, io, num::NonZeroU32};
 
 use aws_lc_rs::{constant_time::verify_slices_are_equal, digest, hmac, pbkdf2};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use rustls_pki_types::CertificateDer;
 use secrecy::{ExposeSecret as _, SecretBox, SecretString};
+use x509_parser::{parse_x509_certificate, signature_algorithm::SignatureAlgorithm};
 
 pub const MECHANISM: &[u8] = b"SCRAM-SHA-256";
 pub const MECHANISM_PLUS: &[u8] = b"SCRAM-SHA-256-PLUS";
@@ -66,6 +68,31 @@ impl<'a> ScramBinding<'a> {
     }
 }
 
+/// Returns the `tls-server-end-point` data of RFC 5929: the certificate's digest, using the hash function of its
+/// signature but at least SHA-256. Returns `None` for signatures without a hash function, such as Ed25519.
+pub fn channel_binding(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
+    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+    let signature = &parsed.signature_algorithm;
+    let oid = match SignatureAlgorithm::try_from(signature) {
+        Ok(SignatureAlgorithm::RSASSA_PSS(parameters)) => parameters.hash_algorithm_oid().to_id_string(),
+        Ok(_) | Err(_) => signature.algorithm.to_id_string(),
+    };
+    // Each arm lists the OIDs for RSA, for ECDSA, and for the hash parameter of RSA-PSS. The first also covers MD5 and
+    // SHA-1.
+    let algorithm = match oid.as_str() {
+        "1.2.840.113549.1.1.11"
+        | "1.2.840.10045.4.3.2"
+        | "2.16.840.1.101.3.4.2.1"
+        | "1.2.840.113549.1.1.4"
+        | "1.2.840.113549.1.1.5"
+        | "1.2.840.10045.4.1" => &digest::SHA256,
+        "1.2.840.113549.1.1.12" | "1.2.840.10045.4.3.3" | "2.16.840.1.101.3.4.2.2" => &digest::SHA384,
+        "1.2.840.113549.1.1.13" | "1.2.840.10045.4.3.4" | "2.16.840.1.101.3.4.2.3" => &digest::SHA512,
+        _ => return None,
+    };
+    Some(digest::digest(algorithm, certificate).as_ref().to_vec())
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScramSalt {
     bytes: Vec<u8>,
@@ -110,7 +137,8 @@ impl ScramKeys {
     /// The form in which a server stores the password (RFC 5803). It is not enough to log in.
     pub fn verifier(&self) -> String {
         let key = |name| hmac_sha256(self.salted.expose_secret(), name);
-        let (stored, server) = (digest::digest(&digest::SHA256, key("Client Key").as_ref()), key("Server Key"));
+        let (stored, server) =
+            (digest::digest(&digest::SHA256, key("Client Key").as_ref()), key("Server Key"));
         let [salt, stored, server] =
             [&self.salt.bytes[..], stored.as_ref(), server.as_ref()].map(|bytes| STANDARD.encode(bytes));
         format!("SCRAM-SHA-256${}:{salt}${stored}:{server}", self.salt.iterations)

@@ -325,6 +325,7 @@ impl<'a> TrialRotation<'a> {
             login: None,
             valid_until,
             accepted: Some(BTreeMap::new()),
+            relies_on_other_lease: false,
         };
         let (principal, sealed) = match self.run_grant_step(Step::Prepare, &grant).await? {
             StepOutcome::Prepared { principal, sealed } => (principal, sealed),

@@ -27,6 +27,8 @@ pub struct KeyRules {
     pub last_use_delay: Span,
     /// Issuing a value ends the account's previous one.
     pub replaces_in_place: bool,
+    /// A user has one password, so retiring its earlier one changes nothing at the target.
+    pub has_one_password: bool,
     /// Issuing a value authenticates with the current one.
     pub rotates_itself: bool,
     /// The places do not replicate. One that misses an install gets the value only when an older one is retired there.

@@ -20,6 +20,7 @@ pub mod params;
 pub mod preflight;
 pub mod provider;
 pub mod rds_host;
+mod recent;
 pub mod rights;
 pub mod secret;
 pub mod secret_document;
@@ -48,6 +49,7 @@ pub use provider::{
     TEMPORARY_PREFIX, TargetPlace, TemporaryUser, Verification,
     optional::{AccountControl, Inspector, KeyIssuer, TemporaryUsers, Topology},
 };
+pub use recent::Recent;
 pub use rights::{KeyRights, RightsComparison};
 pub use secret::{Login, Material, Password};
 pub use transport::{http, network, outbound, tls};

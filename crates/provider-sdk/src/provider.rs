@@ -333,16 +333,7 @@ pub async fn verify<P: Provider + ?Sized>(provider: &P, login: &Login) -> Result
     let login_count = if name.starts_with(TEMPORARY_PREFIX) { 1 } else { VERIFY_LOGIN_COUNT };
     let mut no_session_reason = None;
     for _ in 0..login_count {
-        match provider.probe(login).await {
-            Probe::Live => {}
-            Probe::Admitted(reason) => no_session_reason = Some(reason),
-            // A replica or a cache in between may lag behind, so a retry can succeed.
-            Probe::Refused(reason) => return Err(Fault::retryable(format!("`{name}` is refused: {reason}"))),
-            Probe::Unknown(fault) => return Err(fault),
-            Probe::Untestable(reason) => {
-                return Err(Fault::permanent(format!("`{name}` cannot be tested: {reason}")));
-            }
-        }
+        no_session_reason = require_accepted(name, provider.probe(login).await)?.or(no_session_reason);
     }
     check_wrong_password_refused(provider, login).await?;
     Ok(match no_session_reason {
@@ -352,6 +343,18 @@ pub async fn verify<P: Provider + ?Sized>(provider: &P, login: &Login) -> Result
             "the password of `{name}` was accepted and a wrong one refused, though it was given no session: {reason}"
         ),
     })
+}
+
+/// Fails unless the password of `name` was accepted. If the server opened no session, returns the reason.
+pub fn require_accepted(name: &str, probe: Probe) -> Result<Option<String>, Fault> {
+    match probe {
+        Probe::Live => Ok(None),
+        Probe::Admitted(reason) => Ok(Some(reason)),
+        // A replica or a cache in between may lag behind, so a retry can succeed.
+        Probe::Refused(reason) => Err(Fault::retryable(format!("`{name}` is refused: {reason}"))),
+        Probe::Unknown(fault) => Err(fault),
+        Probe::Untestable(reason) => Err(Fault::permanent(format!("`{name}` cannot be tested: {reason}"))),
+    }
 }
 
 /// Checks that the target rejects a wrong password.

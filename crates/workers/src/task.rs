@@ -252,6 +252,8 @@ pub struct GrantContext {
     pub valid_until: Time,
     /// When each place last accepted the login. `None` below feature level 5, where no control can be stored.
     pub accepted: Option<BTreeMap<String, Time>>,
+    /// The lease was handed out without a test of its own, because another one had just passed.
+    pub relies_on_other_lease: bool,
 }
 
 /// One attempt to log in, to see whether a version is accepted.

@@ -5,6 +5,7 @@ mod admin;
 mod failover;
 mod places;
 mod second_user;
+mod shared_tests;
 mod stage;
 mod store_proxy;
 mod tls;
@@ -339,6 +340,7 @@ async fn short_lock_timeout_does_not_carry_over_to_the_next_step() {
         login: Some(login),
         valid_until,
         accepted: None,
+        relies_on_other_lease: false,
     };
     expect_success(&stage.perform_grant_step(Step::Install, &grant).await);
     // This step waits at most half a second for a lock, and the next step reuses its session.
@@ -408,6 +410,7 @@ async fn break_glass_objects_pass_to_the_role_without_exposing_privileges() {
         login: None,
         valid_until: Time(4_000_000_000_000),
         accepted: None,
+        relies_on_other_lease: false,
     };
     let StepOutcome::Prepared { principal, sealed } = stage.perform_grant_step(Step::Prepare, &grant).await
     else {
@@ -464,6 +467,7 @@ async fn overprivileged_roles_are_refused_for_break_glass() {
             login: Some(login),
             valid_until: Time(4_000_000_000_000),
             accepted: None,
+            relies_on_other_lease: false,
         };
         let outcome = stage.perform_grant_step(Step::Install, &grant).await;
         assert!(format!("{outcome:?}").contains("is not allowed for break-glass"), "{outcome:?}");
@@ -510,6 +514,7 @@ async fn temporary_user_expires_on_the_server_and_its_objects_remain() {
         login: None,
         valid_until: Time(4_000_000_000_000),
         accepted: None,
+        relies_on_other_lease: false,
     };
     let prepared = stage.perform_grant_step(Step::Prepare, &grant).await;
     let StepOutcome::Prepared { principal, sealed } = prepared else { panic!("{prepared:?}") };

@@ -46,7 +46,7 @@ pub use switch::VerifyLogin;
 use tokio::{sync::watch, time::Instant};
 
 use self::registry::AdmittedSession;
-pub use self::tls::{ListenerCertificate, TlsConfigError, channel_binding, upstream_tls_config};
+pub use self::tls::{ListenerCertificate, TlsConfigError, upstream_tls_config};
 
 /// How long a caller waits for a login. Under `single-user` there is none between the change at the target and its
 /// publication.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
-use aws_lc_rs::digest;
+use postgres_scram::channel_binding;
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig, crypto::aws_lc_rs::default_provider,
     server::NoServerSessionStorage,
@@ -15,7 +15,6 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 use tls::{CertificateFiles, CertificateResolver, TlsError};
 use tokio_rustls::TlsAcceptor;
-use x509_parser::{parse_x509_certificate, signature_algorithm::SignatureAlgorithm};
 
 use crate::config::ListenerTls;
 
@@ -63,31 +62,6 @@ pub fn upstream_tls_config(cacert: Option<&Path>) -> Result<ClientConfig, TlsCon
     let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
     let builder = builder.with_safe_default_protocol_versions()?;
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
-}
-
-/// Returns the `tls-server-end-point` data of RFC 5929: the certificate's digest, using the hash function of its
-/// signature but at least SHA-256. Returns `None` for signatures without a hash function, such as Ed25519.
-pub fn channel_binding(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
-    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
-    let signature = &parsed.signature_algorithm;
-    let oid = match SignatureAlgorithm::try_from(signature) {
-        Ok(SignatureAlgorithm::RSASSA_PSS(parameters)) => parameters.hash_algorithm_oid().to_id_string(),
-        Ok(_) | Err(_) => signature.algorithm.to_id_string(),
-    };
-    // Each arm lists the OIDs for RSA, for ECDSA, and for the hash parameter of RSA-PSS. The first also covers MD5 and
-    // SHA-1.
-    let algorithm = match oid.as_str() {
-        "1.2.840.113549.1.1.11"
-        | "1.2.840.10045.4.3.2"
-        | "2.16.840.1.101.3.4.2.1"
-        | "1.2.840.113549.1.1.4"
-        | "1.2.840.113549.1.1.5"
-        | "1.2.840.10045.4.1" => &digest::SHA256,
-        "1.2.840.113549.1.1.12" | "1.2.840.10045.4.3.3" | "2.16.840.1.101.3.4.2.2" => &digest::SHA384,
-        "1.2.840.113549.1.1.13" | "1.2.840.10045.4.3.4" | "2.16.840.1.101.3.4.2.3" => &digest::SHA512,
-        _ => return None,
-    };
-    Some(digest::digest(algorithm, certificate).as_ref().to_vec())
 }
 
 /// A listener's certificate, which can be reloaded while the listener runs.

@@ -40,6 +40,12 @@ impl Grant {
         self.refused_at.filter(|_| is_proven || places.is_empty())
     }
 
+    /// Whether the login was activated without a test of its own. This is known until its proof.
+    #[must_use]
+    pub fn relies_on_other_lease(&self) -> bool {
+        self.evidence.as_deref() == Some(&GrantEvidence::default())
+    }
+
     /// When each place last accepted the login. The empty name stands for a target that is a single place.
     #[must_use]
     pub fn acceptances(&self) -> BTreeMap<String, Time> {

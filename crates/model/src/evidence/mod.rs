@@ -55,6 +55,8 @@ pub enum RefusalControl {
     IssuerStatement,
     /// The same test accepted the administrative login.
     AcceptsAdmin,
+    /// The same test accepted another lease with the same access, in the minute before this one was issued.
+    AcceptedOtherLease,
 }
 
 /// What is known about a version in addition to its latest tests.

@@ -332,6 +332,7 @@ fn grant_subject(
         login,
         valid_until: grant.expires.unwrap_or(Time(0)),
         accepted: state.keeps_evidence().then(|| grant.acceptances()),
+        relies_on_other_lease: grant.relies_on_other_lease(),
     };
     Ok((StepSubject::Grant(subject), find_target(state, &grant.target)?))
 }

@@ -70,8 +70,8 @@ impl PostgresProvider {
         if !is_measured {
             return Ok(ObservedUsage::unmeasured(summarize_gaps(gaps)));
         }
-        // Revolve verifies each temporary login with a statement, so there must be at least one.
-        if is_temporary && (label.is_none() || statements.is_empty()) {
+        // A test login runs a statement. Without one, only the settings show that the counters were working.
+        if is_temporary && label.is_none_or(|label| statements.is_empty() && !label.was_counting) {
             gaps.insert("there is no evidence that its statements were counted since it was created".into());
         }
         if gaps.is_empty() {

@@ -5,6 +5,7 @@ use std::{
     collections::BTreeMap,
     ops::Deref,
     sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
 };
 
 use tokio_postgres::{Client, Error, Row, Statement, error::SqlState, types::ToSql};
@@ -17,11 +18,16 @@ pub struct AdminSession {
     /// Keyed by SQL text.
     prepared: Mutex<BTreeMap<String, Statement>>,
     client: Client,
+    opened: Instant,
 }
 
 impl AdminSession {
     pub fn new(client: Client) -> Self {
-        Self { prepared: Mutex::default(), client }
+        Self { prepared: Mutex::default(), client, opened: Instant::now() }
+    }
+
+    pub fn age(&self) -> Duration {
+        self.opened.elapsed()
     }
 
     pub async fn query(&self, text: &str, values: &[&(dyn ToSql + Sync)]) -> Result<Vec<Row>, Error> {

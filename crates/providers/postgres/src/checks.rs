@@ -53,12 +53,14 @@ impl PostgresProvider {
             );
             return Err(Fault::permanent(message));
         }
-        let admin = preflight::read_admin_info(client).await?;
+        let (admin, replicating, database, first) = futures::try_join!(
+            preflight::read_admin_info(client),
+            rotation_risks::check_replication_logins(client, strategy, current),
+            preflight::login_database(client, &self.connector.settings().consumer_database),
+            preflight::read_role_info(client, names[0]),
+        )?;
         let mut issues = preflight::check_server(&admin);
-        issues.extend(rotation_risks::check_replication_logins(client, strategy, current).await?);
-        let database =
-            preflight::login_database(client, &self.connector.settings().consumer_database).await?;
-        let first = preflight::read_role_info(client, names[0]).await?;
+        issues.extend(replicating);
         issues.extend(preflight::check_rotated_role(&admin, names[0], first.as_ref(), &database));
         let mut roles = Vec::from_iter(first);
         if let Strategy::AlternatingUsers { usernames } = strategy {

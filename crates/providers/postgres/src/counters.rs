@@ -2,6 +2,7 @@
 
 pub mod rollbacks;
 
+use futures::future::join;
 use postgres_protocol::escape::escape_identifier;
 use provider_sdk::Fault;
 use rollbacks::RollbackStats;
@@ -61,7 +62,8 @@ impl StatsExtension {
                     AND has_table_privilege(oid, 'SELECT')) \
             FROM (SELECT) AS one LEFT JOIN pg_extension AS extension ON extname = 'pg_stat_statements' \
                 LEFT JOIN pg_namespace ON pg_namespace.oid = extnamespace \
-                LEFT JOIN pg_settings AS track ON track.name = 'pg_stat_statements.track'";
+                LEFT JOIN (SELECT setting, source FROM pg_settings WHERE name = 'pg_stat_statements.track' \
+                    AND current_setting('pg_stat_statements.track', true) IS NOT NULL OFFSET 0) AS track ON true";
         let row = client.query_one(QUERY, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
         let flag = |column: usize| row.get::<_, Option<bool>>(column) == Some(true);
         let schema = row.get::<_, Option<&str>>(0).map(escape_identifier);
@@ -215,14 +217,15 @@ async fn uncounted_reasons(
 
 /// Builds the label of a role that is being created, with the current values of the counters.
 pub async fn new_role_label(client: &AdminSession, has_may: bool) -> Result<RoleLabel, Fault> {
-    let extension = StatsExtension::find(client).await?;
+    let (extension, rollbacks) = join(StatsExtension::find(client), RollbackStats::read(client)).await;
+    let extension = extension?;
     // Unreadable statistics must not prevent a login from being created. Without the count, the login's usage is
     // reported as partial after any eviction.
     let history = extension.read_history(client).await.unwrap_or_else(|fault| {
         tracing::warn!(%fault, "failed to read `pg_stat_statements_info`");
         None
     });
-    let rollbacks = RollbackStats::read(client).await.map_or_else(
+    let rollbacks = rollbacks.map_or_else(
         |fault| {
             tracing::warn!(%fault, "failed to read the database's rollback count");
             None
@@ -230,5 +233,6 @@ pub async fn new_role_label(client: &AdminSession, has_may: bool) -> Result<Role
         |stats| stats.current,
     );
     let evictions = history.map_or(0, |history| history.evictions);
-    Ok(RoleLabel { has_may, created_ms: extension.now_ms, evictions, rollbacks })
+    let was_counting = extension.advice.is_none() && !extension.is_track_hidden;
+    Ok(RoleLabel { has_may, created_ms: extension.now_ms, evictions, rollbacks, was_counting })
 }

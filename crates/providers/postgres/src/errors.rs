@@ -1,7 +1,7 @@
 //! Classifies PostgreSQL errors by SQLSTATE (manual, appendix A) and server routine, never by message, which the server
 //! may translate.
 
-use std::error::Error as _;
+use std::{fmt::Display, io};
 
 use provider_sdk::{Fault, Probe, tls::with_certificate_advice};
 use tokio_postgres::{
@@ -20,12 +20,84 @@ const CONCURRENT_UPDATE_PREFIX: &str = "simple_heap_";
 /// Prefix of a SCRAM verifier. Messages that contain one are redacted.
 const VERIFIER_PREFIX: &str = "SCRAM-SHA-256$";
 
+/// Why a login failed.
+#[derive(Debug)]
+pub enum LoginError {
+    Server(ServerError),
+    /// With `is_untrusted`, the failure is in TLS or in the authentication of the server, and not in the network.
+    Connection {
+        message: String,
+        is_untrusted: bool,
+    },
+}
+
+/// An error that a server or a pooler has sent.
+#[derive(Debug)]
+pub struct ServerError {
+    pub code: SqlState,
+    pub routine: Option<String>,
+    pub message: String,
+}
+
+impl LoginError {
+    pub fn io(context: &str, error: &io::Error) -> Self {
+        Self::Connection {
+            message: format!("{context}: {}", format_error_chain(error)),
+            is_untrusted: is_tls_error(error),
+        }
+    }
+
+    pub fn untrusted(reason: impl Display) -> Self {
+        Self::Connection { message: format!("authentication error: {reason}"), is_untrusted: true }
+    }
+
+    /// Returns the server's error, or else the fault of the connection.
+    fn server_error(&self) -> Result<&ServerError, Fault> {
+        match self {
+            Self::Server(error) => Ok(error),
+            Self::Connection { message, is_untrusted } => {
+                let class = if *is_untrusted { FailureClass::Permanent } else { FailureClass::Unreachable };
+                Err(with_certificate_advice(Fault::new(class, message.clone())))
+            }
+        }
+    }
+}
+
+impl From<io::Error> for LoginError {
+    fn from(error: io::Error) -> Self {
+        Self::io("error communicating with the server", &error)
+    }
+}
+
+impl From<Error> for LoginError {
+    fn from(error: Error) -> Self {
+        match error.as_db_error() {
+            Some(db_error) => Self::Server(db_error.into()),
+            None => Self::Connection {
+                message: format_error_chain(&error),
+                // The library has no code for a server that did not use channel binding.
+                is_untrusted: is_tls_error(&error) || error.to_string().starts_with("authentication error"),
+            },
+        }
+    }
+}
+
+impl From<&DbError> for ServerError {
+    fn from(error: &DbError) -> Self {
+        let routine = error.routine().map(str::to_owned);
+        Self { code: error.code().clone(), routine, message: error.message().to_owned() }
+    }
+}
+
 /// Classifies a failed login by what it proves about the password.
-pub fn classify_login_error(error: &Error) -> Probe {
-    let Some(db_error) = error.as_db_error() else { return Probe::Unknown(classify_connect_error(error)) };
-    let routine = db_error.routine().unwrap_or_default();
+pub fn classify_login_error(error: &LoginError) -> Probe {
+    let db_error = match error.server_error() {
+        Ok(db_error) => db_error,
+        Err(fault) => return Probe::Unknown(fault),
+    };
+    let routine = db_error.routine.as_deref().unwrap_or_default();
     let reason = server_message(db_error);
-    match *db_error.code() {
+    match db_error.code {
         SqlState::INVALID_PASSWORD => Probe::Refused(reason),
         SqlState::INVALID_AUTHORIZATION_SPECIFICATION if routine == SESSION_USER_ROUTINE => {
             Probe::Refused(reason)
@@ -37,7 +109,7 @@ pub fn classify_login_error(error: &Error) -> Probe {
         _ if is_unknown_to_pooler(db_error) => Probe::Unknown(Fault::rejected(reason)),
         SqlState::TOO_MANY_CONNECTIONS if routine == SESSION_USER_ROUTINE => Probe::Admitted(reason),
         SqlState::INVALID_CATALOG_NAME | SqlState::INSUFFICIENT_PRIVILEGE => Probe::Admitted(reason),
-        _ if POST_AUTH_ROUTINES.contains(&routine) && db_error.code() != &SqlState::CANNOT_CONNECT_NOW => {
+        _ if POST_AUTH_ROUTINES.contains(&routine) && db_error.code != SqlState::CANNOT_CONNECT_NOW => {
             Probe::Admitted(reason)
         }
         _ => Probe::Unknown(Fault::unreachable(reason)),
@@ -46,24 +118,27 @@ pub fn classify_login_error(error: &Error) -> Probe {
 
 /// Like [`classify_login_error`], but also for poolers. Before version 1.21, PgBouncer uses one code for all errors, so only
 /// the English message distinguishes them.
-pub fn classify_pooler_login_error(error: &Error) -> Probe {
+pub fn classify_pooler_login_error(error: &LoginError) -> Probe {
     const REFUSALS: [&str; 2] = ["authentication failed", "no such user"];
-    match error.as_db_error() {
-        Some(db_error)
-            if *db_error.code() == SqlState::PROTOCOL_VIOLATION
-                && REFUSALS.iter().any(|words| db_error.message().contains(words)) =>
+    match error.server_error() {
+        Ok(db_error)
+            if db_error.code == SqlState::PROTOCOL_VIOLATION
+                && REFUSALS.iter().any(|words| db_error.message.contains(words)) =>
         {
             Probe::Refused(server_message(db_error))
         }
-        _ => classify_login_error(error),
+        Ok(_) | Err(_) => classify_login_error(error),
     }
 }
 
 /// Classifies a failed admin login.
-pub fn classify_admin_login_error(error: &Error, username: &str) -> Fault {
-    let Some(db_error) = error.as_db_error() else { return classify_connect_error(error) };
+pub fn classify_admin_login_error(error: &LoginError, username: &str) -> Fault {
+    let db_error = match error.server_error() {
+        Ok(db_error) => db_error,
+        Err(fault) => return fault,
+    };
     let reason = server_message(db_error);
-    match *db_error.code() {
+    match db_error.code {
         SqlState::INVALID_PASSWORD | SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
             Fault::wrong_credential(format!("the administrative user `{username}` is refused: {reason}"))
         }
@@ -86,7 +161,7 @@ pub fn classify_write_error(error: &Error) -> Fault {
             format_error_chain(error)
         ));
     };
-    let reason = server_message(db_error);
+    let reason = server_message(&db_error.into());
     // The session was terminated, and the reply does not say whether that was before or after the commit.
     if matches!(db_error.parsed_severity(), Some(Severity::Fatal | Severity::Panic)) {
         return Fault::response_lost(format!("the session ended before the reply: {reason}"));
@@ -144,19 +219,20 @@ pub fn has_dependents(error: &Error) -> bool {
 }
 
 /// Whether a server responded, or at least presented a certificate. If so, the host's other addresses are not tried.
-pub fn is_from_server(error: &Error) -> bool {
-    error.as_db_error().is_some() || is_untrusted(error)
+pub const fn is_from_server(error: &LoginError) -> bool {
+    matches!(error, LoginError::Server(_) | LoginError::Connection { is_untrusted: true, .. })
 }
 
 /// Whether PostgreSQL itself sent the error. Poolers name no routine.
-pub fn is_from_postgres(error: &Error) -> bool {
-    error.as_db_error().is_some_and(|db_error| db_error.routine().is_some())
+pub const fn is_from_postgres(error: &LoginError) -> bool {
+    matches!(error, LoginError::Server(ServerError { routine: Some(_), .. }))
 }
 
 /// Whether the failed login might have another outcome in another database.
-pub fn may_differ_by_database(error: &Error) -> bool {
-    error.code() == Some(&SqlState::INVALID_CATALOG_NAME)
-        || (error.as_db_error().is_some() && matches!(classify_login_error(error), Probe::Unknown(_)))
+pub fn may_differ_by_database(error: &LoginError) -> bool {
+    let LoginError::Server(db_error) = error else { return false };
+    db_error.code == SqlState::INVALID_CATALOG_NAME
+        || matches!(classify_login_error(error), Probe::Unknown(_))
 }
 
 pub fn is_unknown_role(error: &Error) -> bool {
@@ -164,39 +240,26 @@ pub fn is_unknown_role(error: &Error) -> bool {
 }
 
 /// PgBouncer serves only the databases that it is configured for.
-fn is_unknown_to_pooler(db_error: &DbError) -> bool {
-    *db_error.code() == SqlState::PROTOCOL_VIOLATION && db_error.message().starts_with("no such database")
+fn is_unknown_to_pooler(db_error: &ServerError) -> bool {
+    db_error.code == SqlState::PROTOCOL_VIOLATION && db_error.message.starts_with("no such database")
 }
 
-/// Classifies a connection failure without a server error.
-fn classify_connect_error(error: &Error) -> Fault {
-    let class = if is_untrusted(error) { FailureClass::Permanent } else { FailureClass::Unreachable };
-    with_certificate_advice(Fault::new(class, format_error_chain(error)))
-}
-
-/// Whether the handshake failed in TLS rather than in the network, or the server did not use channel binding.
-fn is_untrusted(error: &Error) -> bool {
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let inner = cause.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
-        if cause.is::<rustls::Error>() || inner.is_some_and(|inner| inner.is::<rustls::Error>()) {
-            return true;
-        }
-        source = cause.source();
-    }
-    error.to_string().starts_with("authentication error")
+fn is_tls_error(error: &(dyn std::error::Error + 'static)) -> bool {
+    std::iter::successors(Some(error), |error| error.source()).any(|cause| {
+        let inner = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        cause.is::<rustls::Error>() || inner.is_some_and(|inner| inner.is::<rustls::Error>())
+    })
 }
 
 /// The server's message, unless it quotes a verifier.
-fn server_message(db_error: &DbError) -> String {
-    let message = db_error.message();
+fn server_message(ServerError { code, message, .. }: &ServerError) -> String {
     let message =
         if message.contains(VERIFIER_PREFIX) { "the statement was not understood" } else { message };
-    format!("{message} (SQLSTATE {})", db_error.code().code())
+    format!("{message} (SQLSTATE {})", code.code())
 }
 
 /// Formats the error with its causes. Connection errors contain no secrets.
-fn format_error_chain(error: &Error) -> String {
+fn format_error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {

@@ -16,6 +16,7 @@ mod errors;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod grants;
+mod handshake;
 mod inspection;
 mod label;
 mod logins;
@@ -35,13 +36,14 @@ mod tokens;
 mod topology;
 mod usage;
 mod verifier;
+mod wrong_password;
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
 use provider_sdk::{
-    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KindDocs, Login,
-    LoginActivity, Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements,
+    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyRules, KindDocs,
+    Login, LoginActivity, Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements,
     RetireRequest, RightsByName, RightsComparison, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers,
     ValueOrigin, Verification,
     adoption::Adoptable,
@@ -50,7 +52,6 @@ use provider_sdk::{
     params::{KindDescription, ParamError},
     preflight::fail_if_blocking,
     provider,
-    provider::check_wrong_password_refused,
     target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault, protect_admin},
 };
 use second_user::RepairMode;
@@ -103,6 +104,10 @@ impl TargetKind for Postgres {
 
     fn adoptable(&self) -> Option<&dyn Adoptable> {
         Some(self)
+    }
+
+    fn key_rules(&self, _: &Target) -> KeyRules {
+        KeyRules { has_one_password: true, ..KeyRules::default() }
     }
 
     fn can_list_sessions(&self) -> bool {
@@ -237,19 +242,16 @@ impl Provider for PostgresProvider {
         let (issues, roles) =
             self.check_rotation(topology.primary()?, strategy, &requirements, RepairMode::Commit).await?;
         fail_if_blocking(&issues)?;
-        for role in roles.iter().filter(|role| role.can_login) {
-            check_wrong_password_refused(self, &random_login(&role.name)).await?;
-        }
-        Ok(())
+        self.check_passwords_are_required(topology.primary()?, &roles, requirements.current.is_some()).await
     }
 
     async fn probe(&self, login: &Login) -> Probe {
-        self.probe_at_primary(login).await
+        self.test_at_primary(login).await.probe
     }
 
     async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
         let has_certificate = !self.admin.material.get(CLIENT_CERTIFICATE.name).is_empty();
-        let note = provider::verify(self, login).await.map_err(|fault| {
+        let note = self.verify_at_primary(login).await.map_err(|fault| {
             let is_refused = has_certificate && fault.class == FailureClass::Retryable;
             if is_refused { fault.with_advice(CLIENT_CERTIFICATE_ADVICE) } else { fault }
         })?;

@@ -9,7 +9,7 @@ use types::observation::FailureClass;
 
 use crate::PostgresProvider;
 use crate::errors;
-use crate::session::PostgresConnector;
+use crate::session::{LoginTest, PostgresConnector};
 use crate::topology::SessionSource;
 
 /// How long one attempt waits for a standby to replay a change.
@@ -17,32 +17,32 @@ const REPLAY_WAIT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl PostgresProvider {
-    pub async fn probe_at_primary(&self, login: &Login) -> Probe {
+    pub async fn test_at_primary(&self, login: &Login) -> LoginTest {
         let settings = self.connector.settings();
         if settings.standbys.is_empty() && !settings.verifies_host() {
-            return self.connector.probe(login).await;
+            return self.connector.test(login).await;
         }
         let topology = self.topology(SessionSource::Cached).await;
         let mut fault = match topology.primary() {
-            Ok(primary) => return primary.connector.probe(login).await,
+            Ok(primary) => return primary.connector.test(login).await,
             // A standby's response may be out of date.
             Err(fault) if fault.class == FailureClass::Unreachable && !topology.is_admin_refused() => {
-                return Probe::Unknown(fault);
+                return Probe::Unknown(fault).into();
             }
             Err(fault) => fault,
         };
         // A login can be tried without the admin login, which does not work while it is itself being rotated.
         for server in self.declared_servers() {
-            match server.probe(login).await {
-                Probe::Unknown(failure) if failure.class == FailureClass::Unreachable => fault = failure,
-                probe @ (Probe::Live
-                | Probe::Admitted(_)
-                | Probe::Refused(_)
-                | Probe::Unknown(_)
-                | Probe::Untestable(_)) => return probe,
+            match server.test(login).await {
+                LoginTest { probe: Probe::Unknown(failure), .. }
+                    if failure.class == FailureClass::Unreachable =>
+                {
+                    fault = failure;
+                }
+                test => return test,
             }
         }
-        Probe::Unknown(fault)
+        Probe::Unknown(fault).into()
     }
 
     /// Tries a new login, which the primary accepts, at each server if there are several. Fails while consumers are
@@ -126,7 +126,7 @@ impl PostgresProvider {
         const QUERY: &str =
             "SELECT current_setting('recovery_min_apply_delay')::interval > interval '5 minutes'";
         let is_delayed = async {
-            let session = self.open_session(standby, SessionSource::Cached).await?;
+            let session = self.open_session(standby).await?;
             let row =
                 session.query_one(QUERY, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
             Ok::<bool, Fault>(row.get(0))

@@ -1,6 +1,10 @@
 //! Changes PostgreSQL roles and terminates their sessions.
 
-use std::{collections::BTreeSet, num::NonZeroU32, time::Duration};
+use std::{
+    collections::BTreeSet,
+    num::NonZeroU32,
+    time::{Duration, Instant},
+};
 
 use postgres_protocol::{
     escape::{escape_identifier, escape_literal},
@@ -24,10 +28,10 @@ macro_rules! can_login {
 }
 pub(crate) use can_login;
 
-/// Polling interval while sessions terminate.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Consecutive polls that must find no session: a new one is listed slightly after it authenticates.
-const REQUIRED_EMPTY_POLLS: u32 = 3;
+/// The first and the longest pause while sessions start or terminate.
+const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(50));
+/// How long to wait for connections that are still logging in, as any role.
+const LOGIN_PATIENCE: Duration = Duration::from_secs(2);
 
 /// How long a role change waits for a lock before inspecting its holders.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -108,14 +112,13 @@ async fn disabling_clause(client: &AdminSession, username: &str) -> Result<&'sta
 /// client can delay it.
 pub async fn retire(client: &AdminSession, username: &str) -> Result<String, Fault> {
     let (role, clause) = (quote_role(username)?, disabling_clause(client, username).await?);
-    let statement = format!("ALTER ROLE {role} {clause} PASSWORD NULL");
+    let timeout = LOCK_TIMEOUT.as_millis();
+    let statement = format!("SET LOCAL lock_timeout = {timeout}; ALTER ROLE {role} {clause} PASSWORD NULL");
     let result = if clause == "NOLOGIN" {
         format!("`{username}` has no password and may not log in")
     } else {
         format!("`{username}` has no password, and keeps LOGIN because background work may run as that role")
     };
-    let set_timeout = format!("SET lock_timeout = {}", LOCK_TIMEOUT.as_millis());
-    client.batch_execute(&set_timeout).await.map_err(|error| errors::classify_read_error(&error))?;
     let mut terminated = 0;
     for _ in 0..MAX_LOCK_ATTEMPTS {
         match client.batch_execute(&statement).await {
@@ -169,26 +172,39 @@ async fn terminate_lock_holders(client: &AdminSession, username: &str) -> Result
 /// A session that used an old password began before the password changed, and so before this call: none is missed. The
 /// cutoff also spares clients that reconnect with a new password.
 pub async fn terminate_sessions(client: &AdminSession, username: &str) -> Result<u64, Fault> {
-    const NOW: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint";
+    // A session is listed with its role only after its password was checked. Until then, it is in a transaction.
+    const LOGGING_IN: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint, \
+        ARRAY(SELECT pid FROM pg_locks WHERE locktype = 'virtualxid' AND pid NOT IN \
+            (SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid IS NOT NULL OR backend_type <> 'client backend'))";
     // A session whose start time is hidden from the admin user may be an old one. A subscription's worker has used no password.
     const TERMINATE: &str = "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity \
         WHERE usename = $1 AND pid <> pg_backend_pid() \
             AND pid NOT IN (SELECT pid FROM pg_stat_subscription WHERE pid IS NOT NULL) AND (backend_start IS NULL \
             OR backend_start < timestamptz 'epoch' + $2::bigint * interval '1 microsecond')";
 
-    let now = client.query_one(NOW, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
-    let cutoff_micros: i64 = now.get(0);
+    let read_logging_in = async || {
+        let row =
+            client.query_one(LOGGING_IN, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
+        Ok::<(i64, Vec<i32>), Fault>((row.get(0), row.get(1)))
+    };
+    let (cutoff_micros, mut logging_in) = read_logging_in().await?;
+    let (started, mut pause) = (Instant::now(), POLL_INTERVALS.0);
     let mut terminated = BTreeSet::<i32>::new();
-    let mut empty_polls = 0;
-    while empty_polls < REQUIRED_EMPTY_POLLS {
+    loop {
+        let is_listed = logging_in.is_empty() || started.elapsed() >= LOGIN_PATIENCE;
         let rows = client
             .query(TERMINATE, &[&username, &cutoff_micros])
             .await
             .map_err(|error| errors::classify_write_error(&error))?;
-        empty_polls = if rows.is_empty() { empty_polls + 1 } else { 0 };
+        if rows.is_empty() && is_listed {
+            break;
+        }
         terminated.extend(rows.iter().map(|row| row.get::<_, i32>(0)));
-        if empty_polls < REQUIRED_EMPTY_POLLS {
-            tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(POLL_INTERVALS.1);
+        if !logging_in.is_empty() {
+            let (_, now) = read_logging_in().await?;
+            logging_in.retain(|pid| now.contains(pid));
         }
     }
     Ok(u64::try_from(terminated.len()).unwrap_or(u64::MAX))

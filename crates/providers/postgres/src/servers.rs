@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, future::Future, net::IpAddr, sync::Arc};
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use provider_sdk::{
     Fault, Login, PlaceKind, Probe, TargetPlace,
     network::{Endpoint, check_reachable},
@@ -102,7 +102,7 @@ impl PostgresProvider {
         let operations = servers.into_iter().map(|(server, session)| async move {
             let session = match session {
                 Some(session) => session,
-                None => self.open_session(&server, SessionSource::Cached).await.map(Arc::new),
+                None => self.open_session(&server).await.map(Arc::new),
             };
             let outcome = match session {
                 Ok(session) => operation(session).await,
@@ -215,11 +215,11 @@ async fn query_standbys(client: &AdminSession) -> Result<ReportedStandbys, Fault
     const QUERY: &str = "SELECT ARRAY(SELECT host(client_addr) FROM pg_stat_replication AS follower \
             WHERE (state IS NULL OR (state <> 'backup' AND replay_lsn IS NOT NULL)) AND NOT EXISTS \
                 (SELECT FROM pg_replication_slots WHERE active_pid = follower.pid AND slot_type = 'logical'))";
-    let row = client.query_one(QUERY, &[]).await.map_err(|error| errors::classify_read_error(&error))?;
+    let (row, aurora) = join(client.query_one(QUERY, &[]), rds::list_aurora_instances(client)).await;
+    let row = row.map_err(|error| errors::classify_read_error(&error))?;
     let addresses = row.get::<_, Vec<Option<String>>>(0);
     let addresses = addresses.iter().map(|text| text.as_deref()?.parse().ok()).collect();
-    let readers =
-        rds::list_aurora_instances(client).await?.map(|instances| instances.readers).unwrap_or_default();
+    let readers = aurora?.map(|instances| instances.readers).unwrap_or_default();
     Ok(ReportedStandbys { addresses, readers })
 }
 

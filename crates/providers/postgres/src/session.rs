@@ -1,10 +1,11 @@
 //! Opens PostgreSQL connections for administration and login probes.
 
-use std::{fmt, io, net::IpAddr};
+use std::{fmt, io, net::SocketAddr, sync::Arc};
 
 use provider_sdk::{
     Fault, Login, Probe, TEMPORARY_PREFIX, certificate::ClientCertificate, network::Endpoint, tls::TlsMode,
 };
+use rustls::ClientConfig;
 use tokio::{net::lookup_host, time::timeout};
 use tokio_postgres::{
     Client, Config, NoTls, Socket,
@@ -14,7 +15,8 @@ use tokio_postgres::{
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::admin_session::AdminSession;
-use crate::errors;
+use crate::errors::{self, LoginError};
+use crate::handshake::{HashedMethod, TestSession};
 use crate::settings::PostgresSettings;
 
 /// The `application_name` of Revolve's sessions in `pg_stat_activity`.
@@ -24,16 +26,28 @@ pub const APPLICATION_NAME: &str = "revolve";
 #[derive(Clone)]
 pub struct PostgresConnector {
     settings: PostgresSettings,
-    tls: Option<MakeRustlsConnect>,
+    tls: Option<Arc<ClientConfig>>,
 }
 
 enum ConnectError {
     /// An error from the server, or from the connection to it.
-    Postgres(tokio_postgres::Error),
+    Postgres(LoginError),
     /// The server did not respond in time.
     Timeout,
     /// The host name does not resolve.
     Unresolved(io::Error),
+}
+
+/// The result of a test login, with the server's way of checking the password if that is known.
+pub struct LoginTest {
+    pub probe: Probe,
+    pub method: Option<(Endpoint, HashedMethod)>,
+}
+
+impl From<Probe> for LoginTest {
+    fn from(probe: Probe) -> Self {
+        Self { probe, method: None }
+    }
 }
 
 impl PostgresConnector {
@@ -43,7 +57,7 @@ impl PostgresConnector {
         certificate: Option<&ClientCertificate<'_>>,
     ) -> Result<Self, Fault> {
         let config = settings.tls.client_config(certificate)?;
-        Ok(Self { settings, tls: config.map(MakeRustlsConnect::new) })
+        Ok(Self { settings, tls: config.map(Arc::new) })
     }
 
     /// Returns a connector with the same settings for another server.
@@ -69,7 +83,9 @@ impl PostgresConnector {
         admin: &Login,
         database: Option<&str>,
     ) -> Result<AdminSession, Fault> {
-        let client = self.open(admin, database).await.map_err(|failure| {
+        let open =
+            |address| self.connect_as_admin(address, admin, database.unwrap_or(&self.settings.database));
+        let client = self.try_addresses(open).await.map_err(|failure| {
             match failure {
                 ConnectError::Postgres(error) => errors::classify_admin_login_error(&error, &admin.principal),
                 other @ (ConnectError::Timeout | ConnectError::Unresolved(_)) => {
@@ -83,53 +99,69 @@ impl PostgresConnector {
         Ok(AdminSession::new(client))
     }
 
+    pub async fn probe(&self, login: &Login) -> Probe {
+        self.test(login).await.probe
+    }
+
     /// Tries a login in the consumers' database. The target's own is the fallback, because the consumers' may be an
     /// alias at a pooler, or closed to this node.
-    pub async fn probe(&self, login: &Login) -> Probe {
+    pub async fn test(&self, login: &Login) -> LoginTest {
         let PostgresSettings { database, consumer_database, .. } = &self.settings;
         if consumer_database != database && !login.principal.starts_with(TEMPORARY_PREFIX) {
-            match self.open(login, Some(consumer_database)).await {
+            match self.log_in(login, consumer_database).await {
                 Err(ConnectError::Postgres(error)) if errors::may_differ_by_database(&error) => {}
-                opened => return self.finish_probe(opened, errors::classify_login_error).await,
+                opened => return self.finish_test(opened, errors::classify_login_error).await,
             }
         }
-        self.probe_in_database(login, database).await
+        self.finish_test(self.log_in(login, database).await, errors::classify_login_error).await
     }
 
     pub async fn probe_in_database(&self, login: &Login, database: &str) -> Probe {
-        self.finish_probe(self.open(login, Some(database)).await, errors::classify_login_error).await
+        self.finish_test(self.log_in(login, database).await, errors::classify_login_error).await.probe
     }
 
     /// Tries a login at the consumers' address, where a pooler may refuse it with its own error messages. Also returns
     /// whether the refusal came from PostgreSQL itself.
     pub async fn probe_for_consumers(&self, login: &Login) -> (Probe, bool) {
-        let opened = self.open(login, None).await;
+        let opened = self.log_in(login, &self.settings.database).await;
         let is_postgres =
             matches!(&opened, Err(ConnectError::Postgres(error)) if errors::is_from_postgres(error));
-        (self.finish_probe(opened, errors::classify_pooler_login_error).await, is_postgres)
+        (self.finish_test(opened, errors::classify_pooler_login_error).await.probe, is_postgres)
     }
 
-    /// Runs a query in a new session: a proxy may accept a login that the server refuses.
-    async fn finish_probe(
+    async fn finish_test(
         &self,
-        opened: Result<Client, ConnectError>,
-        classify: fn(&tokio_postgres::Error) -> Probe,
-    ) -> Probe {
-        match opened {
-            Ok(client) => {
-                let row = timeout(self.settings.connect_timeout, client.simple_query("SELECT 1")).await;
-                match row {
-                    Ok(Ok(_)) => Probe::Live,
-                    Ok(Err(_)) | Err(_) => Probe::Admitted("no row could be read".into()),
-                }
-            }
-            Err(ConnectError::Postgres(error)) => classify(&error),
-            Err(other) => Probe::Unknown(self.unreachable_fault(&other)),
-        }
+        opened: Result<TestSession, ConnectError>,
+        classify: fn(&LoginError) -> Probe,
+    ) -> LoginTest {
+        let mut session = match opened {
+            Ok(session) => session,
+            Err(ConnectError::Postgres(error)) => return classify(&error).into(),
+            Err(other) => return Probe::Unknown(self.unreachable_fault(&other)).into(),
+        };
+        let method = session.method.map(|method| (self.settings.endpoint(), method));
+        let probe = match timeout(self.settings.connect_timeout, session.run_statement()).await {
+            Ok(Ok(())) => Probe::Live,
+            Ok(Err(_)) | Err(_) => Probe::Admitted("no row could be read".into()),
+        };
+        session.close().await;
+        LoginTest { probe, method }
     }
 
-    /// Opens a session. Tries each address of the host until a server responds, and takes that response as final.
-    async fn open(&self, login: &Login, database: Option<&str>) -> Result<Client, ConnectError> {
+    async fn log_in(&self, login: &Login, database: &str) -> Result<TestSession, ConnectError> {
+        let log_in = |address| async move {
+            let mut session = TestSession::connect(address, &self.settings.host, self.tls.clone()).await?;
+            session.log_in(login, database, self.needs_channel_binding()).await?;
+            Ok(session)
+        };
+        self.try_addresses(log_in).await
+    }
+
+    /// Tries each address of the host until a server responds, and takes that response as final.
+    async fn try_addresses<T, F>(&self, open: impl Fn(SocketAddr) -> F) -> Result<T, ConnectError>
+    where
+        F: Future<Output = Result<T, LoginError>>,
+    {
         let settings = &self.settings;
         let resolved =
             timeout(settings.connect_timeout, lookup_host((settings.host.as_str(), settings.port)));
@@ -139,49 +171,50 @@ impl PostgresConnector {
         };
         let mut failure = ConnectError::Unresolved(io::Error::other("the name has no address"));
         for address in addresses {
-            match self.open_at(address.ip(), login, database).await {
-                Ok(client) => return Ok(client),
-                Err(ConnectError::Postgres(error)) if errors::is_from_server(&error) => {
+            failure = match timeout(settings.connect_timeout, open(address)).await {
+                Ok(Ok(session)) => return Ok(session),
+                Ok(Err(error)) if errors::is_from_server(&error) => {
                     return Err(ConnectError::Postgres(error));
                 }
-                Err(other) => failure = other,
-            }
+                Ok(Err(error)) => ConnectError::Postgres(error),
+                Err(_) => ConnectError::Timeout,
+            };
         }
         Err(failure)
     }
 
-    async fn open_at(
+    async fn connect_as_admin(
         &self,
-        address: IpAddr,
-        login: &Login,
-        database: Option<&str>,
-    ) -> Result<Client, ConnectError> {
-        let settings = &self.settings;
+        address: SocketAddr,
+        admin: &Login,
+        database: &str,
+    ) -> Result<Client, LoginError> {
         let mut config = Config::new();
         config
-            .host(&settings.host)
-            .hostaddr(address)
-            .port(settings.port)
-            .dbname(database.unwrap_or(&settings.database))
-            .user(&login.principal)
-            .password(login.password())
+            .host(&self.settings.host)
+            .hostaddr(address.ip())
+            .port(address.port())
+            .dbname(database)
+            .user(&admin.principal)
+            .password(admin.password())
             .application_name(APPLICATION_NAME)
-            .connect_timeout(settings.connect_timeout)
             .ssl_mode(if self.tls.is_some() { SslMode::Require } else { SslMode::Disable });
-        // The certificate is not verified, so SCRAM channel binding (RFC 5929) has to show that the server holds its
-        // key.
-        if settings.tls.mode == TlsMode::Require {
+        if self.needs_channel_binding() {
             config.channel_binding(ChannelBinding::Require);
         }
-        let opened = match &self.tls {
-            Some(tls) => timeout(settings.connect_timeout, connect(&config, tls.clone())).await,
-            None => timeout(settings.connect_timeout, connect(&config, NoTls)).await,
-        };
-        opened.map_err(|_| ConnectError::Timeout)?.map_err(ConnectError::Postgres)
+        Ok(match &self.tls {
+            Some(tls) => connect(&config, MakeRustlsConnect::new(ClientConfig::clone(tls))).await?,
+            None => connect(&config, NoTls).await?,
+        })
+    }
+
+    /// If the certificate is not verified, SCRAM channel binding (RFC 5929) has to show that the server holds its key.
+    fn needs_channel_binding(&self) -> bool {
+        self.settings.tls.mode == TlsMode::Require
     }
 
     /// Statements that override the user's own session settings, so those cannot affect what follows.
-    pub fn setup_statements(&self) -> String {
+    fn setup_statements(&self) -> String {
         let timeout = self.settings.statement_timeout.as_millis();
         // An acknowledged change must survive a server crash. JIT-compiling a catalogue query is slower than running
         // it.

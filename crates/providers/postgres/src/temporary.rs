@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::try_join;
 use postgres_protocol::escape::escape_literal;
 use provider_sdk::{Fault, TEMPORARY_PREFIX, TemporaryUser, preflight::fail_if_blocking};
 use types::permissions::LeasePermissions;
@@ -29,10 +30,12 @@ impl PostgresProvider {
     pub async fn install_member(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let TemporaryUser { login, role: granted_role, valid_until, .. } = temporary;
         let client = self.admin_session().await?;
-        let admin = preflight::read_admin_info(&client).await?;
-        fail_if_blocking(&preflight::check_break_glass_role(&client, &admin, granted_role).await?)?;
-        let (user, create) =
-            (quote_temporary_role(&login.principal)?, self.create_role_statements(&client, temporary).await?);
+        let user = quote_temporary_role(&login.principal)?;
+        let check = async {
+            let admin = preflight::read_admin_info(&client).await?;
+            fail_if_blocking(&preflight::check_break_glass_role(&client, &admin, granted_role).await?)
+        };
+        let ((), create) = try_join!(check, self.create_role_statements(&client, temporary))?;
         // Several statements in one query are one transaction.
         let statement = Zeroizing::new(format!("{}GRANT {} TO {user}", *create, quote_role(granted_role)?));
         client.batch_execute(&statement).await.map_err(|error| {
@@ -91,14 +94,16 @@ impl PostgresProvider {
     ) -> Result<Zeroizing<String>, Fault> {
         let name = &temporary.login.principal;
         let user = quote_temporary_role(name)?;
-        let (verb, comment) = if role_exists(client, name).await? {
+        let (exists, label, (password, _)) = try_join!(
+            role_exists(client, name),
+            new_role_label(client, temporary.permissions.is_some()),
+            password_literal(client, &temporary.login, self.connector.settings().password_form),
+        )?;
+        let (verb, comment) = if exists {
             ("ALTER", String::new())
         } else {
-            let label = new_role_label(client, temporary.permissions.is_some()).await?;
             ("CREATE", format!("COMMENT ON ROLE {user} IS {}; ", label.to_sql_literal()))
         };
-        let (password, _) =
-            password_literal(client, &temporary.login, self.connector.settings().password_form).await?;
         Ok(Zeroizing::new(format!(
             "{verb} ROLE {user} LOGIN PASSWORD {password} VALID UNTIL {until} CONNECTION LIMIT {CONNECTION_LIMIT}; {comment}",
             password = *password,
@@ -123,10 +128,11 @@ impl PostgresProvider {
     async fn remove_at(&self, primary: &PrimaryServer, name: &str, new_owner: &str) -> Result<String, Fault> {
         let user = quote_temporary_role(name)?;
         let client = Arc::clone(&primary.session);
-        if !role_exists(&client, name).await? {
+        let (exists, databases) =
+            try_join!(role_exists(&client, name), databases_with_dependencies(&client, name))?;
+        if !exists {
             return Ok(format!("there is no role `{name}`"));
         }
-        let databases = databases_with_dependencies(&client, name).await?;
         if databases.is_empty() {
             drop_role(&client, name).await?;
             return Ok(format!("`{name}` is removed; it owned nothing"));

@@ -5,7 +5,7 @@ use std::{iter, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use provider_sdk::{Fault, network::Endpoint};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use types::observation::FailureClass;
 
 use crate::PostgresProvider;
@@ -17,6 +17,7 @@ use crate::session_cache;
 
 /// How long to wait for the other servers once a primary has responded. One of them may claim to be primary too.
 const WAIT_FOR_OTHERS: Duration = Duration::from_secs(1);
+const CACHED_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many undeclared servers are tried on the way from a standby to its primary.
 const MAX_DISCOVERED: usize = 3;
 
@@ -38,6 +39,8 @@ pub struct PrimaryServer {
     /// The server's start time. Identifies a server that is declared under two names, such as a virtual address and its
     /// own.
     started_at: String,
+    /// When the session loaded the server's configuration.
+    pub configured_at: String,
 }
 
 /// Whether an admin session may come from the cache.
@@ -46,8 +49,8 @@ pub enum SessionSource {
     Cached,
     /// A new login proves that the admin password works.
     Fresh,
-    /// A new login proves the same, but a cached session runs the statements if there is one. A new backend process has
-    /// to read the catalogue and plan each query first.
+    /// A login within the last second proves the same, but a cached session runs the statements if there is one. A new
+    /// backend process has to read the catalogue and plan each query first.
     CachedAfterLogin,
 }
 
@@ -56,6 +59,16 @@ struct ServerStatus {
     session: AdminSession,
     is_writable: bool,
     started_at: String,
+    configured_at: String,
+}
+
+impl ServerStatus {
+    async fn query(session: AdminSession) -> Result<Self, tokio_postgres::Error> {
+        const QUERY: &str = "SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off', \
+            extract(epoch FROM pg_postmaster_start_time())::text, extract(epoch FROM pg_conf_load_time())::text";
+        let row = session.query_one(QUERY, &[]).await?;
+        Ok(Self { session, is_writable: row.get(0), started_at: row.get(1), configured_at: row.get(2) })
+    }
 }
 
 impl ServerTopology {
@@ -154,23 +167,8 @@ impl PostgresProvider {
         iter::once(self.connector.clone()).chain(standbys).collect()
     }
 
-    pub async fn open_session(
-        &self,
-        server: &PostgresConnector,
-        source: SessionSource,
-    ) -> Result<AdminSession, Fault> {
-        let setup = server.setup_statements();
-        let cached = || session_cache::take(server.settings(), &self.admin, &setup);
-        if source == SessionSource::Cached
-            && let Some(session) = cached().await
-        {
-            return Ok(session);
-        }
-        let fresh = server.open_admin_session(&self.admin, None).await?;
-        Ok(match source {
-            SessionSource::Cached | SessionSource::Fresh => fresh,
-            SessionSource::CachedAfterLogin => cached().await.unwrap_or(fresh),
-        })
+    pub async fn open_session(&self, server: &PostgresConnector) -> Result<AdminSession, Fault> {
+        Ok(self.query_status(server, SessionSource::Cached).await?.session)
     }
 
     async fn find_topology(&self, source: SessionSource) -> ServerTopology {
@@ -230,13 +228,34 @@ impl PostgresProvider {
         server: &PostgresConnector,
         source: SessionSource,
     ) -> Result<ServerStatus, Fault> {
-        const QUERY: &str = "SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off', \
-            extract(epoch FROM pg_postmaster_start_time())::text";
-        let session = self.open_session(server, source).await?;
-        let row = session.query_one(QUERY, &[]).await;
-        let row =
-            row.map_err(|error| errors::classify_read_error(&error).with_context(&server.place_name()))?;
-        Ok(ServerStatus { session, is_writable: row.get(0), started_at: row.get(1) })
+        let settings = server.settings();
+        let needs_login = match source {
+            SessionSource::Cached => false,
+            SessionSource::Fresh => true,
+            SessionSource::CachedAfterLogin => !session_cache::has_just_logged_in(settings, &self.admin),
+        };
+        if !needs_login && let Some(status) = self.query_cached_session(server).await {
+            return Ok(status);
+        }
+        let fresh = server.open_admin_session(&self.admin, None).await?;
+        session_cache::record_login(settings, &self.admin);
+        if source == SessionSource::CachedAfterLogin
+            && let Some(status) = self.query_cached_session(server).await
+        {
+            return Ok(status);
+        }
+        let status = ServerStatus::query(fresh).await;
+        status.map_err(|error| errors::classify_read_error(&error).with_context(&server.place_name()))
+    }
+
+    /// Drops the cached sessions that no longer respond.
+    async fn query_cached_session(&self, server: &PostgresConnector) -> Option<ServerStatus> {
+        loop {
+            let session = session_cache::take(server.settings(), &self.admin)?;
+            if let Ok(Ok(status)) = timeout(CACHED_SESSION_TIMEOUT, ServerStatus::query(session)).await {
+                return Some(status);
+            }
+        }
     }
 
     async fn add_to_topology(
@@ -246,12 +265,13 @@ impl PostgresProvider {
         response: ServerStatus,
         has_primary: bool,
     ) {
-        let ServerStatus { session, is_writable, started_at } = response;
+        let ServerStatus { session, is_writable, started_at, configured_at } = response;
         if is_writable && !topology.primaries.iter().any(|primary| primary.started_at == started_at) {
             topology.primaries.push(PrimaryServer {
                 connector: server,
                 session: Arc::new(session),
                 started_at,
+                configured_at,
             });
             return;
         }

@@ -16,7 +16,7 @@ use super::{
     operations::Operation,
     wire::SentMaterial,
 };
-use crate::{StepTools, placement::StorePlacement};
+use crate::{StepTools, placement::StorePlacement, steps::TestedLeases};
 
 /// Calls targets that name a network through `relay`, and does everything else with `local`.
 pub struct RemoteTools {
@@ -47,6 +47,10 @@ impl StepTools for RemoteTools {
 
     async fn store(&self, placement: &StorePlacement) -> Result<Box<dyn Store>, Fault> {
         self.local.store(placement).await
+    }
+
+    fn tested_leases(&self) -> Option<&'static TestedLeases> {
+        self.local.tested_leases()
     }
 
     fn generate_password(&self, policy: &SecretPolicy) -> Password {

@@ -52,7 +52,9 @@ pub(super) async fn step(
             };
             let note = provider.temporary_users().install_user(&temporary).await?;
             crash_point!("grant.install.done");
-            grant_proof::verify(grant, login, provider, Some(note)).await.map_err(after_install)
+            grant_proof::verify_installed(task, grant, tools, login, provider, note)
+                .await
+                .map_err(after_install)
         }
         Step::Probe => Ok(StepOutcome::Probed(ProbeResult {
             candidate: provider.probe(login).await.liveness(),

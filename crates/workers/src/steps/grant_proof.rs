@@ -1,13 +1,17 @@
 //! Tests a temporary login at each place: when it is created, which is the control, and again when it has ended.
+//!
+//! At a target with a single place, a new lease is not tested if another one with the same access has passed within the
+//! last minute. That test is then its control. The test after its end is never left out.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use model::{
     evidence::RefusalControl,
     process::attempt::{FailureClass, PlaceStatus, StepOutcome, VersionObservation},
+    resource::{permissions::LeasePermissions, target::Target},
     time::Time,
 };
-use provider_sdk::{Fault, Login, Probe, Provider};
+use provider_sdk::{Fault, Login, Probe, Provider, Recent};
 
 use super::{
     StepTools, done, join_notes,
@@ -27,6 +31,40 @@ const CONSUMER_PLACE: &str = "the consumers' address";
 /// A temporary login has no version.
 const VERSION: u32 = 0;
 
+/// The target, role and permissions of leases that have passed their test.
+pub struct TestedLeases(Recent<(Target, String, Option<LeasePermissions>)>);
+
+pub(super) static TESTED_LEASES: TestedLeases = TestedLeases(Recent::new(Duration::from_secs(60)));
+
+/// Like [`verify`], unless the lease can rely on the test of another.
+pub(super) async fn verify_installed(
+    task: &StepTask,
+    grant: &GrantContext,
+    tools: &dyn StepTools,
+    login: &Login,
+    provider: &dyn Provider,
+    note: String,
+) -> Result<StepOutcome, Fault> {
+    let shared = tools.tested_leases().zip(grant.accepted.as_ref()).filter(|_| grant.id.is_lease());
+    let Some((TestedLeases(tested), accepted)) = shared else {
+        return verify(grant, login, provider, Some(note)).await;
+    };
+    let access = (task.target.clone(), grant.role.clone(), grant.permissions.clone());
+    if task.failures == 0 && tested.contains(&access) {
+        // A renewal keeps the record of the lease's own test.
+        return Ok(if accepted.is_empty() {
+            StepOutcome::Observed { note, places: Vec::new() }
+        } else {
+            done(note)
+        });
+    }
+    let (_, probes) = test_everywhere(grant, login, provider).await?;
+    if probes.len() == 1 {
+        tested.insert(access);
+    }
+    Ok(acceptances(note, probes))
+}
+
 /// Verifies a new login, and reports the places that have accepted it. `note` replaces that of the verification.
 pub(super) async fn verify(
     grant: &GrantContext,
@@ -34,17 +72,30 @@ pub(super) async fn verify(
     provider: &dyn Provider,
     note: Option<String>,
 ) -> Result<StepOutcome, Fault> {
+    let (verified, probes) = test_everywhere(grant, login, provider).await?;
+    let note = note.unwrap_or(verified);
+    Ok(if grant.accepted.is_some() { acceptances(note, probes) } else { done(note) })
+}
+
+/// Returns the note of the verification, and the result at each place.
+async fn test_everywhere(
+    grant: &GrantContext,
+    login: &Login,
+    provider: &dyn Provider,
+) -> Result<(String, PlaceProbes), Fault> {
     let verified = provider.verify(login).await?;
-    let note = note.unwrap_or(verified.note);
-    if grant.accepted.is_none() {
-        return Ok(done(note));
-    }
     let mut probes = verified.places;
     probes.push((String::new(), Probe::Live));
-    probes.extend(probe_for_consumers(grant, login, provider, CONSUMER_TIMEOUT_AT_START).await);
+    if grant.accepted.is_some() {
+        probes.extend(probe_for_consumers(grant, login, provider, CONSUMER_TIMEOUT_AT_START).await);
+    }
+    Ok((verified.note, probes))
+}
+
+fn acceptances(note: String, probes: PlaceProbes) -> StepOutcome {
     let accepted = probes.into_iter().filter(|(_, probe)| probe.is_accepted());
     let places = accepted.map(|(place, _)| to_observation(VERSION, place, Probe::Live)).collect();
-    Ok(StepOutcome::Observed { note, places })
+    StepOutcome::Observed { note, places }
 }
 
 /// Requires a response from every place of the target. Nothing else waits for a grant to end, so it can keep retrying.
@@ -72,7 +123,7 @@ pub(super) async fn prove_refused(
     let at_consumers = probe_for_consumers(grant, login, provider, CONSUMER_TIMEOUT_AT_END).await;
     places.extend(at_consumers.map(|(place, probe)| to_observation(VERSION, place, probe)));
     if let Some(accepted) = &grant.accepted {
-        add_controls(task, provider, accepted, &mut places, own_count).await;
+        add_controls(task, grant, provider, accepted, &mut places, own_count).await;
     }
     let note =
         join_notes(places[..own_count].iter().map(|place| describe(name, &place.observation)).collect());
@@ -84,6 +135,7 @@ pub(super) async fn prove_refused(
 /// behind, the administrative login is tried there.
 async fn add_controls(
     task: &StepTask,
+    grant: &GrantContext,
     provider: &dyn Provider,
     accepted: &BTreeMap<String, Time>,
     places: &mut [VersionObservation],
@@ -96,6 +148,9 @@ async fn add_controls(
         }
         let is_own = index < own_count;
         let mut control = accepted_before(accepted, &observation.place, is_own && own_count == 1);
+        if grant.relies_on_other_lease && is_own && own_count == 1 {
+            control = Some(RefusalControl::AcceptedOtherLease);
+        }
         if control.is_none() && is_own {
             if admin_probes.is_none() {
                 admin_probes = Some(probe_as_admin(task, provider).await);

@@ -34,6 +34,7 @@ pub use check::{
     survey_target, try_login,
 };
 pub use former_server::{FormerLogin, FormerRefusal, end_at_former_server};
+pub use grant_proof::TestedLeases;
 pub use key_lookup::{KeyMatchError, find_adopted_key, read_key_times};
 use model::{
     process::attempt::{FailureClass, Step, StepFailure, StepOutcome, UnfinishedStep},
@@ -98,6 +99,11 @@ pub trait StepTools: Send + Sync {
         target::find_target_kind(&target.provider).map_or(Ok(None), |kind| kind.generate_value(target))
     }
 
+    /// The tests that new leases may rely on. With `None`, every lease is tested.
+    fn tested_leases(&self) -> Option<&'static TestedLeases> {
+        None
+    }
+
     /// Generates a fresh password.
     fn generate_password(&self, policy: &SecretPolicy) -> Password;
 
@@ -126,6 +132,10 @@ impl StepTools for RealTools {
 
     async fn store(&self, placement: &StorePlacement) -> Result<Box<dyn Store>, Fault> {
         placement::open(placement, &self.node).await
+    }
+
+    fn tested_leases(&self) -> Option<&'static TestedLeases> {
+        Some(&grant_proof::TESTED_LEASES)
     }
 
     fn generate_password(&self, policy: &SecretPolicy) -> Password {

@@ -2,6 +2,7 @@
 //!
 //! - A refusal needs a control at the same place: the value that stays in use is accepted there now. If there is no such
 //!   value, or it gets no response, the refused value must have been accepted there before.
+//! - The verification of a new password is that control, if it was just now and no step has changed the target since.
 //! - If the target declares a delay, a refusal is provisional until that has passed and the tests have agreed for a while.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -19,7 +20,7 @@ use super::{
     steady,
 };
 use crate::deadline;
-use crate::task::{RotationContext, StepTask};
+use crate::task::{OpenedVersion, RotationContext, StepTask};
 
 /// How long the test of a revoked value may delay its retirement.
 const LAST_TEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,6 +30,8 @@ const LAG_PATIENCE: Span = Span::seconds(3);
 /// How long a value is kept while its refusal has no control, and the bounds of the pause between its tests.
 const CONTROL_PATIENCE: Span = Span::days(1);
 const CONTROL_PAUSES: (Span, Span) = (Span(500), Span::minutes(15));
+/// How old a verification may be to serve as the control.
+const FRESH_VERIFICATION: Span = Span::seconds(10);
 
 pub(super) const NO_CONTROL: &str = "this test has not accepted any value here";
 
@@ -71,20 +74,9 @@ pub(super) async fn prove_refused(
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let rules = tools.key_rules(&task.target);
-    let test_retiring = async {
-        let mut all = Vec::new();
-        for version in &rotation.retiring {
-            let delay = refusal_delay(rotation, version.number, rules);
-            all.push((
-                version,
-                steady::probe_for_refusal(task, tools, provider, &version.login, delay).await?,
-            ));
-        }
-        Ok::<_, Fault>(all)
-    };
-    let (tested, judge) = join(test_retiring, RefusalJudge::new(rotation, rules, provider)).await;
+    let (tested, judge) = run_tests(task, rotation, tools, provider).await?;
     let (mut notes, mut places) = (Vec::new(), Vec::new());
-    for (version, probes) in tested? {
+    for (version, probes) in tested {
         let name = &version.login.principal;
         let mut observations = judge.judge(version.number, name, probes);
         if let [first, ..] = &mut observations[..]
@@ -132,6 +124,35 @@ pub(super) async fn prove_refused(
     Ok(if places.is_empty() { done(note) } else { StepOutcome::Observed { note, places } })
 }
 
+/// Tries the retiring versions, and their control.
+async fn run_tests<'a>(
+    task: &StepTask,
+    rotation: &'a RotationContext,
+    tools: &dyn StepTools,
+    provider: &dyn Provider,
+) -> Result<(Vec<(&'a OpenedVersion, PlaceProbes)>, RefusalJudge<'a>), Fault> {
+    let rules = tools.key_rules(&task.target);
+    let test_retiring = async {
+        let mut all = Vec::new();
+        for version in &rotation.retiring {
+            let delay = refusal_delay(rotation, version.number, rules);
+            all.push((
+                version,
+                steady::probe_for_refusal(task, tools, provider, &version.login, delay).await?,
+            ));
+        }
+        Ok::<_, Fault>(all)
+    };
+    let run_control = RefusalJudge::new(rotation, rules, provider);
+    let Some(judge) = RefusalJudge::from_verification(rotation, rules) else {
+        let (tested, judge) = join(test_retiring, run_control).await;
+        return Ok((tested?, judge));
+    };
+    let tested = test_retiring.await?;
+    let is_single_place = tested.iter().all(|(_, probes)| probes.len() == 1);
+    Ok((tested, if is_single_place { judge } else { run_control.await }))
+}
+
 /// An independent place at which the version could not be ended still accepts it. It is retried like one that is down.
 fn keep_pending_if_missed(
     rotation: &RotationContext,
@@ -163,6 +184,17 @@ impl<'a> RefusalJudge<'a> {
         let probes =
             survivor.map(async |version| (&version.login, provider.probe_everywhere(&version.login).await));
         Self { rotation, rules, current: OptionFuture::from(probes).await }
+    }
+
+    /// Returns `None` unless the verification at a target's only place can serve as the control.
+    fn from_verification(rotation: &'a RotationContext, rules: KeyRules) -> Option<Self> {
+        let survivor = rotation.survivor.as_ref().filter(|_| rules.has_one_password)?;
+        let accepted = &rotation.proof.evidence_of(survivor.number).accepted;
+        let is_fresh = rotation.proof.now.since(*accepted.get("")?) <= FRESH_VERIFICATION;
+        let is_same_user =
+            rotation.retiring.iter().all(|old| old.login.principal == survivor.login.principal);
+        let current = Some((&survivor.login, vec![(String::new(), Probe::Live)]));
+        (is_fresh && is_same_user && accepted.len() == 1).then_some(Self { rotation, rules, current })
     }
 
     /// Turns the responses to one version into its status at each place.

@@ -157,6 +157,7 @@ async fn a_temporary_user_is_removed_and_expires_at_the_target() {
         login: None,
         valid_until: Time::MAX,
         accepted: None,
+        relies_on_other_lease: false,
     };
     for step in [Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove] {
         expect_done(&fixture.grant(step, &grant).await);

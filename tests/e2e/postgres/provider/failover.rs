@@ -25,6 +25,7 @@ fn lease() -> GrantContext {
         login: Some(Login::new("revolve_bg_7_test", SecretString::from("of-the-temporary-user"))),
         valid_until: Time(4_000_000_000_000),
         accepted: None,
+        relies_on_other_lease: false,
     }
 }
 

@@ -41,6 +41,7 @@ async fn check_temporary_user(stage: &ProviderFixture, version: i32) {
         login: None,
         valid_until: Time(4_000_000_000_000),
         accepted: None,
+        relies_on_other_lease: false,
     };
     let StepOutcome::Prepared { principal, sealed } = stage.perform_grant_step(Step::Prepare, &grant).await
     else {

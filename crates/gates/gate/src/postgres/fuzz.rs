@@ -1,10 +1,10 @@
 //! Fuzz entry points for the PostgreSQL protocol.
 
+use postgres_scram::{ScramBinding, ScramClient, ScramKeys, ScramSalt, ScramServer};
 use std::{
     cell::RefCell,
     sync::{Arc, LazyLock},
 };
-use postgres_scram::{ScramBinding, ScramClient, ScramKeys, ScramSalt, ScramServer};
 
 use super::{
     buffer::MessageBuffer,

@@ -2,13 +2,13 @@
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
+use postgres_scram::{self as scram, ScramBinding, ScramKeys};
 use rustls_pki_types::CertificateDer;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
     time::timeout,
 };
-use postgres_scram::{self as scram, ScramBinding, ScramKeys};
 
 use super::{
     DatabaseSession, PostgresListener,

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use postgres_protocol::authentication::md5_hash;
-use postgres_scram::{self as scram, ScramBinding, ScramKeys, ScramSalt};
+use postgres_scram::{self as scram, ScramBinding, ScramKeys, ScramSalt, channel_binding};
 use rustls_pki_types::ServerName;
 use secrecy::{ExposeSecret as _, SecretString};
 use sha2::{Digest as _, Sha256};
@@ -22,7 +22,7 @@ use super::{
     startup,
     wire::{self, FieldReader, HEADER_BYTES, ProtocolError, SqlError},
 };
-use crate::session::{UpstreamLogin, channel_binding};
+use crate::session::UpstreamLogin;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);

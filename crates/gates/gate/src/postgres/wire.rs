@@ -2,9 +2,9 @@
 
 use std::hash::{DefaultHasher, Hasher as _};
 
-pub(super) use postgres_scram::ProtocolError;
 use super::buffer::MessageBuffer;
 use crate::{Refusal, RefusalCause};
+pub(super) use postgres_scram::ProtocolError;
 
 pub(super) const HEADER_BYTES: usize = 5;
 /// PostgreSQL's maximum message size.
