@@ -28,7 +28,7 @@ pub trait Row: Clone + Serialize + DeserializeOwned + 'static {
         None
     }
 
-    /// Whether [`Table::marked`] lists this row. A search for findings reads only these, instead of a large table.
+    /// Whether the table lists this row separately, so that a search for findings need not read all rows.
     fn is_marked(&self) -> bool {
         false
     }

@@ -96,7 +96,7 @@ pub fn channel_binding(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScramSalt {
     bytes: Vec<u8>,
-    iterations: NonZeroU32,
+    pub iterations: NonZeroU32,
 }
 
 impl ScramSalt {

@@ -11,8 +11,9 @@ use model::{
     process::attempt::StepOutcome,
 };
 use node::task;
+use provider_sdk::ValueOrigin;
 use reconcile::StepExecutor;
-use workers::{remote::RemoteTools, steps};
+use workers::{StepTools as _, remote::RemoteTools, steps};
 
 use crate::{
     provider::SimTools,
@@ -28,6 +29,14 @@ pub(crate) struct SimExecutor {
     pub(crate) workers: Workers,
 }
 
+impl SimExecutor {
+    fn tools(&self, work: &WorkItem, fence: u64, timeout: Duration) -> SimTools {
+        let caller =
+            Caller { node: self.node.clone(), job: work.job, fence, deadline: time::elapsed() + timeout };
+        SimTools { target: self.target.clone(), caller: Arc::new(caller) }
+    }
+}
+
 impl StepExecutor for SimExecutor {
     fn bootstrap_commands(&self, state: &State) -> Vec<Command> {
         if state.active_data_key().is_some() {
@@ -35,6 +44,21 @@ impl StepExecutor for SimExecutor {
         }
         let (root, reason) = (RootKeyId([1; 8]), "the cluster is formed".to_owned());
         vec![AddDataKey { id: 1, wrapped: vec![1; 8], root, reason }.into()]
+    }
+
+    fn generate_value<'a>(
+        &'a self,
+        state: &'a State,
+        work: &'a WorkItem,
+    ) -> BoxFuture<'a, Option<StepOutcome>> {
+        Box::pin(async move {
+            let origin =
+                self.tools(work, 0, Duration::ZERO).capabilities(state.target_of_job(work.job)?).ok()?.origin;
+            if origin != ValueOrigin::Generated {
+                return None;
+            }
+            Some(self.perform(state, work, 0, Duration::from_millis(work.timeout.0)).await)
+        })
     }
 
     fn perform<'a>(
@@ -49,9 +73,7 @@ impl StepExecutor for SimExecutor {
                 Ok(task) => task,
                 Err(error) => return error.to_outcome(),
             };
-            let deadline = time::elapsed() + timeout;
-            let caller = Caller { node: self.node.clone(), job: work.job, fence, deadline };
-            let tools = SimTools { target: self.target.clone(), caller: Arc::new(caller) };
+            let tools = self.tools(work, fence, timeout);
             let relay = Arc::new(SimRelay { workers: self.workers.clone(), tools: tools.clone() });
             let tools = RemoteTools { local: Arc::new(tools), relay };
             let outcome = time::with_timeout(timeout, steps::step(&task, &tools)).await;

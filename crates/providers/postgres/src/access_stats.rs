@@ -70,8 +70,8 @@ impl PostgresProvider {
         if !is_measured {
             return Ok(ObservedUsage::unmeasured(summarize_gaps(gaps)));
         }
-        // A test login runs a statement. Without one, only the settings show that the counters were working.
-        if is_temporary && label.is_none_or(|label| statements.is_empty() && !label.was_counting) {
+        // Only a statement shows that the counters work. A test login runs one, but not every lease gets that test.
+        if is_temporary && (label.is_none() || statements.is_empty()) {
             gaps.insert("there is no evidence that its statements were counted since it was created".into());
         }
         if gaps.is_empty() {

@@ -233,6 +233,5 @@ pub async fn new_role_label(client: &AdminSession, has_may: bool) -> Result<Role
         |stats| stats.current,
     );
     let evictions = history.map_or(0, |history| history.evictions);
-    let was_counting = extension.advice.is_none() && !extension.is_track_hidden;
-    Ok(RoleLabel { has_may, created_ms: extension.now_ms, evictions, rollbacks, was_counting })
+    Ok(RoleLabel { has_may, created_ms: extension.now_ms, evictions, rollbacks })
 }

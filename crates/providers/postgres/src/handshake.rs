@@ -29,6 +29,8 @@ use crate::{
 
 /// No message of a login is longer.
 const MAX_MESSAGE_BYTES: usize = 64 << 10;
+/// The same limit as for administrative sessions. No timeout can interrupt the hashing.
+const MAX_ITERATIONS: u32 = 100_000;
 const UNEXPECTED: ProtocolError = ProtocolError("unexpected message from server");
 
 /// A way of asking for a password that the server itself compares with the stored hash. One that is sent in clear text
@@ -87,6 +89,17 @@ impl TestSession {
         }
     }
 
+    /// Learns how the server asks for the password of `user`, and leaves without a response. The server logs no failure.
+    pub async fn ask_method(
+        mut self,
+        user: &str,
+        database: &str,
+    ) -> Result<Option<HashedMethod>, LoginError> {
+        let request = self.start(user, database).await?;
+        let scram = matches!(request, Message::AuthenticationSasl(_)).then_some(HashedMethod::Scram);
+        Ok(scram.or(matches!(request, Message::AuthenticationMd5Password(_)).then_some(HashedMethod::Md5)))
+    }
+
     /// With `needs_binding`, nothing that depends on the password is sent unless the server binds the channel.
     pub async fn log_in(
         &mut self,
@@ -94,14 +107,7 @@ impl TestSession {
         database: &str,
         needs_binding: bool,
     ) -> Result<(), LoginError> {
-        let parameters = [
-            ("client_encoding", "UTF8"),
-            ("user", &login.principal),
-            ("database", database),
-            ("application_name", APPLICATION_NAME),
-        ];
-        frontend::startup_message(parameters, &mut self.output)?;
-        let mut message = self.exchange().await?;
+        let mut message = self.start(&login.principal, database).await?;
         if let Message::AuthenticationSasl(offer) = &message {
             self.authenticate_with_scram(offer, login, needs_binding).await?;
             message = self.exchange().await?;
@@ -136,6 +142,17 @@ impl TestSession {
         }
     }
 
+    async fn start(&mut self, user: &str, database: &str) -> Result<Message, LoginError> {
+        let parameters = [
+            ("client_encoding", "UTF8"),
+            ("user", user),
+            ("database", database),
+            ("application_name", APPLICATION_NAME),
+        ];
+        frontend::startup_message(parameters, &mut self.output)?;
+        self.exchange().await
+    }
+
     async fn authenticate_with_scram(
         &mut self,
         offer: &AuthenticationSaslBody,
@@ -157,6 +174,11 @@ impl TestSession {
             return Err(io::Error::from(UNEXPECTED).into());
         };
         let challenge = client.parse_challenge(challenge.data()).map_err(LoginError::untrusted)?;
+        if challenge.salt.iterations.get() > MAX_ITERATIONS {
+            return Err(LoginError::untrusted(format!(
+                "the server requests more than {MAX_ITERATIONS} iterations"
+            )));
+        }
         let (proof, expected) =
             challenge.final_messages(&scram_keys(login.password(), challenge.salt.clone()));
         frontend::sasl_response(proof.as_bytes(), &mut self.output)?;

@@ -17,8 +17,6 @@ pub struct RoleLabel {
     /// How many times `pg_stat_statements` had evicted entries when the role was created.
     pub evictions: i64,
     pub rollbacks: Option<RollbackCount>,
-    /// Whether the settings showed that `pg_stat_statements` was counting when the role was created.
-    pub was_counting: bool,
 }
 
 /// How many transactions one server has rolled back in the target's database.

@@ -242,7 +242,10 @@ impl Provider for PostgresProvider {
         let (issues, roles) =
             self.check_rotation(topology.primary()?, strategy, &requirements, RepairMode::Commit).await?;
         fail_if_blocking(&issues)?;
-        self.check_passwords_are_required(topology.primary()?, &roles, requirements.current.is_some()).await
+        for role in roles.iter().filter(|role| role.can_login) {
+            self.check_password_is_required(topology.primary()?, &role.name).await?;
+        }
+        Ok(())
     }
 
     async fn probe(&self, login: &Login) -> Probe {

@@ -169,13 +169,15 @@ async fn terminate_lock_holders(client: &AdminSession, username: &str) -> Result
 
 /// Terminates the sessions of a role that were opened before this call, and returns once none is left.
 ///
-/// A session that used an old password began before the password changed, and so before this call: none is missed. The
-/// cutoff also spares clients that reconnect with a new password.
+/// A session that used an old password began before the password changed, and so before this call. It is missed only if
+/// its login takes longer than [`LOGIN_PATIENCE`]. The cutoff spares clients that reconnect with a new password.
 pub async fn terminate_sessions(client: &AdminSession, username: &str) -> Result<u64, Fault> {
-    // A session is listed with its role only after its password was checked. Until then, it is in a transaction.
+    // A session is listed with its role only after its password was checked. Until then, it is in a transaction, and
+    // before version 18 it is not listed at all. `backend_type` needs `pg_read_all_stats`.
     const LOGGING_IN: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint, \
         ARRAY(SELECT pid FROM pg_locks WHERE locktype = 'virtualxid' AND pid NOT IN \
-            (SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid IS NOT NULL OR backend_type <> 'client backend'))";
+            (SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid IS NOT NULL OR coalesce( \
+                backend_type NOT IN ('client backend', 'walsender'), current_setting('server_version_num')::int < 180000)))";
     // A session whose start time is hidden from the admin user may be an old one. A subscription's worker has used no password.
     const TERMINATE: &str = "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity \
         WHERE usename = $1 AND pid <> pg_backend_pid() \
@@ -197,6 +199,9 @@ pub async fn terminate_sessions(client: &AdminSession, username: &str) -> Result
             .await
             .map_err(|error| errors::classify_write_error(&error))?;
         if rows.is_empty() && is_listed {
+            if !logging_in.is_empty() {
+                tracing::warn!(role = username, pids = ?logging_in, "unfinished logins of unknown roles were left open");
+            }
             break;
         }
         terminated.extend(rows.iter().map(|row| row.get::<_, i32>(0)));

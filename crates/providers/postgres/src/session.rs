@@ -116,6 +116,16 @@ impl PostgresConnector {
         self.finish_test(self.log_in(login, database).await, errors::classify_login_error).await
     }
 
+    /// Returns how the server would check the password of `user` in [`Self::test`], if it says so.
+    pub async fn ask_method(&self, user: &str) -> Option<(Endpoint, HashedMethod)> {
+        let ask = |address| async move {
+            let session = TestSession::connect(address, &self.settings.host, self.tls.clone()).await?;
+            session.ask_method(user, &self.settings.consumer_database).await
+        };
+        // After a failure, the caller makes a whole test, which reports it.
+        Some((self.settings.endpoint(), self.try_addresses(ask).await.ok()??))
+    }
+
     pub async fn probe_in_database(&self, login: &Login, database: &str) -> Probe {
         self.finish_test(self.log_in(login, database).await, errors::classify_login_error).await.probe
     }

@@ -7,20 +7,15 @@ use std::{
 
 use aws_lc_rs::digest::{SHA256, digest};
 use provider_sdk::{Login, Recent};
-use tokio::{
-    runtime::Handle,
-    time::{Instant, sleep},
-};
+use tokio::{runtime::Handle, time::sleep};
 
 use crate::{admin_session::AdminSession, settings::PostgresSettings};
 
-/// How long a session is used after its login, so that a changed admin password is noticed.
-const MAX_AGE: Duration = Duration::from_secs(60);
-/// How long a session may be idle while another one at the same server is idle too.
-const SPARE_TTL: Duration = Duration::from_secs(1);
+/// How long a session is used after its login. The survey of a target takes older ones for an application's, a session
+/// may be at a server that the host's name has left, and idle ones use up the server's connections.
+const MAX_AGE: Duration = Duration::from_secs(4);
 
-static IDLE_SESSIONS: Mutex<IdleSessions> =
-    Mutex::new(IdleSessions { sessions: Vec::new(), next_sweep: None });
+static IDLE_SESSIONS: Mutex<Vec<(SessionKey, AdminSession)>> = Mutex::new(Vec::new());
 static LOGINS: Recent<SessionKey> = Recent::new(Duration::from_secs(1));
 
 /// What a session was opened with.
@@ -38,20 +33,7 @@ impl SessionKey {
     }
 }
 
-struct IdleSession {
-    key: SessionKey,
-    since: Instant,
-    client: AdminSession,
-}
-
-struct IdleSessions {
-    /// The longest idle first.
-    sessions: Vec<IdleSession>,
-    /// Set while a task sweeps them. It is in the past if that task's runtime has ended.
-    next_sweep: Option<Instant>,
-}
-
-fn lock_idle() -> MutexGuard<'static, IdleSessions> {
+fn lock_idle() -> MutexGuard<'static, Vec<(SessionKey, AdminSession)>> {
     IDLE_SESSIONS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -65,45 +47,24 @@ pub(super) fn has_just_logged_in(settings: &PostgresSettings, admin: &Login) -> 
 
 /// Takes an idle session that was opened with the same settings and login. It may have been closed in the meantime.
 pub(super) fn take(settings: &PostgresSettings, admin: &Login) -> Option<AdminSession> {
-    let (key, sessions) = (SessionKey::new(settings, admin), &mut lock_idle().sessions);
+    let (key, mut sessions) = (SessionKey::new(settings, admin), lock_idle());
     let usable =
-        sessions.iter().enumerate().filter(|(_, idle)| idle.key == key && idle.client.age() < MAX_AGE);
+        sessions.iter().enumerate().filter(|(_, (other, session))| *other == key && session.age() < MAX_AGE);
     // A new backend process has to read the catalogue first, so prefer the session that has been used most.
-    let (index, _) = usable.max_by_key(|(_, idle)| idle.client.prepared_count())?;
-    Some(sessions.remove(index).client)
+    let (index, _) = usable.max_by_key(|(_, (_, session))| session.prepared_count())?;
+    Some(sessions.swap_remove(index).1)
 }
 
-pub(super) fn put(settings: &PostgresSettings, admin: &Login, client: AdminSession) {
-    let Ok(runtime) = Handle::try_current() else { return };
-    if client.is_closed() {
+pub(super) fn put(settings: &PostgresSettings, admin: &Login, session: AdminSession) {
+    let (Ok(runtime), Some(remaining)) = (Handle::try_current(), MAX_AGE.checked_sub(session.age())) else {
+        return;
+    };
+    if session.is_closed() {
         return;
     }
-    let (mut idle, now) = (lock_idle(), Instant::now());
-    idle.sessions.push(IdleSession { key: SessionKey::new(settings, admin), since: now, client });
-    if idle.next_sweep.is_none_or(|next| next + SPARE_TTL < now) {
-        idle.next_sweep = Some(now + SPARE_TTL);
-        runtime.spawn(async {
-            sleep(SPARE_TTL).await;
-            while sweep() {
-                sleep(SPARE_TTL).await;
-            }
-        });
-    }
-}
-
-/// Closes the sessions that are old or spare, and returns whether any is left.
-fn sweep() -> bool {
-    let mut idle = lock_idle();
-    let mut kept: Vec<IdleSession> = Vec::new();
-    for session in std::mem::take(&mut idle.sessions).into_iter().rev() {
-        let is_spare =
-            session.since.elapsed() >= SPARE_TTL && kept.iter().any(|newer| newer.key == session.key);
-        if !is_spare && session.client.age() < MAX_AGE && !session.client.is_closed() {
-            kept.push(session);
-        }
-    }
-    kept.reverse();
-    idle.next_sweep = (!kept.is_empty()).then(|| Instant::now() + SPARE_TTL);
-    idle.sessions = kept;
-    idle.next_sweep.is_some()
+    lock_idle().push((SessionKey::new(settings, admin), session));
+    runtime.spawn(async move {
+        sleep(remaining).await;
+        lock_idle().retain(|(_, session)| session.age() < MAX_AGE);
+    });
 }

@@ -39,8 +39,6 @@ pub struct PrimaryServer {
     /// The server's start time. Identifies a server that is declared under two names, such as a virtual address and its
     /// own.
     started_at: String,
-    /// When the session loaded the server's configuration.
-    pub configured_at: String,
 }
 
 /// Whether an admin session may come from the cache.
@@ -59,15 +57,14 @@ struct ServerStatus {
     session: AdminSession,
     is_writable: bool,
     started_at: String,
-    configured_at: String,
 }
 
 impl ServerStatus {
     async fn query(session: AdminSession) -> Result<Self, tokio_postgres::Error> {
         const QUERY: &str = "SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off', \
-            extract(epoch FROM pg_postmaster_start_time())::text, extract(epoch FROM pg_conf_load_time())::text";
+            extract(epoch FROM pg_postmaster_start_time())::text";
         let row = session.query_one(QUERY, &[]).await?;
-        Ok(Self { session, is_writable: row.get(0), started_at: row.get(1), configured_at: row.get(2) })
+        Ok(Self { session, is_writable: row.get(0), started_at: row.get(1) })
     }
 }
 
@@ -265,13 +262,12 @@ impl PostgresProvider {
         response: ServerStatus,
         has_primary: bool,
     ) {
-        let ServerStatus { session, is_writable, started_at, configured_at } = response;
+        let ServerStatus { session, is_writable, started_at } = response;
         if is_writable && !topology.primaries.iter().any(|primary| primary.started_at == started_at) {
             topology.primaries.push(PrimaryServer {
                 connector: server,
                 session: Arc::new(session),
                 started_at,
-                configured_at,
             });
             return;
         }

@@ -1,10 +1,7 @@
-//! Shows that the server refuses a wrong password. That depends on its configuration and not on the password, and each
-//! test costs the server a process and a line in its log. The steps in one process therefore share a result for a minute:
-//!
-//! - A verification relies on another one if the same server asked for both passwords in the same way. A role that is
-//!   let in without a password, or through LDAP or PAM, always gets its own test.
-//! - The check before an install cannot know how a role will be asked. It relies on another check of the same
-//!   configuration only if the rotation can be rolled back, in case the verification fails.
+//! Shows that the server refuses a wrong password. That depends on how the server asks for a role's password and not on
+//! the password, and each test leaves a failed login in the server's log. The steps in one process therefore share the
+//! result for each server and method for a minute. A role that is let in without a password, or through LDAP or PAM, always
+//! gets its own test.
 
 use std::time::Duration;
 
@@ -15,34 +12,16 @@ use provider_sdk::{
 };
 
 use crate::{
-    PostgresProvider, handshake::HashedMethod, preflight::RoleInfo, random_login, session::LoginTest,
-    settings::PostgresSettings, topology::PrimaryServer,
+    PostgresProvider, handshake::HashedMethod, random_login, session::LoginTest, topology::PrimaryServer,
 };
 
-const LIFETIME: Duration = Duration::from_secs(60);
-
-static TESTED_METHODS: Recent<(Endpoint, HashedMethod)> = Recent::new(LIFETIME);
-/// Each with the time at which the server loaded its configuration.
-static TESTED_SERVERS: Recent<(PostgresSettings, String)> = Recent::new(LIFETIME);
+static TESTED_METHODS: Recent<(Endpoint, HashedMethod)> = Recent::new(Duration::from_secs(60));
 
 impl PostgresProvider {
-    pub async fn check_passwords_are_required(
-        &self,
-        primary: &PrimaryServer,
-        roles: &[RoleInfo],
-        can_roll_back: bool,
-    ) -> Result<(), Fault> {
-        let server = (primary.connector.settings().clone(), primary.configured_at.clone());
-        if can_roll_back && TESTED_SERVERS.contains(&server) {
-            return Ok(());
-        }
-        for role in roles.iter().filter(|role| role.can_login) {
-            check_wrong_password_refused(self, &random_login(&role.name)).await?;
-        }
-        if roles.iter().any(|role| role.can_login) {
-            TESTED_SERVERS.insert(server);
-        }
-        Ok(())
+    /// Checks a role before its password is changed.
+    pub async fn check_password_is_required(&self, primary: &PrimaryServer, role: &str) -> Result<(), Fault> {
+        let method = primary.connector.ask_method(role).await;
+        self.test_wrong_password(&random_login(role), method).await.map(drop)
     }
 
     /// Proves that the primary accepts `login` because of its password. Returns a note.
@@ -55,15 +34,21 @@ impl PostgresProvider {
                 format!("the password of `{name}` was accepted, though it was given no session: {reason}")
             }
         };
+        Ok(format!("{accepted}; {}", self.test_wrong_password(login, method).await?))
+    }
+
+    async fn test_wrong_password(
+        &self,
+        login: &Login,
+        method: Option<(Endpoint, HashedMethod)>,
+    ) -> Result<&'static str, Fault> {
         if method.as_ref().is_some_and(|method| TESTED_METHODS.contains(method)) {
-            return Ok(format!(
-                "{accepted}; the same method refused a wrong password within the last minute"
-            ));
+            return Ok("the same method refused a wrong password within the last minute");
         }
         check_wrong_password_refused(self, login).await?;
         if let Some(method) = method {
             TESTED_METHODS.insert(method);
         }
-        Ok(format!("{accepted}; a wrong password was refused"))
+        Ok("a wrong password was refused")
     }
 }

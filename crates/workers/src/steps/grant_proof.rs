@@ -1,7 +1,8 @@
 //! Tests a temporary login at each place: when it is created, which is the control, and again when it has ended.
 //!
 //! At a target with a single place, a new lease is not tested if another one with the same access has passed within the
-//! last minute. That test is then its control. The test after its end is never left out.
+//! last minute, and none has failed. That test is then its control.
+//! The test after its end is never left out.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,7 +10,7 @@ use model::{
     evidence::RefusalControl,
     process::attempt::{FailureClass, PlaceStatus, StepOutcome, VersionObservation},
     resource::{permissions::LeasePermissions, target::Target},
-    time::Time,
+    time::{Span, Time},
 };
 use provider_sdk::{Fault, Login, Probe, Provider, Recent};
 
@@ -31,8 +32,11 @@ const CONSUMER_PLACE: &str = "the consumers' address";
 /// A temporary login has no version.
 const VERSION: u32 = 0;
 
-/// The target, role and permissions of leases that have passed their test.
-pub struct TestedLeases(Recent<(Target, String, Option<LeasePermissions>)>);
+/// The target, role and permissions of leases.
+type LeaseAccess = (Target, String, Option<LeasePermissions>);
+
+/// The recent tests of new leases, with whether they have passed at a single place.
+pub struct TestedLeases(Recent<(LeaseAccess, bool)>);
 
 pub(super) static TESTED_LEASES: TestedLeases = TestedLeases(Recent::new(Duration::from_secs(60)));
 
@@ -45,12 +49,18 @@ pub(super) async fn verify_installed(
     provider: &dyn Provider,
     note: String,
 ) -> Result<StepOutcome, Fault> {
-    let shared = tools.tested_leases().zip(grant.accepted.as_ref()).filter(|_| grant.id.is_lease());
+    let shared = tools
+        .tested_leases()
+        .zip(grant.accepted.as_ref())
+        .filter(|_| grant.id.is_lease() && tools.key_rules(&task.target).usable_after == Span(0));
     let Some((TestedLeases(tested), accepted)) = shared else {
         return verify(grant, login, provider, Some(note)).await;
     };
     let access = (task.target.clone(), grant.role.clone(), grant.permissions.clone());
-    if task.failures == 0 && tested.contains(&access) {
+    let has_result = |passed| {
+        tested.find(|(other, result)| (*result == passed && *other == access).then_some(())).is_some()
+    };
+    if task.failures == 0 && has_result(true) && !has_result(false) {
         // A renewal keeps the record of the lease's own test.
         return Ok(if accepted.is_empty() {
             StepOutcome::Observed { note, places: Vec::new() }
@@ -58,10 +68,10 @@ pub(super) async fn verify_installed(
             done(note)
         });
     }
-    let (_, probes) = test_everywhere(grant, login, provider).await?;
-    if probes.len() == 1 {
-        tested.insert(access);
-    }
+    let result = test_everywhere(grant, login, provider).await;
+    let is_single_place = result.as_ref().is_ok_and(|(_, probes)| probes.len() == 1);
+    tested.insert((access, is_single_place));
+    let (_, probes) = result?;
     Ok(acceptances(note, probes))
 }
 

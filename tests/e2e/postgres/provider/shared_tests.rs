@@ -53,9 +53,10 @@ async fn a_role_that_needs_no_password_is_noticed_after_another_role_has_passed(
     let first = stage.publish_version(&alternating, None, 1).await;
     stage.publish_version(&alternating, Some(&first), 2).await;
 
-    // Without a current password, an install could not be rolled back, so it makes its own test.
     let run = stage.single_user_rotation();
-    let run = RotationContext { candidate: Some(stage.prepare_version(&run, None, 1).await), ..run };
+    let current = stage.prepare_version(&run, None, 1).await;
+    let candidate = stage.prepare_version(&run, Some(&current), 2).await;
+    let run = RotationContext { candidate: Some(candidate), current: Some(current), ..run };
     for step in [Step::Install, Step::Verify] {
         let outcome = stage.perform(step, &run).await;
         assert_eq!(failure_class(&outcome), FailureClass::Permanent, "{outcome:?}");
@@ -93,6 +94,18 @@ async fn a_lease_relies_on_the_test_of_one_with_the_same_role_and_is_still_prove
     expect_success(&stage.perform_grant_step(Step::Retire, &untested).await);
     let outcome = stage.perform_grant_step(Step::ProveRefused, &untested).await;
     assert_eq!(only_result(&outcome), (PlaceStatus::Refused, Some(RefusalControl::AcceptedOtherLease)));
+}
+
+#[tokio::test]
+async fn after_a_failed_test_every_lease_is_tested() {
+    let stage = ProviderFixture::new().await;
+    stage.prepend_hba_rule("host all revolve_bg_1_test 127.0.0.1/32 reject").await;
+    let failed = stage.perform_grant_step(Step::Install, &lease(1, "orders")).await;
+    assert_eq!(failure_class(&failed), FailureClass::RejectedByTarget, "{failed:?}");
+    for number in [2, 3] {
+        expect_success(&stage.perform_grant_step(Step::Install, &lease(number, "orders")).await);
+        assert_eq!(count_logins(&stage, &format!("revolve_bg_{number}_test")), 1);
+    }
 }
 
 #[tokio::test]
