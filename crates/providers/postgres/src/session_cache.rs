@@ -6,7 +6,7 @@ use std::{
 };
 
 use aws_lc_rs::digest::{SHA256, digest};
-use provider_sdk::{Login, Recent};
+use provider_sdk::Login;
 use tokio::{runtime::Handle, time::sleep};
 
 use crate::{admin_session::AdminSession, settings::PostgresSettings};
@@ -16,7 +16,6 @@ use crate::{admin_session::AdminSession, settings::PostgresSettings};
 const MAX_AGE: Duration = Duration::from_secs(4);
 
 static IDLE_SESSIONS: Mutex<Vec<(SessionKey, AdminSession)>> = Mutex::new(Vec::new());
-static LOGINS: Recent<SessionKey> = Recent::new(Duration::from_secs(1));
 
 /// What a session was opened with.
 #[derive(PartialEq)]
@@ -37,12 +36,9 @@ fn lock_idle() -> MutexGuard<'static, Vec<(SessionKey, AdminSession)>> {
     IDLE_SESSIONS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(super) fn record_login(settings: &PostgresSettings, admin: &Login) {
-    LOGINS.insert(SessionKey::new(settings, admin));
-}
-
-pub(super) fn has_just_logged_in(settings: &PostgresSettings, admin: &Login) -> bool {
-    LOGINS.contains(&SessionKey::new(settings, admin))
+pub(super) fn has_session(settings: &PostgresSettings, admin: &Login) -> bool {
+    let key = SessionKey::new(settings, admin);
+    lock_idle().iter().any(|(other, _)| *other == key)
 }
 
 /// Takes an idle session that was opened with the same settings and login. It may have been closed in the meantime.

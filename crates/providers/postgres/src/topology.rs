@@ -4,7 +4,7 @@
 use std::{iter, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use provider_sdk::{Fault, network::Endpoint};
+use provider_sdk::{Fault, Probe, network::Endpoint};
 use tokio::time::{Instant, timeout, timeout_at};
 use types::observation::FailureClass;
 
@@ -47,7 +47,7 @@ pub enum SessionSource {
     Cached,
     /// A new login proves that the admin password works.
     Fresh,
-    /// A login within the last second proves the same, but a cached session runs the statements if there is one. A new
+    /// A test login proves the same, but a cached session runs the statements if there is one. A new
     /// backend process has to read the catalogue and plan each query first.
     CachedAfterLogin,
 }
@@ -226,21 +226,18 @@ impl PostgresProvider {
         source: SessionSource,
     ) -> Result<ServerStatus, Fault> {
         let settings = server.settings();
-        let needs_login = match source {
-            SessionSource::Cached => false,
-            SessionSource::Fresh => true,
-            SessionSource::CachedAfterLogin => !session_cache::has_just_logged_in(settings, &self.admin),
+        let may_reuse = match source {
+            SessionSource::Cached => true,
+            SessionSource::Fresh => false,
+            SessionSource::CachedAfterLogin => {
+                session_cache::has_session(settings, &self.admin)
+                    && server.probe_in_database(&self.admin, &settings.database).await == Probe::Live
+            }
         };
-        if !needs_login && let Some(status) = self.query_cached_session(server).await {
+        if may_reuse && let Some(status) = self.query_cached_session(server).await {
             return Ok(status);
         }
         let fresh = server.open_admin_session(&self.admin, None).await?;
-        session_cache::record_login(settings, &self.admin);
-        if source == SessionSource::CachedAfterLogin
-            && let Some(status) = self.query_cached_session(server).await
-        {
-            return Ok(status);
-        }
         let status = ServerStatus::query(fresh).await;
         status.map_err(|error| errors::classify_read_error(&error).with_context(&server.place_name()))
     }

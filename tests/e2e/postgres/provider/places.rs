@@ -83,6 +83,15 @@ async fn undeclared_standby_is_reported_and_severed_only_once_trusted() {
     let forwarder = start_forwarder(standby_ip, stage.postgres.address()).await;
     let standby =
         stage.postgres.start_standby_at((standby_ip, stage.postgres.port()).into(), forwarder).await;
+    let primary = stage.postgres.admin().await;
+    harness::eventually("the standby to report its progress", super::POLL_TIMEOUT, async || {
+        primary
+            .query_opt("SELECT FROM pg_stat_replication WHERE replay_lsn IS NOT NULL", &[])
+            .await
+            .unwrap()
+            .is_some()
+    })
+    .await;
     let (name, password) = (&version.login.principal, version.login.password());
     let session = standby.client(name, password, "postgres").await.unwrap();
     let retirement = RotationContext { retiring: vec![version.clone()], ..stage.single_user_rotation() };
