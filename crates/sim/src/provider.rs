@@ -1,6 +1,9 @@
 //! Adapts the simulated target and store to the workers' traits.
 
-use std::sync::Arc;
+use std::{
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    sync::Arc,
+};
 
 use async_trait::async_trait;
 use model::resource::{
@@ -31,6 +34,13 @@ pub(crate) struct SimTools {
 }
 
 impl SimTools {
+    /// The attempt's fence. A value that is generated without an intent has none, so it gets a hash above all fences.
+    fn unique_number(&self) -> u64 {
+        let Caller { node, job, fence, deadline } = &*self.caller;
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((node.id().0, job, deadline));
+        if *fence > 0 { *fence } else { hash >> 16 | 1 << 48 }
+    }
+
     async fn send(&self, request: TargetRequest) -> Result<TargetResponse, Fault> {
         self.target.send(&self.caller, request).await
     }
@@ -68,13 +78,12 @@ impl StepTools for SimTools {
         Ok(Box::new(self.clone()))
     }
 
-    /// Every attempt has a fence of its own.
     fn generate_password(&self, _: &SecretPolicy) -> Password {
-        Password::from(SecretString::from(self.caller.fence.to_string()))
+        Password::from(SecretString::from(self.unique_number().to_string()))
     }
 
     fn random_suffix(&self) -> String {
-        self.caller.fence.to_string()
+        self.unique_number().to_string()
     }
 
     fn random_fraction(&self) -> f64 {
