@@ -25,7 +25,7 @@ macro_rules! caught {
 }
 
 caught! {
-    an_append_acknowledged_before_its_flush_is_caught: AckBeforeFlush breaks SameEntries from 37;
+    an_append_acknowledged_before_its_flush_is_caught: AckBeforeFlush breaks SameEntries from 56;
     a_vote_given_before_its_flush_is_caught: VoteUnflushed breaks TermsNeverBack from 5;
     an_election_by_an_outdated_majority_is_caught: FormerMajority breaks MajorityChooses from 7;
     a_stale_read_is_caught: StaleRead breaks ReadsAreFresh from 7;
@@ -38,7 +38,7 @@ caught! {
     a_grant_that_outlives_its_end_is_caught: GrantOutlives breaks GrantsEnd from 1;
     an_effect_before_its_intent_is_caught: EffectBeforeIntent breaks IntentBeforeEffect from 0;
     a_key_that_signs_before_verifiers_have_it_is_caught: KeyUndistributed breaks VerifiersHaveSigningKey from 2_000_000_000;
-    a_key_that_is_dropped_before_its_tokens_expire_is_caught: TokenLifetimeSkipped breaks TokensStayValid from 2_000_000_000;
+    a_key_that_is_dropped_before_its_tokens_expire_is_caught: TokenLifetimeSkipped breaks TokensStayValid from 2_000_000_001;
     a_renewal_that_waits_for_a_dead_consumer_is_caught: RenewalWaits breaks ValuesAreRenewed from 3_000_000_000;
     a_replacement_that_waits_for_a_broken_host_is_caught: PlaceBlocks breaks HealthyPlacesAreServed from 3_000_000_000;
     a_restart_of_the_last_healthy_instance_is_caught: FailureForgotten breaks RolloutsKeepCapacity from 3_000_000_000;

@@ -1,5 +1,7 @@
 //! Invariants of the membership.
 
+use std::collections::BTreeSet;
+
 use cluster::sim::SimMembership;
 use model::{
     command::Command,
@@ -48,7 +50,8 @@ pub(super) fn on_command_applied(
 }
 
 /// Checks that the first leader seen in a term was elected by a majority of the current members. Votes count once they
-/// are on disk, whether or not they arrive.
+/// are on disk, whether or not they arrive. Raft uses a membership as soon as it is appended, so the voters of a change
+/// that is in the leader's log and not yet committed can elect it too.
 pub(super) fn check_election(history: &CheckerHistory, leader: NodeId, term: u64) -> InvariantResult {
     ensure(!history.departed_nodes.contains(&leader), Invariant::RemovedStayOut, || {
         format!("{leader} was removed but is the leader in term {term}")
@@ -59,9 +62,12 @@ pub(super) fn check_election(history: &CheckerHistory, leader: NodeId, term: u64
             || votes.and_then(|votes| votes.get(voter)).is_some_and(|candidate| *candidate == leader)
     };
     let configurations = &history.membership.voters;
-    let has_majority = configurations
-        .iter()
-        .any(|voters| voters.iter().filter(|voter| voted_for_leader(voter)).count() * 2 > voters.len());
+    let is_majority = |voters: &BTreeSet<NodeId>| {
+        voters.iter().filter(|voter| voted_for_leader(voter)).count() * 2 > voters.len()
+    };
+    let uncommitted = history.appended_voters.get(&leader).filter(|(index, _)| *index >= history.next_index);
+    let has_majority = configurations.iter().any(is_majority)
+        || uncommitted.is_some_and(|(_, configurations)| configurations.iter().all(is_majority));
     ensure(has_majority || configurations.is_empty(), Invariant::MajorityChooses, || {
         format!("{leader} leads in term {term} with {votes:?}, which is no majority of {configurations:?}")
     })
@@ -92,6 +98,19 @@ mod tests {
 
     fn violated_invariant(result: InvariantResult) -> Option<Invariant> {
         result.err().map(|violation| violation.invariant)
+    }
+
+    #[test]
+    fn the_voters_of_a_change_count_only_while_it_is_uncommitted_and_in_the_log_of_the_leader() {
+        let mut history = CheckerHistory { next_index: 10, ..CheckerHistory::default() };
+        on_membership_committed(&mut history, &membership(&[&[1, 2, 3, 4]])).unwrap();
+        history.votes = BTreeMap::from([(7, BTreeMap::from([(NodeId(2), NodeId(1))]))]);
+        let refused = Some(Invariant::MajorityChooses);
+        for (holder, index, expected) in [(1, 10, None), (1, 9, refused), (2, 10, refused)] {
+            history.appended_voters =
+                BTreeMap::from([(NodeId(holder), (index, vec![ids(&[1, 2, 3]).collect()]))]);
+            assert_eq!(violated_invariant(check_election(&history, NodeId(1), 7)), expected);
+        }
     }
 
     #[test]

@@ -78,6 +78,8 @@ struct CheckerHistory {
     votes: BTreeMap<u64, BTreeMap<NodeId, NodeId>>,
     /// The membership that was committed last.
     membership: SimMembership,
+    /// The last membership in the log of each node: its index and its voters.
+    appended_voters: BTreeMap<NodeId, (u64, Vec<BTreeSet<NodeId>>)>,
     /// The nodes that were admitted, each with its storage.
     admitted: BTreeMap<NodeId, [u8; 16]>,
     /// The nodes that were there before any was admitted.

@@ -15,6 +15,11 @@ pub(super) fn check_appended(
     entry: AppendedEntry,
 ) -> InvariantResult {
     let AppendedEntry { index, term, previous_term, checksum, voters } = entry;
+    match &voters {
+        Some(voters) => drop(history.appended_voters.insert(node, (index, voters.clone()))),
+        // An entry replaces those at its index and after it.
+        None => history.appended_voters.retain(|holder, (at, _)| *holder != node || *at < index),
+    }
     let Some((known_checksum, known_previous_term)) = history.entries.get_mut(&(index, term)) else {
         history.entries.insert((index, term), (checksum, previous_term));
         // The entry appears in the leader's log first.
