@@ -39,7 +39,7 @@ pub const QUICK: &str = "[timing]\nheartbeat_ms = 100\nelection_min_ms = 500\nel
 /// The request timeout. It is generous because a busy host is slow, and a request that times out has an unknown outcome.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The default log filter of the nodes.
-const LOG_FILTER: &str = "info,openraft=warn,server=debug,node=debug,reconcile=debug,http_api=debug,dashboard=debug,cluster=debug,workers=debug,provider=debug";
+const LOG_FILTER: &str = "info,openraft=warn,chunked_wal=warn,server=debug,node=debug,reconcile=debug,http_api=debug,dashboard=debug,cluster=debug,workers=debug,provider=debug";
 /// The log filter for tests that search for leaks. It includes every Raft step, which is very verbose.
 const VERBOSE_LOG_FILTER: &str = "debug,h2=warn,hyper=warn,tower=warn";
 

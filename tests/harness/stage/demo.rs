@@ -48,7 +48,7 @@ impl DemoStage {
     /// Starts a stage without declaring any resources.
     pub async fn start(mut setup: crate::Setup) -> Self {
         // Several clusters may run at once, so keep the logs short, unless the test has chosen a filter.
-        setup.environment.insert(0, ("REVOLVE_LOG".into(), "info,openraft=warn".into()));
+        setup.environment.insert(0, ("REVOLVE_LOG".into(), "info,openraft=warn,chunked_wal=warn".into()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let admin = Login::new(ADMIN, SecretString::from(ADMIN_PASSWORD));
         let service = DemoService::start(listener, &admin).unwrap();
