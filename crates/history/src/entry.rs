@@ -52,7 +52,7 @@ impl ChainEntry for AuditRecord {
     }
 
     fn is_intact(&self) -> bool {
-        self.expected_hash() == self.hash
+        Self::is_intact(self)
     }
 
     fn time_and_object(&self) -> (Time, String) {

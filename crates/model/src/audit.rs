@@ -4,6 +4,7 @@ mod chain;
 mod log;
 
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 use sha2::{Digest as _, Sha256};
 
 pub use self::log::{AUDIT_GROUPS_TAG, AuditLog, pack_audit_groups};
@@ -37,6 +38,9 @@ pub struct AuditRecord {
     pub previous: [u8; 32],
     /// The hash of all of the above.
     pub hash: [u8; 32],
+    /// Data that has left the state. `detail` ends with its hash, so the chain can be verified without it.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub attachment: ByteBuf,
     /// Lets the tests show that a record can gain a field.
     #[cfg(test)]
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
@@ -67,10 +71,20 @@ impl AuditRecord {
         RowRecord { table: Self::TAG, key: table::encode(&self.sequence), value: Some(self.to_bytes()) }
     }
 
+    /// Whether the content, including any attachment, matches the hash.
+    #[must_use]
+    pub fn is_intact(&self) -> bool {
+        self.expected_hash() == self.hash
+            && (self.attachment.is_empty() || self.detail.ends_with(&describe_attachment(&self.attachment)))
+    }
+
     /// Computes the record's hash: SHA-256 over its fields, with each string prefixed by its length. A record
     /// with a field of feature level 4 or later is hashed in its tagged encoding, which covers every field.
     #[must_use]
     pub fn expected_hash(&self) -> [u8; 32] {
+        if !self.attachment.is_empty() {
+            return Self { attachment: ByteBuf::new(), ..self.clone() }.expected_hash();
+        }
         if stored::required_level(self) >= Level::FOURTH {
             let encoded = stored::encode(&Self { hash: [0; 32], ..self.clone() }, Self::SINCE);
             return Sha256::new().chain_update(b"revolve audit 2").chain_update(encoded).finalize().into();
@@ -86,6 +100,11 @@ impl AuditRecord {
         };
         fields.hash([&self.before, &self.after, &self.previous])
     }
+}
+
+/// The end of the `detail` of a record with this attachment.
+pub(crate) fn describe_attachment(attachment: &[u8]) -> String {
+    format!("sha256 {}", table::StateDigest::from_bytes(Sha256::digest(attachment).into()))
 }
 
 /// The leading fields of an encoded record: everything except the hashes.
@@ -170,7 +189,7 @@ impl AuditVerifier {
         if sequence != expected {
             return Err(AuditChainError::Gap { expected, found: sequence });
         }
-        if record.expected_hash() != record.hash {
+        if !record.is_intact() {
             return Err(AuditChainError::Changed { sequence });
         }
         if record.previous != self.last.hash {
@@ -224,6 +243,7 @@ mod tests {
                     after: [(sequence + 1).to_le_bytes()[0]; 32],
                     previous: head.hash,
                     hash: [0; 32],
+                    attachment: ByteBuf::new(),
                     trial_field: 0,
                 };
                 record.hash = record.expected_hash();

@@ -173,6 +173,7 @@ crate::features::hooks::commands_with_features! {
     20 "attempt.begin" BeginAttempt in process::attempt;
     21 "attempt.finish" FinishAttempt in process::attempt;
     750 "attempt.prepare" RecordPrepared in process::attempt;
+    751 "attempt.finish" FinishSteps in process::attempt;
     22 "rotation.abort" AbortRotation in process::rotation;
     23 "rotation.retry" RetryRotation in process::rotation;
     24 "rotation.confirm" ConfirmStep in process::rotation;

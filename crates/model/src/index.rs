@@ -1,6 +1,6 @@
 //! Secondary indexes, derived from the tables and never persisted. They let commands avoid scanning whole tables.
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};
 
@@ -11,6 +11,7 @@ use crate::{
     name::{CredentialName, IdentityName, RevocationId, RotationId, ScheduleName, StoreName, TargetName},
     process::rotation::Rotation,
     resource::{
+        activity::IdentityActivity,
         credential::{Credential, ManagedSystem},
         identity::Identity,
         schedule::Schedule,
@@ -57,6 +58,8 @@ pub(crate) struct SecondaryIndex {
     ended_rotations: OrdSet<(CredentialName, RotationId)>,
     /// Reviews by due date.
     reviews: OrdSet<(Time, ReviewSubject)>,
+    /// Identities by [`IdentityActivity::idle_from`].
+    idle_identities: OrdSet<(Time, IdentityName)>,
     /// The active holds.
     holds: OrdSet<RevocationId>,
     /// The targets that point to a server.
@@ -73,6 +76,24 @@ impl SecondaryIndex {
 
     pub(crate) fn remove_identity(&mut self, identity: &Identity) {
         self.reviews.remove(&(identity.review_by, ReviewSubject::Identity(identity.name.clone())));
+    }
+
+    pub(crate) fn update_activity(
+        &mut self,
+        name: &IdentityName,
+        old: Option<&IdentityActivity>,
+        new: Option<&IdentityActivity>,
+    ) {
+        let [old, new] = [old, new].map(|activity| activity.map(|it| (it.idle_from(), name.clone())));
+        if let Some(old) = old {
+            self.idle_identities.remove(&old);
+        }
+        self.idle_identities.extend(new);
+    }
+
+    /// The identities that may have gone unused or unreviewed for too long by `now`, by name.
+    pub(crate) fn idle_identities(&self, now: Time) -> BTreeSet<&IdentityName> {
+        self.idle_identities.iter().take_while(|(at, _)| *at <= now).map(|(_, name)| name).collect()
     }
 
     pub(crate) fn update_hold(&mut self, revocation: &Revocation) {

@@ -102,7 +102,7 @@ codes! {
     RoleNotAllowed = "role_not_allowed", "request a role listed under `breakGlassRoles` of the target";
     /// A requester cannot approve, deny or review their own grant.
     OwnGrant = "own_grant", "ask someone else";
-    WrongStage = "wrong_stage", "check its stage with `revolve breakglass get`";
+    WrongStage = "wrong_stage", "check its stage with `revolve breakglass get`, or for a lease with `revolve lease list`";
     NotTheRequester = "not_the_requester", "ask the requester; nobody else can reveal the secret";
     AlreadyRevealed = "already_revealed", "end the grant and request another";
     ConsumerBinding = "consumer_binding", "use `--consumer` with role `consumer`, and with no other role";

@@ -256,6 +256,13 @@ impl<V: Row> Table<V> {
         self.0.digest
     }
 
+    /// The digest of the rows in `range`.
+    pub(crate) fn digest_of(&self, range: std::ops::RangeInclusive<V::Key>) -> StateDigest {
+        let mut digest = StateDigest::default();
+        self.0.rows.range(range).for_each(|(_, row)| digest.add(row.digest));
+        digest
+    }
+
     pub(crate) fn add_content_digest(&self, digest: &mut StateDigest) {
         if V::IN_AUDIT_DIGEST {
             digest.add(self.0.digest);

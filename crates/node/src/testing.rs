@@ -73,7 +73,10 @@ impl FakeCluster {
             let audited = state.audit_head().sequence;
             let outcome = state.apply(&StampedCommand { at, actor, command });
             state.drain_changes();
-            self.history.audit.append(state.audit().range(audited + 1..).collect());
+            let mut added: Vec<_> =
+                state.audit().values().rev().take_while(|it| it.sequence > audited).collect();
+            added.reverse();
+            self.history.audit.append(added);
             self.history.ledger.append(state.drain_ledger());
             outcome
         };

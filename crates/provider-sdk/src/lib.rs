@@ -10,6 +10,7 @@ pub mod adoption;
 pub mod certificate;
 pub mod clients;
 pub mod connection_string;
+mod expiring_list;
 pub mod fault;
 pub mod findable;
 pub mod key_ring;
@@ -20,7 +21,6 @@ pub mod params;
 pub mod preflight;
 pub mod provider;
 pub mod rds_host;
-mod recent;
 pub mod rights;
 pub mod secret;
 pub mod secret_document;
@@ -29,6 +29,7 @@ mod transport;
 mod url_error;
 pub mod values;
 
+pub use expiring_list::ExpiringList;
 pub use fault::{Effect, Fault, FaultCause};
 pub use keys::{IssueRequest, IssuedKey, KeyInfo, KeyRules, parse_timestamp};
 pub use kinds::{
@@ -49,7 +50,6 @@ pub use provider::{
     TEMPORARY_PREFIX, TargetPlace, TemporaryUser, Verification,
     optional::{AccountControl, Inspector, KeyIssuer, TemporaryUsers, Topology},
 };
-pub use recent::Recent;
 pub use rights::{KeyRights, RightsComparison};
 pub use secret::{Login, Material, Password};
 pub use transport::{http, network, outbound, tls};

@@ -15,7 +15,7 @@ use model::{
     level::Level,
     name::CredentialName,
     process::{
-        attempt::{Job, Liveness, StepOutcome},
+        attempt::{Liveness, StepOutcome},
         grant::Grant,
     },
     resource::{
@@ -32,7 +32,7 @@ use node::{
     notification::send_audit_records,
     task::{self, TaskError},
 };
-use provider_sdk::{Fault, ValueOrigin};
+use provider_sdk::Fault;
 use workers::{
     StepTools,
     steps::{RepairMode, StoreCheckReport},
@@ -220,18 +220,23 @@ impl StepExecutor for NodeExecutor {
         })
     }
 
-    fn generate_value<'a>(
+    fn perform_if_internal<'a>(
         &'a self,
         state: &'a State,
         work: &'a WorkItem,
     ) -> BoxFuture<'a, Option<StepOutcome>> {
         Box::pin(async move {
-            let origin = self.tools.capabilities(state.target_of_job(work.job)?).ok()?.origin;
-            if origin != ValueOrigin::Generated && matches!(work.job, Job::Rotation(_)) {
+            // After a failure, the step is performed as usual, which reports it.
+            let task = task::build_task(state, &*self.keys, work).ok()?;
+            if !workers::steps::is_internal(&task, &*self.tools)
+                || former_servers::is_only_for_former_servers(state, work)
+            {
                 return None;
             }
-            // After a failure, the step is performed as usual, which reports it.
-            self.perform_step(state, work, runtime::to_duration(work.timeout)).await.ok()
+            Some(
+                workers::perform_step(task, Arc::clone(&self.tools), runtime::to_duration(work.timeout))
+                    .await,
+            )
         })
     }
 

@@ -61,6 +61,8 @@ use workers::steps::StoreCheckReport;
 const SYSTEM_ACTOR: &str = "system";
 /// Minimum time between two reads of the state.
 const MIN_PAUSE: Duration = Duration::from_millis(5);
+/// The same on a follower, where the loop only has to notice that the node has become the leader.
+const FOLLOWER_PAUSE: Duration = Duration::from_millis(50);
 
 /// A node's side effects outside the cluster. The simulation has its own implementation.
 pub trait StepExecutor: Send + Sync + 'static {
@@ -167,8 +169,12 @@ pub trait StepExecutor: Send + Sync + 'static {
         Box::pin(async { Err(Fault::permanent("this node cannot send audit records")) })
     }
 
-    /// Performs `Prepare` without an intent, if that step only generates a value.
-    fn generate_value<'a>(&'a self, _: &'a State, _: &'a WorkItem) -> BoxFuture<'a, Option<StepOutcome>> {
+    /// Performs a step without an intent, if it is [internal](workers::steps::is_internal).
+    fn perform_if_internal<'a>(
+        &'a self,
+        _: &'a State,
+        _: &'a WorkItem,
+    ) -> BoxFuture<'a, Option<StepOutcome>> {
         Box::pin(async { None })
     }
 
@@ -197,26 +203,28 @@ impl ReconcileContext {
         self.node.to_string()
     }
 
-    /// Waits for a change or for `max_wait`, and returns false at shutdown. Changes within [`MIN_PAUSE`] are coalesced.
+    /// Waits for a change or for `max_wait`, and returns false at shutdown. Changes that follow each other closely
+    /// are coalesced. This is for the loops that work only on the leader.
     async fn wait_for_change(
         &self,
         changes: &mut watch::Receiver<RaftProgress>,
         max_wait: Duration,
         shutdown: &CancellationToken,
     ) -> bool {
-        self.wait_for_next_change(changes, true, max_wait, shutdown).await
+        let pause = if changes.borrow().is_leader { MIN_PAUSE } else { FOLLOWER_PAUSE };
+        self.wait_for_next_change(changes, Some(pause), max_wait, shutdown).await
     }
 
     async fn wait_for_next_change(
         &self,
         changes: &mut watch::Receiver<RaftProgress>,
-        coalesces: bool,
+        pause: Option<Duration>,
         max_wait: Duration,
         shutdown: &CancellationToken,
     ) -> bool {
         let changed = async {
-            if coalesces {
-                self.runtime.sleep(MIN_PAUSE).await;
+            if let Some(pause) = pause {
+                self.runtime.sleep(pause).await;
             }
             changes.changed().await
         };

@@ -1,6 +1,7 @@
 //! Performs the pending steps that are assigned to this node. `Begin` is committed before the target is touched.
 //! `Finish` is committed afterwards, with the fencing number that `Begin` returned. From feature level 4 on, `Finish`
-//! also begins the job's next step if that is ready. From level 5 on, a generated value is recorded without a `Begin`.
+//! also begins the job's next step if that is ready. From level 5 on, a step that calls no other system needs no
+//! `Begin`: see [`RecordPrepared`] and [`FinishSteps`].
 
 use std::{
     collections::BTreeMap,
@@ -10,7 +11,7 @@ use std::{
 
 use model::{
     State, WorkItem, caps,
-    command::{BeginAttempt, Command, FinishAttempt, RecordPrepared},
+    command::{BeginAttempt, Command, FinishAttempt, FinishSteps, RecordPrepared},
     features::usage::UsageMeasurement,
     level::Level,
     mutations::{Mutation, is_mutated},
@@ -25,7 +26,7 @@ use node::consensus::ConsensusError;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::{ReconcileContext, runtime};
+use crate::{MIN_PAUSE, ReconcileContext, runtime};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Extra slots beyond all limits, reserved for revocations and for ending grants.
@@ -98,7 +99,7 @@ pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
         let is_busy = worker.context.consensus.local().waiting_job_count() > FEW_WAITING_JOBS;
         let awake = tokio::select! {
             biased;
-            awake = worker.context.wait_for_next_change(&mut changes, is_busy, max_wait, &shutdown) => awake,
+            awake = worker.context.wait_for_next_change(&mut changes, is_busy.then_some(MIN_PAUSE), max_wait, &shutdown) => awake,
             () = worker.slot_freed.notified() => !shutdown.is_cancelled(),
         };
         if !awake {
@@ -184,7 +185,7 @@ impl StepWorker {
             let message = "nobody performs the attempt any more".to_owned();
             let outcome = StepOutcome::Unknown { message };
             let finish = FinishAttempt { job, fence: attempt.fence, outcome, begin_next_on: None };
-            commit_outcome(&self.context, finish, attempt.deadline).await;
+            commit_outcome(&self.context, (job, attempt.fence), finish.into(), attempt.deadline).await;
         }
     }
 
@@ -216,8 +217,35 @@ async fn run_attempts(guard: &StepGuard, first: &WorkItem) {
         let outcome = execute_step(context, job, fence, proposed_at).await;
         let begin_next_on = guard.may_continue(&context.consensus.local()).then_some(context.node);
         proposed_at = context.runtime.uptime();
-        begun = commit_outcome(context, FinishAttempt { job, fence, outcome, begin_next_on }, deadline).await;
+        let command = add_internal_steps(context, FinishAttempt { job, fence, outcome, begin_next_on }).await;
+        begun = commit_outcome(context, (job, fence), command, deadline).await;
     }
+}
+
+/// Performs the internal steps that would follow `first` on a copy of the state, and returns the command that records all.
+async fn add_internal_steps(context: &ReconcileContext, first: FinishAttempt) -> Command {
+    let (local, FinishAttempt { job, fence, .. }) = (context.consensus.local(), &first);
+    let finished = local.begun_work(*job, *fence).map(|work| work.step);
+    let may_precede_one =
+        matches!((job, finished), (Job::Rotation(_), Some(Step::Verify | Step::Publish | Step::Watch)));
+    if !may_precede_one || local.level() < Level::FIFTH {
+        return first.into();
+    }
+    let (mut state, mut finish, mut internal) = (State::clone(&local), first.clone(), Vec::new());
+    let (now, actor) = (context.runtime.now(), context.actor().into());
+    while let Ok(CommandEffect::Begun { fence }) = state.simulate(now, &actor, &finish.into())
+        && state.is_attempt_archived(fence)
+        && let Some(work) = state.begun_work(*job, fence)
+        && let Some(outcome @ StepOutcome::Done { .. }) =
+            context.executor.perform_if_internal(&state, &work).await
+    {
+        internal.push((work.step, outcome.clone()));
+        finish = FinishAttempt { job: *job, fence, outcome, begin_next_on: first.begin_next_on };
+    }
+    if internal.is_empty() {
+        return first.into();
+    }
+    FinishSteps { basis: local.job_digest(*job), first, internal }.into()
 }
 
 /// Performs `work` before anything is committed, if it only generates a value.
@@ -227,7 +255,8 @@ async fn generate_value(guard: &StepGuard, work: &WorkItem) -> Option<RecordPrep
     if work.step != Step::Prepare || state.level() < Level::FIFTH {
         return None;
     }
-    let StepOutcome::Prepared { principal, sealed } = context.executor.generate_value(&state, work).await?
+    let StepOutcome::Prepared { principal, sealed } =
+        context.executor.perform_if_internal(&state, work).await?
     else {
         return None;
     };
@@ -344,8 +373,12 @@ async fn wait_for_archive(context: &ReconcileContext, job: Job, fence: u64) -> R
 
 /// Repeats the proposal until it is committed or refused. A second commit is refused as stale. Returns the fencing number
 /// of the next step, if that has begun.
-async fn commit_outcome(context: &ReconcileContext, finish: FinishAttempt, deadline: Time) -> Option<u64> {
-    let (job, fence, command) = (finish.job, finish.fence, Command::from(finish));
+async fn commit_outcome(
+    context: &ReconcileContext,
+    (job, fence): (Job, u64),
+    command: Command,
+    deadline: Time,
+) -> Option<u64> {
     loop {
         match context.consensus.propose(context.actor().into(), command.clone()).await {
             Ok(outcome) => {

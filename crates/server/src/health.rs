@@ -15,6 +15,7 @@ const READINESS_SERVICES: [&str; 4] =
 const LIVENESS_SERVICE: &str = "live";
 /// How often the node is checked while its leader stays the same.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const LEADER_CHECK_PAUSE: Duration = Duration::from_millis(25);
 
 /// Keeps the health status up to date until `shutdown`, when it reports that the node is not ready.
 pub(crate) async fn report_health(cluster: Cluster, reporter: HealthReporter, shutdown: CancellationToken) {
@@ -45,7 +46,11 @@ pub(crate) async fn report_health(cluster: Cluster, reporter: HealthReporter, sh
 
 async fn wait_for_leader_change(progress: &mut Receiver<RaftProgress>) -> Result<(), RecvError> {
     let leader = progress.borrow().leader;
-    progress.wait_for(|progress| progress.leader != leader).await.map(drop)
+    // The progress changes with every entry.
+    while progress.borrow_and_update().leader == leader {
+        RaftProgress::wait_for_change(progress, LEADER_CHECK_PAUSE).await?;
+    }
+    Ok(())
 }
 
 const fn serving_status(is_healthy: bool) -> ServingStatus {

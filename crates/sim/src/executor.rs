@@ -11,9 +11,8 @@ use model::{
     process::attempt::StepOutcome,
 };
 use node::task;
-use provider_sdk::ValueOrigin;
 use reconcile::StepExecutor;
-use workers::{StepTools as _, remote::RemoteTools, steps};
+use workers::{remote::RemoteTools, steps};
 
 use crate::{
     provider::SimTools,
@@ -46,15 +45,14 @@ impl StepExecutor for SimExecutor {
         vec![AddDataKey { id: 1, wrapped: vec![1; 8], root, reason }.into()]
     }
 
-    fn generate_value<'a>(
+    fn perform_if_internal<'a>(
         &'a self,
         state: &'a State,
         work: &'a WorkItem,
     ) -> BoxFuture<'a, Option<StepOutcome>> {
         Box::pin(async move {
-            let origin =
-                self.tools(work, 0, Duration::ZERO).capabilities(state.target_of_job(work.job)?).ok()?.origin;
-            if origin != ValueOrigin::Generated {
+            let task = task::build_task(state, &PlaintextSeal, work).ok()?;
+            if !steps::is_internal(&task, &self.tools(work, 0, Duration::ZERO)) {
                 return None;
             }
             Some(self.perform(state, work, 0, Duration::from_millis(work.timeout.0)).await)

@@ -152,6 +152,10 @@ pub const MAX_GATE_SESSIONS: usize = 10_000;
 pub const MAX_GATE_CALLERS: usize = 1_024;
 /// Storage for the records of pruned tasks and leases, in encoded bytes. Task receipts are built from them.
 pub const RECEIPT_BYTES: u64 = 16 << 20;
+/// An identity's records move from the state to the audit log whenever this many bytes have been added.
+pub const RECEIPT_BATCH_BYTES: u64 = 32 << 10;
+/// How long after its end a task's record stays in the state, where late reports of gates are matched with it.
+pub const TASK_RECORD_KEPT: Span = Span::days(1);
 /// Leases and calls of an undeclared task belong to one run until the task name goes unused for this long.
 pub const RUN_IDLE_TIMEOUT: Span = Span::hours(1);
 /// Storage for the summaries of calls at gates, in encoded bytes.

@@ -44,10 +44,15 @@ pub fn reached(name: &str) {
 
 #[cfg(debug_assertions)]
 pub async fn pause_before(step: &str) {
-    let Some(file) = std::env::var_os("REVOLVE_PAUSE_FILE") else { return };
-    while std::fs::read_to_string(&file).is_ok_and(|wanted| wanted == step) {
+    while is_paused(step) {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
+}
+
+#[cfg(debug_assertions)]
+pub(crate) fn is_paused(step: &str) -> bool {
+    let file = std::env::var_os("REVOLVE_PAUSE_FILE");
+    file.is_some_and(|file| std::fs::read_to_string(file).is_ok_and(|wanted| wanted == step))
 }
 
 #[cfg(debug_assertions)]

@@ -3,27 +3,35 @@
 use std::{sync::Arc, time::Duration};
 
 use model::name::NodeId;
-use openraft::{ServerState, async_runtime::WatchReceiver as _, errors::Fatal};
+use openraft::{
+    RaftMetrics, ServerState, async_runtime::WatchReceiver as _, errors::Fatal,
+    type_config::alias::WatchReceiverOf,
+};
 use tokio::time::Instant;
 
 use crate::{
-    context::NodeContext, disk::last_members, fatal::DISK_FAILURE_ADVICE, machine::RaftProgress,
-    raft::member_addresses,
+    context::NodeContext,
+    disk::last_members,
+    fatal::DISK_FAILURE_ADVICE,
+    machine::RaftProgress,
+    raft::{TypeConfig, member_addresses},
 };
 
 /// Delay before retrying a failed write of the members file.
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(30);
 
+type MetricsReceiver = WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>;
+
 /// Runs until Raft has stopped.
 pub(super) async fn run(context: Arc<NodeContext>) {
-    let mut metrics = context.raft.metrics();
+    // All metrics change several times for each entry, so this task wakes only for those of the server.
+    let (metrics, mut server) = (context.raft.metrics(), context.raft.server_metrics());
     let mut members = last_members::read(&context.settings.data_dir);
     let mut written = members.clone();
     let mut write_at = Instant::now();
-    // The metrics change several times per entry, but the membership rarely does.
     let mut membership = None;
     loop {
-        let newest = metrics.borrow_watched().membership_config.clone();
+        let newest = server.borrow_watched().membership_config.clone();
         if membership.as_ref() != Some(&newest) {
             let registered = newest.membership().get_node(&context.node().0).map(|member| member.storage);
             // A node that is catching up replays old memberships, which list its previous storage. Skip those.
@@ -40,15 +48,14 @@ pub(super) async fn run(context: Arc<NodeContext>) {
                 write_at = Instant::now() + WRITE_RETRY_DELAY;
             }
         }
-        let (running, current) = {
-            let metrics = metrics.borrow_watched();
-            let current = RaftProgress {
+        let current = {
+            let server = server.borrow_watched();
+            RaftProgress {
                 applied: None,
-                leader: metrics.current_leader.map(NodeId),
-                term: metrics.current_term,
-                is_leader: metrics.state == ServerState::Leader,
-            };
-            (metrics.running_state.clone(), current)
+                leader: server.current_leader.map(NodeId),
+                term: server.vote.leader_id.term,
+                is_leader: server.state == ServerState::Leader,
+            }
         };
         context.view.progress().send_if_modified(|progress| {
             let new = RaftProgress { applied: progress.applied, ..current };
@@ -56,16 +63,28 @@ pub(super) async fn run(context: Arc<NodeContext>) {
             *progress = new;
             changed
         });
-        if let Err(error) = running {
-            return raise_unless_stopping(&context, fatal_reason(&context, error));
-        }
-        if metrics.changed().await.is_err() {
-            return raise_unless_stopping(&context, "raft has stopped".into());
+        let has_stopped = server.borrow_watched().state == ServerState::Shutdown
+            || matches!(tokio::time::timeout(WRITE_RETRY_DELAY, server.changed()).await, Ok(Err(_)));
+        if has_stopped {
+            return raise_unless_stopping(&context, stop_reason(&context, metrics).await);
         }
     }
 }
 
-fn fatal_reason(context: &NodeContext, error: Fatal<crate::raft::TypeConfig>) -> String {
+/// Raft reports its error after it has reported that it has stopped.
+async fn stop_reason(context: &NodeContext, mut metrics: MetricsReceiver) -> String {
+    loop {
+        let running = metrics.borrow_watched().running_state.clone();
+        if let Err(error) = running {
+            return fatal_reason(context, error);
+        }
+        if metrics.changed().await.is_err() {
+            return "raft has stopped".into();
+        }
+    }
+}
+
+fn fatal_reason(context: &NodeContext, error: Fatal<TypeConfig>) -> String {
     match error {
         Fatal::StorageError(error) => {
             format!(

@@ -5,7 +5,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     Actor, State,
     access::{decision::PolicyDecision, scope::ChangeScope},
-    audit::{AuditHead, AuditRecord},
+    audit::{AuditHead, AuditRecord, describe_attachment},
     caps,
     command::{Command, StampedCommand},
     features::hooks::{self, CoreEvent},
@@ -77,6 +77,9 @@ pub(crate) trait Apply: Serialize + DeserializeOwned + 'static {
 }
 
 pub(crate) fn apply(state: &mut State, stamped: &StampedCommand) -> CommandOutcome {
+    if let Command::FinishSteps(steps) = &stamped.command {
+        return steps.apply_each(state, stamped);
+    }
     state.counters.now = state.counters.now.max(stamped.at);
     let outcome = match &stamped.actor.idempotency_key {
         Some(key) => state.apply_idempotent(stamped, key),
@@ -112,7 +115,7 @@ fn apply_without_key(state: &mut State, stamped: &StampedCommand) -> CommandOutc
 }
 
 impl State {
-    /// Applies a declaration to a scratch copy of the state, to learn its outcome and the resulting resources. It leaves
+    /// Applies a command to a scratch copy of the state, to learn its outcome and the resulting rows. It leaves
     /// out the audit record and the ledger entries, and records the provenance at every level, so the copy must not be
     /// stored.
     pub fn simulate(&mut self, at: Time, actor: &Actor, command: &Command) -> CommandOutcome {
@@ -199,6 +202,35 @@ impl State {
         detail: String,
         refusal_code: Option<&str>,
     ) {
+        let record = self.next_audit_record(before, actor, action, object, detail, refusal_code);
+        self.audit.append(record);
+    }
+
+    /// Writes an audit record that carries data out of the state, and returns its sequence number.
+    pub(crate) fn audit_attachment(
+        &mut self,
+        action: &str,
+        object: String,
+        detail: &str,
+        attachment: Vec<u8>,
+    ) -> u64 {
+        let detail = format!("{detail}; {}", describe_attachment(&attachment));
+        let record =
+            self.next_audit_record(self.content_digest(), SYSTEM_ACTOR_NAME, action, object, detail, None);
+        self.audit.append(AuditRecord { attachment: attachment.into(), ..record });
+        self.counters.audit.sequence
+    }
+
+    /// Advances the head of the audit log to a new record, which the caller must append.
+    fn next_audit_record(
+        &mut self,
+        before: [u8; 32],
+        actor: &str,
+        action: &str,
+        object: String,
+        detail: String,
+        refusal_code: Option<&str>,
+    ) -> AuditRecord {
         let truncate = |mut text: String| {
             text.truncate(text.floor_char_boundary(caps::AUDIT_TEXT_BYTES));
             text
@@ -216,6 +248,7 @@ impl State {
             after: self.content_digest(),
             previous: head.hash,
             hash: [0; 32],
+            attachment: Vec::new().into(),
             #[cfg(test)]
             trial_field: 0,
         };
@@ -224,7 +257,7 @@ impl State {
         if record.sequence == 1 && self.audit.is_detached() {
             self.record_audit_origin(&record);
         }
-        self.audit.append(record);
+        record
     }
 
     pub(crate) fn write_counters(&mut self) {

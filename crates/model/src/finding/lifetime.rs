@@ -83,7 +83,7 @@ impl<'a> FindingSearch<'a> {
 
     /// Identities that have not been reviewed for a year, and whose `reviewBy` is more than a year away.
     fn reviews_postponed(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.identity_activities.iter().filter_map(move |(name, activity)| {
+        self.state.idle_identities(self.now).filter_map(move |(name, activity)| {
             let since = activity
                 .review
                 .as_ref()

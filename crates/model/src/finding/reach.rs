@@ -119,8 +119,7 @@ impl<'a> FindingSearch<'a> {
         let cutoff = Time(self.now.0.saturating_sub(caps::UNUSED_AFTER.0));
         let last_uses = self
             .state
-            .identity_activities
-            .iter()
+            .idle_identities(self.now)
             .map(|(name, activity)| (name, activity.used.unwrap_or(activity.since)));
         let idle = last_uses.filter(move |(_, last_used)| *last_used <= cutoff);
         // A store or a running consumer holds the login, and has no reason to read it again before it rotates.

@@ -194,6 +194,9 @@ impl State {
             self.counters = counters.clone();
         }
         every_other_first(part.identities.values()).for_each(|identity| self.index.add_identity(identity));
+        part.identity_activities
+            .iter()
+            .for_each(|(name, activity)| self.index.update_activity(name, None, Some(activity)));
         every_other_first(part.targets.values()).for_each(|target| self.index.add_target(target));
         every_other_first(part.credentials.values())
             .for_each(|credential| self.index.add_credential(credential));

@@ -50,6 +50,14 @@ impl Row for IdentityActivity {
     }
 }
 
+impl IdentityActivity {
+    /// The earliest time at which a finding can say that the identity is unused or unreviewed.
+    pub(crate) fn idle_from(&self) -> Time {
+        let reviewed = self.review.as_ref().map_or(self.since, |review| review.at);
+        self.used.unwrap_or(self.since).plus(caps::UNUSED_AFTER).min(reviewed.plus(caps::EXCEPTION_MAX))
+    }
+}
+
 /// The risk level reported for an identity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RiskLevel {
@@ -185,15 +193,31 @@ impl State {
         // The activity table exists from level 2 on.
         if self.level() >= Level::SECOND {
             let since = self.now();
-            self.identity_activities
-                .put(name.clone(), IdentityActivity { since, ..IdentityActivity::default() });
+            self.write_activity(name, Some(IdentityActivity { since, ..IdentityActivity::default() }));
         }
     }
 
     fn update_activity(&mut self, name: &IdentityName, change: impl FnOnce(&mut IdentityActivity)) {
         let mut activity = self.identity_activity(name);
         change(&mut activity);
-        self.identity_activities.put(name.clone(), activity);
+        self.write_activity(name, Some(activity));
+    }
+
+    pub(crate) fn write_activity(&mut self, name: &IdentityName, activity: Option<IdentityActivity>) {
+        self.index.update_activity(name, self.identity_activities.get(name), activity.as_ref());
+        match activity {
+            Some(activity) => self.identity_activities.put(name.clone(), activity),
+            None => drop(self.identity_activities.remove(name)),
+        }
+    }
+
+    /// The activity of the identities that may have gone unused or unreviewed for too long by `now`.
+    pub(crate) fn idle_identities(
+        &self,
+        now: Time,
+    ) -> impl Iterator<Item = (&IdentityName, &IdentityActivity)> {
+        let names = self.index.idle_identities(now).into_iter();
+        names.filter_map(|name| Some((name, self.identity_activities.get(name)?)))
     }
 
     /// Records that an identity was used, at most once a day.

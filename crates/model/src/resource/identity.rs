@@ -202,25 +202,10 @@ impl Apply for PutIdentity {
 
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         let actor = actor.principal.as_str();
-        check::required_text("owner", &self.owner, Code::OwnerRequired)?;
-        if self.owner.contains([',', ';']) {
-            return refuse(Code::OwnerRequired, format!("`{}` names more than one owner", self.owner));
-        }
-        check::required_text("purpose", &self.purpose, Code::PurposeRequired)?;
-        check::required_text("workload", &self.workload, Code::WorkloadRequired)?;
-        check::required_text("environment", &self.environment, Code::EnvironmentRequired)?;
-        self.authentication.as_ref().map_or(Ok(()), WorkloadAuthentication::check)?;
-        self.keys_from.as_deref().map_or(Ok(()), KeySource::check)?;
-        self.declared_tasks.as_ref().map_or(Ok(()), |tasks| tasks.check(&self.name))?;
-        self.api_access.as_ref().map_or(Ok(()), |access| access.check(self))?;
-        let identity = self.clone();
-        let old = state.identities.get(&self.name);
-        if old == Some(&identity) {
+        if self.validate(state, state.now())? == CommandEffect::Unchanged {
             return Ok(CommandEffect::Unchanged);
         }
-        if self.review_by <= state.now() {
-            return refuse(Code::ReviewDateRequired, "`reviewBy` is missing or lies in the past");
-        }
+        let old = state.identities.get(&self.name);
         match old.map(|old| self.describe_widening(old, state)) {
             None => state.start_tracking_activity(&self.name),
             // Widened identities raise a finding from level 3 on.
@@ -242,7 +227,31 @@ impl Apply for PutIdentity {
             }
             Some(_) => {}
         }
-        state.write_identity(identity);
+        state.write_identity(self.clone());
+        Ok(CommandEffect::Changed)
+    }
+}
+
+impl Identity {
+    /// Returns the outcome that declaring this identity would have at `now`. It depends on no other resource.
+    pub fn validate(&self, state: &State, now: Time) -> CommandOutcome {
+        check::required_text("owner", &self.owner, Code::OwnerRequired)?;
+        if self.owner.contains([',', ';']) {
+            return refuse(Code::OwnerRequired, format!("`{}` names more than one owner", self.owner));
+        }
+        check::required_text("purpose", &self.purpose, Code::PurposeRequired)?;
+        check::required_text("workload", &self.workload, Code::WorkloadRequired)?;
+        check::required_text("environment", &self.environment, Code::EnvironmentRequired)?;
+        self.authentication.as_ref().map_or(Ok(()), WorkloadAuthentication::check)?;
+        self.keys_from.as_deref().map_or(Ok(()), KeySource::check)?;
+        self.declared_tasks.as_ref().map_or(Ok(()), |tasks| tasks.check(&self.name))?;
+        self.api_access.as_ref().map_or(Ok(()), |access| access.check(self))?;
+        if state.identities.get(&self.name) == Some(self) {
+            return Ok(CommandEffect::Unchanged);
+        }
+        if self.review_by <= now {
+            return refuse(Code::ReviewDateRequired, "`reviewBy` is missing or lies in the past");
+        }
         Ok(CommandEffect::Changed)
     }
 }
@@ -347,7 +356,7 @@ impl Apply for RemoveIdentity {
         if let Some(removed) = state.identities.remove(&self.name) {
             state.index.remove_identity(&removed);
         }
-        state.identity_activities.remove(&self.name);
+        state.write_activity(&self.name, None);
         hooks::announce(state, CoreEvent::IdentityRemoved(&self.name));
         state.detach_consumers_of(&self.name);
         Ok(CommandEffect::Changed)

@@ -1,6 +1,6 @@
 //! A node's metrics in OpenMetrics format. They are computed on each request, so they are never stale.
 
-use std::{collections::BTreeSet, fs, sync::atomic::AtomicU64, time::Duration};
+use std::{collections::BTreeSet, fmt, fs, sync::atomic::AtomicU64, time::Duration};
 
 use cluster::{AdmissionStatus, ClusterNodeStatus};
 use model::{
@@ -10,8 +10,8 @@ use model::{
     time::{Span, Time},
 };
 use prometheus_client::{
-    encoding::text::encode,
-    metrics::{family::Family, gauge::Gauge},
+    encoding::{EncodeMetric, MetricEncoder, text::encode},
+    metrics::{MetricType, family::Family, gauge::Gauge},
     registry::Registry,
 };
 
@@ -95,7 +95,7 @@ impl GaugeRegistry<'_> {
         &mut self,
         name: &str,
         help: &str,
-        label: &str,
+        label: &'static str,
         values: impl IntoIterator<Item = (String, u64)>,
     ) {
         self.set_labelled_floats(
@@ -110,14 +110,34 @@ impl GaugeRegistry<'_> {
         &mut self,
         name: &str,
         help: &str,
-        label: &str,
+        label: &'static str,
         values: impl IntoIterator<Item = (String, f64)>,
     ) {
-        let family = Family::<Vec<(String, String)>, FloatGauge>::default();
-        for (label_value, value) in values {
-            family.get_or_create(&vec![(label.to_owned(), label_value)]).set(value);
-        }
-        self.0.register(name, help, family);
+        self.0.register(name, help, LabelledGauges { label, values: values.into_iter().collect() });
+    }
+}
+
+/// One gauge for each value of a label. A [`Family`] would hash and lock each of them, and there is one for each consumer.
+#[derive(Debug)]
+struct LabelledGauges {
+    label: &'static str,
+    values: Vec<(String, f64)>,
+}
+
+impl EncodeMetric for LabelledGauges {
+    fn encode(&self, mut encoder: MetricEncoder) -> fmt::Result {
+        let mut values = self.values.iter();
+        values.try_for_each(|(name, value)| {
+            encoder.encode_family(&[(self.label, name.as_str())])?.encode_gauge(value)
+        })
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Gauge
+    }
+
+    fn is_empty(&self) -> bool {
+        self.values.is_empty()
     }
 }
 

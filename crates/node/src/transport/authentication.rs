@@ -54,8 +54,9 @@ pub async fn authenticate(
     if !needs_token(request.uri().path()) {
         return next.run(with_deadline(request)).await;
     }
-    let metadata = MetadataMap::from_headers(request.headers().clone());
+    let metadata = MetadataMap::from_headers(std::mem::take(request.headers_mut()));
     let caller = context.authenticator.authenticate(&metadata).await;
+    *request.headers_mut() = metadata.into_headers();
     let request = if caller.is_ok() {
         if let Some(ConnectionInfo { state, .. }) = connection {
             state.mark_authenticated();

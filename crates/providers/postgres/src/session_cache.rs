@@ -1,21 +1,25 @@
 //! Keeps admin sessions open between steps, because a login costs more than the statements that follow.
 
 use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
 };
 
 use aws_lc_rs::digest::{SHA256, digest};
-use provider_sdk::Login;
+use provider_sdk::{ExpiringList, Login, Probe};
 use tokio::{runtime::Handle, time::sleep};
 
-use crate::{admin_session::AdminSession, settings::PostgresSettings};
+use crate::{admin_session::AdminSession, session::PostgresConnector, settings::PostgresSettings};
 
 /// How long a session is used after its login. The survey of a target takes older ones for an application's, a session
 /// may be at a server that the host's name has left, and idle ones use up the server's connections.
 const MAX_AGE: Duration = Duration::from_secs(4);
 
 static IDLE_SESSIONS: Mutex<Vec<(SessionKey, AdminSession)>> = Mutex::new(Vec::new());
+static LOGIN_TESTS: ExpiringList<(SessionKey, Arc<LastLoginTest>)> = ExpiringList::new(MAX_AGE);
+
+/// When the test began, and whether it has worked. The lock is held during a test.
+type LastLoginTest = tokio::sync::Mutex<Option<(Instant, bool)>>;
 
 /// What a session was opened with.
 #[derive(PartialEq)]
@@ -39,6 +43,25 @@ fn lock_idle() -> MutexGuard<'static, Vec<(SessionKey, AdminSession)>> {
 pub(super) fn has_session(settings: &PostgresSettings, admin: &Login) -> bool {
     let key = SessionKey::new(settings, admin);
     lock_idle().iter().any(|(other, _)| *other == key)
+}
+
+/// Whether a test login that began after this call has worked. Steps that ask at the same time share one.
+pub(super) async fn confirm_login(server: &PostgresConnector, admin: &Login) -> bool {
+    let (key, asked_at) = (SessionKey::new(server.settings(), admin), Instant::now());
+    let shared = LOGIN_TESTS.find(|(other, test)| (*other == key).then(|| Arc::clone(test)));
+    let shared = shared.unwrap_or_else(|| {
+        let test = Arc::default();
+        LOGIN_TESTS.insert((key, Arc::clone(&test)));
+        test
+    });
+    let mut last = shared.lock().await;
+    if let Some((_, has_worked)) = last.filter(|(started_at, _)| *started_at > asked_at) {
+        return has_worked;
+    }
+    let started_at = Instant::now();
+    let has_worked = server.probe_in_database(admin, &server.settings().database).await == Probe::Live;
+    *last = Some((started_at, has_worked));
+    has_worked
 }
 
 /// Takes an idle session that was opened with the same settings and login. It may have been closed in the meantime.

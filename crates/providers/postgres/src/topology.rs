@@ -4,7 +4,7 @@
 use std::{iter, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use provider_sdk::{Fault, Probe, network::Endpoint};
+use provider_sdk::{Fault, network::Endpoint};
 use tokio::time::{Instant, timeout, timeout_at};
 use types::observation::FailureClass;
 
@@ -231,7 +231,7 @@ impl PostgresProvider {
             SessionSource::Fresh => false,
             SessionSource::CachedAfterLogin => {
                 session_cache::has_session(settings, &self.admin)
-                    && server.probe_in_database(&self.admin, &settings.database).await == Probe::Live
+                    && session_cache::confirm_login(server, &self.admin).await
             }
         };
         if may_reuse && let Some(status) = self.query_cached_session(server).await {

@@ -5,10 +5,10 @@ use std::{num::NonZeroU32, sync::Arc, time::Duration};
 use aws_lc_rs::digest::{SHA256, digest};
 pub use postgres_scram::DEFAULT_ITERATIONS;
 use postgres_scram::{ScramKeys, ScramSalt};
-use provider_sdk::Recent;
+use provider_sdk::ExpiringList;
 
 /// Each with the hash of its password. The lifetime covers the consecutive steps of a rotation.
-static KEYS: Recent<(Vec<u8>, Arc<ScramKeys>)> = Recent::new(Duration::from_secs(10));
+static KEYS: ExpiringList<(Vec<u8>, Arc<ScramKeys>)> = ExpiringList::new(Duration::from_secs(10));
 
 /// Computes a SCRAM-SHA-256 verifier with a random salt. A verifier is not enough to log in.
 pub fn scram_verifier(password: &str, iterations: NonZeroU32) -> String {

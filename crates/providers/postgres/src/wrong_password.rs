@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use provider_sdk::{
-    Fault, Login, Recent,
+    ExpiringList, Fault, Login,
     network::Endpoint,
     provider::{check_wrong_password_refused, require_accepted},
 };
@@ -15,7 +15,7 @@ use crate::{
     PostgresProvider, handshake::HashedMethod, random_login, session::LoginTest, topology::PrimaryServer,
 };
 
-static TESTED_METHODS: Recent<(Endpoint, HashedMethod)> = Recent::new(Duration::from_secs(60));
+static TESTED_METHODS: ExpiringList<(Endpoint, HashedMethod)> = ExpiringList::new(Duration::from_secs(60));
 
 impl PostgresProvider {
     /// Checks a role before its password is changed.

@@ -217,6 +217,8 @@ pub struct JoinedNodeLayout {
     pub advertise: Option<String>,
     /// The address that other nodes use.
     pub peer_address: String,
+    /// Whether the client port serves plain text, like that of the node through which it has joined.
+    pub is_plaintext: bool,
 }
 
 /// Writes the configuration of a node that has joined, and returns its path.
@@ -224,6 +226,7 @@ pub fn write_configuration(layout: &JoinedNodeLayout, assignment: &NodeAssignmen
     let text = |value: &dyn ToString| toml::Value::from(value.to_string());
     let mut listen = BTreeMap::from([("client", text(&layout.client)), ("peer", text(&layout.peer))]);
     listen.extend(layout.advertise.as_ref().map(|advertise| ("advertise", text(advertise))));
+    listen.extend(layout.is_plaintext.then(|| ("client_tls", text(&"off"))));
     let node = i64::try_from(assignment.node.0).map_err(io::Error::other)?;
     let table: toml::Table = [
         ("node".to_owned(), node.into()),
@@ -311,6 +314,7 @@ mod tests {
     fn the_configuration_of_a_joined_node_loads_and_is_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let layout = JoinedNodeLayout {
+            is_plaintext: false,
             dir: dir.path().to_owned(),
             data: "data".into(),
             root_key_file: "/etc/revolve/root.key".into(),

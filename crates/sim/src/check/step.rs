@@ -60,9 +60,8 @@ pub(super) fn check(
 fn check_audit_chain(before: &State, after: &State) -> InvariantResult {
     let mut last = before.audit_head();
     for record in after.audit().range(last.sequence + 1..) {
-        let is_chained = record.sequence == last.sequence + 1
-            && record.previous == last.hash
-            && record.expected_hash() == record.hash;
+        let is_chained =
+            record.sequence == last.sequence + 1 && record.previous == last.hash && record.is_intact();
         ensure(is_chained, Invariant::AuditVerifies, || {
             format!("record {} is not chained to its predecessor", record.sequence)
         })?;

@@ -12,7 +12,7 @@ use model::{
     resource::{permissions::LeasePermissions, target::Target},
     time::{Span, Time},
 };
-use provider_sdk::{Fault, Login, Probe, Provider, Recent};
+use provider_sdk::{ExpiringList, Fault, Login, Probe, Provider};
 
 use super::{
     StepTools, done, join_notes,
@@ -36,9 +36,9 @@ const VERSION: u32 = 0;
 type LeaseAccess = (Target, String, Option<LeasePermissions>);
 
 /// The recent tests of new leases, with whether they have passed at a single place.
-pub struct TestedLeases(Recent<(LeaseAccess, bool)>);
+pub struct TestedLeases(ExpiringList<(LeaseAccess, bool)>);
 
-pub(super) static TESTED_LEASES: TestedLeases = TestedLeases(Recent::new(Duration::from_secs(60)));
+pub(super) static TESTED_LEASES: TestedLeases = TestedLeases(ExpiringList::new(Duration::from_secs(60)));
 
 /// Like [`verify`], unless the lease can rely on the test of another.
 pub(super) async fn verify_installed(

@@ -9,6 +9,7 @@ mod former_server;
 mod grant;
 mod grant_proof;
 mod inherited;
+mod internal;
 mod key_lookup;
 pub(crate) mod key_ring;
 mod keys;
@@ -35,6 +36,7 @@ pub use check::{
 };
 pub use former_server::{FormerLogin, FormerRefusal, end_at_former_server};
 pub use grant_proof::TestedLeases;
+pub use internal::is_internal;
 pub use key_lookup::{KeyMatchError, find_adopted_key, read_key_times};
 use model::{
     process::attempt::{FailureClass, Step, StepFailure, StepOutcome, UnfinishedStep},

@@ -93,6 +93,7 @@ pub async fn run(app: &App, args: &JoinArgs) -> CommandResult {
         peer: args.listen_args.listen_peer,
         advertise: args.listen_args.client_address(),
         peer_address,
+        is_plaintext: args.server.starts_with("http://") && args.listen_args.listen_client.ip().is_loopback(),
     };
     let written = create_for_owner(&args.dir, |error| error, || write_configuration(&layout, &assignment));
     let path = written.map_err(|error| {

@@ -3,10 +3,12 @@
 use super::{
     Machine,
     lease::{create_login, done, end_task, issue, issue_lease, lease, machine},
-    machine::{failed, prepared_for},
+    machine::{failed, identity, prepared_for, single},
 };
 use crate::{
-    command::{AnnounceNode, Command, FinishAttempt, RecordPrepared, ReportReachable},
+    command::{
+        AnnounceNode, Command, FinishAttempt, FinishSteps, RaiseLevel, RecordPrepared, ReportReachable,
+    },
     level::Level,
     name::{GrantId, NodeId},
     outcome::CommandEffect,
@@ -114,5 +116,48 @@ fn a_generated_value_that_does_not_fit_is_dropped_and_prepared_again() {
         assert_eq!(machine.ok(unfit), CommandEffect::Begun { fence: 1 });
         assert_eq!(machine.state.begun_work(job, 1).map(|work| work.step), Some(Step::Prepare));
         assert_eq!(lease(&machine, id).sealed, None);
+    }
+}
+
+/// A rotation of a single user whose `Verify` is in flight, and the command that also records the two steps after it.
+fn verifying() -> (Machine, FinishSteps) {
+    let mut machine = Machine::with_credential(single());
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine.ok(AnnounceNode { id: NODE, client_address: "a:1".into(), version: "1".into() });
+    machine.ok(ReportReachable { nodes: [NODE].into() });
+    let id = machine.trigger();
+    machine.perform(id, &[Step::Prepare, Step::Install]);
+    let job = Job::Rotation(id);
+    let first = finish_and_begin(job, machine.begin(job, Step::Verify), done());
+    let internal = vec![(Step::Publish, done()), (Step::Retire, done())];
+    let basis = machine.state.job_digest(job);
+    (machine, FinishSteps { first, basis, internal })
+}
+
+#[test]
+fn internal_steps_leave_the_same_state_and_audit_log_as_separate_commands() {
+    let ((mut together, steps), (mut separate, _)) = (verifying(), verifying());
+    let FinishAttempt { job, fence, .. } = steps.first;
+    assert_eq!(Command::from(steps.clone()).level(), Level::FIFTH);
+    assert_eq!(together.ok(steps.clone()), CommandEffect::Begun { fence: fence + 3 });
+    for fence in fence..fence + 3 {
+        separate.ok(finish_and_begin(job, fence, done()));
+    }
+    assert_eq!(together.state.begun_work(job, fence + 3).map(|work| work.step), Some(Step::Sever));
+    assert_eq!(together.state.digest(), separate.state.digest());
+    assert_eq!(together.state.audit_head(), separate.state.audit_head());
+    together.refused(Code::StaleAttempt, steps);
+}
+
+#[test]
+fn internal_steps_are_dropped_if_they_were_not_foreseen() {
+    let changes: [fn(&mut Machine, &mut FinishSteps); 2] =
+        [|machine, _| drop(machine.ok(identity("other"))), |_, steps| steps.internal.reverse()];
+    for change in changes {
+        let (mut machine, mut steps) = verifying();
+        change(&mut machine, &mut steps);
+        let FinishAttempt { job, fence, .. } = steps.first;
+        assert_eq!(machine.ok(steps), CommandEffect::Begun { fence: fence + 1 });
+        assert_eq!(machine.state.begun_work(job, fence + 1).map(|work| work.step), Some(Step::Publish));
     }
 }

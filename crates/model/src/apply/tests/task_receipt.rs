@@ -7,10 +7,12 @@ use super::{
     name,
 };
 use crate::{
+    audit::AuditRecord,
     caps,
     command::{IssueLease, PutLeaseTemplate, StartTask},
     evidence::TestedPlaces,
     features::leases::{
+        receipt_batch::decode_batch,
         task::TaskStep,
         task_receipt::{ArchivedRecord, LoginRecord, ReceiptRetention, TaskRecord},
     },
@@ -141,9 +143,36 @@ fn eviction_removes_records_of_the_busiest_identity_and_records_the_cutoff() {
 }
 
 #[test]
+fn moved_records_come_back_unchanged_and_are_evicted_by_the_batch() {
+    let mut machine = machine();
+    machine.ok(crate::command::RaiseLevel { to: crate::level::Level::NEWEST });
+    use_once(&mut machine, issue("nightly"), vec![observation("db", PlaceStatus::Refused)]);
+    let before = logins_of(&machine, "nightly");
+    prune_earlier_leases(&mut machine);
+    let identity = name("report");
+    machine.state.move_archived_records(&identity);
+    assert!(machine.state.archived_records().is_empty());
+
+    let (sequence, _) = machine.state.receipt_batches_of(&identity).next().unwrap();
+    let record = AuditRecord::from_bytes(&machine.state.audit().get(sequence).unwrap().to_bytes()).unwrap();
+    let restored =
+        machine.state.with_moved_records(decode_batch(&record).unwrap(), |_, task| task == "nightly");
+    let logins = restored.login_records(|lease| lease.task == "nightly");
+    assert_eq!(logins.into_iter().map(|login| login.into_owned()).collect::<Vec<_>>(), before);
+
+    let exported = AuditRecord { attachment: Vec::new().into(), ..record.clone() };
+    let changed = AuditRecord { attachment: vec![0].into(), ..record.clone() };
+    assert_eq!([record, exported, changed].map(|record| record.is_intact()), [true, true, false]);
+
+    machine.state.evict_archived_records(0);
+    assert!(machine.state.receipt_batches().is_empty());
+    assert_eq!(machine.state.receipts_evicted_until(&identity), Some(before[0].issued));
+}
+
+#[test]
 fn records_keep_their_numbers_and_fields() {
     assert_eq!([TestedPlaces::TAG, ArchivedRecord::TAG, ReceiptRetention::TAG], [145, 146, 147]);
-    let retention = ReceiptRetention { bytes: 1, forgotten_until: Some(Time(2)) };
+    let retention = ReceiptRetention { bytes: 1, forgotten_until: Some(Time(2)), bytes_since_move: 0 };
     assert_eq!(postcard::to_stdvec(&retention).unwrap(), b"\x01\x01\x02");
     let places = vec![observation("p", PlaceStatus::Refused)];
     assert_eq!(postcard::to_stdvec(&TestedPlaces { places: places.clone() }).unwrap(), b"\x01\x01p\x01\x00");

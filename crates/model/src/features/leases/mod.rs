@@ -4,6 +4,7 @@ use crate::table::group::feature_tables;
 
 pub mod lease;
 pub mod origin;
+pub mod receipt_batch;
 pub mod task;
 pub mod task_receipt;
 mod template;
@@ -13,7 +14,9 @@ feature_tables! {
     pub tasks: task::Task;
     /// Records of pruned tasks and leases, for task receipts.
     pub(crate) archived_records: task_receipt::ArchivedRecord;
-    /// The storage that those records use.
+    /// Where such records are that have moved to the audit log.
+    pub receipt_batches: receipt_batch::ReceiptBatch;
+    /// The storage that the records use in both places.
     pub(crate) receipt_retentions: task_receipt::ReceiptRetention;
     /// Keyed by lease.
     pub(crate) origins: origin::RequestOrigin;

@@ -1,5 +1,5 @@
 //! The records from which task receipts are built. Leases and tasks are removed from their tables soon after they end,
-//! and their records are archived here, up to [`caps::RECEIPT_BYTES`].
+//! and their records are archived here, up to [`caps::RECEIPT_BYTES`]. Most then move on; see [`super::receipt_batch`].
 
 use std::{borrow::Cow, collections::BTreeSet};
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     State, caps,
     features::{
-        leases::{origin::RequestOrigin, task::Task},
+        leases::{origin::RequestOrigin, receipt_batch::ReceiptBatch, task::Task},
         usage::{AccessRight, ObservedUsage},
     },
     level::Level,
@@ -18,6 +18,7 @@ use crate::{
         grant::{Grant, GrantEnd, Lease},
     },
     resource::permissions::LeasePermissions,
+    stored,
     table::Row,
     time::Time,
 };
@@ -84,6 +85,9 @@ pub struct ReceiptRetention {
     pub bytes: u64,
     /// The start time of the newest record that was evicted.
     pub forgotten_until: Option<Time>,
+    /// How much was added since records last moved to the audit log.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub bytes_since_move: u64,
 }
 
 impl Row for ReceiptRetention {
@@ -147,15 +151,13 @@ impl State {
         if self.tested_places.contains(&id) {
             self.tested_places.remove(&id);
         }
-        let key = (login.lease.identity.clone(), login.issued, format!("lease/{id}"));
-        self.archive_record(key, ArchivedRecord::Login(Box::new(login)));
+        self.archive_record(ArchivedRecord::Login(Box::new(login)));
     }
 
     /// Archives a task. Must be called before the task is removed or replaced by another run.
     pub(super) fn archive_task(&mut self, name: &TaskName) {
         let Some(task) = self.tasks().get(name).map(TaskRecord::from) else { return };
-        let key = (task.identity.clone(), task.started, format!("task/{name}"));
-        self.archive_record(key, ArchivedRecord::Task(Box::new(task)));
+        self.archive_record(ArchivedRecord::Task(Box::new(task)));
     }
 
     fn login_record(&self, grant: &Grant) -> Option<LoginRecord> {
@@ -187,42 +189,58 @@ impl State {
         })
     }
 
-    fn archive_record(&mut self, key: <ArchivedRecord as Row>::Key, record: ArchivedRecord) {
+    fn archive_record(&mut self, record: ArchivedRecord) {
+        let key = record.key();
         // Records are archived from feature level 3 on.
         if self.level() < Level::THIRD || self.archived_records().contains(&key) {
             return;
         }
-        let mut retention = self.receipt_retentions().get(&key.0).cloned().unwrap_or_default();
-        retention.bytes += record.encoded_size();
-        self.features.leases.receipt_retentions.put(key.0.clone(), retention);
+        let (identity, bytes) = (key.0.clone(), record.encoded_size());
+        let mut retention = self.receipt_retentions().get(&identity).cloned().unwrap_or_default();
+        retention.bytes += bytes;
+        if self.level() >= Level::FIFTH {
+            retention.bytes_since_move += bytes;
+        }
         self.features.leases.archived_records.put(key, record);
+        if retention.bytes_since_move >= caps::RECEIPT_BATCH_BYTES {
+            retention.bytes_since_move = 0;
+            self.move_archived_records(&identity);
+        }
+        self.features.leases.receipt_retentions.put(identity, retention);
         self.evict_archived_records(caps::RECEIPT_BYTES);
     }
 
-    /// Evicts records until they fit in `max_bytes`. The identity that uses the most space loses its oldest record, so
+    /// Evicts records until they fit in `max_bytes`. The identity that uses the most space loses its oldest ones, so
     /// that a busy identity cannot evict the records of others.
     pub(crate) fn evict_archived_records(&mut self, max_bytes: u64) {
         while self.receipt_retentions().values().map(|retention| retention.bytes).sum::<u64>() > max_bytes {
-            let Some((identity, retention)) =
-                self.receipt_retentions().iter().max_by_key(|(_, retention)| retention.bytes)
+            let largest = self.receipt_retentions().iter().max_by_key(|(_, retention)| retention.bytes);
+            let Some((identity, mut retention)) = largest.map(|(name, row)| (name.clone(), row.clone()))
             else {
                 return;
             };
-            let first = (identity.clone(), Time(0), String::new());
-            let oldest = self.archived_records().range(first..).next().filter(|(key, _)| key.0 == *identity);
-            let Some((key, record)) = oldest else { return };
-            let bytes = retention.bytes.saturating_sub(record.encoded_size());
-            let (key, forgotten_until) = (key.clone(), retention.forgotten_until.max(Some(key.1)));
-            self.features.leases.archived_records.remove(&key);
-            if bytes == 0 && !self.identities.contains(&key.0) {
-                self.features.leases.receipt_retentions.remove(&key.0);
+            let Some(ReceiptBatch { bytes, until }) = self.evict_oldest(&identity) else { return };
+            retention.bytes = retention.bytes.saturating_sub(bytes);
+            retention.forgotten_until = retention.forgotten_until.max(Some(until));
+            if retention.bytes == 0 && !self.identities.contains(&identity) {
+                self.features.leases.receipt_retentions.remove(&identity);
             } else {
-                self.features
-                    .leases
-                    .receipt_retentions
-                    .put(key.0, ReceiptRetention { bytes, forgotten_until });
+                self.features.leases.receipt_retentions.put(identity, retention);
             }
         }
+    }
+
+    /// Removes the oldest batch of `identity`, or else its oldest record.
+    fn evict_oldest(&mut self, identity: &IdentityName) -> Option<ReceiptBatch> {
+        let oldest_batch = self.receipt_batches_of(identity).next().map(|(sequence, _)| sequence);
+        if let Some(sequence) = oldest_batch {
+            return self.features.leases.receipt_batches.remove(&(identity.clone(), sequence));
+        }
+        let first = (identity.clone(), Time(0), String::new());
+        let key =
+            self.archived_records().range(first..).next().filter(|(key, _)| key.0 == *identity)?.0.clone();
+        let record = self.features.leases.archived_records.remove(&key)?;
+        Some(ReceiptBatch { bytes: record.encoded_size(), until: key.1 })
     }
 }
 
@@ -242,7 +260,14 @@ impl From<&Task> for TaskRecord {
 }
 
 impl ArchivedRecord {
+    pub(super) fn key(&self) -> <Self as Row>::Key {
+        match self {
+            Self::Task(task) => (task.identity.clone(), task.started, format!("task/{}", task.name)),
+            Self::Login(login) => (login.lease.identity.clone(), login.issued, format!("lease/{}", login.id)),
+        }
+    }
+
     fn encoded_size(&self) -> u64 {
-        crate::stored::encode(self, Self::SINCE).len() as u64
+        stored::encode(self, Self::SINCE).len() as u64
     }
 }

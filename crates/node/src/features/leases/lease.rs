@@ -75,6 +75,9 @@ pub(crate) async fn issue_and_reveal_lease(
     let CommandEffect::Requested(id) = effect else { return Err(CallError::unexpected_effect(&effect)) };
     let grant = match wait_until_active(call, id).await {
         Ok(grant) => grant,
+        Err(error) if call.local_state().grants().get(&id).is_some_and(|grant| grant.ended.is_some()) => {
+            return Err(error);
+        }
         Err(error) => {
             // End the lease, because no caller would ever receive its secret.
             let reason = "its login was not ready in time".to_owned();

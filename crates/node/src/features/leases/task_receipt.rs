@@ -1,6 +1,6 @@
 //! Returns signed task receipts, and a task's calls at gates. A workload can read only those of its own identity.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use api::v1;
 use document::FieldError;
@@ -9,7 +9,9 @@ use model::{State, name::IdentityName, refusal::Code, time::Time};
 use super::lease::restrict_to_own_identity;
 use crate::{
     error::CallError,
-    features::leases::receipt::{TaskRun, find_runs, sign_receipt, summarize_calls},
+    features::leases::receipt::{
+        ReceiptRecords, ReceiptSelection, TaskRun, find_runs, sign_receipt, summarize_calls,
+    },
     service::{admin::page, call::ApiCall},
 };
 
@@ -22,7 +24,7 @@ pub(crate) async fn get_task_receipt(
 ) -> Result<v1::GetTaskReceiptResponse, CallError> {
     call.record_object("task", &request.task);
     restrict_to_own_identity(call, &mut request.identity)?;
-    let state = call.current_state().await?;
+    let state = load_run(call, &request).await?;
     let (run, runs) = find_run(&state, &request)?;
     Ok(v1::GetTaskReceiptResponse { receipt: Some(signed_receipt(call, &state, &run)?), runs })
 }
@@ -34,8 +36,9 @@ pub(crate) async fn get_task_calls(
     let v1::GetTaskCallsRequest { task, mut identity, started_ms } = request;
     call.record_object("task", &task);
     restrict_to_own_identity(call, &mut identity)?;
-    let state = call.current_state().await?;
-    let (run, runs) = find_run(&state, &v1::GetTaskReceiptRequest { task, identity, started_ms })?;
+    let request = v1::GetTaskReceiptRequest { task, identity, started_ms };
+    let state = load_run(call, &request).await?;
+    let (run, runs) = find_run(&state, &request)?;
     Ok(v1::GetTaskCallsResponse { runs, ..summarize_calls(&state, &run) })
 }
 
@@ -51,8 +54,9 @@ pub(crate) async fn list_task_receipts(
         None => return Err(FieldError::new("page_token", "is not a token from a previous page").into()),
         Some((started, task)) => Some((Time(document::parse("page_token", started)?), task)),
     };
-    let state = call.current_state().await?;
-    let all_runs = find_runs(&state, |run_identity, _| *run_identity == identity);
+    let selection = ReceiptSelection { identity: Some(identity.as_str()), task: None };
+    let state = ReceiptRecords::load(call, &call.current_state().await?, selection, true).await.state;
+    let all_runs = find_runs(&state, |identity, task| selection.includes(identity, task));
     if all_runs.is_empty() && !state.identities().contains(&identity) {
         return Err(CallError::refused(Code::UnknownIdentity, format!("there is no identity `{identity}`")));
     }
@@ -85,15 +89,33 @@ impl page::WireMessage for v1::TaskReceipt {
     }
 }
 
+fn selection_of(request: &v1::GetTaskReceiptRequest) -> ReceiptSelection<'_> {
+    let identity = Some(request.identity.as_str()).filter(|name| !name.is_empty());
+    ReceiptSelection { identity, task: Some(&request.task) }
+}
+
+/// Returns a state with the records of the requested run. It reads the archive only for a run that may have records there.
+async fn load_run(call: &ApiCall, request: &v1::GetTaskReceiptRequest) -> Result<Arc<State>, CallError> {
+    let (current, selection) = (call.current_state().await?, selection_of(request));
+    let mut records = ReceiptRecords::load(call, &current, selection, false).await;
+    let is_whole = |until| {
+        find_run(&records.state, request).is_ok_and(|(run, _)| run.started.since(until) > run.time_margin())
+    };
+    if !records.skipped_until.is_none_or(is_whole) {
+        records = ReceiptRecords::load(call, &current, selection, true).await;
+    }
+    match records.failure {
+        Some(failure) if find_run(&records.state, request).is_err() => Err(failure),
+        Some(_) | None => Ok(records.state),
+    }
+}
+
 /// Returns the requested run, and the number of runs with that task name.
 fn find_run<'a>(
     state: &'a State,
     request: &v1::GetTaskReceiptRequest,
 ) -> Result<(TaskRun<'a>, u64), CallError> {
-    let is_requested = |identity: &IdentityName, task: &str| {
-        task == request.task && (request.identity.is_empty() || identity.as_str() == request.identity)
-    };
-    let mut all_runs = find_runs(state, is_requested);
+    let mut all_runs = find_runs(state, |identity, task| selection_of(request).includes(identity, task));
     let identities: BTreeSet<&str> = all_runs.iter().map(|run| run.identity.as_str()).collect();
     if identities.len() > 1 {
         let names = identities.into_iter().take(MAX_LISTED).collect::<Vec<_>>().join(", ");

@@ -53,6 +53,7 @@ fn test_record(stream: &NotificationName, now: Time) -> AuditRecord {
         after: [0; 32],
         previous: [0; 32],
         hash: [0; 32],
+        attachment: Vec::new().into(),
     };
     AuditRecord { hash: record.expected_hash(), ..record }
 }

@@ -134,7 +134,7 @@ fn missing_record_gaps(state: &State, run: &TaskRun<'_>) -> Vec<String> {
     if let Some(until) = evicted_until.filter(|until| run.started.since(*until) <= run.time_margin()) {
         let limit_mib = caps::RECEIPT_BYTES >> 20;
         gaps.push(format!(
-            "logins issued until {until} may be missing: the cluster keeps {limit_mib} MiB of records"
+            "logins issued until {until} may be missing: the cluster keeps {limit_mib} MiB of records, for as long as it has their part of the audit log"
         ));
     }
     let last_restore = state.restoration().get(&0);

@@ -3,6 +3,7 @@
 
 mod builder;
 mod calls;
+mod moved_records;
 mod run;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ use serde_json::Value;
 
 pub(crate) use self::{calls::summarize_calls, run::TaskRun};
 pub use self::{
+    moved_records::{ReceiptRecords, ReceiptSelection},
     run::find_runs,
     verify::{MAX_RECEIPT_FILE_BYTES, ReceiptError, TrustedKeys, VerifiedReceipt, verify_receipts},
 };

@@ -204,7 +204,7 @@ impl<'a> TaskRun<'a> {
     }
 
     /// How long before the run's start or after its end a login with the same task name still belongs to the run.
-    pub(super) const fn time_margin(&self) -> Span {
+    pub(crate) const fn time_margin(&self) -> Span {
         if self.has_fixed_end() { Span(0) } else { RUN_IDLE_TIMEOUT }
     }
 

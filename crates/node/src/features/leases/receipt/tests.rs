@@ -1,4 +1,5 @@
 mod calls;
+mod moved;
 
 use api::v1::{self, admin_service_server::AdminService as _};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};

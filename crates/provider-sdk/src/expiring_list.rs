@@ -15,13 +15,13 @@ use tokio::{
 const MAX_ENTRIES: usize = 256;
 
 /// A short list for a `static`. Each entry is dropped at the end of its lifetime, so it may hold a secret.
-pub struct Recent<T> {
+pub struct ExpiringList<T> {
     lifetime: Duration,
     /// With their expiry, oldest first.
     entries: Mutex<VecDeque<(Instant, T)>>,
 }
 
-impl<T: Send> Recent<T> {
+impl<T: Send> ExpiringList<T> {
     #[must_use]
     pub const fn new(lifetime: Duration) -> Self {
         Self { lifetime, entries: Mutex::new(VecDeque::new()) }
@@ -71,17 +71,17 @@ mod tests {
     #[tokio::test]
     async fn an_entry_is_dropped_after_its_lifetime_without_further_calls() {
         const LIFETIME: Duration = Duration::from_millis(20);
-        static RECENT: Recent<oneshot::Sender<()>> = Recent::new(LIFETIME);
+        static LIST: ExpiringList<oneshot::Sender<()>> = ExpiringList::new(LIFETIME);
         let ((sender, dropped), started) = (oneshot::channel(), Instant::now());
-        RECENT.insert(sender);
+        LIST.insert(sender);
         tokio::time::timeout(Duration::from_secs(10), dropped).await.unwrap().unwrap_err();
         assert!(started.elapsed() >= LIFETIME);
     }
 
     #[tokio::test]
     async fn the_oldest_entry_makes_room() {
-        static RECENT: Recent<usize> = Recent::new(Duration::from_secs(60));
-        (0..=MAX_ENTRIES).for_each(|number| RECENT.insert(number));
-        assert!(!RECENT.contains(&0) && RECENT.contains(&1) && RECENT.contains(&MAX_ENTRIES));
+        static LIST: ExpiringList<usize> = ExpiringList::new(Duration::from_secs(60));
+        (0..=MAX_ENTRIES).for_each(|number| LIST.insert(number));
+        assert!(!LIST.contains(&0) && LIST.contains(&1) && LIST.contains(&MAX_ENTRIES));
     }
 }

@@ -1,0 +1,79 @@
+//! Some steps of a rotation have nothing to do outside the cluster, such as publishing without a store. They need no intent,
+//! so one command records them together with the step before them.
+
+use serde::{Deserialize, Serialize};
+
+use super::{FinishAttempt, Job, Step, StepOutcome};
+use crate::{
+    Actor, State,
+    apply::{Apply, apply},
+    command::StampedCommand,
+    level::Level,
+    outcome::{CommandEffect, CommandOutcome},
+    table::StateDigest,
+};
+
+/// Finishes an attempt, and then the internal steps that follow it. Each is applied and audited like a [`FinishAttempt`].
+/// If the rotation takes another course than the worker has foreseen, the remaining outcomes are dropped.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FinishSteps {
+    pub first: FinishAttempt,
+    /// The [`State::job_digest`] of the state from which the worker has derived `internal`.
+    pub basis: StateDigest,
+    pub internal: Vec<(Step, StepOutcome)>,
+}
+
+impl FinishSteps {
+    pub(crate) fn apply_each(&self, state: &mut State, stamped: &StampedCommand) -> CommandOutcome {
+        let FinishAttempt { job, begin_next_on, .. } = self.first;
+        let finish = |state: &mut State, attempt: FinishAttempt| {
+            let command = attempt.into();
+            apply(state, &StampedCommand { at: stamped.at, actor: stamped.actor.clone(), command })
+        };
+        let is_foreseen = state.job_digest(job) == self.basis;
+        let mut effect = finish(state, self.first.clone())?;
+        for (step, outcome) in self.internal.iter().filter(|_| is_foreseen) {
+            let CommandEffect::Begun { fence } = effect else { break };
+            let is_next = state.begun_work(job, fence).is_some_and(|work| work.step == *step);
+            if !is_next || !state.is_attempt_archived(fence) {
+                break;
+            }
+            match finish(state, FinishAttempt { job, fence, outcome: outcome.clone(), begin_next_on }) {
+                Ok(next) => effect = next,
+                // The attempt stays begun, and the worker performs it as usual.
+                Err(_) => break,
+            }
+        }
+        Ok(effect)
+    }
+}
+
+impl Apply for FinishSteps {
+    const SINCE: Level = Level::FIFTH;
+
+    fn object(&self) -> String {
+        self.first.object()
+    }
+
+    /// Reached only inside a conditional command. Otherwise [`Self::apply_each`] takes its place.
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        self.first.apply(state, actor)
+    }
+}
+
+impl State {
+    /// Changes with any declaration, and with the rotation, its credential or one of that credential's versions.
+    #[must_use]
+    pub fn job_digest(&self, job: Job) -> StateDigest {
+        let mut digest = self.generations.digest();
+        if let Job::Rotation(id) = job
+            && let Some(rotation) = self.rotations.get(&id)
+        {
+            let name = &rotation.credential;
+            digest.add(self.rotations.digest_of(id..=id));
+            digest.add(self.credentials.digest_of(name.clone()..=name.clone()));
+            digest.add(self.versions.digest_of((name.clone(), 0)..=(name.clone(), u32::MAX)));
+        }
+        digest
+    }
+}

@@ -1,0 +1,43 @@
+//! Recognises the steps that call neither a target nor a store. They need no committed intent.
+
+use model::{process::attempt::Step, time::Span};
+use provider_sdk::{KeyRules, ValueOrigin};
+
+use super::StepTools;
+use crate::task::{RotationContext, StepSubject, StepTask};
+
+/// Whether [`super::step`] would perform `task` without any call to another system.
+#[must_use]
+pub fn is_internal(task: &StepTask, tools: &dyn StepTools) -> bool {
+    #[cfg(debug_assertions)]
+    if crate::crash::is_paused(task.step.as_str()) {
+        return false;
+    }
+    let StepSubject::Rotation(rotation) = &task.subject else { return task.step == Step::Prepare };
+    match task.step {
+        Step::Prepare => tools.capabilities(&task.target).is_ok_and(|it| it.origin == ValueOrigin::Generated),
+        // The replacement of a revoked value is installed again at the places that it has missed.
+        Step::Publish => {
+            rotation.ring.is_none() && rotation.placements.is_empty() && rotation.current.is_some()
+        }
+        Step::Retire => is_overwritten(rotation, tools.key_rules(&task.target)),
+        Step::Install
+        | Step::Probe
+        | Step::Verify
+        | Step::Sever
+        | Step::ProveRefused
+        | Step::Rollback
+        | Step::Remove
+        | Step::Watch => false,
+    }
+}
+
+/// Whether the new password has replaced every login that the rotation has to end.
+fn is_overwritten(rotation: &RotationContext, rules: KeyRules) -> bool {
+    let Some(survivor) = &rotation.survivor else { return false };
+    rules.has_one_password
+        && rules.usable_after == Span(0)
+        && rotation.inherited.is_empty()
+        && rotation.proof.revived.is_empty()
+        && rotation.retiring.iter().all(|old| old.login.principal == survivor.login.principal)
+}
