@@ -3,7 +3,7 @@
 use prost::bytes::{Buf as _, BufMut as _, Bytes};
 use tonic::{
     Status,
-    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
+    codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
 /// Passes encoded messages through.
@@ -33,6 +33,10 @@ impl Encoder for BytesCodec {
         buffer.put(message);
         Ok(())
     }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        buffer_settings()
+    }
 }
 
 impl Decoder for BytesCodec {
@@ -42,4 +46,15 @@ impl Decoder for BytesCodec {
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
         Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
     }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        buffer_settings()
+    }
+}
+
+/// Every call allocates two buffers, which grow as needed. Most messages are far smaller than tonic's default of 8 KiB.
+fn buffer_settings() -> BufferSettings {
+    const INITIAL_BYTES: usize = 1024;
+    const YIELD_AFTER_BYTES: usize = 32 * 1024;
+    BufferSettings::new(INITIAL_BYTES, YIELD_AFTER_BYTES)
 }

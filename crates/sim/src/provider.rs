@@ -123,14 +123,13 @@ impl Provider for SimTools {
     /// As at PostgreSQL, a user with one secret is disabled as a whole, unless the surviving version is its own.
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
         let (user, secret) = (request.login.principal.clone(), secret_of(request.login));
-        let user_survives = user.starts_with(MULTI_SECRET_PREFIX)
-            || request.survivor.is_some_and(|survivor| survivor.principal == user);
-        self.send_change(if user_survives {
-            TargetRequest::Retire { user, secret }
+        if user.starts_with(MULTI_SECRET_PREFIX) {
+            self.send_change(TargetRequest::Retire { user, secret }).await
+        } else if request.survivor.is_some_and(|survivor| survivor.principal == user) {
+            Ok("its only secret is a newer one".to_owned())
         } else {
-            TargetRequest::Disable { user }
-        })
-        .await
+            self.send_change(TargetRequest::Disable { user }).await
+        }
     }
 
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {

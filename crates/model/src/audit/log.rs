@@ -98,8 +98,9 @@ pub struct AuditLog {
     digest: StateDigest,
     grouped_count: usize,
     newest: Table<AuditRecord>,
-    /// The records that were added since the log was detached. `None` until then.
-    detached: Option<Vector<AuditRecord>>,
+    /// The records that were added since the log was detached. `None` until then. They are behind `Arc`, because a
+    /// `Vector` allocates room for 64 items at a time, and this one is emptied after every entry.
+    detached: Option<Vector<Arc<AuditRecord>>>,
 }
 
 impl AuditLog {
@@ -128,7 +129,7 @@ impl AuditLog {
                     .iter()
                     .flatten()
                     .filter(move |record| bounds.contains(&record.sequence))
-                    .cloned(),
+                    .map(|record| AuditRecord::clone(record)),
             )
     }
 
@@ -194,7 +195,7 @@ impl AuditLog {
 
     pub(crate) fn append(&mut self, record: AuditRecord) {
         if let Some(records) = &mut self.detached {
-            return records.push_back(record);
+            return records.push_back(Arc::new(record));
         }
         self.newest.put(record.sequence, record);
         self.close_full_groups();

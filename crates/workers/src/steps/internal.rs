@@ -36,6 +36,7 @@ pub fn is_internal(task: &StepTask, tools: &dyn StepTools) -> bool {
 fn is_overwritten(rotation: &RotationContext, rules: KeyRules) -> bool {
     let Some(survivor) = &rotation.survivor else { return false };
     rules.has_one_password
+        && !rotation.strategy.has_overlap()
         && rules.usable_after == Span(0)
         && rotation.inherited.is_empty()
         && rotation.proof.revived.is_empty()

@@ -3,7 +3,7 @@
 
 use std::{fs, process::Command, time::Duration};
 
-use benches::cpu_seconds;
+use benches::{cpu_seconds, median};
 use clap::Args;
 use harness::{Cluster, Postgres, Setup, eventually, gate::Gate, pgbouncer::PgBouncer, surroundings};
 
@@ -36,7 +36,7 @@ const RESOURCES: [(&str, &str); 6] = [
 #[derive(Args)]
 pub struct GateOptions {
     /// Duration of each measurement
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 2)]
     seconds: u32,
     /// Connections for the throughput measurement; latency is measured with one
     #[arg(long, default_value_t = 16)]
@@ -44,6 +44,9 @@ pub struct GateOptions {
     /// pgbench's protocol modes; each is measured separately
     #[arg(long, value_delimiter = ',', default_value = "simple,prepared")]
     modes: Vec<String>,
+    /// Number of rounds, of which the median is shown
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
+    rounds: u8,
 }
 
 struct Measurement {
@@ -64,23 +67,25 @@ pub async fn run(options: GateOptions) {
     let pid = gate.process().pid();
     println!("mode      through      a second    a core  ratio  p50 ms    more");
     for mode in &options.modes {
-        let baseline = measure(&options, mode, pooler.port(), pooler.pid());
-        print_row(mode, "PgBouncer", &baseline, &baseline);
-        for listener in ["passed", "recorded", "judged"] {
-            print_row(
-                mode,
-                listener,
-                &measure(&options, mode, gate.address(listener).port(), pid),
-                &baseline,
-            );
+        let proxies = [("PgBouncer", pooler.port(), pooler.pid())].into_iter();
+        let listeners = ["passed", "recorded", "judged"].map(|name| (name, gate.address(name).port(), pid));
+        let proxies: Vec<_> = proxies.chain(listeners).collect();
+        let round = |_| proxies.iter().map(|(_, port, pid)| measure(&options, mode, *port, *pid)).collect();
+        let rounds: Vec<Vec<Measurement>> = (0..options.rounds).map(round).collect();
+        for (index, (name, ..)) in proxies.iter().enumerate() {
+            print_row(mode, name, &rounds.iter().map(|round| [&round[index], &round[0]]).collect::<Vec<_>>());
         }
     }
-    println!("wanted: a ratio of 0.9 when passed or recorded and 0.5 when judged, and at most 0.15 ms more");
 }
 
-fn print_row(mode: &str, through: &str, ours: &Measurement, baseline: &Measurement) {
-    let Measurement { per_second, per_core, p50_ms } = ours;
-    let (ratio, added_ms) = (per_core / baseline.per_core, p50_ms - baseline.p50_ms);
+/// Prints the medians of `rounds`, each of which has a measurement and PgBouncer's.
+fn print_row(mode: &str, through: &str, rounds: &[[&Measurement; 2]]) {
+    let of = |figure: fn(&Measurement, &Measurement) -> f64| {
+        median(rounds.iter().map(|[ours, theirs]| figure(ours, theirs)).collect())
+    };
+    let (per_second, per_core) = (of(|ours, _| ours.per_second), of(|ours, _| ours.per_core));
+    let ratio = of(|ours, theirs| ours.per_core / theirs.per_core);
+    let (p50_ms, added_ms) = (of(|ours, _| ours.p50_ms), of(|ours, theirs| ours.p50_ms - theirs.p50_ms));
     println!(
         "{mode:8}  {through:9}  {per_second:10.0}  {per_core:8.0}  {ratio:5.2}  {p50_ms:6.3}  {added_ms:6.3}"
     );

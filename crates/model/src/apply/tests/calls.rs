@@ -169,7 +169,8 @@ fn pruning_evicts_the_calls_of_the_busiest_identity_and_records_the_cutoff() {
 fn rows_keep_their_numbers_and_fields() {
     assert_eq!([CommittedChain::TAG, TaskCalls::TAG, CallRetention::TAG], [165, 166, 167]);
     let chain = CommittedChain { number: 1, hash: [2; 32], sealed: Time(3), committed: Time(4) };
-    let retention = CallRetention(ReceiptRetention { bytes: 5, forgotten_until: Some(Time(6)) });
+    let retention =
+        CallRetention(ReceiptRetention { bytes: 5, forgotten_until: Some(Time(6)), bytes_since_move: 0 });
     let small = postcard::to_stdvec(&(chain, retention)).unwrap();
     assert_eq!(small, [&[1][..], &[2; 32], &[3, 4, 5, 1, 6]].concat());
     let (from, until) = (Time(7), Time(8));

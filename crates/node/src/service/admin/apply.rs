@@ -30,7 +30,7 @@ use model::{
 pub(super) use permissions::check_losses;
 use plan::{PlannedChange, SecretUse, SuppliedSecret, plan_changes};
 pub(super) use route_check::Operator;
-use simulation::{ApplySimulation, simulate_apply, simulate_on_state};
+use simulation::{ApplySimulation, simulate_apply, simulate_on_state, validate_identities};
 pub(super) use target_checks::describe_issue;
 
 use super::schedule;
@@ -46,6 +46,12 @@ pub(super) async fn apply(call: &ApiCall, request: v1::ApplyRequest) -> Result<v
     }
     let needs_current = dry_run || !call.is_admin();
     let (planned_on, mut planned) = plan_request(call, resources, needs_current).await?;
+    if !needs_current && let Some(expected) = validate_identities(call, &planned_on, &planned) {
+        let (before, notes) =
+            (Some(planned_on).filter(|_| !brief), vec![notes::ChangeNotes::default(); planned.len()]);
+        let effects = commit::commit_as_admin(call, &planned, &expected).await?;
+        return finish(call, planned, effects, notes, before).await;
+    }
     let operator_state = (!call.is_admin()).then(|| Arc::clone(&planned_on));
     let operator = operator_state.as_deref().map(|state| Operator::new(call, state, &planned));
     let (before, mut simulation) = simulate_apply(call, planned_on, &planned, needs_current).await?;
@@ -85,6 +91,17 @@ pub(super) async fn apply(call: &ApiCall, request: v1::ApplyRequest) -> Result<v
         Some(operator) => commit::commit_as_operator(call, operator, &planned).await?,
         None => commit::commit_as_admin(call, &planned, &expected).await?,
     };
+    finish(call, planned, effects, notes, before).await
+}
+
+/// Completes a committed request. The response is brief without the state from `before` it.
+async fn finish(
+    call: &ApiCall,
+    planned: Vec<(PlannedChange, Command)>,
+    effects: Vec<CommandEffect>,
+    notes: Vec<notes::ChangeNotes>,
+    before: Option<Arc<State>>,
+) -> Result<v1::ApplyResponse, CallError> {
     record_sources(call, &planned).await?;
     let after = call.local_state();
     build_response(call, planned, effects, notes, before.as_deref().map(|before| [before, &after]))

@@ -47,9 +47,6 @@ pub(super) async fn simulate_apply(
     planned: &[(PlannedChange, Command)],
     is_current: bool,
 ) -> Result<(Arc<State>, ApplySimulation), CallError> {
-    if !is_current && let Some(simulation) = validate_identities(call, &local, planned) {
-        return Ok((local, simulation));
-    }
     let simulation = simulate_on_state(call, &local, planned).await;
     let changes_all = |simulation: &ApplySimulation| !simulation.outcomes.contains(&CommandEffect::Unchanged);
     if is_current || simulation.as_ref().is_ok_and(changes_all) {
@@ -60,27 +57,21 @@ pub(super) async fn simulate_apply(
     Ok((current, simulation))
 }
 
-/// Saves the copy if an admin's request only changes identities, because nothing has to be checked in the resulting state.
-fn validate_identities(
+/// Validates a request that only changes identities. No other resource or system can be affected, so an admin's request needs
+/// no copy of the state. Returns `None` for any other request, and if anything is invalid.
+pub(super) fn validate_identities(
     call: &ApiCall,
-    state: &Arc<State>,
+    state: &State,
     planned: &[(PlannedChange, Command)],
-) -> Option<ApplySimulation> {
+) -> Option<Vec<ExpectedChange>> {
     let now = call.now().max(state.now());
-    let is_valid = |(change, command): &(PlannedChange, Command)| {
-        change.labels.is_none()
+    let validate = |(change, command): &(PlannedChange, Command)| {
+        let is_valid = change.labels.is_none()
             && change.expected_generation.is_none()
-            && matches!(command, Command::PutIdentity(put) if put.validate(state, now) == Ok(CommandEffect::Changed))
+            && matches!(command, Command::PutIdentity(put) if put.validate(state, now) == Ok(CommandEffect::Changed));
+        is_valid.then_some(ExpectedChange { spec_changed: true, labels_changed: false })
     };
-    (call.is_admin() && planned.iter().all(is_valid)).then(|| ApplySimulation {
-        after: Arc::clone(state),
-        between_kinds: Vec::new(),
-        outcomes: vec![CommandEffect::Changed; planned.len()],
-        expected: planned
-            .iter()
-            .map(|_| ExpectedChange { spec_changed: true, labels_changed: false })
-            .collect(),
-    })
+    planned.iter().map(validate).collect()
 }
 
 pub(super) async fn simulate_on_state(
