@@ -25,7 +25,7 @@ macro_rules! caught {
 }
 
 caught! {
-    an_append_acknowledged_before_its_flush_is_caught: AckBeforeFlush breaks SameEntries from 56;
+    an_append_acknowledged_before_its_flush_is_caught: AckBeforeFlush breaks SameEntries from 156;
     a_vote_given_before_its_flush_is_caught: VoteUnflushed breaks TermsNeverBack from 5;
     an_election_by_an_outdated_majority_is_caught: FormerMajority breaks MajorityChooses from 7;
     a_stale_read_is_caught: StaleRead breaks ReadsAreFresh from 7;

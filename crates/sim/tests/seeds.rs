@@ -44,7 +44,7 @@ const SITUATIONS: [&str; 12] = [
 /// The same for worlds with key rings.
 const KEY_RING_SEEDS: u32 = 1;
 /// The first world that has all of these situations.
-const FIRST_KEY_RING_SEED: u64 = sim::KEY_RINGS_FROM + 2;
+const FIRST_KEY_RING_SEED: u64 = sim::KEY_RINGS_FROM + 3;
 const KEY_RING_SITUATIONS: [&str; 5] =
     ["signer-switches-key", "signer-switches-back", "key-dropped", "key-revoked", "data-reencrypted"];
 /// The same for worlds with long mishaps.
