@@ -4,7 +4,7 @@ use harness::eventually;
 use harness::stage::revocation::revoke;
 use harness::stage::{
     CREDENTIAL, Login, ROTATOR, ROTATOR_PASSWORD, Setup, Stage, WITHIN, alternating_users, is_session_alive,
-    no_overlap,
+    no_overlap, single_user,
 };
 use model::resource::credential::Strategy;
 use revolve_client::v1;
@@ -24,6 +24,42 @@ async fn early_abort_spares_an_unadopted_login_but_revocation_disables_it() {
 
     revoke(&stage, "key-compromise", 60_000).await;
     eventually("the revoked login to be refused", WITHIN, async || !login.works(&stage.postgres).await).await;
+}
+
+#[tokio::test]
+async fn revoking_an_installed_candidate_puts_the_only_password_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let pause = directory.path().join("pause");
+    let environment = vec![("REVOLVE_PAUSE_FILE".to_owned(), pause.display().to_string())];
+    let setup =
+        Setup { cluster: harness::Setup { environment, ..harness::Setup::default() }, ..Setup::default() };
+    let stage = Stage::start(setup, &single_user(), no_overlap()).await;
+    let first = stage.secret().await;
+    std::fs::write(&pause, "verify").unwrap();
+    let id = stage.trigger().await;
+    stage.wait_for_rotation_stage(&id, "verify").await;
+    assert!(!first.works(&stage.postgres).await);
+
+    let version = format!("{CREDENTIAL}@2");
+    let revoked = stage.cluster.cli([
+        "revocation",
+        "create",
+        "version",
+        &version,
+        "--reason-code",
+        "key-compromise",
+        "--reason",
+        "seen",
+        "--yes",
+    ]);
+    assert!(revoked.status.success(), "{revoked:?}");
+    std::fs::write(&pause, "sever").unwrap();
+    stage.wait_for_rotation_stage(&id, "sever").await;
+    assert!(first.works(&stage.postgres).await);
+
+    std::fs::remove_file(&pause).unwrap();
+    stage.wait_until_settled(&id).await;
+    assert!(stage.secret().await.works(&stage.postgres).await);
 }
 
 #[tokio::test]

@@ -40,5 +40,8 @@ fn is_overwritten(rotation: &RotationContext, rules: KeyRules) -> bool {
         && rules.usable_after == Span(0)
         && rotation.inherited.is_empty()
         && rotation.proof.revived.is_empty()
-        && rotation.retiring.iter().all(|old| old.login.principal == survivor.login.principal)
+        && rotation
+            .retiring
+            .iter()
+            .all(|old| old.login.principal == survivor.login.principal && old.number < survivor.number)
 }

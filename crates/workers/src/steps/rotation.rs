@@ -54,6 +54,9 @@ pub(super) async fn step(
                 return Ok(unfinished);
             }
             let accepted = proof::last_acceptances(task, rotation, tools, provider).await;
+            if origin == ValueOrigin::Generated {
+                restore_overwritten(rotation, provider).await?;
+            }
             let outcome =
                 places::outcome_with_places(retire(task, rotation, rules, provider).await?, accepted);
             inherited::retire_users(task, rotation, tools, provider, outcome).await
@@ -191,6 +194,24 @@ async fn verify(
         }
         verified => verified,
     }
+}
+
+/// A revoked candidate may have replaced the only password of its user. Putting the current one back is what ends it.
+async fn restore_overwritten(rotation: &RotationContext, provider: &dyn Provider) -> Result<(), Fault> {
+    let Some(survivor) = rotation.survivor.as_ref().filter(|_| !rotation.strategy.has_overlap()) else {
+        return Ok(());
+    };
+    let newer = rotation.retiring.iter().filter(|version| version.number > survivor.number);
+    for version in newer.filter(|version| version.login.principal == survivor.login.principal) {
+        match provider.probe(&version.login).await {
+            Probe::Live | Probe::Admitted(_) => {
+                drop(provider.install(&install_request(rotation, &survivor.login)).await?)
+            }
+            Probe::Unknown(fault) => return Err(fault),
+            Probe::Refused(_) | Probe::Untestable(_) => {}
+        }
+    }
+    Ok(())
 }
 
 async fn retire(
