@@ -12,7 +12,7 @@ impl Level {
     /// The level of builds that predate feature levels.
     pub const FIRST: Self = Self(1);
     /// Release 0.2: leases, tasks, policies, sign-in, notifications and webhooks. docs/internals/storage.md has the
-    /// full list for each level.
+    /// main features of each level.
     pub const SECOND: Self = Self(2);
     /// Release 0.3: gates, remote workers, freezes, rolling restarts and usage measurement.
     pub const THIRD: Self = Self(3);

@@ -1,4 +1,4 @@
-# A cluster of three nodes in the namespace `revolve`. docs/operate/deploy.md says which secrets to make first.
+# A cluster of three nodes in the namespace `revolve`. docs/operate/helm.md says which secrets to make first.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: revolve
