@@ -1,8 +1,9 @@
 //! Secondary indexes, derived from the tables and never persisted. They let commands avoid scanning whole tables.
 
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt};
 
 use imbl::{OrdMap, OrdSet};
+use smol_str::SmolStr;
 
 use crate::{
     cluster::zones::zones_of,
@@ -42,9 +43,9 @@ impl fmt::Display for ReviewSubject {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SecondaryIndex {
     /// The credential that uses a user at a target.
-    users: OrdMap<(TargetName, Arc<str>), CredentialName>,
+    users: OrdMap<(TargetName, SmolStr), CredentialName>,
     /// The credential that is written to a path in a store.
-    store_paths: OrdMap<(StoreName, Arc<str>), CredentialName>,
+    store_paths: OrdMap<(StoreName, SmolStr), CredentialName>,
     own_logins: OrdMap<ManagedSystem, CredentialName>,
     /// The credentials of an identity.
     credentials: OrdSet<(IdentityName, CredentialName)>,
@@ -65,7 +66,7 @@ pub(crate) struct SecondaryIndex {
     /// The targets that point to a server.
     servers: OrdSet<(ServerKey, TargetName)>,
     /// The schedules that use a time zone.
-    zones: OrdSet<(Arc<str>, ScheduleName)>,
+    zones: OrdSet<(SmolStr, ScheduleName)>,
     pub(crate) features: FeatureIndex,
 }
 
@@ -218,7 +219,7 @@ impl SecondaryIndex {
 
     /// The credentials at `target`. A credential appears once for each of its users.
     pub(crate) fn credentials_at(&self, target: &TargetName) -> impl Iterator<Item = &CredentialName> {
-        let first = (target.clone(), Arc::from(""));
+        let first = (target.clone(), SmolStr::from(""));
         self.users.range(first..).take_while(move |((other, _), _)| other == target).map(|(_, name)| name)
     }
 
@@ -234,12 +235,12 @@ impl SecondaryIndex {
     }
 
     pub(crate) fn zones(&self) -> impl Iterator<Item = &str> {
-        let after = |zone: &str| self.zones.range((Arc::from(format!("{zone}\0")), min_name())..).next();
+        let after = |zone: &str| self.zones.range((SmolStr::from(format!("{zone}\0")), min_name())..).next();
         std::iter::successors(self.zones.iter().next(), move |(zone, _)| after(zone)).map(|(zone, _)| &**zone)
     }
 
     pub(crate) fn schedules_in(&self, zone: &str) -> impl Iterator<Item = &ScheduleName> {
-        let first = (Arc::from(zone), min_name());
+        let first = (SmolStr::from(zone), min_name());
         self.zones.range(first..).take_while(move |(other, _)| **other == *zone).map(|(_, name)| name)
     }
 

@@ -20,7 +20,10 @@ use crate::{
     },
     command::StampedCommand,
     features::hooks::{FeatureTables, FeatureTimer},
-    feed::event::{Event, Revocation},
+    feed::{
+        backlog::BacklogIndex,
+        event::{Event, Revocation},
+    },
     finding::RecordedFinding,
     history::AuditOrigin,
     index::SecondaryIndex,
@@ -119,6 +122,8 @@ macro_rules! tables {
             pub(crate) announced: OrdSet<RotationId>,
             /// Derived: secondary indexes.
             pub(crate) index: SecondaryIndex,
+            /// Derived: the consumers with outstanding events, as of the last [`State::drain_changes`].
+            pub(crate) backlog: BacklogIndex,
         }
 
         impl State {
@@ -253,6 +258,8 @@ impl State {
     pub fn drain_changes(&mut self) -> Vec<RowRecord> {
         let mut records = Vec::new();
         each_table!(write self, table => table.drain_changes(&mut records));
+        // The index shares two tables. Before they are drained, that would make them copy their pending records.
+        self.backlog.catch_up(&self.consumers, &self.events);
         records
     }
 

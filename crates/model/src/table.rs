@@ -3,7 +3,7 @@
 
 pub(crate) mod group;
 
-use std::{collections::BTreeSet, fmt, mem, ops::Deref, sync::Arc};
+use std::{borrow::Borrow, collections::BTreeSet, fmt, mem, ops::Deref, sync::Arc};
 
 use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -13,6 +13,7 @@ use crate::{level::Level, sealed::Ciphertext, stored};
 
 /// A row type. `TAG` identifies its table; the number is persisted and never reused.
 pub trait Row: Clone + Serialize + DeserializeOwned + 'static {
+    /// A write clones dozens of neighbouring keys, so the key of a large table must not allocate when it is cloned.
     type Key: Clone + Ord + Serialize + DeserializeOwned;
     const TAG: u8;
     /// The feature level that introduced the table. It needs stating from level 4 on, where it selects the encoding.
@@ -209,6 +210,14 @@ impl<V: Row> Default for Table<V> {
 impl<V: Row> Table<V> {
     #[must_use]
     pub fn get(&self, key: &V::Key) -> Option<&V> {
+        self.0.rows.get(key).map(|row| &row.value)
+    }
+
+    /// Like [`Self::get`], without building a key.
+    pub(crate) fn get_by_text(&self, key: &str) -> Option<&V>
+    where
+        V::Key: Borrow<str>,
+    {
         self.0.rows.get(key).map(|row| &row.value)
     }
 

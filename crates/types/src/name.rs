@@ -1,11 +1,12 @@
 //! Validated newtypes for names and ids.
 
-use std::{cell::RefCell, fmt, marker::PhantomData, str::FromStr, sync::Arc};
+use std::{cell::RefCell, fmt, marker::PhantomData, str::FromStr};
 
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{self, Visitor},
 };
+use smol_str::SmolStr;
 
 use crate::{caps, token_text::redact_token};
 
@@ -23,7 +24,7 @@ macro_rules! names {
     ($($(#[$doc:meta])* $name:ident = $kind:literal;)*) => {$(
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub struct $name(Arc<str>);
+        pub struct $name(SmolStr);
 
         impl $name {
             #[must_use]
@@ -109,11 +110,15 @@ names! {
 const INTERN_CACHE_SIZE: usize = 64;
 
 thread_local! {
-    static INTERNED_NAMES: RefCell<[Option<Arc<str>>; INTERN_CACHE_SIZE]> = const { RefCell::new([const { None }; INTERN_CACHE_SIZE]) };
+    static INTERNED_NAMES: RefCell<[Option<SmolStr>; INTERN_CACHE_SIZE]> = const { RefCell::new([const { None }; INTERN_CACHE_SIZE]) };
 }
 
-/// Interns recent names, because neighbouring rows repeat them.
-fn intern(text: &str) -> Arc<str> {
+/// Short names are stored inline, so that a tree can compare and copy its keys without following pointers. Recent long
+/// ones share an allocation, because neighbouring rows repeat them.
+fn intern(text: &str) -> SmolStr {
+    if text.len() < size_of::<SmolStr>() {
+        return text.into();
+    }
     // FNV-1a. On a collision, the later name replaces the earlier one.
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
@@ -123,7 +128,7 @@ fn intern(text: &str) -> Arc<str> {
         if name.as_deref() != Some(text) {
             *name = None;
         }
-        Arc::clone(name.get_or_insert_with(|| text.into()))
+        name.get_or_insert_with(|| text.into()).clone()
     })
 }
 
@@ -238,13 +243,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repeated_names_share_one_allocation() {
+    fn short_names_are_inline_and_repeated_long_ones_share_one_allocation() {
         let parse = |text: &str| text.parse::<TargetName>().unwrap();
-        let (first, second) = (parse("orders-db"), parse("orders-db"));
-        assert!(Arc::ptr_eq(&first.0, &second.0));
-        let many: Vec<_> = (0..1_000).map(|number| parse(&format!("db-{number}"))).collect();
-        assert!(many.iter().enumerate().all(|(number, name)| name.as_str() == format!("db-{number}")));
-        assert_eq!(parse("orders-db"), first);
+        assert!(!parse(&"a".repeat(23)).0.is_heap_allocated());
+        let long = "a".repeat(24);
+        let (first, second) = (parse(&long), parse(&long));
+        assert!(std::ptr::eq(first.as_str(), second.as_str()));
+        let many: Vec<_> = (0..1_000).map(|number| parse(&format!("{long}-{number}"))).collect();
+        assert!(many.iter().enumerate().all(|(number, name)| name.as_str() == format!("{long}-{number}")));
+        assert_eq!(parse(&long), first);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The feed: numbered events, revocations, and consumers' acknowledgements.
 
+pub(crate) mod backlog;
 pub mod delivery;
 pub mod event;
 pub mod failure;

@@ -14,7 +14,7 @@ const RESPONSE_TIME: Span = Span::minutes(1);
 
 impl<'a> FindingSearch<'a> {
     pub(super) fn consumers_locked_out(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.consumers.values().flat_map(move |consumer| {
+        self.state.consumers.marked().flat_map(move |(_, consumer)| {
             self.state.lockouts_of(consumer).filter_map(move |lockout| {
                 let (name, credential) = (&consumer.name, lockout.credential);
                 let text = format!(
@@ -30,7 +30,7 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn deliveries_failing(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.consumers.values().flat_map(move |consumer| {
+        self.state.consumers.marked().flat_map(move |(_, consumer)| {
             let credentials =
                 consumer.delivery_reports.keys().filter_map(|name| self.state.credentials.get(name));
             credentials.filter_map(move |credential| self.delivery_failing(consumer, credential))

@@ -44,10 +44,10 @@ impl<'a> FindingSearch<'a> {
     fn derived_by_core(self, kind: Kind) -> Findings<'a> {
         match kind {
             Kind::ReceiptOverdue => Box::new(self.with_expired_access(
-                self.state.consumers.values().filter_map(move |consumer| self.receipt_overdue(consumer)),
+                self.state.consumers_behind().filter_map(move |consumer| self.receipt_overdue(consumer)),
             )),
             Kind::ConsumerSilent => Box::new(self.with_expired_access(
-                self.state.consumers.values().filter_map(move |consumer| self.consumer_silent(consumer)),
+                self.state.consumers_behind().filter_map(move |consumer| self.consumer_silent(consumer)),
             )),
             Kind::RotationQuarantined => Box::new(
                 self.open_rotations().filter_map(move |rotation| self.rotation_quarantined(rotation)),

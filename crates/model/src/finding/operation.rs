@@ -126,8 +126,7 @@ impl<'a> FindingSearch<'a> {
     pub(super) fn receipts_pending(self) -> impl Iterator<Item = Finding> + 'a {
         let consumers = self
             .state
-            .consumers
-            .values()
+            .consumers_behind()
             .filter(move |consumer| self.selector.matches_owner(&consumer.owner));
         consumers.filter(move |consumer| self.receipt_overdue(consumer).is_none()).filter_map(
             move |consumer| {
@@ -156,7 +155,8 @@ impl<'a> FindingSearch<'a> {
         let consumers = self
             .state
             .consumers
-            .values()
+            .marked()
+            .map(|(_, consumer)| consumer)
             .filter(move |consumer| self.selector.matches_owner(&consumer.owner));
         consumers.filter(|consumer| consumer.is_gone).filter_map(|consumer| {
             let (name, since) = (&consumer.name, consumer.undelivered_since?);

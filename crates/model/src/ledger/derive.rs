@@ -116,7 +116,7 @@ impl State {
         let declared = resources.into_iter().filter(|(resource, old)| {
             !resource.is_empty() && self.generation_of(resource) > old.as_ref().map_or(0, |old| old.number)
         });
-        facts.extend(declared.map(|(resource, _)| LedgerFact::Declared(resource)));
+        facts.extend(declared.map(|(resource, _)| LedgerFact::Declared(resource.into())));
     }
 
     fn collect_token_facts(&mut self, facts: &mut Vec<LedgerFact>) {

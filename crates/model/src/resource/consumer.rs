@@ -105,6 +105,11 @@ impl Row for Consumer {
     fn sealed_secret(&self) -> Option<&Ciphertext> {
         self.channel.sealed()
     }
+
+    /// The consumers that may have a failed delivery.
+    fn is_marked(&self) -> bool {
+        self.is_gone || !self.failed.is_empty() || !self.delivery_reports.is_empty()
+    }
 }
 
 impl Consumer {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use smol_str::SmolStr;
 
 use crate::{
     Actor, State,
@@ -30,7 +31,7 @@ pub struct Generation {
 
 impl Row for Generation {
     /// The kind and name, such as `credential/orders-db`.
-    type Key = String;
+    type Key = SmolStr;
     const TAG: u8 = 182;
     const SINCE: Level = Level::FOURTH;
     const IN_LEDGER: bool = true;
@@ -63,8 +64,9 @@ impl Apply for RecordSources {
         self.sources.values().try_for_each(|source| check::optional_text("source", source))?;
         for (resource, source) in self.sources.iter().filter(|(resource, _)| *resource != REMOVED_KEY) {
             // The resource may have been removed since it was applied.
-            if let Some(number) = state.generations.get(resource).map(|generation| generation.number) {
-                state.generations.put(resource.clone(), Generation { number, source: source.clone() });
+            if let Some(number) = state.generations.get_by_text(resource).map(|generation| generation.number)
+            {
+                state.generations.put(resource.into(), Generation { number, source: source.clone() });
             }
         }
         Ok(CommandEffect::Changed)
@@ -108,13 +110,13 @@ impl State {
     /// The generation of `kind/name`. It is 0 if the resource does not exist, and below feature level 4.
     #[must_use]
     pub fn generation_of(&self, resource: &str) -> u64 {
-        self.generations.get(&resource.to_owned()).map_or(0, |generation| generation.number)
+        self.generations.get_by_text(resource).map_or(0, |generation| generation.number)
     }
 
     /// The Git repository and file from which `kind/name` was last applied, or an empty string.
     #[must_use]
     pub fn source_of(&self, resource: &str) -> &str {
-        self.generations.get(&resource.to_owned()).map_or("", |generation| &generation.source)
+        self.generations.get_by_text(resource).map_or("", |generation| &generation.source)
     }
 
     /// Refuses with [`Code::Conflict`] unless the resource has the `expected` generation.
@@ -138,34 +140,32 @@ impl State {
     pub fn resources_changed_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a str> {
         self.generations
             .changed_keys(&earlier.generations)
-            .map(String::as_str)
+            .map(SmolStr::as_str)
             .filter(|key| *key != REMOVED_KEY)
     }
 
     /// Gives every existing resource its first generation when the cluster reaches feature level 4.
     pub(crate) fn start_generations(&mut self) {
         for resource in self.resource_ids() {
-            self.generations.put(resource, Generation { number: 1, source: String::new() });
+            self.generations.put(resource.into(), Generation { number: 1, source: String::new() });
         }
     }
 
     pub(crate) fn advance_generation(&mut self, resource: String) {
         if self.level() >= Level::FOURTH {
-            let previous = self
-                .generations
-                .get(&resource)
-                .map_or(self.generation_of(REMOVED_KEY), |generation| generation.number);
-            let source = self.source_of(&resource).to_owned();
-            self.generations.put(resource, Generation { number: previous + 1, source });
+            let previous = self.generations.get_by_text(&resource);
+            let previous = previous.or_else(|| self.generations.get_by_text(REMOVED_KEY));
+            let Generation { number, source } = previous.cloned().unwrap_or_default();
+            self.generations.put(resource.into(), Generation { number: number + 1, source });
         }
     }
 
     pub(crate) fn remove_generation(&mut self, resource: &str) {
-        let removed = self.generations.remove(&resource.to_owned());
+        let removed = self.generations.remove(&resource.into());
         if let Some(generation) =
             removed.filter(|generation| generation.number > self.generation_of(REMOVED_KEY))
         {
-            self.generations.put(REMOVED_KEY.to_owned(), Generation { source: String::new(), ..generation });
+            self.generations.put(REMOVED_KEY.into(), Generation { source: String::new(), ..generation });
         }
     }
 }

@@ -29,7 +29,7 @@ pub struct ResourceLabels {
 }
 
 impl Row for ResourceLabels {
-    type Key = String;
+    type Key = smol_str::SmolStr;
     const TAG: u8 = 70;
 }
 
@@ -99,7 +99,7 @@ pub(crate) fn check_labels(labels: &Labels) -> Result<(), Refusal> {
 impl State {
     #[must_use]
     pub fn labels_of(&self, resource: &str) -> &Labels {
-        self.labels.get(&resource.to_owned()).map_or(&NO_LABELS, |row| &row.labels)
+        self.labels.get_by_text(resource).map_or(&NO_LABELS, |row| &row.labels)
     }
 
     pub(crate) fn remove_labels(&mut self, resource: &str) {
@@ -110,9 +110,9 @@ impl State {
 
     fn put_labels(&mut self, resource: &str, labels: Labels) {
         if labels.is_empty() {
-            self.labels.remove(&resource.to_owned());
+            self.labels.remove(&resource.into());
         } else {
-            self.labels.put(resource.to_owned(), ResourceLabels { resource: resource.to_owned(), labels });
+            self.labels.put(resource.into(), ResourceLabels { resource: resource.to_owned(), labels });
         }
         match resource.split_once('/') {
             Some(("credential", name)) => {

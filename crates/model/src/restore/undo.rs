@@ -113,7 +113,8 @@ impl State {
             if result.is_ok() && is_old {
                 self.copy_metadata(kind, &resource, earlier);
             }
-            let has_other_labels = is_old && earlier.labels.get(&resource) != self.labels.get(&resource);
+            let has_other_labels =
+                is_old && earlier.labels.get_by_text(&resource) != self.labels.get_by_text(&resource);
             match result {
                 Ok(None) if has_other_labels => summary.kept.push((resource, LABELS_KEPT.to_owned())),
                 Ok(None) => summary.undone.push(resource),
@@ -287,9 +288,9 @@ impl State {
             None => drop(self.provenances.remove(&resource)),
         }
         if !matches!(kind, ResourceKind::Credential | ResourceKind::Store | ResourceKind::Identity) {
-            match earlier.labels.get(&resource) {
-                Some(labels) => self.labels.put(resource, labels.clone()),
-                None => drop(self.labels.remove(&resource)),
+            match earlier.labels.get_by_text(&resource) {
+                Some(labels) => self.labels.put(resource.into(), labels.clone()),
+                None => drop(self.labels.remove(&resource.into())),
             }
         }
     }

@@ -1,6 +1,8 @@
 //! A node's metrics in OpenMetrics format. They are computed on each request, so they are never stale.
 
-use std::{collections::BTreeSet, fmt, fs, sync::atomic::AtomicU64, time::Duration};
+mod consumers;
+
+use std::{collections::BTreeSet, fs, sync::atomic::AtomicU64, time::Duration};
 
 use cluster::{AdmissionStatus, ClusterNodeStatus};
 use model::{
@@ -10,8 +12,8 @@ use model::{
     time::{Span, Time},
 };
 use prometheus_client::{
-    encoding::{EncodeMetric, MetricEncoder, text::encode},
-    metrics::{MetricType, family::Family, gauge::Gauge},
+    encoding::text::{encode_eof, encode_registry},
+    metrics::{family::Family, gauge::Gauge},
     registry::Registry,
 };
 
@@ -68,11 +70,13 @@ fn render_metrics(
     metrics.set("certificate_lifetime_seconds", help, certificate_lifetime.0 / 1_000);
     register_resources(&mut metrics, state, now);
     register_jobs(&mut metrics, state, now);
-    register_consumers(&mut metrics, state, now);
     register_findings(&mut metrics, findings);
     register_keys(&mut metrics, state);
     let mut text = String::new();
-    encode(&mut text, &registry).expect("writing to a string cannot fail");
+    encode_registry(&mut text, &registry)
+        .and_then(|()| consumers::encode(&mut text, state, now))
+        .and_then(|()| encode_eof(&mut text))
+        .expect("writing to a string cannot fail");
     text
 }
 
@@ -98,46 +102,11 @@ impl GaugeRegistry<'_> {
         label: &'static str,
         values: impl IntoIterator<Item = (String, u64)>,
     ) {
-        self.set_labelled_floats(
-            name,
-            help,
-            label,
-            values.into_iter().map(|(label_value, value)| (label_value, value as f64)),
-        );
-    }
-
-    fn set_labelled_floats(
-        &mut self,
-        name: &str,
-        help: &str,
-        label: &'static str,
-        values: impl IntoIterator<Item = (String, f64)>,
-    ) {
-        self.0.register(name, help, LabelledGauges { label, values: values.into_iter().collect() });
-    }
-}
-
-/// One gauge for each value of a label. A [`Family`] would hash and lock each of them, and there is one for each consumer.
-#[derive(Debug)]
-struct LabelledGauges {
-    label: &'static str,
-    values: Vec<(String, f64)>,
-}
-
-impl EncodeMetric for LabelledGauges {
-    fn encode(&self, mut encoder: MetricEncoder) -> fmt::Result {
-        let mut values = self.values.iter();
-        values.try_for_each(|(name, value)| {
-            encoder.encode_family(&[(self.label, name.as_str())])?.encode_gauge(value)
-        })
-    }
-
-    fn metric_type(&self) -> MetricType {
-        MetricType::Gauge
-    }
-
-    fn is_empty(&self) -> bool {
-        self.values.is_empty()
+        let family = Family::<[(&str, String); 1], FloatGauge>::default();
+        for (label_value, value) in values {
+            family.get_or_create(&[(label, label_value)]).set(value as f64);
+        }
+        self.0.register(name, help, family);
     }
 }
 
@@ -327,45 +296,6 @@ fn register_keys(metrics: &mut GaugeRegistry, state: &State) {
     let keys = state.data_keys().values();
     let sealed = keys.map(|key| (key.id.to_string(), state.count_sealed_under(key.id)));
     metrics.set_labelled("sealed_values", "Secrets sealed under the data key", "data_key", sealed);
-}
-
-fn register_consumers(metrics: &mut GaugeRegistry, state: &State, now: Time) {
-    let mut lag = Vec::new();
-    let mut age = Vec::new();
-    let mut late = Vec::new();
-    for consumer in state.consumers().values() {
-        let mut outstanding = state.outstanding_events(consumer).peekable();
-        let oldest = outstanding.peek().map_or(0, |event| now.since(event.at).0 / 1_000);
-        age.push((consumer.name.to_string(), oldest));
-        let overdue = state.outstanding_events(consumer).filter(|event| consumer.deadline(event) < now);
-        late.push((consumer.name.to_string(), to_u64(overdue.count())));
-        lag.push((consumer.name.to_string(), to_u64(outstanding.count())));
-    }
-    metrics.set_labelled(
-        "consumer_lag_events",
-        "Events that the consumer has not acknowledged",
-        "consumer",
-        lag,
-    );
-    metrics.set_labelled(
-        "consumer_oldest_unanswered_seconds",
-        "Age of the oldest event that the consumer has not acknowledged",
-        "consumer",
-        age,
-    );
-    let help = "Events that the consumer has not acknowledged by their deadline";
-    metrics.set_labelled("consumer_overdue_events", help, "consumer", late);
-    let consumers = || state.consumers().values();
-    let help = "Latency of the last event that the consumer received";
-    let latencies = consumers().map(|consumer| {
-        (consumer.name.to_string(), Duration::from_millis(consumer.received_after.0).as_secs_f64())
-    });
-    metrics.set_labelled_floats("consumer_received_after_seconds", help, "consumer", latencies);
-    let help = "Latency of the last event that the consumer enforced";
-    let latencies = consumers().map(|consumer| {
-        (consumer.name.to_string(), Duration::from_millis(consumer.enforced_after.0).as_secs_f64())
-    });
-    metrics.set_labelled_floats("consumer_enforced_after_seconds", help, "consumer", latencies);
 }
 
 /// Reads `/proc/self/status`, which reports KiB. Other files report pages, whose size differs between hosts.

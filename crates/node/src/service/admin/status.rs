@@ -64,11 +64,8 @@ fn status_summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
     let is_failing = |rotation: &&&Rotation| {
         !matches!(rotation.stage, RotationStage::Quarantined) && rotation.progress.retry.count > 0
     };
-    let unacknowledged = state
-        .consumers()
-        .values()
-        .filter(|consumer| state.outstanding_events(consumer).next().is_some())
-        .map(|consumer| document::consumer::to_wire(state, consumer, now));
+    let unacknowledged =
+        state.consumers_behind().map(|consumer| document::consumer::to_wire(state, consumer, now));
     v1::GetStatusResponse {
         revision: state.revision(),
         overdue_schedules: overdue_schedules(state, now),

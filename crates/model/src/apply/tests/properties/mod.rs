@@ -122,6 +122,11 @@ proptest! {
             }
             prop_assert_eq!(follower.digest(), leader.digest());
             prop_assert_eq!(follower.next_due(), leader.next_due());
+            // The leader's index follows every command, and the follower's has to catch up.
+            for state in [&leader, &follower] {
+                let behind = state.consumers().values().filter(|it| state.outstanding_events(it).next().is_some());
+                prop_assert!(state.consumers_behind().eq(behind));
+            }
         }
         let restarted = load(disk.into_iter());
         prop_assert_eq!(restarted.digest(), leader.digest());
