@@ -22,6 +22,10 @@ pub struct Requirements<'a> {
     pub is_own_login: bool,
     /// See [`crate::IssueRequest::inherited`].
     pub inherited: Option<&'a KeyRights>,
+    /// How long ago the rotation began. A test that another step has made since then need not be repeated.
+    pub started_ago: Span,
+    /// The age of the value in use, if Revolve has verified it.
+    pub verified_age: Option<Span>,
 }
 
 impl<'a> Requirements<'a> {

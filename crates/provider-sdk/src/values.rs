@@ -90,7 +90,7 @@ impl ValueSettings {
     pub fn already_replaced_note(self, request: &RetireRequest<'_>) -> Option<String> {
         let name = &request.login.principal;
         let is_same = request.survivor.is_some_and(|survivor| survivor.principal == *name);
-        (is_same && !self.allows_multiple).then(|| format!("`{name}` has one value, and it is a newer one"))
+        (is_same && !self.allows_multiple).then(|| format!("`{name}` has one value, which stays in use"))
     }
 }
 

@@ -128,6 +128,10 @@ pub struct ProofContext {
     pub must_report_rights: bool,
     /// The version in use has expired, or has only the time of a rotation left.
     pub is_about_to_expire: bool,
+    /// See [`provider_sdk::Requirements::started_ago`].
+    pub started_ago: Span,
+    /// See [`provider_sdk::Requirements::verified_age`].
+    pub verified_age: Option<Span>,
 }
 
 impl ProofContext {

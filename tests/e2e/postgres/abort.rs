@@ -60,6 +60,8 @@ async fn revoking_an_installed_candidate_puts_the_only_password_back() {
     std::fs::remove_file(&pause).unwrap();
     stage.wait_until_settled(&id).await;
     assert!(stage.secret().await.works(&stage.postgres).await);
+    let shown = String::from_utf8(stage.cluster.cli(["rotation", "get", &id]).stdout).unwrap();
+    assert!(shown.contains("version 1 was put back"), "{shown}");
 }
 
 #[tokio::test]

@@ -16,6 +16,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
     };
     let revived = rotation.retiring.iter().filter_map(version).filter(|version| version.is_revived());
     let open = credential.rotation.and_then(|id| state.rotations().get(&id));
+    let in_use = state.version_in_use(rotation).as_ref().and_then(version);
     ProofContext {
         keeps_evidence: state.keeps_evidence(),
         now: state.now(),
@@ -30,5 +31,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
             .filter_map(version)
             .any(|old| old.is_about_to_expire(state.now())),
         is_switch_in_doubt: state.is_switch_in_doubt(rotation),
+        started_ago: state.now().since(rotation.started),
+        verified_age: in_use.filter(|old| old.verified.is_some()).map(|old| state.now().since(old.created)),
     }
 }

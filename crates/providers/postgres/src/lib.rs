@@ -38,7 +38,7 @@ mod usage;
 mod verifier;
 mod wrong_password;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use provider_sdk::{
@@ -233,7 +233,8 @@ impl Provider for PostgresProvider {
 
     async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
         let Some(strategy) = requirements.strategy else { return Ok(()) };
-        let topology = self.topology(SessionSource::CachedAfterLogin).await;
+        let started_ago = Duration::from_millis(requirements.started_ago.0);
+        let topology = self.topology(SessionSource::CachedAfterLogin(started_ago)).await;
         // The replacement of a revoked login cannot wait for the end of a split brain. It is installed at every
         // primary.
         if requirements.current.is_some() {
@@ -243,7 +244,7 @@ impl Provider for PostgresProvider {
             self.check_rotation(topology.primary()?, strategy, &requirements, RepairMode::Commit).await?;
         fail_if_blocking(&issues)?;
         for role in roles.iter().filter(|role| role.can_login) {
-            self.check_password_is_required(topology.primary()?, &role.name).await?;
+            self.check_password_is_required(topology.primary()?, &role.name, &requirements).await?;
         }
         Ok(())
     }
@@ -284,7 +285,7 @@ impl Provider for PostgresProvider {
         self.protect_admin(request)?;
         let username = &request.login.principal;
         if request.survivor.is_some_and(|survivor| survivor.principal == *username) {
-            return Ok(format!("`{username}` has one password, and it is a newer one"));
+            return Ok(format!("`{username}` has one password, which stays in use"));
         }
         let topology = self.topology(SessionSource::Cached).await;
         let mut notes = Vec::new();

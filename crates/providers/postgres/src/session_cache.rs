@@ -40,14 +40,17 @@ fn lock_idle() -> MutexGuard<'static, Vec<(SessionKey, AdminSession)>> {
     IDLE_SESSIONS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(super) fn has_session(settings: &PostgresSettings, admin: &Login) -> bool {
-    let key = SessionKey::new(settings, admin);
-    lock_idle().iter().any(|(other, _)| *other == key)
-}
-
-/// Whether a test login that began after this call has worked. Steps that ask at the same time share one.
-pub(super) async fn confirm_login(server: &PostgresConnector, admin: &Login) -> bool {
+/// Whether a session is cached, and a login has worked that is at most `within` old. Steps share their test logins.
+pub(super) async fn confirm_login(server: &PostgresConnector, admin: &Login, within: Duration) -> bool {
     let (key, asked_at) = (SessionKey::new(server.settings(), admin), Instant::now());
+    let within = within.min(MAX_AGE);
+    let newest =
+        lock_idle().iter().filter(|(other, _)| *other == key).map(|(_, session)| session.age()).min();
+    match newest {
+        None => return false,
+        Some(age) if age < within => return true,
+        Some(_) => {}
+    }
     let shared = LOGIN_TESTS.find(|(other, test)| (*other == key).then(|| Arc::clone(test)));
     let shared = shared.unwrap_or_else(|| {
         let test = Arc::default();
@@ -55,7 +58,7 @@ pub(super) async fn confirm_login(server: &PostgresConnector, admin: &Login) -> 
         test
     });
     let mut last = shared.lock().await;
-    if let Some((_, has_worked)) = last.filter(|(started_at, _)| *started_at > asked_at) {
+    if let Some((_, has_worked)) = last.filter(|(started_at, _)| *started_at + within > asked_at) {
         return has_worked;
     }
     let started_at = Instant::now();

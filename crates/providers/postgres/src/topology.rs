@@ -6,7 +6,7 @@ use std::{iter, sync::Arc, time::Duration};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use provider_sdk::{Fault, network::Endpoint};
 use tokio::time::{Instant, timeout, timeout_at};
-use types::observation::FailureClass;
+use types::{observation::FailureClass, time::Span};
 
 use crate::PostgresProvider;
 use crate::admin_session::AdminSession;
@@ -39,6 +39,8 @@ pub struct PrimaryServer {
     /// The server's start time. Identifies a server that is declared under two names, such as a virtual address and its
     /// own.
     started_at: String,
+    /// The time since the server last read its configuration, which includes `pg_hba.conf`.
+    pub configuration_age: Span,
 }
 
 /// Whether an admin session may come from the cache.
@@ -47,9 +49,9 @@ pub enum SessionSource {
     Cached,
     /// A new login proves that the admin password works.
     Fresh,
-    /// A test login proves the same, but a cached session runs the statements if there is one. A new
-    /// backend process has to read the catalogue and plan each query first.
-    CachedAfterLogin,
+    /// A login within this time proves the same, so a cached session can run the statements. A new backend process has
+    /// to read the catalogue and plan each query first.
+    CachedAfterLogin(Duration),
 }
 
 /// A server that has responded.
@@ -57,14 +59,17 @@ struct ServerStatus {
     session: AdminSession,
     is_writable: bool,
     started_at: String,
+    configuration_age: Span,
 }
 
 impl ServerStatus {
     async fn query(session: AdminSession) -> Result<Self, tokio_postgres::Error> {
         const QUERY: &str = "SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off', \
-            extract(epoch FROM pg_postmaster_start_time())::text";
+            extract(epoch FROM pg_postmaster_start_time())::text, \
+            greatest(extract(epoch FROM clock_timestamp() - pg_conf_load_time()) * 1000, 0)::bigint";
         let row = session.query_one(QUERY, &[]).await?;
-        Ok(Self { session, is_writable: row.get(0), started_at: row.get(1) })
+        let configuration_age = Span(row.get::<_, i64>(2).unsigned_abs());
+        Ok(Self { session, is_writable: row.get(0), started_at: row.get(1), configuration_age })
     }
 }
 
@@ -225,13 +230,11 @@ impl PostgresProvider {
         server: &PostgresConnector,
         source: SessionSource,
     ) -> Result<ServerStatus, Fault> {
-        let settings = server.settings();
         let may_reuse = match source {
             SessionSource::Cached => true,
             SessionSource::Fresh => false,
-            SessionSource::CachedAfterLogin => {
-                session_cache::has_session(settings, &self.admin)
-                    && session_cache::confirm_login(server, &self.admin).await
+            SessionSource::CachedAfterLogin(within) => {
+                session_cache::confirm_login(server, &self.admin, within).await
             }
         };
         if may_reuse && let Some(status) = self.query_cached_session(server).await {
@@ -259,12 +262,13 @@ impl PostgresProvider {
         response: ServerStatus,
         has_primary: bool,
     ) {
-        let ServerStatus { session, is_writable, started_at } = response;
+        let ServerStatus { session, is_writable, started_at, configuration_age } = response;
         if is_writable && !topology.primaries.iter().any(|primary| primary.started_at == started_at) {
             topology.primaries.push(PrimaryServer {
                 connector: server,
                 session: Arc::new(session),
                 started_at,
+                configuration_age,
             });
             return;
         }

@@ -6,20 +6,37 @@
 use std::time::Duration;
 
 use provider_sdk::{
-    ExpiringList, Fault, Login,
+    ExpiringList, Fault, Login, Requirements,
     network::Endpoint,
     provider::{check_wrong_password_refused, require_accepted},
 };
+use types::time::Span;
 
 use crate::{
     PostgresProvider, handshake::HashedMethod, random_login, session::LoginTest, topology::PrimaryServer,
 };
 
+/// Covers the time between the start of a step and its query at the server.
+const STEP_DELAY: Span = Span::seconds(5);
+
 static TESTED_METHODS: ExpiringList<(Endpoint, HashedMethod)> = ExpiringList::new(Duration::from_secs(60));
 
 impl PostgresProvider {
-    /// Checks a role before its password is changed.
-    pub async fn check_password_is_required(&self, primary: &PrimaryServer, role: &str) -> Result<(), Fault> {
+    /// Checks a role before its password is changed. That needs no connection if the server has passed within the last
+    /// minute, and has not reloaded its rules since this role was verified. The next verification checks the role again.
+    pub async fn check_password_is_required(
+        &self,
+        primary: &PrimaryServer,
+        role: &str,
+        requirements: &Requirements<'_>,
+    ) -> Result<(), Fault> {
+        let server = primary.connector.settings().endpoint();
+        if requirements.current.is_some_and(|login| login.principal == role)
+            && requirements.verified_age.is_some_and(|age| age.0 + STEP_DELAY.0 < primary.configuration_age.0)
+            && TESTED_METHODS.find(|(tested, _)| (*tested == server).then_some(())).is_some()
+        {
+            return Ok(());
+        }
         let method = primary.connector.ask_method(role).await;
         self.test_wrong_password(&random_login(role), method).await.map(drop)
     }

@@ -132,7 +132,7 @@ impl Provider for RabbitMqProvider {
         protect_admin(request, |name| name == self.settings.admin_user)?;
         let name = &request.login.principal;
         if keeps_newer_password(request) {
-            return Ok(format!("`{name}` has one password, and it is a newer one"));
+            return Ok(format!("`{name}` has one password, which stays in use"));
         }
         let Some(user) = self.api.user(name).await? else {
             return Ok(format!("there is no user `{name}`"));

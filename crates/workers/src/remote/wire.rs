@@ -84,6 +84,10 @@ pub(super) struct SentRequirements {
     is_own_login: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     inherited: Option<KeyRights>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    started_ago: Option<Span>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verified_age: Option<Span>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -188,8 +192,16 @@ impl Argument for SentLogin {
 
 impl From<Requirements<'_>> for SentRequirements {
     fn from(requirements: Requirements<'_>) -> Self {
-        let Requirements { strategy, break_glass_roles, current, lifetime, is_own_login, inherited } =
-            requirements;
+        let Requirements {
+            strategy,
+            break_glass_roles,
+            current,
+            lifetime,
+            is_own_login,
+            inherited,
+            started_ago,
+            verified_age,
+        } = requirements;
         let (strategy, roles) = (strategy.cloned(), break_glass_roles.to_vec());
         Self {
             strategy,
@@ -198,6 +210,8 @@ impl From<Requirements<'_>> for SentRequirements {
             lifetime,
             is_own_login,
             inherited: inherited.cloned(),
+            started_ago: Some(started_ago).filter(|ago| *ago > Span(0)),
+            verified_age,
         }
     }
 }
@@ -213,6 +227,8 @@ impl Argument for SentRequirements {
             lifetime: self.lifetime,
             is_own_login: self.is_own_login,
             inherited: self.inherited.as_ref(),
+            started_ago: self.started_ago.unwrap_or_default(),
+            verified_age: self.verified_age,
         }
     }
 

@@ -142,6 +142,7 @@ async fn run_checks(check: &TargetCheck, tools: &dyn StepTools) -> Result<Vec<Pr
         break_glass_roles: &check.target.break_glass_roles,
         current: check.login.as_ref(),
         lifetime: check.lifetime,
+        ..Requirements::default()
     };
     let mut issues = provider.check(requirements).await?;
     match (&inherited, &check.strategy) {

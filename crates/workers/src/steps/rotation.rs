@@ -54,11 +54,8 @@ pub(super) async fn step(
                 return Ok(unfinished);
             }
             let accepted = proof::last_acceptances(task, rotation, tools, provider).await;
-            if origin == ValueOrigin::Generated {
-                restore_overwritten(rotation, provider).await?;
-            }
-            let outcome =
-                places::outcome_with_places(retire(task, rotation, rules, provider).await?, accepted);
+            let note = retire(task, rotation, origin, rules, provider).await?;
+            let outcome = places::outcome_with_places(note, accepted);
             inherited::retire_users(task, rotation, tools, provider, outcome).await
         }
         Step::Sever => {
@@ -197,31 +194,41 @@ async fn verify(
 }
 
 /// A revoked candidate may have replaced the only password of its user. Putting the current one back is what ends it.
-async fn restore_overwritten(rotation: &RotationContext, provider: &dyn Provider) -> Result<(), Fault> {
-    let Some(survivor) = rotation.survivor.as_ref().filter(|_| !rotation.strategy.has_overlap()) else {
-        return Ok(());
-    };
-    let newer = rotation.retiring.iter().filter(|version| version.number > survivor.number);
-    for version in newer.filter(|version| version.login.principal == survivor.login.principal) {
-        match provider.probe(&version.login).await {
-            Probe::Live | Probe::Admitted(_) => {
-                drop(provider.install(&install_request(rotation, &survivor.login)).await?)
-            }
-            Probe::Unknown(fault) => return Err(fault),
-            Probe::Refused(_) | Probe::Untestable(_) => {}
+/// Returns a note if it did so.
+async fn restore_overwritten(
+    rotation: &RotationContext,
+    version: &OpenedVersion,
+    provider: &dyn Provider,
+) -> Result<Option<String>, Fault> {
+    let name = &version.login.principal;
+    let overwritten = rotation.survivor.as_ref().filter(|survivor| {
+        !rotation.strategy.has_overlap()
+            && survivor.number < version.number
+            && survivor.login.principal == *name
+    });
+    let Some(survivor) = overwritten else { return Ok(None) };
+    match provider.probe(&version.login).await {
+        Probe::Live | Probe::Admitted(_) => {
+            provider.install(&install_request(rotation, &survivor.login)).await?;
+            Ok(Some(format!("version {} was put back as the password of `{name}`", survivor.number)))
         }
+        Probe::Unknown(fault) => Err(fault),
+        Probe::Refused(_) | Probe::Untestable(_) => Ok(None),
     }
-    Ok(())
 }
 
 async fn retire(
     task: &StepTask,
     rotation: &RotationContext,
+    origin: ValueOrigin,
     rules: KeyRules,
     provider: &dyn Provider,
 ) -> Result<String, Fault> {
     let mut notes = Vec::new();
     for version in &rotation.retiring {
+        if origin == ValueOrigin::Generated {
+            notes.extend(restore_overwritten(rotation, version, provider).await?);
+        }
         let request = retire_request(rotation, version);
         notes.push(match disables_admin(task, &request) {
             true => spare_admin(&version.login, provider).await?,
@@ -296,6 +303,8 @@ pub(super) fn preflight_requirements(rotation: &RotationContext) -> Requirements
         current,
         is_own_login: rotation.is_own_login,
         lifetime: rotation.lifetime,
+        started_ago: rotation.proof.started_ago,
+        verified_age: rotation.proof.verified_age,
         ..Requirements::rotation(&rotation.strategy)
     }
 }

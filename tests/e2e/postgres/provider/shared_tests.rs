@@ -64,6 +64,33 @@ async fn a_role_that_needs_no_password_is_noticed_after_another_role_has_passed(
     }
 }
 
+#[tokio::test]
+async fn an_install_opens_no_connection_for_a_verified_role_until_the_rules_are_reloaded() {
+    let stage = ProviderFixture::new().await;
+    let (run, admin) = (stage.single_user_rotation(), stage.postgres.admin().await);
+    eventually("the rules to be older than the verification", POLL_TIMEOUT, async || {
+        let query = "SELECT now() - pg_conf_load_time() > interval '6 seconds'";
+        admin.query_one(query, &[]).await.unwrap().get::<_, bool>(0)
+    })
+    .await;
+    let first = stage.publish_version(&run, None, 1).await;
+    let candidate = Some(stage.prepare_version(&run, Some(&first), 2).await);
+    let mut run = RotationContext { candidate, current: Some(first), ..run };
+    (run.proof.started_ago, run.proof.verified_age) = (Span::minutes(1), Some(Span(1)));
+
+    // On a slow host, the administrative session may expire in between.
+    eventually("an install without a connection", POLL_TIMEOUT, async || {
+        let before = stage.postgres.count_in_log("connection received");
+        expect_success(&stage.perform(Step::Install, &run).await);
+        before > 0 && stage.postgres.count_in_log("connection received") == before
+    })
+    .await;
+
+    stage.prepend_hba_rule("host all app 127.0.0.1/32 trust").await;
+    let outcome = stage.perform(Step::Install, &run).await;
+    assert!(outcome.to_string().contains("accepts any password"), "{outcome:?}");
+}
+
 fn lease(number: u64, role: &str) -> GrantContext {
     GrantContext {
         id: GrantId::lease(number),
