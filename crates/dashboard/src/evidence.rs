@@ -87,7 +87,9 @@ pub(super) async fn evidence_page(request: PageRequest) -> PageResult {
     let (call, to_error) = (Arc::new(call), |call: &ApiCall, error: CallError| call.error_status(&error));
     let chain = admin::audit::verify_audit_from(&call, from).await.map_err(|error| to_error(&call, error))?;
     let selection = receipt::ReceiptSelection { identity: Some(&name), task: None };
-    let state = receipt::ReceiptRecords::load(&call, &state, selection, true).await.state;
+    let state = receipt::ReceiptRecords::load_all(&call, &state, selection)
+        .await
+        .map_err(|error| to_error(&call, error))?;
     let (head, gathering) = (state.audit_head().sequence, Arc::clone(&call));
     let gather = move |state: &State, _: &AuditIndex| {
         let findings =

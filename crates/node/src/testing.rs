@@ -46,7 +46,7 @@ pub struct FakeCluster {
     progress: watch::Sender<RaftProgress>,
     proposed: Mutex<Vec<(String, Command)>>,
     leaderless: AtomicBool,
-    history: History,
+    history: Mutex<History>,
 }
 
 impl FakeCluster {
@@ -57,7 +57,7 @@ impl FakeCluster {
             progress: watch::Sender::new(RaftProgress { is_leader: true, ..RaftProgress::default() }),
             proposed: Mutex::default(),
             leaderless: AtomicBool::new(false),
-            history: History::default(),
+            history: Mutex::default(),
         })
     }
 
@@ -76,13 +76,19 @@ impl FakeCluster {
             let mut added: Vec<_> =
                 state.audit().values().rev().take_while(|it| it.sequence > audited).collect();
             added.reverse();
-            self.history.audit.append(added);
-            self.history.ledger.append(state.drain_ledger());
+            let history = self.history.lock().unwrap();
+            history.audit.append(added);
+            history.ledger.append(state.drain_ledger());
             outcome
         };
         self.progress
             .send_modify(|progress| progress.applied = Some(progress.applied.unwrap_or_default() + 1));
         outcome
+    }
+
+    /// Forgets the audit log and the ledger, as a node does once they are archived.
+    pub fn drop_history(&self) {
+        *self.history.lock().unwrap() = History::default();
     }
 
     pub fn proposed_commands(&self) -> Vec<(String, Command)> {
@@ -167,7 +173,7 @@ impl ClusterOperations for FakeCluster {
     }
 
     fn history(&self) -> History {
-        self.history.clone()
+        self.history.lock().unwrap().clone()
     }
 }
 

@@ -55,7 +55,7 @@ pub(crate) async fn list_task_receipts(
         Some((started, task)) => Some((Time(document::parse("page_token", started)?), task)),
     };
     let selection = ReceiptSelection { identity: Some(identity.as_str()), task: None };
-    let state = ReceiptRecords::load(call, &call.current_state().await?, selection, true).await.state;
+    let state = ReceiptRecords::load_all(call, &call.current_state().await?, selection).await?;
     let all_runs = find_runs(&state, |identity, task| selection.includes(identity, task));
     if all_runs.is_empty() && !state.identities().contains(&identity) {
         return Err(CallError::refused(Code::UnknownIdentity, format!("there is no identity `{identity}`")));

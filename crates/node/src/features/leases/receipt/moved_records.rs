@@ -49,8 +49,18 @@ pub struct ReceiptRecords {
 type Batches<'a> = BTreeMap<u64, (&'a IdentityName, &'a ReceiptBatch)>;
 
 impl ReceiptRecords {
+    /// Fails if a batch cannot be read at the moment, because a list without it would report its receipts as lost.
+    pub async fn load_all(
+        call: &ApiCall,
+        state: &Arc<State>,
+        selection: ReceiptSelection<'_>,
+    ) -> Result<Arc<State>, CallError> {
+        let Self { state, failure, .. } = Self::load(call, state, selection, true).await;
+        failure.map_or(Ok(state), Err)
+    }
+
     /// Without `from_archive`, reads only the batches that are in this node's files.
-    pub async fn load(
+    pub(crate) async fn load(
         call: &ApiCall,
         state: &Arc<State>,
         selection: ReceiptSelection<'_>,

@@ -38,11 +38,16 @@ async fn a_receipt_is_the_same_after_its_records_have_moved_and_says_when_they_a
     assert!(state.login_records(|lease| ["part", "plain"].contains(&lease.task.as_str())).is_empty());
     assert_eq!([contents("job").await, contents("plain").await], before);
     let request = v1::ListTaskReceiptsRequest { identity: "orders".into(), limit: 1, ..Default::default() };
-    let listed =
-        node.admin().list_task_receipts(node.request("auditor", request)).await.unwrap().into_inner();
-    assert_eq!(listed.forgotten_until_ms, 0);
+    let list = async || node.admin().list_task_receipts(node.request("auditor", request.clone())).await;
+    assert_eq!(list().await.unwrap().into_inner().forgotten_until_ms, 0);
 
-    let step = ArchiveStep::Discarded { head: state.audit_head(), until: Time(1) };
+    let step = ArchiveStep::Archived(state.audit_head());
+    apply(&node, RecordArchiveProgress { chain: ChainKind::Audit, step });
+    node.cluster.drop_history();
+    let unreadable = list().await.unwrap_err();
+    assert!(unreadable.message().contains("archive"), "{unreadable}");
+
+    let step = ArchiveStep::Discarded { head: node.cluster.local().audit_head(), until: Time(1) };
     apply(&node, RecordArchiveProgress { chain: ChainKind::Audit, step });
     let refusal = jws(&node, "plain", 0).await.unwrap_err();
     assert!(refusal.message().contains("may have been pruned"), "{refusal}");
