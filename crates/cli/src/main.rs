@@ -56,7 +56,7 @@ fn main() -> ExitCode {
         Err(code) => return code,
     };
     output::init_logging(cli.log_filter().as_deref(), cli.flags.log_format());
-    let runtime = match build_runtime() {
+    let runtime = match build_runtime(cli.is_gate()) {
         Ok(runtime) => runtime,
         Err(error) => {
             output::write_stderr_line(&format!("error: failed to start the runtime: {error}"));
@@ -71,11 +71,16 @@ fn main() -> ExitCode {
 
 /// Uses half of the cores, unless `TOKIO_WORKER_THREADS` is set. The log, the state and sled have their own writer
 /// threads, and each message costs less when it wakes one worker instead of several.
-fn build_runtime() -> std::io::Result<tokio::runtime::Runtime> {
+fn build_runtime(is_gate: bool) -> std::io::Result<tokio::runtime::Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        builder.worker_threads((cores / 2).max(1));
+        let workers = (cores / 2).max(1);
+        // This scheduler costs less for each message. A node cannot use it, because it moves tasks away from long scans.
+        if is_gate && workers == 1 {
+            builder = tokio::runtime::Builder::new_current_thread();
+        }
+        builder.worker_threads(workers);
     }
     builder.enable_all().build()
 }

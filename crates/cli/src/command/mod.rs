@@ -273,6 +273,10 @@ impl Cli {
         };
         self.flags.log_filter().or_else(|| logs_by_default.then(|| DEFAULT_LOG_FILTER.to_owned()))
     }
+
+    pub const fn is_gate(&self) -> bool {
+        matches!(self.command, Command::Gate(_))
+    }
 }
 
 pub async fn run(cli: Cli) -> ExitCode {
