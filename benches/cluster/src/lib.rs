@@ -197,7 +197,17 @@ pub fn median(mut values: Vec<f64>) -> f64 {
 /// The resident memory of a process.
 #[must_use]
 pub fn resident_mib(pid: u32) -> f64 {
+    status_mib(pid, "VmRSS:")
+}
+
+/// The resident memory without the pages of files, such as the binary, which the kernel can drop and share.
+#[must_use]
+pub fn anonymous_mib(pid: u32) -> f64 {
+    status_mib(pid, "RssAnon:")
+}
+
+fn status_mib(pid: u32, field: &str) -> f64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB")).unwrap();
+    let kib = status.lines().find_map(|line| line.strip_prefix(field)?.strip_suffix("kB")).unwrap();
     kib.trim().parse::<f64>().unwrap() / 1024.0
 }

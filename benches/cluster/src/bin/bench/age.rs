@@ -38,12 +38,33 @@ pub struct AgeOptions {
     /// Number of leases before the first measurement; a tenth of them by default
     #[arg(long)]
     first: Option<usize>,
+    /// Number of rounds, each with a new node, of which the median is shown
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
+    rounds: u8,
 }
 
 #[tokio::main]
 pub async fn run(options: AgeOptions) -> ExitCode {
-    let AgeOptions { leases, first } = options;
+    let AgeOptions { leases, first, rounds } = options;
     let first = first.unwrap_or(leases / 10);
+    let mut results = Vec::new();
+    for round in 1..=rounds {
+        let figures = measure_round(first, leases).await;
+        println!("round {round}: {figures:.2?}");
+        results.push(figures);
+    }
+    println!("| median of {rounds} rounds | {first} leases | {leases} leases | ratio |\n|---|---|---|---|");
+    let mut is_bounded = true;
+    for (row, name) in FIGURES.iter().enumerate() {
+        let [young, old] = [0, 1].map(|age| median(results.iter().map(|round| round[age][row]).collect()));
+        println!("| {name} | {young:.2} | {old:.2} | {:.2} |", old / young);
+        is_bounded &= old / young <= MAX_RATIO;
+    }
+    if is_bounded { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Returns the [`FIGURES`] after the first leases, and after all.
+async fn measure_round(first: usize, leases: usize) -> Vec<[f64; 4]> {
     let environment = vec![("REVOLVE_LOG".to_owned(), "warn".to_owned())];
     let mut cluster = Cluster::start_with(Setup { nodes: 1, environment, ..Setup::default() }).await;
     let client = cluster.admin();
@@ -57,13 +78,7 @@ pub async fn run(options: AgeOptions) -> ExitCode {
         work(&cluster.admin(), numbers).await;
         results.push(measure(&mut cluster).await);
     }
-    println!("| | {first} leases | {leases} leases | ratio |\n|---|---|---|---|");
-    let mut is_bounded = true;
-    for (name, (young, old)) in FIGURES.iter().zip(results[0].iter().zip(results[1])) {
-        println!("| {name} | {young:.1} | {old:.1} | {:.2} |", old / young);
-        is_bounded &= old / young <= MAX_RATIO;
-    }
-    if is_bounded { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    results
 }
 
 async fn work(client: &Client, numbers: Range<usize>) {

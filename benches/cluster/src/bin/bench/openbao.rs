@@ -6,7 +6,7 @@ mod revolve;
 
 use std::time::{Duration, Instant};
 
-use benches::{cpu_seconds, median, prepare_postgres, resident_mib};
+use benches::{anonymous_mib, cpu_seconds, median, prepare_postgres, resident_mib};
 use clap::Args;
 use futures::{StreamExt as _, stream};
 use harness::Postgres;
@@ -90,6 +90,7 @@ async fn measure_round(manager: &impl SecretManager, options: &OpenbaoOptions) -
         ("one caller's wait for a lease, ms", median(waits)),
         ("rotations, per second", 1.0 / rotation.seconds),
         ("memory of the largest node, MiB", pids.iter().copied().map(resident_mib).fold(0.0, f64::max)),
+        ("the same without pages of files, MiB", pids.iter().copied().map(anonymous_mib).fold(0.0, f64::max)),
         ("processor time of the nodes for a read, µs", read.cpu_seconds * 1e6),
         ("processor time of the nodes for issuing a lease, ms", issue.cpu_seconds * 1e3),
         ("processor time of the nodes for ending a lease, ms", end.cpu_seconds * 1e3),

@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use benches::median;
 use clap::Args;
 use futures::{StreamExt as _, stream};
 use harness::{Cluster, Setup, eventually, hold::hold, http, retry_expecting_success};
@@ -26,7 +27,10 @@ const BATCH_SIZE: usize = 500;
 const MAX_FEEDS_PER_NODE: usize = 8_192;
 const CONCURRENT_BATCHES: usize = 4;
 const CONCURRENT_TOKEN_REQUESTS: usize = 64;
-const PAGES: [&str; 10] = [
+/// The number of events that no consumer subscribes to. Each consumer's cursor stays behind them.
+const OTHER_EVENTS: usize = 1_000;
+const ROUNDS: usize = 5;
+const PAGES: [&str; 9] = [
     "/ui",
     "/ui/credentials",
     "/ui/credentials?q=team-7",
@@ -36,7 +40,6 @@ const PAGES: [&str; 10] = [
     "/ui/findings",
     "/ui/audit",
     "/ui/identities",
-    "/metrics",
 ];
 
 #[derive(Args)]
@@ -67,6 +70,7 @@ pub async fn run(options: SizeOptions) {
         println!("{size} credentials, {} consumers, {} nodes", consumers(0..size).count(), options.nodes);
         print_elapsed(&format!("declare the last {}", size - before), started);
         declare(&admin, consumers(before..size).map(consumer).collect()).await;
+        add_other_events(&admin, before..size).await;
         measure(&mut cluster).await;
         if size < target_size {
             break;
@@ -89,16 +93,34 @@ async fn grow(admin: &Client, numbers: Range<usize>, deadline: Instant) -> usize
     declared.buffer_unordered(CONCURRENT_BATCHES).fold(0, |sum, count| ready(sum + count)).await
 }
 
+async fn add_other_events(admin: &Client, numbers: Range<usize>) {
+    let others = numbers.filter(|index| !index.is_multiple_of(CREDENTIALS_PER_CONSUMER)).take(OTHER_EVENTS);
+    let add_event = |index| async move {
+        hold(admin, &format!("app-{index}"), 1).await.unwrap();
+    };
+    stream::iter(others).for_each_concurrent(CONCURRENT_BATCHES, add_event).await;
+}
+
+async fn print_median(what: &str, work: impl AsyncFn()) {
+    let mut seconds = Vec::new();
+    for _ in 0..ROUNDS {
+        let started = Instant::now();
+        work().await;
+        seconds.push(started.elapsed().as_secs_f64());
+    }
+    println!("  {what}: {:.3} s, the median of {seconds:.3?}", median(seconds.clone()));
+}
+
 async fn measure(cluster: &mut Cluster) {
     let id = cluster.leader().await;
-    let (client, started) = (cluster.client_of(id), Instant::now());
-    retry_expecting_success("the status", TIMEOUT, async || {
-        client.get_status(v1::GetStatusRequest::default()).await
+    let (client, token) = (cluster.client_of(id), cluster.admin_token());
+    let lines = format!("Cookie: revolve={0}\r\nAuthorization: Bearer {0}\r\n", token.expose_secret());
+    print_median("status", async || drop(client.get_status(v1::GetStatusRequest::default()).await.unwrap()))
+        .await;
+    print_median("/metrics", async || {
+        assert_eq!(http::get_with_headers(cluster, id, "/metrics", &lines).await.0, 200)
     })
     .await;
-    print_elapsed("status", started);
-    let token = cluster.admin_token();
-    let lines = format!("Cookie: revolve={0}\r\nAuthorization: Bearer {0}\r\n", token.expose_secret());
     for path in PAGES {
         for visit in ["first", "again"] {
             let started = Instant::now();
