@@ -13,7 +13,7 @@ use benches::{
 };
 use clap::Args;
 use futures::{StreamExt as _, stream};
-use harness::{Cluster, Setup};
+use harness::{Cluster, Setup, eventually};
 use revolve_client::{Client, v1};
 use tokio::net::TcpStream;
 
@@ -100,6 +100,7 @@ async fn work(client: &Client, numbers: Range<usize>) {
 /// Returns the [`FIGURES`].
 async fn measure(cluster: &mut Cluster) -> [f64; 4] {
     let loaded = resident_mib(cluster.pids()[0]);
+    let snapshot = take_snapshot(cluster).await;
     let (mut memory, mut millis) = (Vec::new(), Vec::new());
     for _ in 0..RESTARTS {
         cluster.stop_node(1, TIMEOUT).await;
@@ -114,7 +115,26 @@ async fn measure(cluster: &mut Cluster) -> [f64; 4] {
         millis.push(started.elapsed().as_secs_f64() * 1e3);
         memory.push(resident_mib(cluster.pids()[0]));
     }
-    let snapshots = fs::read_dir(cluster.folder().join("node-1/snapshots")).unwrap();
-    let snapshot = snapshots.map(|entry| entry.unwrap().metadata().unwrap().len()).max().unwrap_or_default();
     [loaded, median(memory), snapshot as f64 / 1_048_576.0, median(millis)]
+}
+
+/// Returns the size of a new snapshot. The node's own may be thousands of leases old, and a restart would replay those.
+async fn take_snapshot(cluster: &mut Cluster) -> u64 {
+    let (path, directory) = (cluster.folder().join("node-1.toml"), cluster.folder().join("node-1/snapshots"));
+    let configuration = fs::read_to_string(&path).unwrap();
+    let snapshots = || {
+        let paths = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path());
+        paths.filter(|path| path.extension().is_some_and(|it| it == "snapshot"))
+    };
+    cluster.stop_node(1, TIMEOUT).await;
+    let earlier: Vec<_> = snapshots().collect();
+    fs::write(&path, configuration.replace("[limits]", "[limits]\nsnapshot_every_entries = 1")).unwrap();
+    cluster.start_node(1);
+    wait_for_leases_to_end(&cluster.admin()).await;
+    fs::write(&path, configuration).unwrap();
+    eventually("a new snapshot", TIMEOUT, async || {
+        let new = snapshots().find(|path| !earlier.contains(path)).ok_or("there is none".to_owned())?;
+        fs::metadata(new).map(|file| file.len()).map_err(|error| error.to_string())
+    })
+    .await
 }
