@@ -244,7 +244,7 @@ impl Provider for PostgresProvider {
             self.check_rotation(topology.primary()?, strategy, &requirements, RepairMode::Commit).await?;
         fail_if_blocking(&issues)?;
         for role in roles.iter().filter(|role| role.can_login) {
-            self.check_password_is_required(topology.primary()?, &role.name, &requirements).await?;
+            self.check_password_is_required(topology.primary()?, role, &requirements).await?;
         }
         Ok(())
     }

@@ -30,6 +30,7 @@ pub struct AdminInfo {
 pub struct RoleInfo {
     pub name: String,
     pub can_login: bool,
+    pub is_group_member: bool,
     superuser: bool,
     replication: bool,
     create_role: bool,
@@ -75,7 +76,8 @@ pub async fn read_role_info(client: &AdminSession, name: &str) -> Result<Option<
         ", rolsuper, rolreplication, rolcreaterole, \
         rolconnlimit, pg_has_role(current_user, oid, 'MEMBER WITH ADMIN OPTION'), \
         pg_has_role(current_user, oid, 'USAGE'), \
-        ARRAY(SELECT datname::text FROM pg_database AS db WHERE has_database_privilege(pg_roles.oid, db.oid, 'CONNECT')) \
+        ARRAY(SELECT datname::text FROM pg_database AS db WHERE has_database_privilege(pg_roles.oid, db.oid, 'CONNECT')), \
+        EXISTS (SELECT FROM pg_auth_members WHERE member = pg_roles.oid) \
         FROM pg_roles WHERE rolname = $1"
     );
     let row = client.query_opt(QUERY, &[&name]).await.map_err(|error| errors::classify_read_error(&error))?;
@@ -89,6 +91,7 @@ pub async fn read_role_info(client: &AdminSession, name: &str) -> Result<Option<
         has_admin_option: row.get(6),
         is_usable_by_admin: row.get(7),
         databases: row.get(8),
+        is_group_member: row.get(9),
     }))
 }
 

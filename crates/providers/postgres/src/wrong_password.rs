@@ -13,7 +13,8 @@ use provider_sdk::{
 use types::time::Span;
 
 use crate::{
-    PostgresProvider, handshake::HashedMethod, random_login, session::LoginTest, topology::PrimaryServer,
+    PostgresProvider, handshake::HashedMethod, preflight::RoleInfo, random_login, session::LoginTest,
+    topology::PrimaryServer,
 };
 
 /// Covers the time between the start of a step and its query at the server.
@@ -27,11 +28,16 @@ impl PostgresProvider {
     pub async fn check_password_is_required(
         &self,
         primary: &PrimaryServer,
-        role: &str,
+        role: &RoleInfo,
         requirements: &Requirements<'_>,
     ) -> Result<(), Fault> {
         let server = primary.connector.settings().endpoint();
-        if requirements.current.is_some_and(|login| login.principal == role)
+        // Joining a group can change the rule without a reload. With two users, the one in use is not changed yet.
+        let is_risky =
+            role.is_group_member && !requirements.strategy.is_some_and(|strategy| strategy.has_overlap());
+        let role = role.name.as_str();
+        if !is_risky
+            && requirements.current.is_some_and(|login| login.principal == role)
             && requirements.verified_age.is_some_and(|age| age.0 + STEP_DELAY.0 < primary.configuration_age.0)
             && TESTED_METHODS.find(|(tested, _)| (*tested == server).then_some(())).is_some()
         {

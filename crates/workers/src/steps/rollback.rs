@@ -1,7 +1,7 @@
 //! Undoes what an aborted rotation has done, and nothing more.
 
 use model::{
-    process::attempt::{StepOutcome, UnfinishedStep},
+    process::attempt::{FailureClass, StepOutcome, UnfinishedStep},
     time::Span,
 };
 use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, RetireRequest, ValueOrigin};
@@ -195,7 +195,17 @@ async fn restore_target(
         }
         ValueOrigin::Generated | ValueOrigin::Issued => {}
     }
-    provider.verify(current).await?;
+    if let Err(fault) = provider.verify(current).await {
+        // A server that lets this node in with any password still checks those of applications.
+        if fault.class == FailureClass::Permanent
+            && rules.has_one_password
+            && current.principal == candidate.principal
+        {
+            provider.install(&install_request(rotation, current)).await?;
+            return Err(fault.with_context("the old password was put back, but cannot be tested"));
+        }
+        return Err(fault);
+    }
     // A password that is accepted is not enough for the consumers that are about to return to this user.
     if rotation.is_reverting && current.principal != candidate.principal {
         let for_consumers = provider.probe_for_consumers(current).await.map(|(_, probe)| probe);

@@ -65,9 +65,11 @@ async fn a_role_that_needs_no_password_is_noticed_after_another_role_has_passed(
 }
 
 #[tokio::test]
-async fn an_install_opens_no_connection_for_a_verified_role_until_the_rules_are_reloaded() {
+async fn an_install_opens_no_connection_for_a_verified_role_until_its_rule_may_have_changed() {
     let stage = ProviderFixture::new().await;
     let (run, admin) = (stage.single_user_rotation(), stage.postgres.admin().await);
+    admin.batch_execute("CREATE ROLE trusted; REVOKE orders FROM app").await.unwrap();
+    stage.prepend_hba_rule("host all +trusted 127.0.0.1/32 trust").await;
     eventually("the rules to be older than the verification", POLL_TIMEOUT, async || {
         let query = "SELECT now() - pg_conf_load_time() > interval '6 seconds'";
         admin.query_one(query, &[]).await.unwrap().get::<_, bool>(0)
@@ -86,9 +88,30 @@ async fn an_install_opens_no_connection_for_a_verified_role_until_the_rules_are_
     })
     .await;
 
+    admin.batch_execute("GRANT trusted TO app").await.unwrap();
+    let as_member = stage.perform(Step::Install, &run).await;
+    admin.batch_execute("REVOKE trusted FROM app").await.unwrap();
     stage.prepend_hba_rule("host all app 127.0.0.1/32 trust").await;
-    let outcome = stage.perform(Step::Install, &run).await;
-    assert!(outcome.to_string().contains("accepts any password"), "{outcome:?}");
+    for outcome in [as_member, stage.perform(Step::Install, &run).await] {
+        assert!(outcome.to_string().contains("accepts any password"), "{outcome:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_rollback_puts_the_password_back_although_this_host_needs_none() {
+    let stage = ProviderFixture::new().await;
+    let run = stage.single_user_rotation();
+    let first = stage.publish_version(&run, None, 1).await;
+    let candidate = Some(stage.publish_version(&run, Some(&first), 2).await);
+    stage.prepend_hba_rule("host postgres app 127.0.0.1/32 trust").await;
+    let log_in_elsewhere =
+        async || stage.postgres.client("app", first.login.password(), "template1").await.is_ok();
+    assert!(!log_in_elsewhere().await);
+
+    let rollback = RotationContext { candidate, current: Some(first.clone()), ..run };
+    let outcome = stage.perform(Step::Rollback, &rollback).await;
+    assert!(outcome.to_string().contains("was put back, but cannot be tested"), "{outcome:?}");
+    assert!(log_in_elsewhere().await);
 }
 
 fn lease(number: u64, role: &str) -> GrantContext {
