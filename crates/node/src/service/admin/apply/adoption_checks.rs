@@ -84,10 +84,8 @@ pub(super) fn check(
                 &format!("`{}@{}`, which was revoked", key.credential, key.number),
             ));
         }
-        let others = after
-            .credentials_at(&put.target)
-            .into_iter()
-            .filter(|other| is_named_by_key && **other != put.name);
+        let at_target = is_named_by_key.then(|| after.credentials_at(&put.target));
+        let others = at_target.into_iter().flatten().filter(|other| **other != put.name);
         let mut keys = others.flat_map(|other| after.versions_of(other)).filter(|key| key.state.is_live());
         notes.extend(keys.find(|key| key.principal == adopt.username).map(|key| {
             format!(
