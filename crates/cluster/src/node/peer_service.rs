@@ -340,6 +340,7 @@ impl PeerService {
         request: Request<v1::PeerProposeRequest>,
     ) -> Result<Response<v1::PeerProposeResponse>, Status> {
         self.check_caller(&request, false)?;
+        self.context.peers.commit_notices().record_forwarded_call();
         let message = request.into_inner();
         let timeout = self.context.settings.timeout.min(Duration::from_millis(message.timeout_ms));
         let mut traces = message.origins.into_iter();
@@ -356,6 +357,7 @@ impl PeerService {
         request: Request<v1::PeerReadIndexRequest>,
     ) -> Result<Response<v1::PeerReadIndexResponse>, Status> {
         self.check_caller(&request, false)?;
+        self.context.peers.commit_notices().record_forwarded_call();
         use v1::peer_read_index_response::Result as Message;
         let result = match self.context.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
             Ok((read, _)) => Message::Read(wire::write_log_id(*read.log_id())),

@@ -19,7 +19,8 @@ use tonic::{
 use uuid::Uuid;
 
 use super::{
-    MAX_MESSAGE_BYTES, NodeRequest, OperationError, PeerInfo, PeerTls, ProposalResult, RejoinResult, wire,
+    CommitNotices, MAX_MESSAGE_BYTES, NodeRequest, OperationError, PeerInfo, PeerTls, ProposalResult,
+    RejoinResult, wire,
 };
 use crate::{
     background::run_blocking,
@@ -80,6 +81,7 @@ struct PeerClientsInner {
     settings: ClusterSettings,
     tls: PeerTls,
     known: Mutex<KnownPeers>,
+    commit_notices: CommitNotices,
 }
 
 #[derive(Default)]
@@ -108,7 +110,12 @@ impl PeerClients {
             settings: settings.clone(),
             tls: tls.clone(),
             known: Mutex::default(),
+            commit_notices: CommitNotices::default(),
         })))
+    }
+
+    pub(crate) fn commit_notices(&self) -> &CommitNotices {
+        &self.0.commit_notices
     }
 
     /// Returns the other members, or the other configured nodes if there is no membership yet.

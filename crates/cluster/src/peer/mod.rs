@@ -3,6 +3,7 @@
 
 mod admission;
 mod client;
+mod commit_notice;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 mod heartbeat;
@@ -16,6 +17,7 @@ pub(crate) mod wire;
 pub(crate) use admission::{AdmissionError, PeerAdmission};
 pub use admission::{AdmissionStatus, ExclusionReason};
 pub(crate) use client::{CallError, PeerClients};
+pub(crate) use commit_notice::CommitNotices;
 pub(crate) use heartbeat::LastHeartbeat;
 pub(crate) use message::{
     MemberView, MembershipRequest, MembershipView, NodeRequest, OperationError, PeerInfo, ProposalResult,

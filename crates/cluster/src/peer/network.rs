@@ -182,6 +182,7 @@ impl RaftNetworkV2<TypeConfig> for NetworkClient {
                 return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>);
             };
             let term = first.vote.leader_id.term;
+            let requests = self.factory.peers.commit_notices().clone().merge(requests);
             let requests = stream::iter([first]).chain(requests).map(move |request| {
                 counter.fetch_add(1, Ordering::Relaxed);
                 wire::write_append_request(&request)
