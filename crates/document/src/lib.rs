@@ -57,6 +57,7 @@ pub mod template;
 pub mod token;
 pub mod usage;
 pub mod webhook;
+pub mod wording;
 
 pub use audit::{AuditChain, AuditRecord};
 pub use backup::{Backup, ContinuousBackup, RestoreDrill, RestoreSummary, continuous_backup};
