@@ -336,7 +336,7 @@ async fn manual_changes_raise_findings_and_locks_revoke_unrotated_logins() {
     let new_cluster_notices = ["`admin` is the only admin token", "there is no backup yet"];
     // The fixture declares two templates for one identity, and either may be committed second.
     let initial = list_findings().await;
-    assert!(initial[0].1.starts_with("admin lets template"), "{initial:?}");
+    assert!(initial[0].1.starts_with("admin added access to template"), "{initial:?}");
     assert_eq!(initial[1..], new_cluster_notices.map(|text| ("notice".to_owned(), text.to_owned())));
     admin
         .batch_execute(&format!("GRANT SELECT ON salaries TO {GROUP}; CREATE ROLE backdoor LOGIN"))

@@ -122,8 +122,9 @@ impl<'a> FindingSearch<'a> {
             EventSubject::Version { credential, .. } => format!("`{credential}`"),
             EventSubject::Grant(id) => id.to_string(),
         };
+        let events = if count == 1 { "event" } else { "events" };
         let text = format!(
-            "consumer `{name}` has not acknowledged {count} events in time, the first is {revision} ({} of {subject}){}{}",
+            "consumer `{name}` has not acknowledged {count} {events} in time, starting with event {revision} ({} of {subject}){}{}",
             first.kind.as_str(),
             self.describe_awaited_instances(consumer, revision),
             Self::describe_failed_receipt(consumer)
@@ -167,7 +168,7 @@ impl<'a> FindingSearch<'a> {
             }
         };
         let text = format!(
-            "consumer `{name}` still has not enforced revision {}{contact}{suspension}",
+            "consumer `{name}` has still not confirmed that it acted on event {}{contact}{suspension}",
             event.revision
         );
         let next_step = format!("revolve consumer get {name}");
@@ -190,7 +191,7 @@ impl<'a> FindingSearch<'a> {
                 let old = rotation.from.filter(|_| !rotation.completed_stages.contains(RotationStage::Drain));
                 let old = old.map_or_else(String::new, |from| {
                     format!(
-                        ". `revolve revocation create version {credential}@{from} --reason-code superseded` ends the old login, and \
+                        ". `revolve revoke {credential}@{from} --reason-code superseded` ends the old login, and \
                          `revolve rotation retry {id}` gives it more time"
                     )
                 });
@@ -295,10 +296,7 @@ impl<'a> FindingSearch<'a> {
         let unreachable = self.selector.is_empty().then_some(self.unreachable_nodes).into_iter().flatten();
         unreachable.map(move |(node, noticed_at)| {
             let since = self.state.nodes.get(node).and_then(|node| node.silent_since).unwrap_or(*noticed_at);
-            let text = format!(
-                "{node} has not responded since {}: the cluster tolerates fewer failures",
-                format_to_second(since)
-            );
+            let text = format!("{node} has not responded since {}", format_to_second(since));
             let (object, next_step) = (format!("node/{node}"), "revolve help RevolveNodeDown".to_owned());
             Finding::new(Kind::NodeAway, object, since, text, next_step)
         })

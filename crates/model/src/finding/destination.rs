@@ -54,10 +54,7 @@ impl<'a> FindingSearch<'a> {
                     (problem, vec![self.selected_owner_of(signer)?])
                 }
             };
-            let text = format!(
-                "{problem}, and no admin has approved that: let an admin apply its declaration, or remove it and revoke \
-                 the credentials"
-            );
+            let text = format!("{problem}, and no admin has approved that by applying its declaration");
             let since = state.levels.get(&0)?.since;
             let next_step = format!("revolve {kind} get {name}");
             let finding = Finding::new(Kind::DestinationUnapproved, resource.clone(), since, text, next_step);

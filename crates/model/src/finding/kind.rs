@@ -1,4 +1,4 @@
-//! The kinds of findings, with severity and impact.
+//! The kinds of findings, with severity, title and impact.
 
 use std::{fmt, str::FromStr};
 
@@ -42,7 +42,7 @@ impl FromStr for Severity {
 }
 
 macro_rules! kinds {
-    ($($name:ident = $word:literal, $severity:ident, $plural:literal, $impact:literal;)*) => {
+    ($($name:ident = $word:literal, $severity:ident, $plural:literal, $title:literal, $impact:literal;)*) => {
         /// The positions are persisted: add new kinds at the end.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         pub enum Kind { $($name,)* }
@@ -58,6 +58,12 @@ macro_rules! kinds {
             #[must_use]
             pub const fn severity(self) -> Severity {
                 match self { $(Self::$name => Severity::$severity,)* }
+            }
+
+            /// A short heading that is true for every finding of this kind.
+            #[must_use]
+            pub const fn title(self) -> &'static str {
+                match self { $(Self::$name => $title,)* }
             }
 
             /// Why it matters, in one sentence.
@@ -77,168 +83,250 @@ macro_rules! kinds {
 
 kinds! {
     GrantWaiting = "grant-waiting", Warning, "grants wait for approval",
-        "Someone is waiting for emergency access.";
+        "Request for emergency access",
+        "The requester has no access until another person approves.";
     ReceiptOverdue = "receipt-overdue", Critical, "consumers are behind",
+        "Acknowledgement is overdue",
         "The consumer may still accept a revoked credential.";
     RotationQuarantined = "rotation-quarantined", Critical, "rotations have stopped",
+        "Rotation has stopped",
         "The rotation does not resume by itself.";
     RotationByHand = "rotation-by-hand", Warning, "rotations wait for a manual step",
+        "Rotation needs a manual step",
         "The rotation cannot continue until a person changes the target.";
     LoginRefused = "login-refused", Critical, "logins no longer work",
+        "Current login does not work",
         "Applications that use the current version are locked out.";
     AccessEnding = "access-ending", Warning, "tokens and certificates expire soon",
-        "Calls that use it will fail.";
+        "Token or certificate needs renewal",
+        "Requests that use it fail once it has expired.";
     NodeAway = "node-away", Warning, "nodes are unreachable",
+        "Node is unreachable",
         "The cluster tolerates one fewer failure.";
     BackupOld = "backup-old", Warning, "backups are old",
+        "Backup is overdue",
         "Losing the disks would lose every change since the last usable backup.";
     ReviewOverdue = "review-overdue", Warning, "reviews are overdue",
+        "Review is overdue",
         "Nobody has confirmed that this access is justified.";
     ConsumerSilent = "consumer-silent", Critical, "consumers are not responding",
+        "Consumer is not responding",
         "The consumer may still accept a revoked credential.";
     PrivilegeGrown = "privilege-grown", Warning, "privileges have grown",
-        "The login can do more than was first approved.";
+        "Access may have grown",
+        "A workload or person may be able to do more than was first approved.";
     CredentialReused = "credential-reused", Warning, "logins were used twice",
+        "Secret may have been copied",
         "Someone else may have the secret.";
     LeaseOffSchedule = "lease-off-schedule", Warning, "leases were requested outside their window",
+        "Lease requested outside its window",
         "Someone else may be acting as this identity.";
     LeaseBurst = "lease-burst", Critical, "identities were locked for a burst of leases",
+        "Too many lease requests",
         "The identity is locked, and its jobs fail.";
     CredentialShared = "credential-shared", Warning, "credentials are shared",
+        "Credential is shared",
         "The target cannot tell its users apart.";
     StandingAccess = "standing-access", Warning, "permanent logins could be leases",
+        "Permanent login could be a lease",
         "A permanent login stays useful to an attacker for longer than a lease.";
     OwnerGone = "owner-gone", Warning, "identities have lost their owner",
+        "Owner has left",
         "Nobody is responsible for the identity.";
     IdentityUnused = "identity-unused", Warning, "identities are not used",
+        "Identity appears unused",
         "Nobody would notice its misuse.";
     BreakglassRoutine = "breakglass-routine", Warning, "break-glass has become routine",
+        "Emergency access has become routine",
         "Emergency access is being used in place of a missing regular role.";
     RotationMissing = "rotation-missing", Warning, "logins are never rotated",
+        "Credential is never rotated",
         "A leaked secret would work forever.";
     EndOutstanding = "end-outstanding", Critical, "logins are not proven to be disabled",
-        "The login may still work in those places.";
+        "Old secret may still work",
+        "Anyone who has the old secret may still be able to use it.";
     OldLoginUsed = "old-login-used", Warning, "old logins are still used",
-        "Its users will be locked out.";
+        "Old value may still be in use",
+        "Applications that use the old value are locked out when it is disabled.";
     StoreOutdated = "store-outdated", Critical, "stores do not hold the login in use",
+        "Store is outdated or not writable",
         "Consumers that read the store are locked out, now or at the next rotation.";
     EnvironmentsMixed = "environments-mixed", Warning, "consumers read logins of several environments",
+        "Consumer spans several environments",
         "A breach in one environment reaches another.";
     BreakglassUsed = "breakglass-used", Notice, "people used break-glass",
+        "Emergency access activity",
         "A person has or had emergency access.";
     TokenUnending = "token-unending", Warning, "tokens never end",
+        "Token expires too late or never",
         "A leaked token would work forever.";
     PersonLeft = "person-left", Warning, "people have left",
+        "Person has left",
         "Their access needs a review.";
     SecretExposed = "secret-exposed", Critical, "secrets are known to people who have left",
+        "Person who left knows a secret",
         "A person who has left can still log in.";
     UseOffHours = "use-off-hours", Warning, "logins were used outside their hours",
+        "Use outside working hours",
         "Someone else may be using the login.";
     UseUnusual = "use-unusual", Warning, "identities had far more leases than usual",
+        "Unusually many leases",
         "Someone else may be acting as this identity.";
     LoginUnmanaged = "login-unmanaged", Warning, "logins were created manually",
+        "Login is not managed",
         "Nothing rotates or revokes this login.";
     ExceptionUnbounded = "exception-unbounded", Warning, "exceptions expire too late",
+        "Review or expiry is too far away",
         "The exception escapes its yearly review.";
     BreakglassQuiet = "breakglass-quiet", Notice, "grants are reported on fewer than two channels",
+        "Emergency access alerts too few channels",
         "Emergency access could go unnoticed.";
     AdminRecovered = "admin-recovered", Critical, "admin tokens were issued by the root key",
+        "Root key was used for admin access",
         "If you did not expect this, the root key has leaked: see `revolve help rotate-keys`.";
     SingleAdmin = "single-admin", Notice, "only one admin token exists",
+        "No spare admin token",
         "If it is lost, only the root key restores access.";
     BackupMissing = "backup-missing", Notice, "backups are missing",
+        "No backup",
         "Losing the disks would lose everything.";
     CertificateOutdated = "certificate-outdated", Warning, "certificates are from a former authority",
+        "Certificate is from a former authority",
         "After `revolve key finish root` the client is refused.";
     ReceiptPending = "receipt-pending", Notice, "consumers have events to acknowledge",
+        "Acknowledgement is pending",
         "Rotations may wait for the consumer.";
     ReceiptLate = "receipt-late", Warning, "optional consumers are behind",
+        "Optional consumer is late",
         "The consumer may still accept a revoked credential.";
     RotationFailing = "rotation-failing", Warning, "rotations are failing",
+        "Rotation is failing",
         "The rotation stops if the failures continue.";
     ScheduleOverdue = "schedule-overdue", Critical, "schedules are overdue",
+        "Rotation is overdue",
         "The credential lives longer than declared.";
     NotificationFailing = "notification-failing", Warning, "notifications are failing",
+        "Notifications are failing",
         "People are not notified of findings.";
     GrantUnreviewed = "grant-unreviewed", Warning, "grants wait for a review",
+        "Emergency access needs a review",
         "Nobody has checked what was done with the access.";
     GrantStuck = "grant-stuck", Critical, "temporary logins cannot be removed",
+        "Temporary login cannot be removed",
         "Someone may still have emergency access.";
     RestoreUnconfirmed = "restore-unconfirmed", Critical, "restores wait for confirmation",
-        "No schedule fires, and nothing changes at a target.";
+        "Restore needs confirmation",
+        "No rotation starts, and nothing changes at a target.";
     SecretLost = "secret-lost", Warning, "secrets were not in the backup",
+        "Secret may be lost after a restore",
         "The cluster can neither deliver the secret nor prove that it no longer works.";
     ConsumerGone = "consumer-gone", Warning, "receivers are gone",
+        "Webhook delivery has stopped",
         "The consumer is not notified of revocations.";
     LegacyKeyDue = "legacy-key-due", Warning, "legacy keys are near their exit date",
-        "Someone is paged unless the key is replaced by then.";
+        "Legacy key must be replaced soon",
+        "The exception that allows this key to stay unrotated is about to expire.";
     LegacyKeyOverdue = "legacy-key-overdue", Critical, "legacy keys are past their exit date",
+        "Legacy key is overdue for replacement",
         "A key that is never rotated stays valid for longer than was agreed.";
     LegacyKeyUsed = "legacy-key-used", Warning, "legacy keys were used from new addresses",
+        "Legacy key used from a new address",
         "Someone else may have the key.";
     ControlMissing = "control-missing", Warning, "legacy keys have no compensating control",
+        "Legacy key has no safeguard",
         "Nothing limits the harm if the key leaks.";
     ControlUnseen = "control-unseen", Warning, "legacy keys are not monitored",
+        "Legacy key is not monitored",
         "Misuse of the key would go unnoticed.";
     ControlBreached = "control-breached", Critical, "legacy keys violate their controls",
+        "Legacy key violates its controls",
         "Someone else may have the key, or it can do more than was agreed.";
     JobExpired = "job-expired", Warning, "jobs have expired",
+        "Job has expired",
         "The job has died, or may lose its login at the next rotation.";
     JobInterrupted = "job-interrupted", Warning, "jobs have lost their login",
+        "Job has lost its login",
         "The job's work may be incomplete.";
     EnvelopeOpened = "envelope-opened", Critical, "envelopes were opened",
+        "Emergency envelope was opened",
         "People had emergency access without the cluster.";
     EnvelopeDue = "envelope-due", Warning, "envelopes need attention",
+        "Emergency envelope needs attention",
         "Emergency access may fail on the day that it is needed.";
     ScheduleDelayed = "schedule-delayed", Warning, "rotations will be late",
+        "Rotation will be late",
         "The credential will live longer than declared.";
     WorkerMissing = "worker-missing", Critical, "networks lack a worker",
+        "Network needs a worker",
         "Rotations, revocations and grants wait at the targets of the network.";
     OutsideTask = "outside-task", Warning, "identities requested access outside their tasks",
+        "Request outside a declared task",
         "The workload is trying to do more than its task allows.";
     RightsUnused = "rights-unused", Warning, "rights are not used",
+        "Unused permissions",
         "An attacker could do more than the workload needs to.";
     UseNew = "use-new", Warning, "identities did something new",
+        "New kind of activity",
         "Someone else may be acting as this identity.";
     UseBurst = "use-burst", Warning, "identities did far more than usual",
+        "Unusually high activity",
         "Someone may be copying data.";
     UseRefused = "use-refused", Warning, "identities were refused by targets",
+        "Target refused an identity's requests",
         "The workload is failing, or someone is probing what the login can access.";
     ApprovalWaiting = "approval-waiting", Warning, "calls wait for approval",
+        "Call needs approval",
         "An agent cannot continue until a person decides.";
     RolloutHalted = "rollout-halted", Critical, "rollouts have halted",
+        "Rollout has halted",
         "An instance is down or cannot use the new login.";
     ReviewDue = "review-due", Warning, "reviews and exceptions are due soon",
+        "Review is due soon",
         "Access that depends on it is refused from that date on.";
     FindingsDropped = "findings-dropped", Warning, "kinds of findings have overflowed",
+        "Findings were dropped",
         "Nobody has reviewed the dropped findings.";
     AuditStreamFailing = "audit-stream-failing", Warning, "audit streams are failing",
+        "Audit stream is failing",
         "The SIEM does not see what happens, and the waiting records take up disk space.";
     AuditStreamGap = "audit-stream-gap", Critical, "audit streams have skipped records",
+        "Audit stream has skipped records",
         "The SIEM lacks part of the audit log.";
     ReplacementMissing = "replacement-missing", Critical, "revoked logins have no replacement",
+        "Revoked secret has no replacement",
         "Applications have no login that works.";
     BreakglassUnapproved = "breakglass-unapproved", Critical, "grants were taken without an approver",
+        "Emergency access without approval",
         "A person took emergency access alone, and nobody has reviewed it yet.";
     HistoryUnarchived = "history-unarchived", Warning, "logs cannot be archived",
+        "History cannot be archived",
         "Nothing is lost, but the disks of the nodes fill up.";
     KeyExpiring = "key-expiring", Warning, "keys expire before they are replaced",
+        "Key is expiring or has expired",
         "Applications are locked out when the key expires.";
     SecretLeaked = "secret-leaked", Critical, "leaked secrets may still work",
+        "Secret has leaked",
         "Anyone who has found the secret can use it.";
     KeyRotationWaiting = "key-rotation-waiting", Warning, "key rotations are waiting",
+        "Key rotation is waiting",
         "The old key stays trusted, and no further rotation can start.";
     RevokedKeyTrusted = "revoked-key-trusted", Critical, "revoked keys may still be trusted",
+        "Revoked key may still be trusted",
         "Anyone who has the key can forge what these verifiers accept.";
     DestinationUnapproved = "destination-unapproved", Warning, "secrets go where no admin has approved",
+        "Destination needs an admin's approval",
         "An operator may be able to read the secrets.";
     RightsChanged = "rights-changed", Critical, "new values have other rights than the old ones",
+        "New value has different permissions",
         "The application may be refused, or may be able to do more than before.";
     BackupFailing = "backup-failing", Critical, "continuous backups are failing",
-        "Losing the disks would lose more than it should.";
+        "Continuous backup is failing",
+        "Recent changes may be unrecoverable if the disks are lost.";
     HistoryLost = "history-lost", Critical, "parts of the history are lost",
+        "History may be incomplete",
         "Reports and restores lack what happened in that period.";
     DeliveryFailing = "delivery-failing", Warning, "new values cannot be delivered",
+        "New values may not reach an application",
         "Rotations wait, and the replacement of a revoked value would not reach the application.";
 }
 

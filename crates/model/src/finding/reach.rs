@@ -10,6 +10,24 @@ use crate::{
     time::Time,
 };
 
+/// Phrases in recorded findings, whose stored text cannot change, and what is shown instead.
+const RECORDED_PHRASES: [(&str, &str); 11] = [
+    (" lets template `", " added access to template `"),
+    ("` lease more at `", "` at `"),
+    ("one proof of identity `", "the same proof of identity `"),
+    ("` was shown from ", "` was presented from "),
+    ("` came to gate `", "` used gate `"),
+    ("` asked outside of its task", "` requested access outside its task"),
+    ("` by template `", "` with template `"),
+    (" has spared `", " did not revoke `"),
+    ("`, end it there: ", "` and must be disabled there: "),
+    (
+        "left alone as machine or spare tokens, revoke any that they hold",
+        "machine or spare tokens to revoke if they hold them",
+    ),
+    ("they issued, which work on: ", "they issued, which still work: "),
+];
+
 impl<'a> FindingSearch<'a> {
     /// Recorded findings that are still open.
     pub(super) fn recorded_findings(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
@@ -39,6 +57,8 @@ impl<'a> FindingSearch<'a> {
             } else {
                 sanitize_line(&recorded.text)
             };
+            let text =
+                RECORDED_PHRASES.into_iter().fold(text, |text, (stored, shown)| text.replace(stored, shown));
             let text = format!("{text}{times}");
             let next_step = format!("revolve finding close {} --reason REASON", recorded.id);
             let finding = Finding {
@@ -65,7 +85,7 @@ impl<'a> FindingSearch<'a> {
                 let identity = self.selected_identity(&credential.identity)?;
                 let since = self.state.versions_of(name).next()?.created;
                 let text = format!(
-                    "`{name}` is permanent, though `{}` could lease a login at `{target}` for each task by template `{template}`",
+                    "`{name}` is a permanent login, but `{}` can get temporary ones at `{target}` from template `{template}`",
                     identity.name
                 );
                 let next_step = format!("revolve credential release {name} --reason REASON");
@@ -133,7 +153,7 @@ impl<'a> FindingSearch<'a> {
         idle.filter(move |(name, _)| !self.state.index.credentials_of(name).any(is_held)).filter_map(
             move |(name, last_used)| {
                 let identity = self.selected_identity(name)?;
-                let text = format!("identity `{name}` has had no lease, read no secret and shown no session since {last_used}");
+                let text = format!("identity `{name}` has not been seen in use since {last_used}");
                 let (object, next_step) =
                     (format!("identity/{name}"), format!("revolve identity remove {name}"));
                 let since = last_used.plus(caps::UNUSED_AFTER);
@@ -163,9 +183,7 @@ impl<'a> FindingSearch<'a> {
                     }
                 };
                 let owner = (since <= self.now).then(|| self.selected_owner_of(name))??;
-                let next_step =
-                    "declare a schedule, or `rotationException` with an owner, a reason and an expiry date"
-                        .to_owned();
+                let next_step = format!("declare a schedule for `{name}`");
                 let object = format!("credential/{name}");
                 Some(Finding::new(Kind::RotationMissing, object, since, text, next_step).with_owners([owner]))
             },

@@ -72,7 +72,7 @@ impl<'a> FindingSearch<'a> {
             self.describe_expiry(exception.ends)
         );
         let next_step =
-            "declare another `exception.expires`, or narrow the template and remove `exception`".to_owned();
+            "set a later `exception.expires` if the template still needs the exception".to_owned();
         is_selected.then(|| {
             self.dated_finding(format!("template/{name}"), exception.ends, text, next_step)
                 .with_owners(owners.cloned())

@@ -267,7 +267,7 @@ fn overdue_receipts_overdue_reviews_and_expiring_access_are_findings() {
     let [found] = &findings_of(&machine, Kind::ReceiptOverdue)[..] else {
         panic!("one, the other is optional")
     };
-    assert!(found.text.starts_with("consumer `edge` has not acknowledged 1 events"), "{found:?}");
+    assert!(found.text.starts_with("consumer `edge` has not acknowledged 1 event in time"), "{found:?}");
     assert_eq!(found.owners, ["edge team"]);
 
     let token = |text: &str, ttl: Span| IssueToken {

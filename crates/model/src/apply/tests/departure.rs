@@ -83,5 +83,5 @@ fn a_departure_respects_a_paused_schedule_and_raises_findings() {
     machine.ok(PauseSchedule { name: name("nightly"), reason: "the sale".into(), until: None });
     leave(&mut machine, "ada");
     assert!(findings_of(&machine, Kind::SecretExposed)[0].text.ends_with("no rotation is under way"));
-    assert!(findings_of(&machine, Kind::PersonLeft)[0].text.ends_with("which work on: ci"));
+    assert!(findings_of(&machine, Kind::PersonLeft)[0].text.ends_with("which still work: ci"));
 }

@@ -58,7 +58,7 @@ fn privilege_growth_is_a_finding_until_it_is_closed() {
     machine.ok(PutTarget { break_glass_roles: vec!["reader".into(), "admin".into()], ..target("db") });
     let grown = findings_of(&machine, Kind::PrivilegeGrown);
     assert_eq!(grown[0].owners, ["payments"]);
-    assert_eq!(grown[0].text, "alice lets template `read-db` lease more at `db`: 2h instead of 1h");
+    assert_eq!(grown[0].text, "alice added access to template `read-db` at `db`: 2h instead of 1h");
     assert!(grown[1].text.contains("hand out admin too"), "{}", grown[1].text);
     assert_eq!(grown[0].next_step, "revolve finding close find-1 --reason REASON");
     machine.ok(CloseFinding { id: FindingId(1), reason: "seen".into() });

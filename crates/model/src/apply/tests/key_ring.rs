@@ -313,7 +313,7 @@ fn a_bulk_revocation_spares_an_encryption_key_and_replaces_it_for_new_data() {
     machine.run(waiting);
     machine.ok(revoke(RevocationSubject::Identity(name("orders")), ReasonCode::KeyCompromise));
     assert_eq!(machine.state.credentials().get(&name("other")).unwrap().current, None);
-    assert!(finding_texts(&machine, &[Kind::EndOutstanding]).contains("has spared `orders-db`"));
+    assert!(finding_texts(&machine, &[Kind::EndOutstanding]).contains("did not revoke `orders-db`"));
 
     let id = machine.credential().rotation.unwrap();
     machine.run(id);

@@ -109,7 +109,7 @@ fn widening_a_template_is_a_finding_and_narrowing_it_ends_wider_leases() {
         let less = issue_lease(&mut machine, issue("t"));
         machine.ok(put(&wide));
         let text = format!(
-            "alice lets template `read-db` lease more at `db`: {gained} (before: {narrow}; after: {wide})"
+            "alice added access to template `read-db` at `db`: {gained} (before: {narrow}; after: {wide})"
         );
         assert_eq!(growth_texts(&machine), [text]);
         machine.ok(CloseFinding { id: FindingId(2), reason: "seen".into() });

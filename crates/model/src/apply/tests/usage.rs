@@ -192,7 +192,7 @@ fn a_new_object_a_burst_and_refusals_are_found_with_the_baseline() {
     let mut odd = fully_measured(&["s.a", "s.b"], &[("s.a", 39), ("s.b", 1)]);
     odd.usage.refused.push((read("hr.pay"), 2));
     run(&mut machine, odd);
-    let expected_text = |suffix: &str| [format!("`report` by template `read-db` {suffix}")];
+    let expected_text = |suffix: &str| [format!("`report` with template `read-db` {suffix}")];
     assert_eq!(
         texts(&machine, Kind::UseNew),
         expected_text("did something new: read s.b; baseline of 5 tasks: read s.a")

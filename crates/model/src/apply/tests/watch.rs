@@ -264,6 +264,6 @@ fn one_proof_from_two_addresses_is_found() {
     }
     assert_eq!(
         texts(&machine, Kind::CredentialReused),
-        ["one proof of identity `report` was shown from a and from b"]
+        ["the same proof of identity `report` was presented from a and from b"]
     );
 }

@@ -105,7 +105,7 @@ impl<'a> FindingSearch<'a> {
         };
         let channels = self.state.finding_channels().filter(reports_grant).count();
         let text = format!(
-            "break-glass {} at `{}` is reported on {channels} of two channels",
+            "break-glass {} at `{}` is reported on {channels} of the 2 recommended channels",
             grant.id, grant.target
         );
         let next_step = "declare a notification with the event `breakglass-used`".to_owned();
@@ -142,7 +142,7 @@ impl<'a> FindingSearch<'a> {
                 "`{role}` at `{target}` was granted through break-glass {} times in 30 days: this is routine use",
                 times.len()
             );
-            let next_step = "declare a lease template, or provide another way to do this work".to_owned();
+            let next_step = "declare a lease template for this work".to_owned();
             let since = times.get(caps::ROUTINE_GRANT_THRESHOLD).copied().unwrap_or_default();
             Finding::new(Kind::BreakglassRoutine, format!("target/{target}/{role}"), since, text, next_step)
         })

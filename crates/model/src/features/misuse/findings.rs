@@ -36,7 +36,7 @@ impl<'a> FindingSearch<'a> {
             let (rights, since) = self.state.control_watches().get(&key.credential.name)?.excess.as_ref()?;
             let problem = format!("exceeds its declared privileges: {}", sanitize_line(rights));
             let next_step =
-                "revoke them at the target, or add them to `compensatingControls.privileges`".to_owned();
+                "revoke the privileges that `compensatingControls.privileges` does not list".to_owned();
             Some(key.finding(Kind::ControlBreached, *since, &problem, next_step))
         })
     }

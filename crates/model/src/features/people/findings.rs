@@ -51,7 +51,7 @@ impl<'a> FindingSearch<'a> {
                 Kind::OwnerGone,
                 departure.at,
                 &problem,
-                "declare another `rotationException.owner`".to_owned(),
+                "name a new owner in `rotationException.owner`".to_owned(),
             ))
         })
     }
