@@ -40,7 +40,7 @@ document! {
         workload: String,
         /// The environment that the workload runs in, such as `production`
         environment: String,
-        /// When its next review is due; must be in the future
+        /// When its next review is due; if omitted, a new identity gets one year and an existing one keeps its date
         review_by: Option<Date> = review_by_ms,
         /// How the workload authenticates to get a cluster token
         #[serde(skip_serializing_if = "Option::is_none")]

@@ -167,7 +167,7 @@ fn build_response(
 }
 
 /// Plans against the local state if possible, because the model validates every command again on commit. The current
-/// state is needed only for refusals, dry runs, operators, targets and changed timings.
+/// state is needed only for refusals, dry runs, operators, targets, changed timings and omitted review dates.
 async fn plan_request(
     call: &ApiCall,
     resources: Vec<v1::Resource>,
@@ -179,7 +179,12 @@ async fn plan_request(
         let Command::PutSchedule(put) = command else { return matches!(command, Command::PutTarget(_)) };
         local.schedules().get(&put.name).is_none_or(|old| old.timing != put.timing)
     };
+    // A stale state would undo a review that this node has not seen yet.
+    let omits_review_date = resources.iter().any(|resource| {
+        matches!(&resource.kind, Some(v1::resource::Kind::Identity(identity)) if identity.review_by_ms == 0)
+    });
     if !must_be_current
+        && !omits_review_date
         && let Ok(planned) = plan_changes(call, &local, resources.clone(), SecretUse::Seal).await
         && !planned.iter().any(needs_current)
     {

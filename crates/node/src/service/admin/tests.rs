@@ -125,6 +125,28 @@ async fn apply_follows_dependency_order_and_is_idempotent() {
 }
 
 #[tokio::test]
+async fn an_identity_without_a_review_date_gets_a_year_or_keeps_its_date() {
+    let node = TestNode::start_upgraded();
+    let Some(v1::resource::Kind::Identity(dated)) = identity().kind else { unreachable!() };
+    let undated: v1::Resource = v1::Identity { review_by_ms: 0, ..dated }.into();
+    apply(&node, vec![undated.clone()], false).await.unwrap();
+    let (state, now) = (node.context.consensus.local(), node.context.consensus.now());
+    let left = state.identities().values().next().unwrap().review_by.since(now);
+    assert!(Span::days(363) < left && left <= Span::days(365), "{left}");
+
+    for (resource, action) in [
+        (undated.clone(), v1::ChangeAction::Unchanged),
+        (identity(), v1::ChangeAction::Changed),
+        (undated, v1::ChangeAction::Unchanged),
+    ] {
+        for dry_run in [true, false] {
+            let response = apply(&node, vec![resource.clone()], dry_run).await.unwrap();
+            assert_eq!(actions(&response), [(Kind::Identity, action)]);
+        }
+    }
+}
+
+#[tokio::test]
 async fn one_request_applies_thousands_of_resources() {
     let node = TestNode::start();
     let named = |number: u32| {

@@ -22,7 +22,7 @@ use model::{
         PutPolicy, PutSignIn, PutStore, PutTarget, SetLabels,
     },
     level::Level,
-    name::{CredentialName, StoreName, TargetName},
+    name::{CredentialName, IdentityName, StoreName, TargetName},
     resource::{credential::ManagedSystem, target::Target},
     sealed::{Ciphertext, SecretLocation, associated},
     time::Span,
@@ -43,6 +43,8 @@ use crate::{
 
 /// The store that holds every credential.
 const BUILTIN_STORE: &str = "builtin";
+/// When a new identity without `reviewBy` is due for review.
+const FIRST_REVIEW_AFTER: Span = Span::days(365);
 
 /// A planned command's metadata, from which the response is built.
 #[derive(Clone)]
@@ -206,11 +208,21 @@ impl ResourceParser<'_> {
     }
 
     /// Refuses an issuer that could never be queried, and keys that could never be read.
-    fn parse_identity(&self, wire: v1::Identity) -> Result<ParsedResource, CallError> {
+    fn parse_identity(&self, mut wire: v1::Identity) -> Result<ParsedResource, CallError> {
+        if wire.review_by_ms == 0 {
+            wire.review_by_ms = self.default_review_by_ms(&wire.name);
+        }
         let put = PutIdentity::from_request(wire)?;
         declaration::check_authentication(&put, &self.call.context.limits.allowed_addresses)
             .map_err(|error| error.within("authentication"))?;
         Ok((put.into(), None, SuppliedSecret::Absent))
+    }
+
+    /// A new identity's date is at midnight, so that a plan shows the same date as the apply that follows it.
+    fn default_review_by_ms(&self, name: &str) -> u64 {
+        let existing = name.parse::<IdentityName>().ok().and_then(|name| self.state.identities().get(&name));
+        let due_ms = self.call.now().plus(FIRST_REVIEW_AFTER).0;
+        existing.map_or(due_ms - due_ms % Span::days(1).0, |identity| identity.review_by.0)
     }
 
     fn check_issuer(&self, issuer: &str, keys: &str) -> Result<(), FieldError> {
