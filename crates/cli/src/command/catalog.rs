@@ -13,7 +13,7 @@ use clap::{Command, CommandFactory as _};
 
 use super::Cli;
 
-/// The headings of the root help, and their commands in the order shown. A test finds commands that are in no group.
+/// The headings of `revolve help`, and their commands in the order shown. A test finds commands that are in no group.
 #[rustfmt::skip]
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Everyday", &[
@@ -32,6 +32,20 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Cluster", &["cluster", "server", "worker", "operator", "key", "doctor", "health", "debug"]),
     ("Command line", &["context", "completion", "schema", "man", "version", "help"]),
 ];
+
+#[rustfmt::skip]
+const SHORT_HELP_COMMANDS: &[&str] = &[
+    "dev", "adopt", "apply", "exec", "agent", "rotate", "revoke", "leak", "status", "credential", "rotation", "finding",
+    "doctor", "ui",
+];
+
+const USAGE: &str = "{usage-heading} {usage}";
+
+const SHORT_ABOUT: &str = "Replaces machine secrets without an outage, and tests that the old ones fail";
+
+const SHORT_FOOTER: &str = "\
+Run `revolve help` for all commands and the global options,
+`revolve COMMAND --help` for examples, and `revolve help manual` for the manual.";
 
 const ROOT_FOOTER: &str = "\
 Run `revolve COMMAND --help` for a command's options and examples, and `revolve help manual` for
@@ -54,7 +68,7 @@ pub fn definition() -> Command {
         let path = command.get_name().to_owned();
         describe(verbs::add_regular_verbs(command), &path, &entries)
     });
-    let template = root_help_template(&root);
+    let template = short_help_template(&root);
     root.help_template(template).after_help(ROOT_FOOTER)
 }
 
@@ -103,17 +117,33 @@ fn with_examples(command: Command, lines: &[&str]) -> Command {
     command.after_help(format!("{header}Examples:{header:#}\n  {}", lines.join("\n  ")))
 }
 
-/// Clap has no headings for subcommands, so the template lists them itself.
-fn root_help_template(root: &Command) -> String {
+/// The template of `revolve help`, which lists every command and the global options.
+pub fn full_help_template(root: &Command) -> String {
+    let header = root.get_styles().get_header();
+    let commands = list_commands(root, &GROUPS);
+    format!(
+        "{{about-with-newline}}\n{USAGE}\n{commands}\n{header}Global options:{header:#}\n{{options}}{{after-help}}"
+    )
+}
+
+/// The template of `revolve --help`, which fits on one screen.
+fn short_help_template(root: &Command) -> String {
+    let commands = list_commands(root, &[("Everyday commands", SHORT_HELP_COMMANDS)]);
+    format!("{SHORT_ABOUT}\n\n{USAGE}\n{commands}\n{SHORT_FOOTER}")
+}
+
+/// Clap has no headings for subcommands, so the templates list them themselves.
+fn list_commands(root: &Command, groups: &[(&str, &[&str])]) -> String {
     let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
-    let width = root.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or_default();
-    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
-    for (title, names) in GROUPS {
-        template.push_str(&format!("\n{header}{title}:{header:#}\n"));
+    let width =
+        groups.iter().flat_map(|(_, names)| names.iter()).map(|name| name.len()).max().unwrap_or_default();
+    let mut text = String::new();
+    for (title, names) in groups {
+        text.push_str(&format!("\n{header}{title}:{header:#}\n"));
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
             let (name, about) = (command.get_name(), command.get_about().cloned().unwrap_or_default());
-            template.push_str(&format!("  {literal}{name:width$}{literal:#}  {about}\n"));
+            text.push_str(&format!("  {literal}{name:width$}{literal:#}  {about}\n"));
         }
     }
-    format!("{template}\n{header}Global options:{header:#}\n{{options}}{{after-help}}")
+    text
 }

@@ -74,12 +74,14 @@ pub fn write_man_pages(dir: &Path) -> CommandResult {
 }
 
 fn command_help(words: &[&str]) -> Result<String, CommandError> {
-    let mut root = catalog::definition();
+    let root = catalog::definition();
+    let template = catalog::full_help_template(&root);
+    let mut root = root.help_template(template);
     root.build();
     let mut command = &mut root;
     for word in words {
         command = command.find_subcommand_mut(word).ok_or_else(|| {
-            let next = "`revolve --help` lists the commands, and `revolve help manual` the pages";
+            let next = "`revolve help` lists the commands, and `revolve help manual` the pages";
             CommandError::usage(format!("there is no help on `{word}`"), next)
         })?;
     }

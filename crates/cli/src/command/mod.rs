@@ -118,7 +118,7 @@ enum Command {
 /// Commands that use the client settings.
 #[derive(Debug, Subcommand)]
 enum ClientCommand {
-    /// Take over a database login or API key that an application already uses
+    /// Take over a database login or API key that an application uses
     Adopt(Box<adopt::AdoptArgs>),
     /// Undo an adoption, and get the login back under its original user
     Unadopt(adopt::undo::UnadoptArgs),

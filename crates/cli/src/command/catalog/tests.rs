@@ -78,8 +78,15 @@ fn every_entry_of_the_examples_belongs_to_a_command() {
 }
 
 #[test]
-fn the_root_help_shows_every_command_once_in_a_group() {
-    let mut root = definition();
+fn the_short_help_fits_on_one_screen() {
+    let help = definition().render_help().to_string();
+    assert!(help.lines().count() <= 24 && help.lines().all(|line| line.len() <= 80), "{help}");
+    assert!(SHORT_HELP_COMMANDS.iter().all(|name| help.contains(&format!("\n  {name} "))), "{help}");
+}
+
+#[test]
+fn the_full_help_shows_every_command_once_in_a_group() {
+    let mut root = definition().help_template(full_help_template(&definition()));
     let help = root.render_help().to_string();
     let mut grouped: Vec<_> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
     let mut defined: Vec<_> = root.get_subcommands().map(Command::get_name).collect();
