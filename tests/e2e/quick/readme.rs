@@ -31,6 +31,25 @@ async fn dev_output_matches_the_readme_and_ctrl_c_exits_cleanly() {
 }
 
 #[tokio::test]
+async fn the_access_request_is_the_only_warning_of_a_new_demo() {
+    let dev = Dev::start(&[]).await;
+    let read = |command: &str| -> serde_json::Value {
+        let output = revolve(command.split(' '))
+            .env("REVOLVE_ADDR", dev.variable("REVOLVE_ADDR"))
+            .env("REVOLVE_TOKEN_FILE", dev.variable("REVOLVE_TOKEN_FILE"))
+            .output()
+            .unwrap();
+        serde_json::from_slice(&output.stdout).unwrap()
+    };
+    let findings = read("finding list -o json");
+    let warnings = findings.as_array().unwrap().iter().filter(|finding| finding["severity"] != "notice");
+    let kinds: Vec<_> = warnings.map(|finding| finding["kind"].as_str().unwrap()).collect();
+    assert_eq!(kinds, ["grant-waiting"], "{findings}");
+    let schedule = read("schedule get demo-reports -o json");
+    assert_eq!(schedule["spec"]["policy"]["ackWithin"], "1d", "the waiting consumer is not overdue soon");
+}
+
+#[tokio::test]
 async fn dev_with_three_nodes_survives_a_leader_crash() {
     let mut dev = Dev::start(&["--nodes", "3"]).await;
     let output = dev.process.stdout();

@@ -70,12 +70,12 @@ async fn leases_tasks_jobs_findings_and_contexts_are_shown_and_deleted() {
     };
     let run = |line: &str| run_as(admin.as_ref(), line);
 
-    run("task start nightly --identity demo-app --step read=demo/readonly");
-    assert_eq!(run("task get nightly")["identity"], "demo-app");
+    run("task start nightly --identity demo-job --step read=demo/readonly");
+    assert_eq!(run("task get nightly")["identity"], "demo-job");
     run("task delete nightly");
     assert!(run("task list --open").as_array().unwrap().iter().all(|task| task["name"] != "nightly"));
 
-    let lease = run("lease issue --identity demo-app --target demo --role readonly --task once");
+    let lease = run("lease issue --identity demo-job --target demo --role readonly --task once");
     let id = lease["id"].as_str().unwrap();
     assert_eq!(run(&format!("lease get {id}"))["task"], "once");
     run(&format!("lease delete {id}"));

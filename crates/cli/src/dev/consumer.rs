@@ -23,7 +23,7 @@ impl std::fmt::Display for ConsumerAction {
         match self {
             Self::Switched { version } => write!(f, "logged in with v{version} and acknowledged it"),
             Self::AcknowledgedRevocation { version } => {
-                write!(f, "acknowledged credential-revoked for v{version}")
+                write!(f, "acknowledged the revocation of v{version}")
             }
             Self::Failed(problem) => write!(f, "FAILED: {problem}"),
         }

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, anyhow, bail};
 use api::v1::{self, resource::Kind};
+use document::wording;
 use provider_sdk::http::OutboundHttpClient;
 use revolve_client::Client;
 use tokio::sync::mpsc;
@@ -81,17 +82,19 @@ impl DemoScript {
         let first = self.ensure_first_version(&admin, &mut actions).await?;
         self.show_rotation(&admin, &mut actions, first).await?;
         let line = |text: &str| self.print_event(text);
-        lease::run_lease_demo(&admin, self.target.port(), CONSUMER, CREDENTIAL, line).await?;
+        lease::run_lease_demo(&admin, self.target.port(), CREDENTIAL, line).await?;
         pending_work::set_up(self.nodes(), &admin).await?;
         self.print_event(
-            "waits for you     demo-reports sleeps while its login rotates, and sam asks for access",
+            "waits for you     sam requests emergency access, and a rotation waits for demo-reports",
         )?;
         if with_gate {
             #[cfg(feature = "full")]
             {
                 self.gate = Some(DemoGate::start(self.nodes(), &admin, self.target.port()).await?);
             }
-            self.print_event("gate opened       takes a fixed password, and puts in the one that rotates")?;
+            self.print_event(
+                "gate opened       accepts a fixed password, and logs in with the one that rotates",
+            )?;
         }
         self.print_next_commands(&self.sign_in_link().await?)?;
         let result = self.watch_cluster(&admin, &mut actions).await;
@@ -174,14 +177,14 @@ impl DemoScript {
         let session =
             DemoSession::open(self.target.port(), &secret.username, &secret.password.into()).await?;
         self.print_event(&format!(
-            "session opened    with v{old_version} at the demo target; it must be cut"
+            "session opened    with v{old_version} at the demo target; the rotation must close it"
         ))?;
         let session_closed = tokio::spawn(session.wait_until_closed());
         let rotation = self.trigger_rotation(admin).await?;
         self.wait_until_settled(admin, &rotation, actions, true).await?;
         session_closed.await.context("failed to wait for the old version's session to close")?;
         self.print_event(&format!(
-            "session ended     the one opened with v{old_version}: seen from the application's side"
+            "session closed    the application saw its session with v{old_version} end"
         ))?;
         self.print_when_revocation_acknowledged(actions, old_version).await
     }
@@ -419,21 +422,19 @@ fn stage_text(rotation: &v1::Rotation, entry: &v1::Passage) -> Option<String> {
     let (from, to) = (rotation.from_version, rotation.to_version);
     let done = entry.note.strip_prefix("done: ");
     match (entry.stage.as_str(), done) {
-        ("prepare", None) => Some(format!("candidate sealed  v{to}, committed before the target is touched")),
+        ("prepare", None) => {
+            Some(format!("new password      v{to}, stored encrypted before the target is changed"))
+        }
         ("install", Some(_)) => Some(format!("installed         v{to} at the demo target")),
         ("verify", Some(_)) => Some(format!("verified          v{to} logs in")),
-        ("publish", Some(_)) => {
-            Some(format!("rotated           v{from} → v{to}, credential-rotated sent to consumers"))
-        }
-        ("drain", None) => Some(format!("drained           {}", entry.note)),
-        ("retire", Some(_)) => Some(format!("retired           v{from} at the demo target")),
-        ("sever", Some(note)) => Some(format!("severed           {note}")),
+        ("publish", Some(_)) => Some(format!("rotated           v{from} → v{to}, published to applications")),
+        ("drain", None) => Some(format!("wait ended        {}", wording::step_note(&entry.note))),
+        ("retire", Some(_)) => Some(format!("disabled          v{from} at the demo target")),
+        ("sever", Some(note)) => Some(format!("old sessions      {}", wording::step_note(note))),
         ("prove-refused", Some(note)) if ["not reached", "not proven"].iter().any(|it| note.contains(it)) => {
             Some(format!("not yet proven    {note}"))
         }
-        ("prove-refused", Some(_)) => {
-            Some(format!("proven refused    a login with v{from} was refused (probe)"))
-        }
+        ("prove-refused", Some(_)) => Some(format!("proven refused    a login with v{from} was refused")),
         _ => None,
     }
 }
@@ -443,14 +444,13 @@ fn outcome_text(rotation: &v1::Rotation) -> String {
     let versions = format!("v{} → v{}", rotation.from_version, rotation.to_version);
     match rotation.stage.as_str() {
         "settled" => {
-            format!("{:<17} {versions} settled in {duration_ms} ms ({})", rotation.id, rotation.cause)
+            format!("{:<17} {versions} completed in {duration_ms} ms ({})", rotation.id, rotation.cause)
         }
-        stage => format!("{:<17} {versions} {stage}: {}", rotation.id, rotation.failure),
+        stage => format!("{:<17} {versions} {}: {}", rotation.id, wording::stage(stage), rotation.failure),
     }
 }
 
 fn demo_resources(port: u16, admin_password: String) -> Vec<Kind> {
-    let review_by_ms = app::now().0 + 365 * DAY_MS;
     let params =
         [("host", "127.0.0.1".to_owned()), ("port", port.to_string()), ("admin_user", ADMIN.to_owned())];
     vec![
@@ -460,7 +460,6 @@ fn demo_resources(port: u16, admin_password: String) -> Vec<Kind> {
             purpose: "show a rotation".into(),
             workload: "demo-app".into(),
             environment: "dev".into(),
-            review_by_ms,
             ..Default::default()
         }),
         Kind::Target(v1::Target {

@@ -8,6 +8,8 @@ use revolve_client::{Client, v1};
 
 use super::target::DemoSession;
 
+/// The lease has its own identity, because a template for one that has a permanent login raises findings.
+const IDENTITY: &str = "demo-job";
 const TEMPLATE: &str = "demo-report";
 const TASK: &str = "demo-report";
 const ROLE: &str = "readonly";
@@ -18,20 +20,31 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub async fn run_lease_demo(
     admin: &Client,
     port: u16,
-    identity: &str,
     target: &str,
     print_step: impl Fn(&str) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
+    let identity = api_v1::Identity {
+        name: IDENTITY.into(),
+        owner: "you".into(),
+        purpose: "show a lease".into(),
+        workload: IDENTITY.into(),
+        environment: "dev".into(),
+        // An explicit date is renewed by every run, so that a kept demo never becomes overdue for review.
+        review_by_ms: crate::app::now().plus(model::time::Span::days(365)).0,
+        ..Default::default()
+    };
     let template = api_v1::LeaseTemplate {
         name: TEMPLATE.into(),
         target: target.into(),
         role: ROLE.into(),
         max_ttl_ms: 600_000,
-        identities: vec![identity.into()],
+        identities: vec![IDENTITY.into()],
         ..Default::default()
     };
-    let apply_request =
-        || api_v1::ApplyRequest { resources: vec![template.clone().into()], ..Default::default() };
+    let apply_request = || api_v1::ApplyRequest {
+        resources: vec![identity.clone().into(), template.clone().into()],
+        ..Default::default()
+    };
     // Retry, because right after startup not every node has reported that it supports leases.
     let deadline = Instant::now() + TIMEOUT;
     while let Err(error) = admin.apply_resources(apply_request()).await {
@@ -41,14 +54,14 @@ pub async fn run_lease_demo(
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let request = v1::IssueLeaseRequest {
-        identity: identity.into(),
+        identity: IDENTITY.into(),
         target: target.into(),
         role: ROLE.into(),
         task: TASK.into(),
         ..Default::default()
     };
     let login = admin.issue_lease(request).await.context("cannot lease a login")?;
-    print_step(&format!("lease issued      {}, a login of its own for task {TASK}", login.id))?;
+    print_step(&format!("lease issued      {}, a temporary login for task {TASK}", login.id))?;
     let session = DemoSession::open(port, &login.username, &login.password.into()).await?;
     print_step("lease used        it logs in")?;
     let end = v1::EndLeasesRequest { task: TASK.into(), reason: "done".into(), ..Default::default() };
@@ -61,7 +74,7 @@ pub async fn run_lease_demo(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    print_step("lease ended       with its task: its session was cut, and a login was refused (probe)")
+    print_step("lease ended       with its task: its session was closed, and a login was refused")
 }
 
 async fn is_refused(admin: &Client, id: &str) -> anyhow::Result<bool> {

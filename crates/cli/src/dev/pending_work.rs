@@ -17,7 +17,6 @@ use tokio::{
 };
 
 use super::{nodes::DevCluster, print_line};
-use crate::app;
 
 const NAME: &str = "demo-reports";
 /// The credential that signs webhooks.
@@ -79,7 +78,6 @@ fn identity() -> v1::Identity {
         purpose: "show a rotation that waits".into(),
         workload: NAME.into(),
         environment: "dev".into(),
-        review_by_ms: app::now().0 + 365 * DAY_MS,
         ..Default::default()
     }
 }
@@ -126,6 +124,8 @@ fn schedule() -> v1::Schedule {
         name: NAME.into(),
         credential: NAME.into(),
         timing: Some(v1::Timing { every_ms: DAY_MS, ..Default::default() }),
+        // The consumer waits for the user, so the default deadline would soon raise a critical finding.
+        policy: Some(v1::RotationPolicy { ack_within_ms: DAY_MS, ..Default::default() }),
         ..Default::default()
     }
 }
@@ -191,7 +191,9 @@ async fn wake_on_replay(admin: Client, awake: watch::Sender<bool>) {
                 if record.action == "consumer.replay" && record.object.ends_with(NAME) {
                     awake.send_replace(true);
                     // This fails only if stdout is closed.
-                    drop(print_line(&format!("              {NAME} woke up: its events were posted again")));
+                    drop(print_line(&format!(
+                        "              {NAME} resumed, because its events were resent"
+                    )));
                     return;
                 }
             }
@@ -221,7 +223,7 @@ async fn handle_webhook(stream: TcpStream, awake: bool) -> std::io::Result<()> {
     tokio::io::copy(&mut (&mut stream).take(length), &mut tokio::io::sink()).await?;
     let (status, body) = match awake {
         true => ("200 OK", r#"{"stage": "enforced"}"#),
-        false => ("503 Service Unavailable", "asleep: post its events again to wake it"),
+        false => ("503 Service Unavailable", "paused for the demo: resend its events to resume it"),
     };
     let length = body.len();
     let response =
