@@ -62,7 +62,11 @@ async fn check_job_outlives_wait_and_overlap(fixture: &JobFixture) {
     fixture.job(&["end", "export"]);
     let waited = stage.cluster.cli(["rotation", "get", &id, "--wait", "--timeout", "1ms"]);
     assert_eq!(waited.status.code(), Some(124));
-    assert!(output_text(&waited).contains("drain, waiting for job import."), "{}", output_text(&waited));
+    assert!(
+        output_text(&waited).contains("waiting for applications: job import."),
+        "{}",
+        output_text(&waited)
+    );
     let new = stage.secret().await;
     assert!(new != old && new.works(&stage.postgres).await && is_session_alive(&session).await);
 

@@ -54,11 +54,17 @@ async fn a_rotation_shows_its_phase_and_waits_for_reencryption_reports() {
     let cluster = &scene.cluster;
     succeed(cluster, &["schedule", "trigger", "data"]);
     scene
-        .wait_for(&["distribute (phase 1 of 3)", "reader (never connected), writer (never connected)"])
+        .wait_for(&[
+            "waiting for verifiers (phase 1 of 3)",
+            "reader (never connected), writer (never connected)",
+        ])
         .await;
     scene.waive(&["reader", "writer"]);
     scene
-        .wait_for(&["drain (phase 2 of 3)", "writer (never connected), re-encryption by reader, writer"])
+        .wait_for(&[
+            "waiting for applications (phase 2 of 3)",
+            "writer (never connected), re-encryption by reader, writer",
+        ])
         .await;
     let report = |flags: &[&str]| {
         cluster.cli_as(&scene.reader, [&["consumer", "reencrypted", "data"], flags].concat())
@@ -74,7 +80,7 @@ async fn a_rotation_shows_its_phase_and_waits_for_reencryption_reports() {
     let as_admin = ["consumer", "reencrypted", "data", "--key-version=2", "--consumer=writer"];
     assert_refused(&cluster.cli(as_admin), "reason");
     succeed(cluster, &[&as_admin[..], &["--reason=it has no data"]].concat());
-    scene.wait_for(&["prove-refused (phase 3 of 3)", "reader (never connected), writer"]).await;
+    scene.wait_for(&["testing the old value (phase 3 of 3)", "reader (never connected), writer"]).await;
     assert_eq!(scene.json(&["credential", "get", "data"])["status"]["ring"], json!([2]));
 
     succeed(cluster, &["apply", "--accept-loss", "-f", &scene.write("keys.yaml", &declarations(false))]);

@@ -4,6 +4,7 @@ use api::v1::{self, GetRotationRequest, TriggerScheduleRequest, resource::Kind a
 use document::{
     Rotation, Span,
     kind::{Kind, ResourceMessage as _},
+    wording,
 };
 use model::{features::gates::gate_password::PasswordEvidence, process::attempt::PlaceStatus, time::Time};
 use revolve_client::Client;
@@ -194,7 +195,7 @@ fn describe_step(passage: &v1::Passage, has_key_ring: bool) -> String {
     } else {
         describe_stage(&passage.stage)
     };
-    format!("  {step:<24} {}", escape_line(if is_redundant { "done" } else { note }))
+    format!("  {step:<24} {}", escape_line(&wording::step_note(if is_redundant { "done" } else { note })))
 }
 
 /// Describes what a rotation does in a stage.
@@ -205,14 +206,13 @@ fn describe_stage(stage: &str) -> &str {
         "uncertain" => "check whether it was set",
         "verify" => "test the new login",
         "publish" => "publish it",
-        "drain" => "let consumers switch",
+        "drain" => "wait for applications",
         "retire" => "disable the old login",
         "sever" => "close its sessions",
         "prove-refused" => "test the old login",
         "settled" => "done",
-        "quarantined" => "stopped",
         "rollback" => "roll back",
-        other => other,
+        other => wording::stage(other),
     }
 }
 

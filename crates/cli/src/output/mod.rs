@@ -49,6 +49,11 @@ pub trait TableRow: Serialize {
 
     fn name(&self) -> String;
 
+    /// A summary in plain words, which the table formats print as a comment above the full item.
+    fn heading(&self) -> Option<String> {
+        None
+    }
+
     /// The cells under [`Self::HEADERS`].
     fn cells(&self, now: Time) -> Vec<TableCell>;
 
@@ -214,7 +219,9 @@ impl Output {
             OutputFormat::Yaml => to_yaml(item)?,
             OutputFormat::Name => item.name() + "\n",
             OutputFormat::Table | OutputFormat::Wide => {
-                time_format::annotate_timestamps(&to_yaml(item)?, self.now)
+                let heading =
+                    item.heading().map(|text| format!("# {}\n", escape_line(&text))).unwrap_or_default();
+                format!("{heading}{}", time_format::annotate_timestamps(&to_yaml(item)?, self.now))
             }
         })
     }

@@ -75,8 +75,8 @@ fn a_table_has_headers_two_spaces_between_columns_and_no_borders() {
     let text = output(OutputFormat::Table).render_list(&[rotation()]).unwrap();
     assert_eq!(
         text,
-        "ID     CREDENTIAL  VERSIONS  STAGE  CAUSE  STARTED                        FAILED  WAITING FOR\n\
-         rot-7  orders-db   v1→v2     drain  due    2026-09-21T12:13:20Z (2h ago)  0       orders-api\n"
+        "ID     CREDENTIAL  VERSIONS  STAGE                     CAUSE  STARTED                        FAILED  WAITING FOR\n\
+         rot-7  orders-db   v1→v2     waiting for applications  due    2026-09-21T12:13:20Z (2h ago)  0       orders-api\n"
     );
     let empty: [Rotation; 0] = [];
     assert_eq!(
@@ -84,6 +84,15 @@ fn a_table_has_headers_two_spaces_between_columns_and_no_borders() {
         1,
         "only the headers"
     );
+}
+
+#[test]
+fn a_waiting_rotation_names_the_users_of_the_old_login() {
+    let mut waiting = rotation();
+    waiting.waiting_for.clear();
+    waiting.used_by = Some("1 session".to_owned());
+    let text = output(OutputFormat::Table).render_list(&[waiting]).unwrap();
+    assert!(text.ends_with("users of the old login (1 session)\n"), "{text}");
 }
 
 #[test]
@@ -127,7 +136,7 @@ fn a_revocation_shows_each_consumer_and_the_evidence() {
     let response = status();
     let status = RevocationStatus::from(&response);
     let text = status.render_text(&output(OutputFormat::Table));
-    for line in ["ok", "overdue", "failed: no disk", "waived", "waiting", "acks outstanding"] {
+    for line in ["ok", "overdue", "failed: no disk", "waived", "waiting", "waiting for acknowledgements"] {
         assert!(text.contains(line), "{line}: {text}");
     }
     assert!(
@@ -136,7 +145,7 @@ fn a_revocation_shows_each_consumer_and_the_evidence() {
     );
     assert_eq!(
         summarize_acknowledgements(&status),
-        "rev-3: outstanding: b (12 overdue), c (12 failed), e (12 waiting)"
+        "rev-3: waiting for b (event 12: overdue), c (event 12: failed), e (event 12: waiting)"
     );
     assert!(!status.revocation.acked);
 }

@@ -1,7 +1,7 @@
 //! Renders target checks and the doctor's report.
 
 use document::{Diagnosis, ExistingLogin, NotificationTest, Obstacle, Place, Report};
-use model::time::Time;
+use model::{finding::Kind, time::Time};
 
 use crate::output::{Output, TableCell, TableRow, TextView, Tone, escape_line, time_format};
 
@@ -81,11 +81,16 @@ pub(super) fn render_findings_by_cause(findings: &[Diagnosis], now: Time) -> Str
         let Diagnosis { severity, check, why, cause, what, kind, cause_count, .. } = &group[0];
         let total = cause_count.map_or(group.len(), |count| count as usize);
         let check = kind.as_deref().unwrap_or(check);
-        let title = cause
-            .as_ref()
-            .filter(|_| total > 1)
-            .map_or_else(|| what.clone(), |cause| format!("{total} {cause}"));
-        text.push_str(&format!("\n{:<8}  {title} [{check}]\n    why   {why}\n", severity.label().0));
+        let kind_title = kind.as_deref().and_then(|name| name.parse::<Kind>().ok()).map(Kind::title);
+        let title = cause.as_ref().filter(|_| total > 1).map_or_else(
+            || kind_title.unwrap_or(what.as_str()).to_owned(),
+            |cause| format!("{total} {cause}"),
+        );
+        text.push_str(&format!("\n{:<8}  {title} [{check}]\n", severity.label().0));
+        if total == 1 && kind_title.is_some() {
+            text.push_str(&format!("    what  {what}\n"));
+        }
+        text.push_str(&format!("    why   {why}\n"));
         for finding in group.iter().take(MAX_SHOWN) {
             if total > 1 {
                 text.push_str(&format!("  - {}\n", finding.what));

@@ -1,7 +1,7 @@
 //! Renders findings, tasks, issued leases and policy simulations.
 
 use document::{ChangedAnswer, Finding, LeaseIssued, PolicySimulation, Task, TaskStep};
-use model::time::Time;
+use model::{finding::Kind, time::Time};
 use secrecy::ExposeSecret as _;
 
 use crate::output::{Output, TableCell, TableRow, TextView, Tone, time_format};
@@ -9,10 +9,15 @@ use crate::output::{Output, TableCell, TableRow, TextView, Tone, time_format};
 impl TableRow for Finding {
     const HEADERS: &'static [&'static str] =
         &["kind", "object", "severity", "since", "owner", "what", "next"];
-    const WIDE_HEADERS: &'static [&'static str] = &["cause"];
+    const WIDE_HEADERS: &'static [&'static str] = &["cause", "why"];
 
     fn name(&self) -> String {
         format!("{} {}", self.kind, self.object)
+    }
+
+    fn heading(&self) -> Option<String> {
+        let kind = self.kind.parse::<Kind>().ok()?;
+        Some(format!("{}. {}", kind.title(), kind.impact()))
     }
 
     fn cells(&self, now: Time) -> Vec<TableCell> {
@@ -29,7 +34,7 @@ impl TableRow for Finding {
     }
 
     fn wide_cells(&self, _now: Time) -> Vec<TableCell> {
-        vec![self.cause.clone().into()]
+        vec![self.cause.clone().into(), self.heading().unwrap_or_default().into()]
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use document::{Receipt, Revocation, RevocationResult, RevocationStatus};
+use document::{Receipt, Revocation, RevocationResult, RevocationStatus, wording};
 use model::{process::attempt::PlaceStatus, time::Time};
 
 use super::evidence::render_tests;
@@ -53,11 +53,12 @@ impl TextView for RevocationStatus {
     fn render_text(&self, output: &Output) -> String {
         let revocation = &self.revocation;
         let mut text = format!(
-            "{}  {}  {}  {}\nby {} {}: {}\n\n",
+            "{}  {}  {} ({})  {}\nby {} {}: {}\n\n",
             revocation.id,
             revocation.subject,
+            wording::reason_code(&revocation.reason_code),
             revocation.reason_code,
-            if revocation.acked { "acknowledged" } else { "acks outstanding" },
+            if revocation.acked { "acknowledged" } else { "waiting for acknowledgements" },
             escape_line(&revocation.by),
             time_format::format_with_relative(revocation.at.0, output.now()),
             escape_line(&revocation.reason),
@@ -121,12 +122,12 @@ pub fn summarize_acknowledgements(status: &RevocationStatus) -> String {
     let id = &status.revocation.id;
     let is_outstanding = |receipt: &&Receipt| receipt.required && !matches!(receipt.state, "ok" | "waived");
     let describe =
-        |receipt: &Receipt| format!("{} ({} {})", receipt.consumer, receipt.revision, receipt.state);
+        |receipt: &Receipt| format!("{} (event {}: {})", receipt.consumer, receipt.revision, receipt.state);
     let outstanding: Vec<_> = status.receipts.iter().filter(is_outstanding).map(describe).collect();
     if outstanding.is_empty() {
         return format!("{id}: all required consumers have answered");
     }
-    format!("{id}: outstanding: {}", outstanding.join(", "))
+    format!("{id}: waiting for {}", outstanding.join(", "))
 }
 
 impl TableRow for Receipt {

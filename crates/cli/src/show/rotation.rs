@@ -2,11 +2,11 @@
 
 use std::io;
 
-use document::Rotation;
+use document::{Rotation, wording};
 use model::time::Time;
 
 use super::evidence::render_tests;
-use crate::output::{Output, TableCell, TableRow, Tone, time_format};
+use crate::output::{Output, TableCell, TableRow, Tone, escape_line, time_format};
 
 impl TableRow for Rotation {
     const HEADERS: &'static [&'static str] =
@@ -15,6 +15,10 @@ impl TableRow for Rotation {
 
     fn name(&self) -> String {
         self.id.clone()
+    }
+
+    fn heading(&self) -> Option<String> {
+        Some(summarize_progress(self))
     }
 
     fn cells(&self, now: Time) -> Vec<TableCell> {
@@ -26,7 +30,7 @@ impl TableRow for Rotation {
             self.cause.clone().into(),
             time_format::format_with_relative(self.started.0, now).into(),
             self.failed_attempts.to_string().into(),
-            self.by_hand.clone().unwrap_or_else(|| waiting_for_text(self)).into(),
+            self.by_hand.clone().unwrap_or_else(|| wait_reason(self)).into(),
         ]
     }
 
@@ -45,6 +49,9 @@ pub fn print_with_evidence(output: &Output, mut rotation: Rotation) -> io::Resul
     if output.is_machine_readable() {
         return output.print_item(&rotation);
     }
+    for entry in &mut rotation.history {
+        entry.note = entry.note.as_deref().map(wording::step_note);
+    }
     let table = render_tests(output, &std::mem::take(&mut rotation.evidence));
     output.print_item(&rotation)?;
     let lines =
@@ -55,9 +62,11 @@ pub fn print_with_evidence(output: &Output, mut rotation: Rotation) -> io::Resul
 pub fn summarize_progress(rotation: &Rotation) -> String {
     let Rotation { id, credential, .. } = rotation;
     let mut line = format!("{id} {credential} {}: {}", versions_text(rotation), stage_text(rotation));
-    let awaited = waiting_for_text(rotation);
+    let awaited = wait_reason(rotation);
     if !awaited.is_empty() {
-        line.push_str(&format!(", waiting for {awaited}"));
+        let is_waiting_stage = matches!(rotation.stage.as_str(), "drain" | "distribute");
+        line.push_str(if is_waiting_stage { ": " } else { ", waiting for " });
+        line.push_str(&awaited);
     }
     if let Some(until) = rotation.job_wait_until {
         line.push_str(&format!(", until {} at the latest", time_format::format_utc(Time(until.0))));
@@ -102,6 +111,17 @@ pub fn waiting_for_text(rotation: &Rotation) -> String {
         .join(", ")
 }
 
+/// Like [`waiting_for_text`], but names the users of the old login if nothing else is awaited.
+fn wait_reason(rotation: &Rotation) -> String {
+    let awaited = waiting_for_text(rotation);
+    match &rotation.used_by {
+        Some(users) if awaited.is_empty() && rotation.stage == "drain" => {
+            format!("users of the old login ({})", escape_line(users))
+        }
+        Some(_) | None => awaited,
+    }
+}
+
 fn key_ring_waits(rotation: &Rotation) -> impl Iterator<Item = String> {
     let certificates = rotation.waiting_for_certificates.iter().map(|name| format!("certificate {name}"));
     let reencryption =
@@ -116,9 +136,10 @@ fn key_ring_waits(rotation: &Rotation) -> impl Iterator<Item = String> {
 }
 
 fn stage_text(rotation: &Rotation) -> String {
+    let stage = wording::stage(&rotation.stage);
     match rotation.phase {
-        Some(phase) => format!("{} (phase {phase} of 3)", rotation.stage),
-        None => rotation.stage.clone(),
+        Some(phase) => format!("{stage} (phase {phase} of 3)"),
+        None => stage.to_owned(),
     }
 }
 

@@ -13,8 +13,8 @@ impl TextView for Status {
     fn render_text(&self, output: &Output) -> String {
         let leader = self.leader.map_or_else(|| "NONE".to_owned(), |id| format!("node-{id}"));
         let mut text = format!(
-            "cluster     leader {leader}, {} of {} voters reachable, feed at revision {}\n\
-             holds       {} identities, {} credentials, {} schedules, {} open rotations\n\
+            "cluster     leader {leader}, {} of {} voting nodes reachable, latest event {}\n\
+             manages     {} identities, {} credentials, {} schedules, {} rotations in progress\n\
              as of       {}\n",
             self.reachable,
             self.voters,
@@ -59,7 +59,7 @@ fn push_legacy_lists(text: &mut String, output: &Output, status: &Status) {
     push_names(text, "notifications do not arrive", &status.failing_notifications);
     push_names(text, "overdue schedules", &status.overdue_schedules);
     push_table(text, output, "failing", &status.failing);
-    push_table(text, output, "quarantined", &status.quarantined);
+    push_table(text, output, "stopped", &status.quarantined);
     push_table(text, output, "waiting for a person", &status.by_hand);
     push_table(text, output, "unacknowledged", &status.unacknowledged);
     push_table(text, output, "grants to decide on", &status.waiting_grants);
