@@ -9,7 +9,6 @@ spec:
   purpose: reads and writes orders
   workload: orders-api
   environment: production
-  reviewBy: 2099-12-31  # replace with a real review date, within a year
 ---
 apiVersion: revolve/v1
 kind: Target

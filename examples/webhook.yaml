@@ -8,7 +8,6 @@ spec:
   purpose: signs what the partner is sent
   workload: revolve
   environment: production
-  reviewBy: 2099-12-31  # replace with a real review date, within a year
 ---
 apiVersion: revolve/v1
 kind: Target

@@ -89,7 +89,6 @@ spec:
   purpose: takes orders
   workload: orders
   environment: trial
-  reviewBy: "2099-12-31"  # replace with a real review date, within a year
 ---
 apiVersion: revolve.dev/v1
 kind: Credential
