@@ -226,7 +226,7 @@ async fn the_resources_of_the_guide_create_a_working_key() {
     };
     revolve("apply -f deploy.yaml");
     revolve("credential check deploy-key");
-    revolve("schedule trigger deploy-key --wait");
+    revolve("rotate deploy-key");
     stage.write_private("key", &revolve("secret get deploy-key --field private_key"));
     assert_eq!(stage.accepted_by("key"), [true]);
 }
