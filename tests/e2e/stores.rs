@@ -1,6 +1,7 @@
 //! Scanning a store and taking over its logins, through the command line.
 
 mod fixture;
+mod from_vault;
 mod large_estate;
 mod suite_aws;
 mod suite_recipe_servers;
