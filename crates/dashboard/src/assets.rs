@@ -17,6 +17,7 @@ pub(super) async fn serve_stylesheet() -> impl IntoResponse {
         include_str!("assets/pictures.css"),
         include_str!("assets/history.css"),
         include_str!("assets/list.css"),
+        include_str!("assets/credential.css"),
     );
     ([(header::CONTENT_TYPE, "text/css; charset=utf-8"), CACHE_FOREVER], sheets)
 }
@@ -26,11 +27,12 @@ pub(super) async fn serve_script() -> impl IntoResponse {
     let files = concat!(
         include_str!("assets/morph.js"),
         include_str!("assets/times.js"),
+        include_str!("assets/copy.js"),
         include_str!("assets/live.js"),
         "{\n",
         include_str!("assets/controls.js"),
         "}\n{\n",
-        include_str!("assets/copy.js"),
+        include_str!("assets/search.js"),
         "}\n",
     );
     ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8"), CACHE_FOREVER], files)

@@ -21,7 +21,7 @@ use self::{
     period::TimePeriod,
 };
 use crate::{
-    components::{badge, labelled_field, render_message, render_time, table},
+    components::{badge, foldable_filters, labelled_field, render_message, render_time, table},
     error::{PageError, PageResult},
     export::{self, ExportFormat},
     history::{audit_url, index::AuditSearchResult, record, scan_audit_log},
@@ -113,7 +113,7 @@ fn render_filter_form(request: &PageRequest) -> Markup {
             &html! { input id=(name) name=(name) value=(request.param(name)) placeholder=(example); },
         )
     };
-    html! {
+    let form = html! {
         form.audit-filter role="search" action="/ui/audit" {
             (labelled_field("search", "Search", &html! {
                 input id="search" name="q" type="search" value=(request.param("q")) placeholder="ada approved";
@@ -139,7 +139,8 @@ fn render_filter_form(request: &PageRequest) -> Markup {
             }
             li { a href=(url_with_param(request, "when", "")) { "any time" } }
         }
-    }
+    };
+    foldable_filters(true, &form)
 }
 
 /// Renders the number of records found and the time range that was searched.

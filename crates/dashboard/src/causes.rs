@@ -21,7 +21,7 @@ use model::{
 };
 pub(super) use rotations::{RotationActivity, effective_stage};
 
-use crate::change_kind::Change;
+use crate::{change_kind::Change, estate::EstateSummary};
 
 /// Maximum number of items stored per cause. Further items are only counted.
 const MAX_ITEMS_PER_CAUSE: usize = model::caps::MAX_RECORDED_FINDINGS;
@@ -34,13 +34,14 @@ const LOCALLY_COMPUTED_KINDS: [Kind; 5] = [
     Kind::RotationFailing,
 ];
 
-/// The findings, rotation activity and paused schedules that match a selector at one point in time.
+/// The findings, rotation activity, paused schedules and secrets that match a selector at one point in time.
 pub(super) struct FindingsSummary {
     pub(super) computed_at: Time,
     state_digest: StateDigest,
     pub(super) causes: Vec<FindingCause>,
     pub(super) activity: RotationActivity,
     pub(super) paused_schedules: Vec<ScheduleName>,
+    pub(super) estate: EstateSummary,
 }
 
 /// A group of findings that have the same cause.
@@ -133,7 +134,8 @@ impl FindingsSummary {
         let paused_schedules = paused_schedules
             .filter(|schedule| matching_identity(state, selector, &schedule.credential).is_some());
         let paused_schedules = paused_schedules.map(|schedule| schedule.name.clone()).collect();
-        Self { computed_at: now, state_digest: state.digest(), causes, activity, paused_schedules }
+        let estate = EstateSummary::compute(state, selector, now);
+        Self { computed_at: now, state_digest: state.digest(), causes, activity, paused_schedules, estate }
     }
 
     /// Returns the number of items in all causes of `kind`.
@@ -244,7 +246,7 @@ fn cause_from_findings(state: &State, findings: &[Finding]) -> Option<FindingCau
         cause.add_item(finding.since, &finding.owners, || item_from_finding(state, finding));
     }
     cause.title = match cause.total {
-        1 => first.text.clone(),
+        1 => kind.title().to_owned(),
         total => format!("{total} {}", first.cause),
     };
     Some(cause)

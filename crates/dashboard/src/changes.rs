@@ -1,11 +1,10 @@
 //! The dashboard's forms and their handlers. Each form makes the same call as the CLI, requires the same reason and is
 //! audited the same way.
 
+mod dialog;
 mod many;
 mod offer;
 mod refusal;
-
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use api::v1;
 use axum::{
@@ -13,110 +12,23 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Redirect},
 };
+use dialog::render_confirmation_fields;
+pub(super) use dialog::{change_button, change_form};
 use document::{Span, Tone, kind::Kind};
 use http_api::problem::ProblemResponse;
 pub(super) use many::{MAX_BULK_SIZE, bulk_button, bulk_report_page, bulk_selection_form};
-use maud::{Markup, html};
-use model::feed::event::ReasonCode;
+use maud::html;
 pub(super) use offer::{is_offered, is_within_limits};
 use v1::{admin_service_server::AdminService as _, revocation_subject::Subject};
 
 use crate::{
     HOME,
     change_kind::Change,
-    components::{badge, labelled_field, render_message, resource_link, table},
+    components::{badge, render_message, resource_link, table},
     error::{PageError, PageResult},
     layout::render_page,
     request::{FormData, PageRequest},
 };
-
-/// The revocation reason codes that the form offers.
-const OFFERED_REASON_CODES: [ReasonCode; 4] = [
-    ReasonCode::KeyCompromise,
-    ReasonCode::CessationOfOperation,
-    ReasonCode::AffiliationChanged,
-    ReasonCode::Hold,
-];
-
-/// Renders the form that applies `change` to the object `name`. The result is empty if the change is not possible or
-/// the user may not make it.
-pub(super) fn change_form(
-    request: &PageRequest,
-    change: Change,
-    name: &str,
-    extra_fields: &Markup,
-) -> Markup {
-    let state = request.local_state();
-    if !is_offered(request, &state, change, name) {
-        return html! {};
-    }
-    if let Some(instructions) =
-        offer::render_secret_instructions(&state, name).filter(|_| change == Change::Confirm)
-    {
-        return instructions;
-    }
-    let mut id = format!("{}-{name}", change.path());
-    if change == Change::Waive {
-        // A consumer has one such form for each event.
-        let mut hasher = DefaultHasher::new();
-        extra_fields.0.hash(&mut hasher);
-        id = format!("{id}-{:x}", hasher.finish());
-    }
-    html! {
-        form.change.asks[change.asks().is_some()] id={ "form-" (id) } method="post" action={ "/ui/do/" (change.path()) } {
-            input type="hidden" name="name" value=(name);
-            (extra_fields)
-            (render_confirmation_fields(change, name, ""))
-            @if let Some(text_label) = change.asks() {
-                (labelled_field(&id, text_label, &html! { input id=(id) name="text" required maxlength="1000" autocomplete="off"; }))
-            }
-            button { (change.label()) }
-        }
-    }
-}
-
-/// Renders a form without extra fields.
-pub(super) fn change_button(request: &PageRequest, change: Change, name: &str) -> Markup {
-    change_form(request, change, name, &html! {})
-}
-
-/// Renders a form inside a collapsed `<details>` element.
-pub(super) fn collapsed_change_form(
-    request: &PageRequest,
-    change: Change,
-    name: &str,
-    summary: &str,
-) -> Markup {
-    let form = change_button(request, change, name);
-    html! {
-        @if !form.0.is_empty() { details.guarded id={ "guarded-" (change.path()) } { summary { (summary) } (form) } }
-    }
-}
-
-/// Renders the warning for a destructive change, and a field in which the user must type `word` to confirm it.
-/// The result is empty for other changes.
-fn render_confirmation_fields(change: Change, word: &str, code: &str) -> Markup {
-    let (code_id, confirm_id) = (format!("code-{word}"), format!("sure-{word}"));
-    html! {
-        @if change == Change::Revoke {
-            p {
-                "Revolve ends the login at once, without waiting for applications, so their requests fail until they have a replacement. "
-                code { "key-compromise" } " creates that replacement. " code { "cessation-of-operation" } " and "
-                code { "affiliation-changed" } " create none. With " code { "hold" } " the login keeps working, but consumers cannot \
-                 read it until the hold is lifted."
-            }
-            (labelled_field(&code_id, "Kind of revocation", &html! {
-                select id=(code_id) name="code" { @for reason_code in OFFERED_REASON_CODES { option selected[reason_code.as_str() == code] { (reason_code.as_str()) } } }
-            }))
-        }
-        @if change == Change::Lock {
-            p { "Revolve revokes every credential and lease. Unlocking creates new secrets, and the old ones stay revoked." }
-        }
-        @if change.needs_confirmation() {
-            (labelled_field(&confirm_id, &format!("Type {word} to confirm"), &html! { input id=(confirm_id) name="sure" required autocomplete="off"; }))
-        }
-    }
-}
 
 /// Applies a change and redirects to the affected object.
 pub(super) async fn submit_change(

@@ -12,13 +12,22 @@ const VERBATIM_FIELDS: [&str; 6] = ["labels", "params", "selector", "claims", "h
 
 /// A status, shown as text as well as by symbol and colour.
 pub(super) fn badge(tone: Tone, text: &str) -> Markup {
-    let (class, symbol) = match tone {
-        Tone::Plain => ("plain", "·"),
-        Tone::Good => ("good", "✓"),
-        Tone::Warn => ("warn", "!"),
-        Tone::Bad => ("bad", "✕"),
+    let symbol = match tone {
+        Tone::Plain => "·",
+        Tone::Good => "✓",
+        Tone::Warn => "!",
+        Tone::Bad => "✕",
     };
-    html! { span class={ "badge " (class) } { span aria-hidden="true" { (symbol) } " " (text) } }
+    html! { span class={ "badge " (tone_class(tone)) } { span aria-hidden="true" { (symbol) } " " (text) } }
+}
+
+pub(super) const fn tone_class(tone: Tone) -> &'static str {
+    match tone {
+        Tone::Plain => "plain",
+        Tone::Good => "good",
+        Tone::Warn => "warn",
+        Tone::Bad => "bad",
+    }
 }
 
 /// Renders a time relative to `now`, with the exact time on hover, or a dash if `at_ms` is 0.
@@ -95,6 +104,11 @@ pub(super) fn object_link(text: &str) -> Markup {
 
 pub(super) fn labelled_field(id: &str, label: &str, input: &Markup) -> Markup {
     html! { span.field { label for=(id) { (label) } (input) } }
+}
+
+/// Wraps a filter form so that it can be folded away. The page's script folds it on a phone.
+pub(super) fn foldable_filters(is_open: bool, form: &Markup) -> Markup {
+    html! { details.filters.optional[!is_open] open[is_open] { summary { (crate::menu::render_icon("filter")) "Filters" } (form) } }
 }
 
 /// Renders a table with a caption. `rows` holds the `<tr>` elements. On narrow screens each row is shown as a card.

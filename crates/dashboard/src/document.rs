@@ -34,6 +34,7 @@ pub(super) fn render_html_document(status: StatusCode, title: &str, inner: &Mark
             body {
                 a.skip href="#main" { "Skip to the content" }
                 (inner)
+                p.copied role="status" {}
             }
         }
     };

@@ -5,6 +5,7 @@ use model::{State, finding::Severity, resource::notification::ResourceSelector};
 
 use crate::{
     causes::list_matches,
+    components::foldable_filters,
     owners::{belongs_to_user, is_mine_checked},
     request::PageRequest,
 };
@@ -68,7 +69,7 @@ pub(super) fn filtered_url(request: &PageRequest, path: &str, overrides: &[(&str
 /// Renders the filter form for the page at `path`.
 pub(super) fn render_form(request: &PageRequest, path: &str, extra_fields: &Markup) -> Markup {
     let is_filtered = request.query.iter().any(|(field, value)| field != "done" && !value.is_empty());
-    html! {
+    let form = html! {
         form.search role="search" action=(path) {
             (extra_fields)
             label { "Owner " input name="owner" value=(request.param("owner")); }
@@ -83,5 +84,6 @@ pub(super) fn render_form(request: &PageRequest, path: &str, extra_fields: &Mark
             button { "Filter" }
             @if is_filtered { a href=(path) { "Show all" } }
         }
-    }
+    };
+    foldable_filters(is_filtered || path != crate::HOME, &form)
 }

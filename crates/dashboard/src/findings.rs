@@ -55,16 +55,15 @@ pub(super) async fn findings_page(request: PageRequest) -> PageResult {
         @for cause in shown.iter().skip(skipped).take(MAX_CARDS) { (render_card(&request, &state, cause, rows)) }
         (render_page_links(&request, ("kind", request.param("kind")), shown.len(), MAX_CARDS))
     };
-    let mut kinds: Vec<&str> =
-        all_causes.iter().map(FindingCause::kind).chain(kind).map(Kind::as_str).collect();
-    kinds.sort_unstable();
+    let mut kinds: Vec<Kind> = all_causes.iter().map(FindingCause::kind).chain(kind).collect();
+    kinds.sort_unstable_by_key(|kind| (kind.title(), *kind));
     kinds.dedup();
     let kind_field = html! {
         label {
             "Kind "
             select name="kind" {
                 option value="" { "any" }
-                @for kind in kinds { option selected[request.param("kind") == kind] { (kind) } }
+                @for offered in kinds { option value=(offered) selected[kind == Some(offered)] { (offered.title()) } }
             }
         }
     };
@@ -114,10 +113,10 @@ pub(super) fn render_card(request: &PageRequest, state: &State, cause: &FindingC
         section id=(cause.id) class=(card_class(cause)) {
             (render_heading(cause))
             @if first.text != cause.title { p { @if cause.total > 1 { "The first: " (object_link(&first.object)) ". " } (render_message(&first.text)) } }
-            p { (render_message(cause.advice)) }
+            p.plain { (render_message(cause.advice)) }
             @if cause.total == 1 {
                 div.remedies { (render_remedies(request, first, |_| true)) (render_item_links(cause, first)) }
-                (render_next_step(first))
+                @if cause.kind() != Kind::GrantWaiting { (render_next_step(first)) }
             } @else {
                 div.remedies { (render_bulk_remedies(request, state, cause)) }
                 details id={ (cause.id) "-items" } open[rows > COMPACT_CARD_ROWS || cause.total <= rows] {
@@ -189,7 +188,7 @@ fn render_item_links(cause: &FindingCause, item: &CauseItem) -> Markup {
         .filter(|object| ["revocation/", "credential/", "leak/"].iter().any(|kind| object.starts_with(kind)));
     html! {
         @match grant_link {
-            Some((id, text)) => a.button href={ "/ui/grants/" (id) } { (text) " " (id) },
+            Some((id, text)) => a.button.primary href={ "/ui/grants/" (id) } { (text) " " (id) },
             None if item.object == "cluster" => {},
             None => span { (object_link(&item.object)) },
         }

@@ -3,12 +3,7 @@
 
 use document::kind::Kind;
 use maud::{Markup, html};
-use model::{
-    State,
-    process::rotation::RotationStage,
-    resource::credential::Credential,
-    time::{Span, Time},
-};
+use model::{State, process::rotation::RotationStage, resource::credential::Credential};
 use node::auth::permission::Action;
 
 use crate::{
@@ -21,7 +16,6 @@ use crate::{
 
 /// The guide is hidden on clusters with more credentials than this.
 const MAX_CREDENTIALS_FOR_GUIDE: usize = 10;
-const EXAMPLE_REVIEW_PERIOD: Span = Span::days(180);
 
 const EXAMPLE_ROLES_SCRIPT: &str = "\
 (umask 077 && openssl rand -hex 24 > revolve.password)
@@ -55,7 +49,7 @@ pub(super) fn render_guide(request: &PageRequest, state: &State) -> Markup {
     let (current_step, instructions) = match (target, credential, scheduled) {
         (_, _, Some((row, schedule))) => (3, render_rotation_step(request, row, schedule.name.as_str())),
         (_, Some(row), None) => (2, render_schedule_step(row.name.as_str())),
-        (Some(target), None, None) => (1, render_credential_step(target.as_str(), request.now)),
+        (Some(target), None, None) => (1, render_credential_step(target.as_str())),
         (None, None, None) => (0, render_target_step()),
     };
     let steps = [
@@ -107,9 +101,7 @@ fn render_target_step() -> Markup {
     }
 }
 
-fn render_credential_step(target: &str, now: Time) -> Markup {
-    let review = now.plus(EXAMPLE_REVIEW_PERIOD).to_string();
-    let review = review.split('T').next().unwrap_or_default();
+fn render_credential_step(target: &str) -> Markup {
     let documents = format!(
         "apiVersion: revolve/v1
 kind: Identity
@@ -119,7 +111,6 @@ spec:
   purpose: tries Revolve
   workload: first-app
   environment: test
-  reviewBy: {review}
 ---
 apiVersion: revolve/v1
 kind: Credential

@@ -3,6 +3,7 @@
 
 pub(super) mod buttons;
 pub(super) mod error;
+pub(super) mod kind_choice;
 pub(super) mod plan;
 pub(super) mod render;
 pub(super) mod schema;
@@ -55,7 +56,8 @@ pub(super) async fn create_page(request: PageRequest, Path(noun): Path<String>) 
     let (kind, state) = open_form(&request, &noun).await?;
     let provider = request.param("provider");
     if let Some(providers) = providers_of(kind).filter(|_| provider.is_empty()) {
-        let choice = render_provider_choice(&format!("/ui/new/{kind}?provider="), &providers.descriptions);
+        let choice =
+            kind_choice::render_choice(kind, &format!("/ui/new/{kind}?provider="), &providers.descriptions);
         return render_page(
             &request,
             &create_title(kind),
@@ -306,20 +308,6 @@ pub(super) fn render_provider_docs(kind: Kind, provider: &KindDescription) -> Ma
         @if !docs.rights.is_empty() { p { "Revolve needs:" } (list(docs.rights)) }
         @if !docs.notes.is_empty() { details { summary { "Notes and limits" } (list(docs.notes)) } }
         @if let Some(tested) = docs.tested { p.hint { (render_message(&format!("Tested against {tested}."))) } }
-    }
-}
-
-/// Each link is `url_prefix` followed by the provider's name.
-pub(super) fn render_provider_choice(url_prefix: &str, providers: &[&KindDescription]) -> Markup {
-    html! {
-        ul.options {
-            @for provider in providers {
-                li {
-                    a href={ (url_prefix) (provider.name) } { (provider.name) }
-                    p.hint { (render_message(provider.about)) }
-                }
-            }
-        }
     }
 }
 

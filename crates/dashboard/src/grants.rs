@@ -250,8 +250,7 @@ fn render_actions(request: &PageRequest, state: &State, grant: &Grant, blocker: 
             @if is_own_request && awaits_decision { (change_button(request, Change::Withdraw, &id)) }
         } @else if awaits_decision {
             h2 { "Your decision" }
-            div { (change_button(request, Change::Approve, &id)) }
-            div { (change_button(request, Change::Deny, &id)) }
+            div.actions { (change_button(request, Change::Approve, &id)) (change_button(request, Change::Deny, &id)) }
         } @else if awaits_review {
             h2 { "Your review" }
             p { "Check in the target's own log what " code { (grant.principal.as_deref().unwrap_or("its user")) } " did." }

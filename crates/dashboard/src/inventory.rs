@@ -3,8 +3,10 @@
 mod consumer;
 mod credential;
 mod credentials;
+mod holders;
 #[cfg(test)]
 mod tests;
+mod version_map;
 
 use std::{ops::Bound, sync::Arc};
 
@@ -23,7 +25,7 @@ use serde_json::Value;
 
 use crate::{
     change_kind::Change,
-    changes::{change_button, change_form, collapsed_change_form},
+    changes::{change_button, change_form},
     components::{badge, render_document, render_time, resource_link, table},
     error::{PageError, PageResult},
     evidence, findings,
@@ -239,8 +241,7 @@ fn render_identity_details(request: &PageRequest, state: &State, identity: &Iden
             dt { "Leases" } dd { a href={ "/ui/leases?q=" (name) } { "View leases" } }
         }
         div.actions id="actions" {
-            @if lock.is_some() { (change_button(request, Change::Unlock, name)) }
-            @else { (collapsed_change_form(request, Change::Lock, name, "Lock this identity")) }
+            (change_button(request, if lock.is_some() { Change::Unlock } else { Change::Lock }, name))
         }
     }
 }

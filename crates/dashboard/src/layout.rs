@@ -42,14 +42,13 @@ pub(super) fn render_page(request: &PageRequest, title: &str, body: &Markup) -> 
         header.top data-now=(request.now.0) {
             (menu::render_brand())
             (menu::render_menu(request, count))
+            (crate::search::global::render_search_box(request))
             (render_status_line(request))
-            button id="exact-times" type="button" aria-pressed="false" { "Exact times" }
-            form.me method="post" action="/ui/leave" {
-                span { (request.caller.principal) " (" (request.caller.role.as_str()) ")" }
-                button { "Sign out" }
-            }
         }
-        main id="main" tabindex="-1" { (render_connection_warnings(request)) (notices) div id="content" { (content) } }
+        main id="main" tabindex="-1" {
+            (render_connection_warnings(request)) (notices) (menu::render_parent_link(request))
+            div id="content" { (content) }
+        }
     };
     let title = if count == 0 { title.to_owned() } else { format!("({count}) {title}") };
     let mut response = render_html_document(StatusCode::OK, &title, &inner);

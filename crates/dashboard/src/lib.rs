@@ -12,6 +12,7 @@ mod cluster;
 mod components;
 mod document;
 mod error;
+mod estate;
 mod evidence;
 mod export;
 mod filter;
@@ -129,6 +130,7 @@ pub fn routes(node: &Arc<ServiceContext>) -> Router {
 fn router(context: &Arc<DashboardContext>) -> Router {
     let pages = Router::new()
         .route("/ui", get(overview::overview_page))
+        .route(search::global::PATH, get(search::global::results_page))
         .route("/ui/timeline", get(timeline::calendar_page))
         .route("/ui/rotations", get(rotations::list_page))
         .route("/ui/rotations/{id}", get(rotations::detail_page))

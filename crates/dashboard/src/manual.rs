@@ -39,12 +39,8 @@ pub(super) async fn contents_page(request: PageRequest) -> PageResult {
 }
 
 pub(super) async fn manual_page(request: PageRequest, Path(path): Path<String>) -> PageResult {
-    let page =
-        PAGES.iter().find(|page| page.path == path).ok_or_else(|| PageError::not_found("page", &path))?;
-    let body = html! {
-        p { a href="/ui/manual" { "All pages of the manual" } }
-        article.manual { (render_markdown(page.path, page.text)) }
-    };
+    let page = help_pages::find_by_path(&path).ok_or_else(|| PageError::not_found("page", &path))?;
+    let body = html! { article.manual { (render_markdown(page.path, page.text)) } };
     render_page(&request, page.title, &body)
 }
 

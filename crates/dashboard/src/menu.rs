@@ -1,12 +1,13 @@
-//! The sidebar, which lists all pages by group. On a narrow screen it is a popover, which works without scripts.
+//! The sidebar. On a narrow screen it is a popover, which works without scripts.
 
 mod icons;
 
 use document::kind::Kind;
+pub(super) use icons::render_icon;
 use maud::{Markup, html};
 use node::auth::permission::Action;
 
-use crate::{HOME, causes, components::camel_case_to_words, filter, request::PageRequest};
+use crate::{HOME, causes, filter, forms::capitalize, request::PageRequest};
 
 /// The pages that not every role may read.
 const RESTRICTED_PAGES: [(&str, Action); 4] = [
@@ -15,55 +16,83 @@ const RESTRICTED_PAGES: [(&str, Action); 4] = [
     ("/ui/audit", Action::ReadAudit),
     ("/ui/evidence", Action::ReadAudit),
 ];
-const MONITOR_PAGES: &[(&str, &str)] =
-    &[(HOME, "Overview"), ("/ui/findings", "Findings"), ("/ui/timeline", "Calendar")];
-const ACTIVITY_PAGES: &[(&str, &str)] = &[
+/// The pages that are always listed. All others are under "More".
+const MAIN_PAGES: [(&str, &str); 8] = [
+    (HOME, "Overview"),
+    ("/ui/credentials", "Credentials"),
+    ("/ui/targets", "Targets"),
+    ("/ui/consumers", "Consumers"),
     ("/ui/rotations", "Rotations"),
     ("/ui/revocations", "Revocations"),
     ("/ui/leaks", "Leaks"),
+    ("/ui/audit", "Audit log"),
+];
+/// The remaining pages, apart from the lists of resources.
+const OTHER_PAGES: [(&str, &str); 9] = [
     ("/ui/grants", "Break-glass"),
+    ("/ui/timeline", "Calendar"),
+    ("/ui/cluster", "Cluster"),
+    ("/ui/evidence", "Evidence"),
+    ("/ui/findings", "Findings"),
     ("/ui/approvals", "Gate calls"),
     ("/ui/leases", "Leases"),
-];
-const ADMINISTRATION_PAGES: &[(&str, &str)] = &[
-    ("/ui/tokens", "Tokens"),
-    ("/ui/audit", "Audit log"),
-    ("/ui/evidence", "Evidence"),
-    ("/ui/cluster", "Cluster"),
     ("/ui/manual", "Manual"),
+    ("/ui/tokens", "Tokens"),
 ];
 
-struct MenuEntry {
-    path: String,
-    name: String,
+pub(super) struct MenuEntry {
+    pub(super) path: String,
+    pub(super) name: String,
+}
+
+impl MenuEntry {
+    fn is_main(&self) -> bool {
+        MAIN_PAGES.iter().any(|(path, _)| *path == self.path)
+    }
+
+    fn is_parent_of(&self, path: &str) -> bool {
+        self.path != HOME && path.strip_prefix(&self.path).is_some_and(|rest| rest.starts_with('/'))
+    }
 }
 
 /// Renders the product's name and logo as a link to the home page.
 pub(super) fn render_brand() -> Markup {
-    html! { a.brand href=(HOME) { img src="/ui/icon.svg" alt="" width="24" height="24"; "Revolve" } }
+    html! { a.brand href=(HOME) { img src="/ui/icon.svg" alt="" width="24" height="24"; span { "Revolve" } } }
 }
 
 pub(super) fn render_menu(request: &PageRequest, count: usize) -> Markup {
-    let path = request.path_and_query.split('?').next().unwrap_or(HOME);
-    let is_current = |entry: &MenuEntry| {
-        entry.path == path || entry.path != HOME && path.starts_with(&format!("{}/", entry.path))
-    };
-    html! {
-        button.menu-toggle type="button" popovertarget="menu" { (icons::render_icon("menu")) "Menu" }
-        nav.menu id="menu" popover="auto" aria-label="Pages" {
-            @for (name, entries) in &menu_groups(request) {
-                b aria-hidden="true" { (name) }
-                ul aria-label=(name) {
-                    @for entry in entries {
-                        li { a href=(entry.path) aria-current=[is_current(entry).then_some("page")] {
-                            (icons::render_icon(entry.path.rsplit('/').next().unwrap_or_default()))
-                            (entry.name) @if entry.path == HOME { (render_attention_count(count)) }
-                        } }
-                    }
+    let is_current = |entry: &MenuEntry| entry.path == request.path() || entry.is_parent_of(request.path());
+    let (main, more): (Vec<_>, Vec<_>) = allowed_entries(request).into_iter().partition(MenuEntry::is_main);
+    let render_list = |entries: &[MenuEntry]| {
+        html! {
+            ul {
+                @for entry in entries {
+                    li { a href=(entry.path) aria-current=[is_current(entry).then_some("page")] {
+                        (render_icon(entry.path.rsplit('/').next().unwrap_or_default()))
+                        (entry.name) @if entry.path == HOME { (render_attention_count(count)) }
+                    } }
                 }
             }
         }
+    };
+    html! {
+        button.menu-toggle type="button" popovertarget="menu" aria-label="Menu" { (render_icon("menu")) }
+        nav.menu id="menu" popover="auto" aria-label="Pages" {
+            (render_list(&main))
+            details open[more.iter().any(is_current)] { summary { (render_icon("more")) "More" } (render_list(&more)) }
+            form.me method="post" action="/ui/leave" {
+                span { (request.caller.principal) " (" (request.caller.role.as_str()) ")" }
+                button id="exact-times" type="button" aria-pressed="false" { "Exact times" }
+                button { "Sign out" }
+            }
+        }
     }
+}
+
+/// Renders the link from a detail page to its list.
+pub(super) fn render_parent_link(request: &PageRequest) -> Markup {
+    let parent = allowed_entries(request).into_iter().find(|entry| entry.is_parent_of(request.path()));
+    html! { @if let Some(parent) = parent { a.parent href=(parent.path) { (render_icon("back")) (parent.name) } } }
 }
 
 /// Renders the number of causes that need attention.
@@ -75,28 +104,18 @@ pub(super) fn render_attention_count(count: usize) -> Markup {
     }
 }
 
-fn menu_groups(request: &PageRequest) -> [(&'static str, Vec<MenuEntry>); 4] {
-    let entries = |pages: &[(&str, &str)]| -> Vec<MenuEntry> {
-        let allowed = pages.iter().filter(|(path, _)| {
-            RESTRICTED_PAGES
-                .iter()
-                .all(|(restricted, action)| restricted != path || request.is_allowed(*action))
-        });
-        allowed.map(|(path, name)| MenuEntry { path: (*path).to_owned(), name: (*name).to_owned() }).collect()
-    };
-    let kinds = Kind::ALL.map(|kind| {
-        let plural = kind.plural();
-        let (first, rest) = plural.split_at(1);
-        MenuEntry { path: format!("/ui/{plural}"), name: camel_case_to_words(first) + rest }
+/// Returns the pages that the user may read: the main ones, and then the others by name.
+pub(super) fn allowed_entries(request: &PageRequest) -> Vec<MenuEntry> {
+    let pages = MAIN_PAGES.into_iter().chain(OTHER_PAGES);
+    let pages = pages.map(|(path, name)| MenuEntry { path: path.to_owned(), name: name.to_owned() });
+    let kinds = Kind::ALL.into_iter().map(Kind::plural);
+    let kinds = kinds.map(|plural| MenuEntry { path: format!("/ui/{plural}"), name: capitalize(&plural) });
+    let mut entries: Vec<_> = pages.chain(kinds.filter(|entry| !entry.is_main())).collect();
+    entries[MAIN_PAGES.len()..].sort_by(|one, other| one.name.cmp(&other.name));
+    entries.retain(|entry| {
+        RESTRICTED_PAGES.iter().all(|(path, action)| *path != entry.path || request.is_allowed(*action))
     });
-    let mut kinds = Vec::from(kinds);
-    kinds.sort_by_key(|entry| (entry.path != "/ui/credentials", entry.path != "/ui/targets"));
-    [
-        ("Monitor", entries(MONITOR_PAGES)),
-        ("Activity", entries(ACTIVITY_PAGES)),
-        ("Resources", kinds),
-        ("Administration", entries(ADMINISTRATION_PAGES)),
-    ]
+    entries
 }
 
 /// Returns the number of causes that need attention.

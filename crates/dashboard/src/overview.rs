@@ -1,16 +1,12 @@
-//! The home page, "Overview": problems that need attention, grouped by cause and most severe first, followed by the work in
-//! progress.
+//! The home page, "Overview": a summary of all secrets, the problems that need attention, grouped by cause and most
+//! severe first, and the work in progress.
 
 #[cfg(test)]
 mod tests;
 
 use document::{Tone, kind::Kind};
 use maud::{Markup, html};
-use model::{
-    State,
-    finding::Kind as Finding,
-    process::{attempt::Job, rotation::Rotation},
-};
+use model::{State, finding::Kind as Finding, process::attempt::Job};
 use node::service::admin::status::may_have_user;
 
 use crate::{
@@ -41,10 +37,11 @@ pub(super) async fn overview_page(request: PageRequest) -> PageResult {
         (findings::render_staleness_warning(&request, summary.as_deref()))
         @if is_new { (first_steps::render_guide(&request, &state)) }
         @if let Some(summary) = &summary {
-            @if !is_new { (render_tiles(&request, summary)) }
+            @if !is_new { (summary.estate.render(&request)) (render_totals(&request, summary)) }
             (render_causes(&request, &state, summary))
             (render_paused_schedules(&state, summary))
             (render_in_progress(&request, &state, summary))
+            (render_notices(&request, summary))
         }
         (render_holds(&request, &state))
         (render_active_grants(&request, &state))
@@ -91,7 +88,7 @@ fn render_health(request: &PageRequest, state: &State) -> Markup {
     }
 }
 
-fn render_tiles(request: &PageRequest, summary: &FindingsSummary) -> Markup {
+fn render_totals(request: &PageRequest, summary: &FindingsSummary) -> Markup {
     let rotations =
         |state| filter::filtered_url(request, "/ui/rotations", &[("state", state), ("severity", "")]);
     let consumer_causes =
@@ -102,7 +99,7 @@ fn render_tiles(request: &PageRequest, summary: &FindingsSummary) -> Markup {
     let worst = consumer_causes
         .first()
         .map_or_else(|| "/ui/consumers".to_owned(), |cause| findings::cause_url(request, cause));
-    let tiles = [
+    let totals = [
         (
             summary.total_of_kind(Finding::RotationQuarantined),
             "rotation(s) stopped",
@@ -122,11 +119,9 @@ fn render_tiles(request: &PageRequest, summary: &FindingsSummary) -> Markup {
         (activity.aborted, "rolled back in 24h", "warn", rotations("aborted")),
     ];
     html! {
-        ul.tiles.totals {
-            @for (number, text, class, url) in tiles {
-                li class=[(number > 0 && !class.is_empty()).then_some(class)] { a href=(url) {
-                    (text.replace("(s)", if number == 1 { "" } else { "s" })) " " b { (number) }
-                } }
+        ul.totals #totals {
+            @for (number, text, class, url) in totals.into_iter().filter(|(number, ..)| *number > 0) {
+                li { a href=(url) { b class=(class) { (number) } " " (text.replace("(s)", if number == 1 { "" } else { "s" })) } }
             }
         }
     }
@@ -134,8 +129,7 @@ fn render_tiles(request: &PageRequest, summary: &FindingsSummary) -> Markup {
 
 fn render_causes(request: &PageRequest, state: &State, summary: &FindingsSummary) -> Markup {
     let matching = summary.causes.iter().filter(|cause| filter::matches_severity(request, cause.severity()));
-    let (urgent, rest): (Vec<&FindingCause>, Vec<&FindingCause>) =
-        matching.partition(|cause| cause.needs_attention());
+    let urgent: Vec<&FindingCause> = matching.filter(|cause| cause.needs_attention()).collect();
     html! {
         h2 #causes {
             @match urgent.len() {
@@ -149,9 +143,23 @@ fn render_causes(request: &PageRequest, state: &State, summary: &FindingsSummary
         @if urgent.len() > MAX_CARDS {
             p { a href=(filter::filtered_url(request, "/ui/findings", &[])) { "And " (urgent.len() - MAX_CARDS) " more" } }
         }
-        @if !rest.is_empty() {
+    }
+}
+
+fn render_notices(request: &PageRequest, summary: &FindingsSummary) -> Markup {
+    let matching = summary.causes.iter().filter(|cause| filter::matches_severity(request, cause.severity()));
+    let notices: Vec<&FindingCause> = matching.filter(|cause| !cause.needs_attention()).collect();
+    html! {
+        @if !notices.is_empty() {
             h2 #notices { "Notices" }
-            ul.notices { @for cause in rest { li { a href=(findings::cause_url(request, cause)) { (render_message(&cause.title)) } } } }
+            ul.notices {
+                @for cause in notices {
+                    li {
+                        a href=(findings::cause_url(request, cause)) { (render_message(&cause.title)) }
+                        @if let [only] = cause.items.as_slice() { " " small { (render_message(&only.text)) } }
+                    }
+                }
+            }
         }
     }
 }
@@ -162,7 +170,7 @@ fn render_in_progress(request: &PageRequest, state: &State, summary: &FindingsSu
     let open = filter::filtered_url(request, "/ui/rotations", &[("state", "open"), ("severity", "")]);
     html! {
         @if activity.in_overlap > 0 || !activity.in_progress.is_empty() { h2 #under-way { "In progress" } }
-        @for rotation in in_progress { (render_rotation(request, state, rotation)) }
+        @for rotation in in_progress { (progress::render_card(request, state, rotation)) }
         @if activity.in_progress.len() > MAX_ROWS { p { a href=(open) { "And " (activity.in_progress.len() - MAX_ROWS) " more" } } }
         @if activity.in_overlap > 0 {
             p {
@@ -174,16 +182,6 @@ fn render_in_progress(request: &PageRequest, state: &State, summary: &FindingsSu
                 @if let Some(end) = activity.next_overlap_end { "; the next deadline is " (render_time(end.0, request.now)) }
                 "."
             }
-        }
-    }
-}
-
-fn render_rotation(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
-    html! {
-        section.under-way id=(rotation.id) {
-            h3 { (link(&format!("/ui/rotations/{}", rotation.id), &format!("{} {}", rotation.id, rotation.credential))) }
-            (progress::render_steps(rotation))
-            (progress::render_wait_reasons(request, state, rotation))
         }
     }
 }

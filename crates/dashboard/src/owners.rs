@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 use maud::{Markup, html};
 use model::State;
 
-use crate::{causes::list_matches, request::PageRequest};
+use crate::{causes::list_matches, components::foldable_filters, request::PageRequest};
 
 /// Returns the owners to show in lower case, or `None` for all owners. Test an owner with [`is_selected`].
 pub(super) fn selected_owners(request: &PageRequest, state: &State) -> Option<BTreeSet<String>> {
@@ -49,7 +49,7 @@ pub(super) fn token_owners<'a>(request: &PageRequest, state: &'a State) -> &'a [
 
 /// Renders the filter form. `preserved` names the query parameters to carry over as hidden fields.
 pub(super) fn render_form(request: &PageRequest, preserved: &[&str]) -> Markup {
-    html! {
+    let form = html! {
         form.search role="search" aria-label="Filter by owner" {
             @for name in preserved.iter().filter(|name| !request.param(name).is_empty()) {
                 input type="hidden" name=(name) value=(request.param(name));
@@ -58,7 +58,8 @@ pub(super) fn render_form(request: &PageRequest, preserved: &[&str]) -> Markup {
             label { input type="checkbox" name="mine" value="1" checked[is_mine_checked(request)]; " Mine" }
             button { "Filter" }
         }
-    }
+    };
+    foldable_filters(true, &form)
 }
 
 /// Returns the URL of `path` with the user's filter and the `extra` parameters. Empty values are omitted.

@@ -3,7 +3,7 @@
 mod chart;
 mod enforcement_times;
 mod list;
-mod proof;
+pub(super) mod proof;
 mod receipts;
 mod report;
 #[cfg(test)]
@@ -62,14 +62,19 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
     let (revocation, state) = (revocation.clone(), Arc::clone(&state));
     let history = history::render_object_history(&request, &format!("revocation/{id}")).await;
     run_blocking(move || {
-        let report = RevocationReport::build(&state, &request.context().enforcement_times, &revocation, request.now);
+        let report =
+            RevocationReport::build(&state, &request.context().enforcement_times, &revocation, request.now);
         match request.param("as") {
-            "svg" => Ok(download_response("image/svg+xml", &format!("{id}.svg"), chart::render_svg_file(&report))),
-            "text" => Ok(download_response("text/plain; charset=utf-8", &format!("{id}.txt"), report.to_text())),
+            "svg" => {
+                Ok(download_response("image/svg+xml", &format!("{id}.svg"), chart::render_svg_file(&report)))
+            }
+            "text" => {
+                Ok(download_response("text/plain; charset=utf-8", &format!("{id}.txt"), report.to_text()))
+            }
             _ => render_page(
                 &request,
                 &report.title(),
-                &html! { (live_region(&request, &render_report(&request, &state, &report))) p.copied role="status" {} (history) },
+                &html! { (live_region(&request, &render_report(&request, &state, &report))) (history) },
             ),
         }
     })
@@ -148,7 +153,7 @@ fn render_report(request: &PageRequest, state: &State, report: &RevocationReport
         p id="origin" {
             "Revocation " (revocation.id) " of "
             @if let RevocationSubject::Credentials(_) = revocation.subject { (revocation.subject) } @else { (object_link(&revocation.subject.to_string())) }
-            " · " (revocation.code.as_str()) " · by " (revocation.by) ", " (render_time(revocation.at.0, request.now))
+            " · " (document::wording::reason_code(revocation.code.as_str())) " · by " (revocation.by) ", " (render_time(revocation.at.0, request.now))
         }
         p.revoked-why { (revocation.reason) }
         @if let Some((at, by)) = &revocation.lifted { p { "Lifted by " (by) ", " (render_time(at.0, request.now)) } }

@@ -4,7 +4,7 @@ pub(super) mod progress;
 
 use api::v1;
 use axum::{extract::Path, http::StatusCode};
-use document::{Tone, kind::Kind};
+use document::{Tone, kind::Kind, wording};
 use maud::{Markup, html};
 use model::{
     State,
@@ -87,7 +87,7 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
             "State "
             select name="state" {
                 option value="" { "any" }
-                @for state_filter in STATE_FILTERS { option selected[request.param("state") == state_filter] { (state_filter) } }
+                @for state_filter in STATE_FILTERS { option value=(state_filter) selected[request.param("state") == state_filter] { (wording::stage(state_filter)) } }
             }
         }
     };
@@ -214,12 +214,7 @@ fn stage_badge(rotation: &v1::Rotation) -> Markup {
         _ if !rotation.failure.is_empty() || !rotation.by_hand.is_empty() => Tone::Warn,
         _ => Tone::Plain,
     };
-    badge(tone, stage_label(&rotation.stage))
-}
-
-/// Returns the label of a stage. Findings call a quarantined rotation "stopped", so all pages use that word.
-fn stage_label(stage: &str) -> &str {
-    if stage == RotationStage::Quarantined.as_str() { "stopped" } else { stage }
+    badge(tone, wording::stage(&rotation.stage))
 }
 
 pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) -> PageResult {
@@ -228,15 +223,14 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
     let rotation = id.parse().ok().and_then(|id| state.rotations().get(&id)).ok_or_else(unknown)?;
     let step_rows = html! {
         @for entry in &rotation.history {
-            tr { td { (render_time(entry.at.0, request.now)) } td { (stage_label(entry.stage.as_str())) } td { (render_message(reword_note(&entry.note))) } }
+            tr { td { (render_time(entry.at.0, request.now)) } td { (wording::stage(entry.stage.as_str())) } td { (render_message(&wording::step_note(&entry.note))) } }
         }
     };
     let object = format!("rotation/{}", rotation.id);
     let body = html! {
-        (progress::render_steps(rotation))
-        (progress::render_wait_reasons(&request, &state, rotation))
-        (render_details(&request, &state, rotation))
+        div.under-way #progress { (progress::render_steps(rotation)) (progress::render_wait_reasons(&request, &state, rotation)) }
         (render_actions(&request, rotation))
+        (render_details(&request, &state, rotation))
         (findings::render_object_findings(&request, &object).await)
         (progress::render_evidence(&request, &state, rotation))
         @if !rotation.history.is_empty() {
@@ -289,33 +283,10 @@ fn render_details(request: &PageRequest, state: &State, rotation: &Rotation) -> 
 /// Renders only the actions that the model would accept from this user.
 fn render_actions(request: &PageRequest, rotation: &Rotation) -> Markup {
     let id = rotation.id.to_string();
-    let continue_forms =
-        html! { (change_button(request, Change::Confirm, &id)) (change_button(request, Change::Retry, &id)) };
-    let rollback_form = if rotation.completed_stages.contains(RotationStage::Rollback) {
-        html! {}
-    } else {
-        change_button(request, Change::Abort, &id)
+    let buttons = html! {
+        (change_button(request, Change::Confirm, &id))
+        (change_button(request, Change::Retry, &id))
+        @if !rotation.completed_stages.contains(RotationStage::Rollback) { (change_button(request, Change::Abort, &id)) }
     };
-    html! {
-        @if !continue_forms.0.is_empty() || !rollback_form.0.is_empty() { h2 #actions { "Actions" } div { (continue_forms) } }
-        @if !rollback_form.0.is_empty() {
-            p {
-                @match rotation.from {
-                    Some(from) => { "Rolling back ends the rotation, and version " (from) " stays current." },
-                    None => "Rolling back ends the rotation. There is no earlier version, so the credential stays without a login.",
-                }
-            }
-            (rollback_form)
-        }
-    }
-}
-
-/// Rewords the notes that the state machine stores, and whose stored text therefore cannot change.
-fn reword_note(note: &str) -> &str {
-    match note {
-        "candidate sealed" => "the new value was generated and stored encrypted",
-        "every required consumer has moved" => "every required consumer has acknowledged",
-        "done: no stores beside `builtin`" => "published; the credential has no external store",
-        other => other,
-    }
+    html! { @if !buttons.0.is_empty() { div.actions #actions role="group" aria-label="Actions" { (buttons) } } }
 }

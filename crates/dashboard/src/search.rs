@@ -1,6 +1,7 @@
 //! The search box and the filters of the list pages.
 
 pub(super) mod credentials;
+pub(super) mod global;
 
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use model::{State, resource::identity::Identity};
 
 use crate::{
     adopt::may_adopt,
+    components::foldable_filters,
     error::PageError,
     owners::{eq_ignore_case, is_mine_checked, token_owners, user_owner_names},
     request::PageRequest,
@@ -330,11 +332,11 @@ fn render_form_with(
     choices: &[(&str, &str, &[&str])],
     extra_fields: &Markup,
 ) -> Markup {
-    html! {
+    let form = html! {
         form.search role="search" {
             label.find {
-                "Search "
-                input id="search" name="q" type="search" value=(request.param("q")) placeholder=(hint) aria-keyshortcuts="/";
+                span.hidden { "Search this list" }
+                input id="search" name="q" type="search" value=(request.param("q")) placeholder={ "Search" @if !hint.is_empty() { " by " (hint) } };
             }
             @for (field, label, options) in choices {
                 label {
@@ -353,7 +355,8 @@ fn render_form_with(
             (extra_fields)
             button { "Filter" }
         }
-    }
+    };
+    foldable_filters(true, &form)
 }
 
 /// Renders the message shown instead of an empty list.

@@ -18,8 +18,9 @@ use tower::ServiceExt as _;
 
 use crate::{handle_unknown_path, routes};
 
-const PAGES: [&str; 16] = [
+const PAGES: [&str; 17] = [
     "/ui",
+    "/ui/search?q=99",
     "/ui/timeline",
     "/ui/timeline?span=month&by=owner",
     "/ui/credentials",

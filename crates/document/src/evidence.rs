@@ -203,7 +203,8 @@ fn describe_control(observation: &PlaceObservation) -> String {
 }
 
 /// Keys and certificates are verified even where no login can be tried, so only their places count as tests.
-fn verification(state: &State, new: &Version) -> Vec<v1::TestResult> {
+#[must_use]
+pub fn verification(state: &State, new: &Version) -> Vec<v1::TestResult> {
     let target = state.credentials().get(&new.credential).and_then(|row| state.targets().get(&row.target));
     let has_login = target
         .is_some_and(|it| !it.is_manual() && !it.profile().has_key_ring && !it.profile().is_certificate);

@@ -226,7 +226,7 @@ crate::resource::tables_with_resources! {
     pub consumer_jobs: crate::process::consumer_job::ConsumerJob;
     /// Keyed by account.
     scan_failures: crate::access::store_scan::ScanFailures;
-    instances: crate::feed::instance::RunningInstance;
+    pub instances: crate::feed::instance::RunningInstance;
     /// By `kind/name`.
     generations: crate::resource::generation::Generation;
     former_servers: crate::resource::former_server::FormerServers;

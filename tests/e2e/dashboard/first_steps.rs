@@ -38,7 +38,7 @@ async fn the_first_steps_lead_to_a_rotation_as_written() {
         assert!(output.status.success(), "{script}\n{stdout}\n{stderr}");
     }
     let page = fetch_now_page(&cluster);
-    assert!(page.contains("completed in 24h <b>1</b>") && !page.contains("Your first rotation"), "{page}");
+    assert!(page.contains(">1</b> completed in 24h") && !page.contains("Your first rotation"), "{page}");
 }
 
 fn fetch_now_page(cluster: &Cluster) -> String {

@@ -5,7 +5,7 @@ import { execFileSync, spawn, spawnSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { readFileSync, writeFileSync } from "node:fs";
 import { createInterface } from "node:readline";
-import { open } from "./page.mjs";
+import { act, open } from "./page.mjs";
 
 const [packages, address, pictures] = process.argv.slice(2);
 const { PGHOST, PGPORT, PGUSER, PGPASSWORD, PATH } = process.env;
@@ -21,6 +21,14 @@ const field = (name, at = page) => at.locator(`[id="${name}"]`);
 
 async function fill(values, at = page) {
   for (const [name, value] of Object.entries(values)) await field(name, at).fill(value);
+}
+
+async function copy(block) {
+  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+  await page.locator(".copied").evaluate((it) => it.replaceChildren());
+  await press("Copy", block);
+  await page.getByText("Copied.").waitFor();
+  return page.evaluate(() => navigator.clipboard.readText());
 }
 
 async function signIn(token, at) {
@@ -78,8 +86,8 @@ async function takeOver() {
   await check("Review credential shop", "adopt-review");
   await press("Run the statements and apply");
   await check("Credential shop is ready", "adopt-done");
-  writeFileSync("shop.token", await field("token").innerText(), { mode: 0o600 });
-  return startApplication(await field("command").innerText());
+  writeFileSync("shop.token", await copy(field("token")), { mode: 0o600 });
+  return startApplication(await copy(field("command")));
 }
 
 async function editScheduleWithoutScripts(token) {
@@ -113,6 +121,12 @@ async function createResources() {
   ]) {
     await page.goto(`${address}/ui/${kind}s`);
     await follow(`Add a ${kind}`);
+    if (kind === "target") {
+      assert.equal(await page.locator(".kinds a").first().innerText(), "postgres");
+      await page.waitForLoadState();
+      await page.getByLabel("Search the kinds").fill("PostgreSQL");
+      assert.deepEqual(await page.locator(".kinds a:visible").allInnerTexts(), ["postgres"]);
+    }
     if (provider) await follow(provider);
     await fill({ "metadata.name": "second", ...values });
     await check(`Add a ${kind}`, kind);
@@ -150,7 +164,7 @@ async function breakGlass(approver) {
   const grant = page.url().split("?")[0];
   const reveal = (at) => at.evaluate(async (url) => (await fetch(`${url}/reveal`, { method: "POST" })).status, grant);
   await approver.goto(grant);
-  await press("Approve", approver);
+  await act(approver, "Approve");
   await page.getByRole("button", { name: "Reveal the login" }).waitFor();
   assert.equal(await reveal(approver), 403);
   await press("Reveal the login");
@@ -187,15 +201,12 @@ await application.queryAs("app");
 await editScheduleWithoutScripts(token);
 await follow("Open the credential");
 await check("Credential shop", "credential");
-await press("Rotate now");
+await act(page, "Rotate now");
 const rotated = await application.queryAs("app_b");
-await page.locator(".badge", { hasText: /settled|completed/i }).first().waitFor();
+await page.locator(".badge", { hasText: "completed" }).first().waitFor();
 assert(logsIn(rotated) && !logsIn(urlOf("app", password)));
 await page.goto(`${address}/ui/credentials/shop`);
-await page.getByText("Revoke this credential").click();
-await page.getByLabel("Type shop to confirm").fill("shop");
-await page.locator("#form-revoke-shop").getByLabel("Reason", { exact: true }).fill("leaked");
-await press("Revoke");
+await act(page, "Revoke", { "Type shop to confirm": "shop", Reason: "leaked" });
 await page.getByRole("heading", { name: /(dead|refused|enforced) (after|in)/i }).waitFor();
 assert(!logsIn(rotated));
 await respondToLeak(await application.recoverFrom(rotated));

@@ -30,6 +30,11 @@ export async function onAPhone({ browser, context, examine }, home) {
   const page = await phone.newPage();
   await formComesBack(page, home, storageState.cookies);
   await examine(page);
+  await page.goto(`${home}/credentials`);
+  assert.ok((await page.locator("header").evaluate((it) => it.scrollHeight)) < 60, "the header is one row");
+  assert.ok(await page.getByLabel("Mine").isHidden());
+  await page.getByText("Filters").click();
+  await page.getByLabel("Mine").waitFor();
   await page.goto(`${home}/cluster`);
   await menuOpensByKeyboard(page, examine);
   assert.ok(await page.locator(".scroll").evaluate((it) => it.scrollWidth <= it.clientWidth), "a row is a card");
@@ -52,7 +57,7 @@ async function menuOpensByKeyboard(page, examine) {
 async function formComesBack(page, home, cookies) {
   const reason = page.locator("form[action='/ui/do/revoke'] [name=text]");
   await page.goto(`${home}/credentials/demo`);
-  await reason.evaluate((it) => it.closest("details")?.setAttribute("open", ""));
+  await page.getByRole("button", { name: "Revoke" }).click();
   await page.locator("form[action='/ui/do/revoke'] [name=sure]").fill("demo");
   await reason.fill("typed before the end");
   await page.context().clearCookies();
@@ -99,6 +104,7 @@ async function refreshKeepsWhatTheReaderDoes(page) {
   assert.equal(await page.title(), "(73) Cluster · Revolve");
   const time = page.getByTitle("2030-01-01 23:00:00 UTC");
   assert.equal(await time.innerText(), "5 minutes ago");
+  await page.getByRole("button", { name: "Menu" }).click();
   await page.getByRole("button", { name: "Exact times" }).click();
   await show(["a"], 74);
   assert.equal(await time.innerText(), "2030-01-02 08:00:00 GMT+9");

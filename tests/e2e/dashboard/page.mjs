@@ -58,3 +58,11 @@ export async function open(packages, within) {
 
   return { browser, context, page, faults, examine, visit, finish };
 }
+
+/** Opens the dialog of an action, fills in the fields with these labels, and confirms. */
+export async function act(page, name, values = {}) {
+  await page.getByRole("button", { name, exact: true }).click();
+  const dialog = page.getByRole("dialog");
+  for (const [label, value] of Object.entries(values)) await dialog.getByLabel(label, { exact: true }).fill(value);
+  await dialog.getByRole("button", { name, exact: true }).click();
+}

@@ -18,9 +18,10 @@ use crate::{
     forms::{
         capitalize,
         error::FormError,
+        kind_choice::render_choice,
         plan::{apply_resources, render_code, render_plan},
         render::FormState,
-        render_provider_choice, render_provider_docs,
+        render_provider_docs,
         schema::{Control, Field, access_fields, param_fields},
         values::filled_lines,
     },
@@ -36,7 +37,7 @@ pub(crate) async fn choice_page(request: PageRequest) -> PageResult {
     let recipes: Vec<_> = kinds.filter(|kind| !is_builtin_kind(kind.name)).collect();
     let body = html! {
         p { "Choose the kind of key. For another service, " a href="/ui/manual/guides/recipes" { "write a recipe" } "." }
-        (render_provider_choice("/ui/adopt-key/", &recipes))
+        (render_choice(Kind::Target, "/ui/adopt-key/", &recipes))
     };
     render_page(&request, TITLE, &body)
 }

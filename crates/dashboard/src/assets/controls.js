@@ -1,15 +1,19 @@
-// Keyboard shortcuts, the sidebar's scroll position, and a form that is restored after signing in.
+// Dialogs, folded filters, the sidebar's scroll position, and a form that is restored after signing in.
 
 const menu = document.getElementById("menu");
 const currentEntry = menu?.querySelector("[aria-current]");
 if (menu && currentEntry) menu.scrollTop = currentEntry.getBoundingClientRect().bottom + 48 - innerHeight;
 
-document.addEventListener("keydown", (event) => {
-  const isTyping = event.target instanceof Element && event.target.matches("input:not([type=checkbox]), textarea, select");
-  const search = document.getElementById("search");
-  if (event.key !== "/" || isTyping || event.ctrlKey || event.metaKey || event.altKey || !search) return;
+if (!location.search && matchMedia("(max-width: 45rem)").matches) document.querySelector(".filters")?.removeAttribute("open");
+
+// Unlike a popover, a modal dialog keeps the focus inside.
+document.addEventListener("click", (event) => {
+  const dialog = event.target instanceof Element && event.target.closest("button")?.popoverTargetElement;
+  if (!(dialog instanceof HTMLDialogElement)) return;
   event.preventDefault();
-  search.focus();
+  if (dialog.open) dialog.close();
+  else if (dialog.matches(":popover-open")) dialog.hidePopover();
+  else dialog.showModal();
 });
 
 /** Moves the values into the form that they were typed in. @param {HTMLFormElement} draft */
@@ -28,6 +32,7 @@ function restore(draft) {
   }
   for (let part = form.closest("details"); part; part = part.parentElement?.closest("details") ?? null) part.open = true;
   draft.remove();
+  form.closest("dialog")?.showModal();
   inputs(form).find((it) => it.type !== "hidden")?.focus();
 }
 

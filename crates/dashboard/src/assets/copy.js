@@ -1,5 +1,35 @@
-// Copies a revocation to the clipboard.
+// Copies tokens, commands and revocations to the clipboard.
+
+/** Adds a button to each code block, and to each command with arguments in a sentence. @param {Document} page */
+function addCopyButtons(page) {
+  for (const code of page.querySelectorAll("pre:not(.diff), code:not(:is(pre, a, h3, .manual, .hint) *)")) {
+    const button = Object.assign(page.createElement("button"), { type: "button", className: "copy-code", title: "Copy", ariaLabel: "Copy" });
+    if (code.matches("pre")) code.prepend(button);
+    else if (/^revolve \S+ /.test(code.textContent ?? "")) code.after(button);
+  }
+}
+
+addCopyButtons(document);
+
 (() => {
+  const STATUS_MS = 4_000;
+  let statusTimer = 0;
+
+  /** @param {Element} button */
+  async function copyCode(button) {
+    const [code, status] = [button.closest("pre") ?? button.previousElementSibling, document.querySelector(".copied")];
+    if (!code || !status) return;
+    try {
+      await navigator.clipboard.writeText(code.textContent ?? "");
+      status.textContent = "Copied.";
+    } catch {
+      getSelection()?.selectAllChildren(code);
+      status.textContent = "The browser does not allow copying here. The text is selected, so copy it with the keyboard.";
+    }
+    clearTimeout(statusTimer);
+    statusTimer = setTimeout(() => status.replaceChildren(), STATUS_MS);
+  }
+
   /** @param {string} address @returns {Promise<Blob>} */
   async function picture(address) {
     // The content security policy allows images from this site only, so the file is loaded by its address.
@@ -40,5 +70,6 @@
   document.addEventListener("click", (event) => {
     const button = event.target instanceof Element && event.target.closest("button[data-copy]");
     if (button instanceof HTMLElement) void copy(button);
+    if (event.target instanceof Element && event.target.matches(".copy-code")) void copyCode(event.target);
   });
 })();

@@ -65,6 +65,7 @@ async function ask(address) {
 
 /** @param {Document} page */
 function show(page) {
+  addCopyButtons(page);
   for (const it of [document, page]) showTimes(it, clusterNow());
   const stages = (/** @type {Document} */ it) => JSON.stringify([...it.querySelectorAll(".live")].map((part) => part.getAttribute("data-stage")));
   const content = stages(page) === stages(document) ? ["h1", ".live"] : ["#content"];

@@ -181,7 +181,8 @@ fn describe_failure(rotation: &Rotation, has_login: bool) -> String {
         None => rotation.history.last().map_or("", |last| last.note.as_str()),
     };
     let login = if has_login { "" } else { ", which currently has no working login" };
-    format!("“{reason}” in `{}` of `{}`{login}.", effective_stage(rotation).as_str(), rotation.credential)
+    let stage = document::wording::stage(effective_stage(rotation).as_str());
+    format!("“{reason}” at the step “{stage}” of `{}`{login}.", rotation.credential)
 }
 
 /// Returns the stage that a rotation is in, or was in when it stopped.

@@ -15,7 +15,7 @@ use crate::components::camel_case_to_words;
 /// The key under which a form collects the parameters or secrets that a provider accepts without listing them.
 pub(super) const UNLISTED: &str = "*";
 /// Optional fields that most users set. Required fields also come first, and all others are under "Advanced".
-const COMMON_FIELDS: [&str; 21] = [
+const COMMON_FIELDS: [&str; 20] = [
     "admin_user",
     "adoptPassword",
     "breakGlassRoles",
@@ -27,7 +27,6 @@ const COMMON_FIELDS: [&str; 21] = [
     "port",
     "purpose",
     "required",
-    "reviewBy",
     "role",
     "strategy",
     "subscription",

@@ -114,7 +114,7 @@ fn render_event_subject(event: &Event) -> Markup {
                 EventSubject::Grant(id) => a href={ "/ui/grants/" (id) } { (id) },
             }
             @if let Some(id) = event.revocation {
-                small.below { a href={ "/ui/revocations/" (id) } { (id) } ", " (event.reason.as_str()) }
+                small.below { a href={ "/ui/revocations/" (id) } { (id) } ", " (document::wording::reason_code(event.reason.as_str())) }
             }
         }
     }

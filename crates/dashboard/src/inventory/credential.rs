@@ -12,14 +12,14 @@ use model::{
     retention::HistoryKind,
 };
 
-use super::{MAX_DETAIL_ROWS, credentials, render_check_form, render_hold, render_schedule_actions};
+use super::{credentials, render_check_form, render_hold, render_schedule_actions, version_map};
 use crate::{
     change_kind::Change,
-    changes::collapsed_change_form,
+    changes::change_button,
     components::{badge, render_pruned, render_time, resource_link, table},
     error::PageError,
     request::PageRequest,
-    rotations::render_rotation_table,
+    rotations::{progress, render_rotation_table},
     search::{self, credentials::ActiveHolds},
 };
 
@@ -32,24 +32,29 @@ pub(super) async fn render_details(
     state: &Arc<State>,
     credential: &Credential,
 ) -> Result<Markup, PageError> {
-    let name = credential.name.clone();
-    let (recent, more) = search::scan_state(state, move |state| {
-        let mut rotations = state.rotations().values().rev().filter(|rotation| rotation.credential == name);
-        let recent: Vec<v1::Rotation> = rotations
-            .by_ref()
-            .take(DEFAULT_ROWS)
-            .map(|rotation| document::rotation::to_wire(state, rotation))
-            .collect();
-        (recent, rotations.count())
+    let (row, now) = (credential.clone(), request.now);
+    let (map, recent, more) = search::scan_state(state, move |state| {
+        let rotations: Vec<_> =
+            state.rotations().values().rev().filter(|it| it.credential == row.name).collect();
+        let recent =
+            rotations.iter().take(DEFAULT_ROWS).map(|rotation| document::rotation::to_wire(state, rotation));
+        let more = rotations.len().saturating_sub(DEFAULT_ROWS);
+        (version_map::render_map(state, &row, &rotations, now), recent.collect::<Vec<v1::Rotation>>(), more)
     })
     .await?;
     Ok(html! {
-        (render_properties(request, state, credential))
+        (render_summary(request, state, credential))
         div.actions id="actions" {
             @if let Some(schedule) = state.schedule_of(&credential.name) { (render_schedule_actions(request, schedule)) }
             (render_check_form(request, Kind::Credential, credential.name.as_str()))
-            (collapsed_change_form(request, Change::Revoke, credential.name.as_str(), "Revoke this credential"))
+            (change_button(request, Change::Revoke, credential.name.as_str()))
         }
+        (map)
+        @if let Some(rotation) = credential.rotation.and_then(|id| state.rotations().get(&id)) {
+            (progress::render_card(request, state, rotation))
+        }
+        h2 { "Details" }
+        (render_properties(state, credential))
         (render_versions(request, state, credential))
         @if !recent.is_empty() { h2 { "Rotations" } (render_rotation_table(&recent, request)) }
         @if more > 0 { p { a href={ "/ui/rotations?credential=" (credential.name) } { "and " (more) " more" } } }
@@ -57,20 +62,8 @@ pub(super) async fn render_details(
     })
 }
 
-fn render_properties(request: &PageRequest, state: &State, credential: &Credential) -> Markup {
-    let (schedule, identity) =
-        (state.schedule_of(&credential.name), state.identities().get(&credential.identity));
-    let workloads: BTreeSet<&str> = credential
-        .workloads
-        .iter()
-        .chain(identity.map(|identity| &identity.workload))
-        .map(String::as_str)
-        .collect();
-    let consumers = state
-        .consumers()
-        .values()
-        .filter(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target));
-    let consumers: Vec<_> = consumers.collect();
+fn render_summary(request: &PageRequest, state: &State, credential: &Credential) -> Markup {
+    let schedule = state.schedule_of(&credential.name);
     let holds = state.active_holds().filter(|hold| match &hold.subject {
         RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => *name == credential.name,
         RevocationSubject::Credentials(names) => names.contains(&credential.name),
@@ -78,47 +71,50 @@ fn render_properties(request: &PageRequest, state: &State, credential: &Credenti
         RevocationSubject::Grant(_) => false,
     });
     html! {
-        dl id="facts" {
-            dt { "State" } dd { (credentials::render_status(state, &ActiveHolds::collect(state), credential)) }
-            @for hold in holds.take(DEFAULT_ROWS) {
-                dt { "On hold" }
-                dd { (render_hold(request, hold)) " Consumers cannot read it, and its schedule waits until the hold is lifted." }
-            }
-            dt { "Age" } dd { (credentials::render_age(state, credential, request.now)) }
-            dt { "Next rotation" }
-            dd {
-                (credentials::render_next_rotation(schedule, request.now))
-                @if let Some(schedule) = schedule {
-                    @if let Some(reason) = &schedule.paused { " " q { (reason) } }
-                    @else if schedule.pending_early_run().is_some() { ", early because the key expires" }
-                    ", schedule " (resource_link(Kind::Schedule, schedule.name.as_str()))
+        dl.summary #summary {
+            div { dt { "State" } dd { (credentials::render_status(state, &ActiveHolds::collect(state), credential)) } }
+            div { dt { "Age" } dd { (credentials::render_age(state, credential, request.now)) } }
+            div {
+                dt { "Next rotation" }
+                dd {
+                    (credentials::render_next_rotation(schedule, request.now))
+                    @if let Some(schedule) = schedule {
+                        @if let Some(reason) = &schedule.paused { " " q { (reason) } }
+                        @else if schedule.pending_early_run().is_some() { " (early because the key expires)" }
+                    }
                 }
             }
-            dt { "Identity" }
-            dd {
-                (resource_link(Kind::Identity, credential.identity.as_str()))
-                @if let Some(identity) = identity { ", owned by " (identity.owner) ", in " (identity.environment) }
+            div { dt { "Target" } dd { (resource_link(Kind::Target, credential.target.as_str())) } }
+            @if let Some(identity) = state.identities().get(&credential.identity) {
+                div { dt { "Owner" } dd { (identity.owner) } }
+                div { dt { "Environment" } dd { (identity.environment) } }
             }
-            dt { "Login" } dd { (credential.strategy.usernames().join(", ")) " at " (resource_link(Kind::Target, credential.target.as_str())) }
-            dt { "Workloads" } dd { (Vec::from_iter(workloads).join(", ")) }
-            dt { "Consumers" }
-            dd {
-                @for consumer in consumers.iter().take(MAX_DETAIL_ROWS) {
-                    div { (resource_link(Kind::Consumer, consumer.name.as_str())) (render_instances(state.running_instances(&consumer.name))) @if state.has_never_connected(consumer) { ", no connection seen yet" } }
-                }
-                @if consumers.len() > MAX_DETAIL_ROWS { "and " (consumers.len() - MAX_DETAIL_ROWS) " more" }
-                @if consumers.is_empty() { "none" }
+        }
+        @for hold in holds.take(DEFAULT_ROWS) {
+            p.callout.warning {
+                "Put on hold " (render_hold(request, hold)) " Consumers cannot read it, and its schedule waits until the hold is lifted."
             }
         }
     }
 }
 
-/// Shows that an application is connected.
-fn render_instances<'a>(instances: impl Iterator<Item = &'a str>) -> Markup {
-    let names: Vec<&str> = instances.collect();
+fn render_properties(state: &State, credential: &Credential) -> Markup {
+    let own_workload = state.identities().get(&credential.identity).map(|identity| &identity.workload);
+    let workloads: BTreeSet<&str> =
+        credential.workloads.iter().chain(own_workload).map(String::as_str).collect();
+    let consumers = state.consumers().values();
+    let consumers =
+        consumers.filter(|row| row.subscription.covers_credential(&credential.name, &credential.target));
+    let consumers: Vec<_> = consumers.map(|row| row.name.to_string()).collect();
     html! {
-        @if !names.is_empty() { ", running as " (names[..names.len().min(DEFAULT_ROWS)].join(", ")) }
-        @if names.len() > DEFAULT_ROWS { " and " (names.len() - DEFAULT_ROWS) " more" }
+        dl id="facts" {
+            dt { "Identity" } dd { (resource_link(Kind::Identity, credential.identity.as_str())) }
+            @if let Some(schedule) = state.schedule_of(&credential.name) {
+                dt { "Schedule" } dd { (resource_link(Kind::Schedule, schedule.name.as_str())) }
+            }
+            dt { "Workloads" } dd { (Vec::from_iter(workloads).join(", ")) }
+            dt { "Consumers" } dd { (progress::render_names(Kind::Consumer, &consumers)) @if consumers.is_empty() { "none" } }
+        }
     }
 }
 
@@ -141,7 +137,7 @@ fn render_versions(request: &PageRequest, state: &State, credential: &Credential
         @for version in &shown {
             tr id={ "version-" (version.number) } {
                 th scope="row" { "v" (version.number) }
-                td { (badge(if version.state == VersionState::Active { Tone::Good } else { Tone::Plain }, version.state.as_str())) }
+                td { (badge(if version.state == VersionState::Active { Tone::Good } else { Tone::Plain }, document::wording::version_state(version.state.as_str()))) }
                 td { (version.principal) }
                 td { (render_time(version.created.0, request.now)) }
                 @if has_key_times {

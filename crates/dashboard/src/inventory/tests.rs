@@ -69,6 +69,26 @@ async fn search_matches_every_field_and_the_labels_of_the_identity() {
 }
 
 #[tokio::test]
+async fn the_search_box_finds_every_kind_with_the_exact_name_first() {
+    let fleet = Fleet::start();
+    fleet.adopt((0..10).map(|number| format!("a{number}-till")));
+    fleet.apply(TriggerSchedule { name: "orders-a".parse().unwrap() });
+    let search = async |query: &str| {
+        let page = fleet.read("auditor", &format!("/ui/search?q={query}")).await;
+        let links = page.split_once("class=\"results\"").unwrap().1.split("href=\"/ui/").skip(1);
+        links.map(|rest| rest.split('"').next().unwrap().to_owned()).collect::<Vec<_>>()
+    };
+    assert_eq!(search("ERP").await, ["targets/erp", "credentials/till"]);
+    assert_eq!(search("orders-a").await, ["credentials/orders-a", "schedules/orders-a"]);
+    assert_eq!(search("payments").await, ["credentials/cart", "credentials/till", "identities/checkout"]);
+    assert_eq!(search("rot-1").await, ["rotations/rot-1"]);
+    assert_eq!(search("calendar").await, ["timeline"]);
+    assert!(search("rot-2").await.is_empty());
+    let many = search("till").await;
+    assert_eq!((many[0].as_str(), many[6].as_str()), ("credentials/till", "credentials?q=till"));
+}
+
+#[tokio::test]
 async fn the_list_sorts_pages_and_draws_the_age() {
     let fleet = Fleet::start();
     for (sort, expected) in [
@@ -133,7 +153,7 @@ async fn a_bulk_revocation_requires_the_count_and_creates_one_revocation() {
         [("many", "1"), names, ("confirmation", "1-0"), ("code", "hold"), ("text", "leak"), ("sure", sure)]
     };
     let refused = text(fleet.post("admin", "revoke", &form("3")).await).await;
-    assert!(refused.contains("value=\"leak\"") && refused.contains("<option selected>hold"), "{refused}");
+    assert!(refused.contains("value=\"leak\"") && refused.contains("value=\"hold\" checked"), "{refused}");
     assert!(fleet.node.cluster.local().revocations().is_empty());
     let to = location(&fleet.post("admin", "revoke", &form("2")).await);
     assert!(fleet.read("admin", &to).await.contains("2 of 2 accepted"));

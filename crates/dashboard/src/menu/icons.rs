@@ -1,11 +1,15 @@
-//! The icons of the sidebar. They are inline, because the content security policy forbids `data:` URLs.
+//! The icons of the pages. They are inline, because the content security policy forbids `data:` URLs.
 
 use maud::{Markup, html};
 
 /// Renders the icon of the page whose path ends in `segment`. A page without an icon of its own gets a box.
-pub(super) fn render_icon(segment: &str) -> Markup {
+pub(crate) fn render_icon(segment: &str) -> Markup {
     let outline = match segment {
         "menu" => "M3 5h14M3 10h14M3 15h14",
+        "more" => "M5 8l5 5 5-5",
+        "back" => "M12 5l-5 5 5 5",
+        "filter" => "M3 4h14l-5.5 7v5l-3 1v-6z",
+        "search" => "M3 9a6 6 0 1 0 12 0a6 6 0 1 0 -12 0M13.5 13.5L17 17",
         "ui" => "M3 3h6v8H3zM12 3h5v4h-5zM12 10h5v7h-5zM3 14h6v3H3z",
         "findings" => "M10 3l8 14H2zM10 8v4M10 14.5v.1",
         "timeline" => "M3 4h14v13H3zM3 8h14M7 2v4M13 2v4",

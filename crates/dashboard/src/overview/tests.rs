@@ -1,5 +1,7 @@
 //! Tests of the Overview, Findings and rotation pages on a cluster with injected failures.
 
+mod pictures;
+
 use std::time::{Duration, Instant};
 
 use axum::{
@@ -194,17 +196,21 @@ async fn a_rotation_offers_only_possible_actions() {
     fleet.credential("fresh", "db");
     let id = fleet.quarantine_rotation("fresh");
     let page = fleet.read("operator", "/ui/rotations/rot-1").await;
-    for expected in
-        ["install: stopped here", "has no login", "no earlier version", "/ui/do/retry", "/ui/do/abort"]
-    {
+    for expected in [
+        "Set it at the target <small>stopped here",
+        "has no login",
+        "no earlier version",
+        "/ui/do/retry",
+        "/ui/do/abort",
+    ] {
         assert!(page.contains(expected), "{expected}: {page}");
     }
-    assert!(!page.contains("still works") && !page.contains("revoke the old secret"), "{page}");
+    assert!(!page.contains("still works") && !page.contains("Revoke the old secret"), "{page}");
     assert!(!fleet.read("approver", "/ui/rotations/rot-1").await.contains("Actions"));
 
     fleet.apply(AbortRotation { id, reason: "wrong user".into() });
     let page = fleet.read("operator", "/ui/rotations/rot-1").await;
-    assert!(page.contains("rollback: now") && page.contains("wrong user"), "{page}");
+    assert!(page.contains("Revoke the new secret <small>now") && page.contains("wrong user"), "{page}");
     assert!(!page.contains("Actions"), "{page}");
 }
 

@@ -93,7 +93,7 @@ fn render_row<'a>(
                 }
             }
             td { (render_time(revocation.at.0, now)) }
-            td { (revocation.code.as_str()) ", by " (revocation.by) }
+            td { (document::wording::reason_code(revocation.code.as_str())) ", by " (revocation.by) }
         }
     }
 }

@@ -19,10 +19,10 @@ use model::{
 
 /// The credentials and revoked leases of each identity that a set of revocations names, collected in one pass.
 #[derive(Default)]
-pub(super) struct IdentityLogins<'a>(HashMap<&'a IdentityName, (Vec<&'a Credential>, Vec<&'a Grant>)>);
+pub(crate) struct IdentityLogins<'a>(HashMap<&'a IdentityName, (Vec<&'a Credential>, Vec<&'a Grant>)>);
 
 impl<'a> IdentityLogins<'a> {
-    pub(super) fn collect(state: &'a State, rows: &[&'a Revocation]) -> Self {
+    pub(crate) fn collect(state: &'a State, rows: &[&'a Revocation]) -> Self {
         let mut all = Self::default();
         for row in rows {
             if let RevocationSubject::Identity(name) = &row.subject {
@@ -45,7 +45,7 @@ impl<'a> IdentityLogins<'a> {
         all
     }
 
-    pub(super) fn credentials(&self, state: &'a State, subject: &RevocationSubject) -> Vec<&'a Credential> {
+    pub(crate) fn credentials(&self, state: &'a State, subject: &RevocationSubject) -> Vec<&'a Credential> {
         match subject {
             RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => {
                 state.credentials().get(name).into_iter().collect()
@@ -164,7 +164,7 @@ impl<'a> RefusalCheck<'a> {
     }
 }
 
-pub(super) struct RevocationProof<'a> {
+pub(crate) struct RevocationProof<'a> {
     /// Checks without a refusal come first.
     pub(super) checks: Vec<RefusalCheck<'a>>,
     pub(super) tone: Tone,
@@ -173,7 +173,7 @@ pub(super) struct RevocationProof<'a> {
 }
 
 impl<'a> RevocationProof<'a> {
-    pub(super) fn build(state: &'a State, logins: &IdentityLogins<'a>, revocation: &'a Revocation) -> Self {
+    pub(crate) fn build(state: &'a State, logins: &IdentityLogins<'a>, revocation: &'a Revocation) -> Self {
         let (versions, grants) =
             (revoked_versions(state, logins, revocation), logins.grants(state, revocation));
         let announced = if matches!(revocation.subject, RevocationSubject::Grant(_)) {
@@ -196,6 +196,16 @@ impl<'a> RevocationProof<'a> {
         let (tone, verdict) =
             compute_verdict(revocation, &checks, revocation.revisions.len().saturating_sub(announced));
         Self { checks, tone, verdict }
+    }
+
+    /// When the last login was refused, if all of them are.
+    pub(crate) fn proven_at(&self) -> Option<Time> {
+        self.checks.iter().filter_map(|check| check.refused_at).max().filter(|_| self.tone == Tone::Good)
+    }
+
+    /// Whether a revoked login has not been refused. Logins whose records were pruned do not count.
+    pub(crate) fn is_outstanding(&self) -> bool {
+        self.tone != Tone::Plain && !self.checks.iter().all(RefusalCheck::is_refused)
     }
 
     /// Fills in missing refusal times. A version records one only once all places refuse it, so until then the time of
@@ -291,6 +301,6 @@ fn compute_verdict(
 }
 
 /// Returns the time from the revocation to `at`, rounded up to whole seconds so that it is never understated.
-pub(super) fn time_since_revocation(revocation: &Revocation, at: Time) -> Span {
+pub(crate) fn time_since_revocation(revocation: &Revocation, at: Time) -> Span {
     Span::seconds(at.since(revocation.at).0.div_ceil(1_000))
 }

@@ -21,6 +21,7 @@ use model::{
 use crate::{
     causes::effective_stage,
     components::{badge, render_message, render_time, resource_link, table},
+    forms::capitalize,
     request::PageRequest,
 };
 
@@ -33,13 +34,13 @@ const CREATE_STEPS: StepLabels = &[
     (RotationStage::Prepare, "generate a secret"),
     (RotationStage::Install, "set it at the target"),
     (RotationStage::Verify, "test the login"),
-    (RotationStage::Publish, "notify consumers"),
+    (RotationStage::Publish, "notify applications"),
 ];
-const OVERLAP_STEPS: StepLabels = &[(RotationStage::Drain, "wait for consumers")];
+const OVERLAP_STEPS: StepLabels = &[(RotationStage::Drain, "wait for applications")];
 const RETIRE_STEPS: StepLabels = &[
     (RotationStage::Retire, "revoke the old secret"),
     (RotationStage::Sever, "close its sessions"),
-    (RotationStage::ProveRefused, "verify the revocation"),
+    (RotationStage::ProveRefused, "test that it is refused"),
 ];
 const KEY_STEPS: StepLabels = &[
     (RotationStage::Prepare, "prepare a key"),
@@ -52,6 +53,17 @@ const KEY_STEPS: StepLabels = &[
     (RotationStage::ProveRefused, "verify that it is refused"),
 ];
 const ROLLBACK_STEPS: StepLabels = &[(RotationStage::Rollback, "revoke the new secret")];
+
+/// Renders an unfinished rotation on another page than its own.
+pub(crate) fn render_card(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
+    html! {
+        section.under-way id=(rotation.id) {
+            h3 { a href={ "/ui/rotations/" (rotation.id) } { "Rotation " (rotation.id) " of " (rotation.credential) } }
+            (render_steps(rotation))
+            (render_wait_reasons(request, state, rotation))
+        }
+    }
+}
 
 /// Renders the steps of the rotation in the order in which it runs them.
 pub(crate) fn render_steps(rotation: &Rotation) -> Markup {
@@ -86,10 +98,9 @@ pub(crate) fn render_steps(rotation: &Rotation) -> Markup {
                 @let is_completed = !is_current && rotation.completed_stages.contains(stage);
                 li class=[is_current.then_some(marker.0).or(is_completed.then_some("passed"))] aria-current=[is_current.then_some("step")] {
                     @if is_completed { span aria-hidden="true" { "✓ " } }
-                    (stage.as_str())
+                    (capitalize(text))
                     @if is_completed { span.hidden { " (done)" } }
-                    @if is_current { ": " (marker.1) }
-                    " " small { (text) }
+                    @if is_current { " " small { (marker.1) } }
                 }
             }
         }

@@ -1,0 +1,122 @@
+//! The button of a change, and the dialog that says what will happen. Without scripts, the dialog opens as a popover.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use document::wording;
+use maud::{Markup, html};
+use model::{State, feed::event::ReasonCode};
+
+use super::offer::{is_offered, render_secret_instructions};
+use crate::{change_kind::Change, components::labelled_field, forms::capitalize, request::PageRequest};
+
+/// The kinds of revocation that the form offers, with their effects.
+const REVOCATION_KINDS: [(ReasonCode, &str); 4] = [
+    (ReasonCode::KeyCompromise, "Revolve creates a replacement."),
+    (ReasonCode::CessationOfOperation, "Revolve creates no replacement."),
+    (ReasonCode::AffiliationChanged, "Revolve creates no replacement."),
+    (ReasonCode::Hold, "The login keeps working, but applications cannot read it until you lift the hold."),
+];
+
+/// Renders the form that applies `change` to the object `name`. The result is empty if the change is not possible or
+/// the user may not make it.
+pub(crate) fn change_form(
+    request: &PageRequest,
+    change: Change,
+    name: &str,
+    extra_fields: &Markup,
+) -> Markup {
+    let state = request.local_state();
+    if !is_offered(request, &state, change, name) {
+        return html! {};
+    }
+    if let Some(instructions) = render_secret_instructions(&state, name).filter(|_| change == Change::Confirm)
+    {
+        return instructions;
+    }
+    let mut id = format!("{}-{name}", change.path());
+    if change == Change::Waive {
+        // A consumer has one such form for each event.
+        let mut hasher = DefaultHasher::new();
+        extra_fields.0.hash(&mut hasher);
+        id = format!("{id}-{:x}", hasher.finish());
+    }
+    let (dialog, title) = (format!("dialog-{id}"), format!("{}: {name}", change.label()));
+    let (has_dialog, is_destructive) =
+        (!matches!(change, Change::Check | Change::Ask), change.needs_confirmation());
+    let form = html! {
+        form.change id={ "form-" (id) } method="post" action={ "/ui/do/" (change.path()) } {
+            input type="hidden" name="name" value=(name);
+            (extra_fields)
+            @if has_dialog { (render_confirmation_fields(change, name, "")) }
+            @if let Some(text) = describe_old_version(&state, change, name) { p { (text) } }
+            @if let Some(label) = change.asks() {
+                (labelled_field(&id, label, &html! { input id=(id) name="text" required maxlength="1000" autocomplete="off"; }))
+            }
+            @if has_dialog {
+                div.form-actions {
+                    button type="button" popovertarget=(dialog) { "Cancel" }
+                    button class=(if is_destructive { "danger" } else { "primary" }) { (change.label()) }
+                }
+            } @else {
+                button.primary[change == Change::Ask] { (change.label()) }
+            }
+        }
+    };
+    if !has_dialog {
+        return form;
+    }
+    let is_suggested = matches!(change, Change::Trigger | Change::Approve | Change::Retry | Change::Confirm);
+    html! {
+        button.primary[is_suggested].destructive[is_destructive] id={ "open-" (id) } type="button" popovertarget=(dialog)
+            aria-haspopup="dialog" { (change.label()) }
+        dialog id=(dialog) popover="auto" aria-label=(title) { h2 { (title) } (form) }
+    }
+}
+
+/// Renders a form without extra fields.
+pub(crate) fn change_button(request: &PageRequest, change: Change, name: &str) -> Markup {
+    change_form(request, change, name, &html! {})
+}
+
+/// Says what a change does. For a destructive one, also renders a field in which the user must type `word`.
+pub(super) fn render_confirmation_fields(change: Change, word: &str, code: &str) -> Markup {
+    let confirm_id = format!("sure-{word}");
+    let code = if code.is_empty() { ReasonCode::KeyCompromise.as_str() } else { code };
+    html! {
+        p { (change.effect()) }
+        @if change == Change::Revoke {
+            fieldset.radios {
+                legend { "Kind of revocation" }
+                @for (kind, effect) in REVOCATION_KINDS.map(|(kind, effect)| (kind.as_str(), effect)) {
+                    label {
+                        input type="radio" name="code" value=(kind) checked[kind == code] required;
+                        span { (capitalize(wording::reason_code(kind))) " " small.below { (effect) } }
+                    }
+                }
+            }
+        }
+        @if change.needs_confirmation() {
+            (labelled_field(&confirm_id, &format!("Type {word} to confirm"), &html! { input id=(confirm_id) name="sure" required autocomplete="off"; }))
+        }
+    }
+}
+
+/// Says what starting or rolling back a rotation means for the version that applications have.
+fn describe_old_version(state: &State, change: Change, name: &str) -> Option<String> {
+    if change == Change::Abort {
+        return Some(match state.rotations().get(&name.parse().ok()?)?.from {
+            Some(from) => format!("The credential goes back to version {from}."),
+            None => "There is no earlier version, so the credential stays without a login.".to_owned(),
+        });
+    }
+    let schedule = state.schedules().get(&name.parse().ok()?).filter(|_| change == Change::Trigger)?;
+    let credential = state.credentials().get(&schedule.credential)?;
+    let current = credential.current?;
+    Some(if credential.strategy.has_overlap() {
+        format!("Version {current} keeps working during the overlap, while applications switch.")
+    } else {
+        format!(
+            "Version {current} stops working when the new secret is set, so applications cannot log in until they have switched."
+        )
+    })
+}

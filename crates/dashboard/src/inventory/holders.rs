@@ -1,0 +1,201 @@
+//! Works out which version of a credential each application, instance and store holds.
+//!
+//! Revolve cannot look inside an application. A holder therefore stands at the newest version whose announcement it does
+//! not have outstanding, and counts as confirmed only if an acknowledgement of that version is on record.
+
+use std::collections::BTreeMap;
+
+use document::{Tone, kind::Kind};
+use model::{
+    State,
+    feed::event::{EventKind, EventSubject},
+    process::rotation::{Rotation, RotationStage},
+    resource::{consumer::Consumer, credential::Credential},
+    time::Time,
+};
+
+pub(super) struct Holder<'a> {
+    pub(super) kind: Kind,
+    pub(super) name: &'a str,
+    /// Its instances, its job, or the path in its store.
+    pub(super) parts: Vec<&'a str>,
+    pub(super) status: HolderStatus,
+}
+
+#[derive(PartialEq)]
+pub(super) struct HolderStatus {
+    /// `None` if it is not known.
+    pub(super) version: Option<u32>,
+    pub(super) tone: Tone,
+    pub(super) note: String,
+    pub(super) confirmed_at: Option<Time>,
+}
+
+impl HolderStatus {
+    fn new(version: Option<u32>, tone: Tone, note: impl Into<String>) -> Self {
+        Self { version, tone, note: note.into(), confirmed_at: None }
+    }
+}
+
+struct HolderSearch<'a> {
+    state: &'a State,
+    credential: &'a Credential,
+    rotations: &'a [&'a Rotation],
+    /// The version that each event announced, by its revision.
+    announcements: BTreeMap<u64, u32>,
+    /// The consumer and name of each instance that halts the current rotation.
+    failed_instances: Vec<(&'a str, &'a str)>,
+}
+
+/// Returns the holders with problems first. `rotations` are those of the credential.
+pub(super) fn find_holders<'a>(
+    state: &'a State,
+    credential: &'a Credential,
+    rotations: &'a [&'a Rotation],
+    now: Time,
+) -> Vec<Holder<'a>> {
+    let open = credential.rotation.and_then(|id| state.rotations().get(&id));
+    let halting = open.into_iter().flat_map(|rotation| state.halting_instances(rotation, now));
+    let failed_instances = halting.map(|instance| (instance.consumer.name.as_str(), instance.name)).collect();
+    let announcements = find_announcements(state, credential, rotations);
+    let search = HolderSearch { state, credential, rotations, announcements, failed_instances };
+    let consumers = state.consumers().values().filter(|consumer| {
+        !consumer.settings.listen_only
+            && consumer.subscription.covers_credential(&credential.name, &credential.target)
+    });
+    let mut holders: Vec<_> = consumers.flat_map(|consumer| search.group_instances(consumer)).collect();
+    holders.extend(state.jobs_of(&credential.name).map(|job| Holder {
+        kind: Kind::Consumer,
+        name: job.consumer.as_str(),
+        parts: vec![job.name.as_str()],
+        status: HolderStatus::new(Some(job.version), Tone::Plain, "this job holds it"),
+    }));
+    holders.extend(credential.stores.iter().map(|placement| Holder {
+        kind: Kind::Store,
+        name: placement.store.as_str(),
+        parts: vec![placement.path.as_str()],
+        status: store_status(state, credential, open),
+    }));
+    holders.sort_by_key(|holder| (holder.status.tone != Tone::Bad, holder.status.tone != Tone::Warn));
+    holders
+}
+
+fn find_announcements(state: &State, credential: &Credential, rotations: &[&Rotation]) -> BTreeMap<u64, u32> {
+    // Rotations outlive their events. An aborted one does not say which version it announced last.
+    let rotations = rotations.iter().filter(|rotation| rotation.stage != RotationStage::Aborted);
+    let mut found: BTreeMap<_, _> = rotations.filter_map(|row| row.published_revision.zip(row.to)).collect();
+    for event in state.events().values() {
+        if let EventSubject::Version { credential: name, version } = &event.about
+            && *name == credential.name
+            && matches!(event.kind, EventKind::CredentialRotated | EventKind::CredentialRestored)
+        {
+            found.insert(event.revision, *version);
+        }
+    }
+    found
+}
+
+fn store_status(state: &State, credential: &Credential, open: Option<&Rotation>) -> HolderStatus {
+    let is_changing = open.map(|rotation| rotation.completed_stages).is_some_and(|done| {
+        done.contains(RotationStage::Verify)
+            && (!done.contains(RotationStage::Publish) || done.contains(RotationStage::Rollback))
+    });
+    let check =
+        credential.current.and_then(|number| state.login_checks().get(&(credential.name.clone(), number)));
+    match check.filter(|check| !check.stores.is_empty()) {
+        _ if is_changing => HolderStatus::new(None, Tone::Warn, "its update has not finished"),
+        Some(check) => HolderStatus::new(
+            None,
+            Tone::Bad,
+            format!("the last check of the stores found: {}", check.stores),
+        ),
+        None => HolderStatus::new(
+            credential.current,
+            Tone::Plain,
+            "Revolve writes each new version to this store",
+        ),
+    }
+}
+
+impl<'a> HolderSearch<'a> {
+    /// Returns one holder for each group of the consumer's instances that have the same status.
+    fn group_instances(&self, consumer: &'a Consumer) -> Vec<Holder<'a>> {
+        let follows = |name: &&str| {
+            let instance = self.state.instances().get(&(consumer.name.clone(), (*name).to_owned()));
+            instance.is_none_or(|row| {
+                row.credentials.is_empty() || row.credentials.contains(&self.credential.name)
+            })
+        };
+        let holder =
+            |parts, status| Holder { kind: Kind::Consumer, name: consumer.name.as_str(), parts, status };
+        let mut groups: Vec<Holder<'a>> = Vec::new();
+        for instance in self.state.running_instances(&consumer.name).filter(follows) {
+            let status = self.status(consumer, instance);
+            match groups.iter_mut().find(|group| group.status == status) {
+                Some(group) => group.parts.push(instance),
+                None => groups.push(holder(vec![instance], status)),
+            }
+        }
+        let newest = self.announcements.keys().next_back();
+        let missing = newest.map_or(0, |revision| self.state.awaited_instances(consumer, *revision).missing);
+        if groups.is_empty() {
+            groups.push(holder(Vec::new(), self.status(consumer, "")));
+        } else if missing > 0 {
+            let note = format!("declared instances that are not connected: {missing}");
+            groups.push(holder(Vec::new(), HolderStatus::new(None, Tone::Warn, note)));
+        }
+        groups
+    }
+
+    fn status(&self, consumer: &Consumer, instance: &str) -> HolderStatus {
+        if self.state.has_never_connected(consumer) {
+            return HolderStatus::new(None, Tone::Warn, "no connection seen yet");
+        }
+        let Some((&revision, &newest)) = self.announcements.range(consumer.since + 1..).next_back() else {
+            return HolderStatus::new(self.credential.current, Tone::Plain, "has not had to switch yet");
+        };
+        let has_own_receipt =
+            |revision| consumer.instance_enforced.get(instance).is_some_and(|set| set.contains(revision));
+        let is_done = |revision| consumer.enforced.contains(revision) || has_own_receipt(revision);
+        if self.failed_instances.contains(&(consumer.name.as_str(), instance))
+            || instance.is_empty() && consumer.failed.contains_key(&revision)
+        {
+            return HolderStatus::new(None, Tone::Bad, format!("failed to switch to v{newest}"));
+        }
+        if !is_done(revision) {
+            let last_done = self.announcements.iter().rfind(|(revision, _)| is_done(**revision));
+            let version =
+                last_done.map(|(_, version)| *version).or_else(|| self.version_before_announcements());
+            return HolderStatus::new(
+                version,
+                Tone::Warn,
+                format!("has not confirmed the switch to v{newest}"),
+            );
+        }
+        let rotation = self.rotations.iter().find(|rotation| rotation.published_revision == Some(revision));
+        match rotation
+            .and_then(|rotation| rotation.acknowledgements().find(|(name, ..)| **name == consumer.name))
+        {
+            Some((_, basis, _)) if basis.is_weak() => HolderStatus::new(
+                Some(newest),
+                Tone::Plain,
+                format!("reported the switch: {}", basis.describe()),
+            ),
+            Some((.., at)) => HolderStatus {
+                confirmed_at: Some(at),
+                ..HolderStatus::new(Some(newest), Tone::Good, "confirmed the switch")
+            },
+            None if has_own_receipt(revision) => {
+                HolderStatus::new(Some(newest), Tone::Plain, "reported the switch")
+            }
+            None => HolderStatus::new(Some(newest), Tone::Plain, "has no switch outstanding"),
+        }
+    }
+
+    fn version_before_announcements(&self) -> Option<u32> {
+        let first = self.announcements.values().next().copied();
+        // An abort swaps `from` and `to` while it lasts.
+        let rotation = self.rotations.iter().find(|row| row.to.is_some() && row.from.max(row.to) == first)?;
+        rotation.from.min(rotation.to)
+    }
+}

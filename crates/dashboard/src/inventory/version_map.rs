@@ -1,0 +1,149 @@
+//! The picture on a credential's page. Each row links a version to its holders and to what its target last answered.
+
+use document::{TestResult, Tone, evidence, wording};
+use maud::{Markup, html};
+use model::{
+    State,
+    process::{
+        attempt::{Liveness, PlaceStatus},
+        rotation::Rotation,
+    },
+    resource::credential::{Credential, Version, VersionState},
+    time::Time,
+};
+
+use super::holders::{Holder, find_holders};
+use crate::{
+    components::{badge, render_message, render_time, tone_class},
+    forms::capitalize,
+    menu::render_icon,
+};
+
+/// The maximum number of holders and places in a row, and of instances in a holder.
+const MAX_ITEMS: usize = 6;
+
+/// What one place of the target answered.
+struct TargetAnswer {
+    place: String,
+    tone: Tone,
+    result: String,
+    at_ms: u64,
+}
+
+/// Shows the versions that are unfinished or held, and the newest one that has ended.
+pub(super) fn render_map(
+    state: &State,
+    credential: &Credential,
+    rotations: &[&Rotation],
+    now: Time,
+) -> Markup {
+    let holders = find_holders(state, credential, rotations, now);
+    let holds = |holder: &Holder<'_>, version: &Version| holder.status.version == Some(version.number);
+    let last_ended =
+        state.versions_of(&credential.name).rfind(|row| !row.state.is_live()).map(|row| row.number);
+    let versions = state.versions_of(&credential.name).rev().filter(|version| {
+        version.state != VersionState::Destroyed
+            || Some(version.number) == last_ended
+            || version.evidence.as_ref().is_some_and(|evidence| evidence.revived.is_some())
+            || holders.iter().any(|holder| holds(holder, version))
+    });
+    let versions: Vec<&Version> = versions.collect();
+    let unplaced: Vec<_> =
+        holders.iter().filter(|holder| !versions.iter().any(|row| holds(holder, row))).collect();
+    html! {
+        section.version-map #version-map aria-labelledby="version-map-title" {
+            h2.hidden #version-map-title { "Who holds which version" }
+            div.lane.headings aria-hidden="true" { span { "Applications and stores" } span { "Version" } span { "Last test at the target" } }
+            @for version in &versions {
+                div class={ "lane is-" (version.state.as_str()) } id={ "lane-" (version.number) } {
+                    div.version {
+                        h3 { "v" (version.number) " " span { (wording::version_state(version.state.as_str())) } }
+                        small.below { (version.principal) }
+                        small.below { "Created " (render_time(version.created.0, now)) }
+                    }
+                    (render_holders(&Vec::from_iter(holders.iter().filter(|holder| holds(holder, version))), now))
+                    (render_answers(&find_answers(state, credential, version), now))
+                }
+            }
+            @if !unplaced.is_empty() || versions.is_empty() {
+                div.lane #lane-unknown {
+                    div.version { h3 { span { @if versions.is_empty() { "No version yet" } @else { "Version not known" } } } }
+                    (render_holders(&unplaced, now))
+                }
+            }
+            @if state.has_key_ring(credential) {
+                p.hint { "Applications and stores hold a whole key ring. They are shown at the key that signs." }
+            }
+        }
+    }
+}
+
+fn render_holders(holders: &[&Holder<'_>], now: Time) -> Markup {
+    html! {
+        ul.holders aria-label="Applications and stores" {
+            @for Holder { kind, name, parts, status } in holders.iter().take(MAX_ITEMS) {
+                li class=(tone_class(status.tone)) {
+                    a href={ "/ui/" (kind.plural()) "/" (name) } { (render_icon(&kind.plural())) (name) }
+                    @for part in parts.iter().take(MAX_ITEMS) { " " code { (part) } }
+                    @if parts.len() > MAX_ITEMS { " " small { "and " (parts.len() - MAX_ITEMS) " more" } }
+                    span.below {
+                        (render_message(&capitalize(&status.note)))
+                        @if let Some(at) = status.confirmed_at { " " (render_time(at.0, now)) }
+                    }
+                }
+            }
+            @if holders.len() > MAX_ITEMS { li.plain { "And " (holders.len() - MAX_ITEMS) " more" } }
+        }
+    }
+}
+
+fn render_answers(answers: &[TargetAnswer], now: Time) -> Markup {
+    html! {
+        ul.answers aria-label="Last test at the target" {
+            @for answer in answers.iter().take(MAX_ITEMS) {
+                li class=(tone_class(answer.tone)) {
+                    b { (render_icon("targets")) (answer.place) }
+                    span.below { (badge(answer.tone, &answer.result)) @if answer.at_ms > 0 { " " small { (render_time(answer.at_ms, now)) } } }
+                }
+            }
+            @if answers.len() > MAX_ITEMS { li.plain { "And " (answers.len() - MAX_ITEMS) " more" } }
+        }
+    }
+}
+
+/// Returns the unexpected answers first.
+fn find_answers(state: &State, credential: &Credential, version: &Version) -> Vec<TargetAnswer> {
+    let at_target = |tone, result: &str, at_ms| {
+        vec![TargetAnswer { place: credential.target.to_string(), tone, result: result.to_owned(), at_ms }]
+    };
+    let is_live = version.state.is_live();
+    if version.state == VersionState::Tainted && !credential.strategy.has_overlap() {
+        return at_target(Tone::Warn, "overwritten, not tested yet", 0);
+    }
+    let check = state.login_checks().get(&(credential.name.clone(), version.number));
+    if let Some(check) = check.filter(|check| is_live && Some(check.at) >= version.verified) {
+        return match check.found {
+            Liveness::Live => at_target(Tone::Good, "check passed", check.at.0),
+            Liveness::Refused | Liveness::Absent => at_target(Tone::Bad, "refused", check.at.0),
+            Liveness::Unknown => at_target(Tone::Warn, "could not be checked", check.at.0),
+        };
+    }
+    let tests =
+        if is_live { evidence::verification(state, version) } else { evidence::of_version(state, version) };
+    let answers = tests.iter().map(TestResult::from).map(|test| {
+        let (tone, result) =
+            match (test.has_status(PlaceStatus::Works), test.has_status(PlaceStatus::Refused)) {
+                (true, _) => (if is_live { Tone::Good } else { Tone::Bad }, "accepted".to_owned()),
+                (_, true) => (if is_live { Tone::Bad } else { Tone::Good }, "refused".to_owned()),
+                _ => (Tone::Warn, test.describe_result()),
+            };
+        TargetAnswer { place: test.place, tone, result, at_ms: test.at.0 }
+    });
+    let mut answers: Vec<_> = answers.collect();
+    answers.sort_by_key(|answer| answer.tone == Tone::Good);
+    if answers.is_empty() {
+        at_target(if is_live { Tone::Plain } else { Tone::Warn }, "not tested", 0)
+    } else {
+        answers
+    }
+}

@@ -1,0 +1,68 @@
+//! The summary of all secrets, and the picture of a credential's versions.
+
+use super::*;
+
+#[tokio::test]
+async fn the_summary_counts_the_selected_secrets_and_no_unproven_revocation_as_fast() {
+    let fleet = Fleet::with_credentials(12);
+    fleet.node.cluster.advance(Span::days(31));
+    fleet.publish("login-00");
+    fleet.apply(CreateRevocation {
+        subject: RevocationSubject::Credential("login-01".parse().unwrap()),
+        code: ReasonCode::KeyCompromise,
+        reason: "seen in a log".into(),
+        ack_within: Span::minutes(1),
+    });
+    fleet.node.issue_token("reader", Role::Auditor, None, None);
+    let (all, other) =
+        (fleet.read("reader", "/ui").await, fleet.read("reader", "/ui?owner=team-search").await);
+    for expected in
+        ["Under 30 days</span> <b>1<", "30 to 90 days</span> <b>10<", "11 without a schedule", "1 not proven"]
+    {
+        assert!(all.contains(expected) && !other.contains(expected), "{expected}: {all}");
+    }
+    assert!(!all.contains("Median of"), "{all}");
+}
+
+#[tokio::test]
+async fn a_consumer_stands_at_the_new_version_only_after_its_own_acknowledgement() {
+    let fleet = Fleet::with_credentials(1);
+    for name in ["prompt", "late", "waived", "absent"] {
+        fleet.consumer(name, "team-orders");
+    }
+    fleet.publish("login-00");
+    fleet.apply(RecordDelivery {
+        upto: ["prompt", "late", "waived"].map(|name| (name.parse().unwrap(), 1)).into(),
+    });
+    let ack = ConsumerAck {
+        basis: Default::default(),
+        consumer: "prompt".parse().unwrap(),
+        receipt: Receipt::Enforced,
+        ranges: vec![(1, 1)],
+    };
+    fleet.apply(AcknowledgeEvents { acks: vec![ack], instances: Vec::new() });
+    fleet.post("waive", "name=waived&revision=1&text=replaced").await;
+
+    let page = fleet.read("operator", "/ui/credentials/login-00").await;
+    let lane = |name: &str| {
+        page.split_once(&format!("id=\"lane-{name}\"")).unwrap().1.split_once("</ul></div>").unwrap().0
+    };
+    for (name, expected) in [("2", &["prompt"][..]), ("1", &["late", "waived"]), ("unknown", &["absent"])] {
+        let holders = lane(name).split("/ui/consumers/").skip(1).map(|rest| rest.split('"').next().unwrap());
+        assert_eq!(holders.collect::<Vec<_>>(), expected, "{page}");
+    }
+    assert!(lane("2").contains("Confirmed the switch") && lane("2").contains("accepted"), "{page}");
+    assert!(
+        lane("1").contains("Has not confirmed the switch to v2") && !lane("1").contains("refused"),
+        "{page}"
+    );
+}
+
+impl Fleet {
+    fn publish(&self, name: &str) {
+        let id = self.begin_rotation(name);
+        for step in [Step::Install, Step::Verify, Step::Publish] {
+            self.finish_step(id, step, StepOutcome::Done { note: "done".into() });
+        }
+    }
+}
