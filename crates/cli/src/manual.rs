@@ -1,6 +1,6 @@
 //! Finds pages of the embedded manual, and renders them for a terminal.
 
-use help_pages::{ManualPage, PAGES};
+use help_pages::PAGES;
 
 pub fn table_of_contents() -> String {
     let lines: String = PAGES.iter().map(|page| format!("  {:<28} {}\n", page.path, page.title)).collect();
@@ -12,9 +12,7 @@ pub fn find_topic(topic: &str) -> Option<String> {
     let topic = topic.to_lowercase();
     let topic = topic.trim_start_matches("docs/").trim_end_matches(".md");
     let topic = if topic.parse::<model::finding::Kind>().is_ok() { "guides/notifications" } else { topic };
-    let by_path = |page: &&ManualPage| page.path == topic || page.path.ends_with(&format!("/{topic}"));
-    let by_title = |page: &&ManualPage| page.title.split(' ').any(|word| word.eq_ignore_ascii_case(topic));
-    if let Some(page) = PAGES.iter().find(by_path).or_else(|| PAGES.iter().find(by_title)) {
+    if let Some(page) = help_pages::find_by_topic(topic) {
         return Some(render_page(page.text));
     }
     let alerts = PAGES.iter().find(|page| page.path == "operate/alerts")?;
@@ -45,6 +43,14 @@ fn render_page(markdown: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn former_names_of_a_merged_page_still_find_it() {
+        let page = find_topic("guides/stores").unwrap();
+        for topic in ["vault", "docs/guides/vault.md", "openbao"] {
+            assert_eq!(find_topic(topic).as_ref(), Some(&page), "{topic}");
+        }
+    }
 
     #[test]
     fn runbook_is_shown_alone_and_links_to_embedded_pages() {

@@ -10,7 +10,7 @@ pub(crate) const IAM: KindDocs = KindDocs {
         "further actions for break-glass and usage: see `revolve help aws-iam`",
     ],
     notes: &[
-        "A key that Revolve has not issued or adopted blocks rotation.",
+        "A key that Revolve has not issued blocks rotation, and cannot be adopted.",
         "AWS reports the use of a key with a delay.",
     ],
     tested: Some(Tested::mock("moto 5.2, not AWS itself")),

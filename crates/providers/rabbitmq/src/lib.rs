@@ -1,7 +1,7 @@
 //! The RabbitMQ provider, tested with version 3.10. Users are changed through the management API, which receives a hash
 //! that is computed here. A login is verified by logging in over AMQP 0-9-1. The broker closes connections on request.
 //!
-//! docs/guides/rabbitmq.md lists the rights that the admin user needs; [`Provider::preflight`] reports missing ones.
+//! docs/guides/brokers.md lists the rights that the admin user needs; [`Provider::preflight`] reports missing ones.
 
 mod amqp;
 mod api;

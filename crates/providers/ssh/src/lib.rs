@@ -46,7 +46,7 @@ impl TargetKind for Ssh {
             ],
             notes: &[
                 "Connections that are already open stay open after their key is removed.",
-                "A host that is removed from `hosts` keeps the keys that it has.",
+                "A host that is removed from `hosts` keeps its key until the next rotation or revocation.",
             ],
             tested: Some(Tested::server("OpenSSH 9.2")),
         }

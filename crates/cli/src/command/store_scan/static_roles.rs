@@ -72,7 +72,7 @@ pub async fn run(app: &App, args: &StaticRolesArgs) -> CommandResult {
     app.output.print_note(if yaml.is_empty() {
         "There is no static role to replace."
     } else {
-        "Nothing was changed. Delete each role in Vault before Revolve rotates it: see `revolve help store-scan`."
+        "Nothing was changed. Delete each role in Vault before Revolve rotates it: see `revolve help from-vault`."
     });
     Ok(exit)
 }
