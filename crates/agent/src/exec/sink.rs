@@ -347,7 +347,10 @@ impl ValueSink for ProgramSink {
     }
 
     fn ack_basis(&self, credential: &str) -> AckBasis {
-        if self.runs_check(credential) {
+        if !self.is_running {
+            // A program that was stopped for a hold has shown nothing about the new value.
+            AckBasis::GraceElapsed
+        } else if self.runs_check(credential) {
             AckBasis::CheckPassed
         } else if self.listening.is_back() {
             AckBasis::PortListening
@@ -395,6 +398,14 @@ mod tests {
 
     fn url(password: &str) -> String {
         format!("postgresql://app_a:{password}@db.example:5432/shop")
+    }
+
+    #[tokio::test]
+    async fn a_program_that_is_not_running_is_not_reported_as_alive_or_checked() {
+        let (mut sink, _starts) = start(None);
+        assert_eq!(sink.ack_basis("orders-db"), AckBasis::GraceElapsed);
+        sink.delivery.check = vec!["true".into()];
+        assert_eq!(sink.ack_basis("orders-db"), AckBasis::GraceElapsed);
     }
 
     #[tokio::test]
