@@ -44,7 +44,7 @@ const REASON: Option<&str> = Some("Reason");
 
 changes! {
     Trigger = "trigger", "Rotate now", ControlSchedule, None,
-        "Revolve creates a new secret, delivers it to applications and stores, and ends the old one.";
+        "Revolve creates a new secret, delivers it to applications and stores, and ends any old one.";
     Pause = "pause", "Pause", ControlSchedule, REASON,
         "The schedule starts no rotations until you resume it. A rotation that has already started continues.";
     Resume = "resume", "Resume", ControlSchedule, None,
@@ -58,7 +58,7 @@ changes! {
     Confirm = "confirm", "Confirm", ControlRotation, Some("What you verified (never the secret)"),
         "Revolve records that you have made the change at the target, and the rotation continues.";
     Revoke = "revoke", "Revoke", Revoke, REASON,
-        "Revolve ends the login without waiting for applications, so their requests fail until they have a replacement. \
+        "Revolve ends the secret without waiting for applications, so their requests fail until they have a replacement. \
          Only a hold can be undone.";
     Lift = "lift", "Lift the hold", Revoke, REASON,
         "Applications can read the secret again and its schedule continues, unless another hold applies.";

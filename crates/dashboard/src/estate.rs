@@ -15,6 +15,7 @@ use crate::{
     filter::filtered_url,
     request::PageRequest,
     revocations::proof::{IdentityLogins, RevocationProof, time_since_revocation},
+    search::credentials::ActiveHolds,
 };
 
 /// The lowest age of each group, its label, and the class of its bar.
@@ -36,6 +37,7 @@ pub(super) struct EstateSummary {
     expiring: Vec<(Time, CredentialName)>,
     unscheduled: usize,
     paused: usize,
+    held: usize,
     /// The shortest first.
     proof_times: Vec<Span>,
     unproven: usize,
@@ -46,9 +48,9 @@ impl EstateSummary {
         let is_selected = |row: &&Credential| {
             selector.is_empty() || matching_identity(state, selector, &row.name).is_some()
         };
-        let mut summary = Self::default();
+        let (mut summary, holds) = (Self::default(), ActiveHolds::collect(state));
         for credential in state.credentials().values().filter(is_selected) {
-            summary.add_credential(state, credential, now);
+            summary.add_credential(state, &holds, credential, now);
         }
         let revocations: Vec<_> = state.revocations().values().rev().take(RECENT_REVOCATIONS).collect();
         let logins = IdentityLogins::collect(state, &revocations);
@@ -66,10 +68,11 @@ impl EstateSummary {
         summary
     }
 
-    fn add_credential(&mut self, state: &State, credential: &Credential, now: Time) {
+    fn add_credential(&mut self, state: &State, holds: &ActiveHolds<'_>, credential: &Credential, now: Time) {
         match state.schedule_of(&credential.name) {
             None => self.unscheduled += 1,
-            Some(schedule) => self.paused += usize::from(schedule.paused.is_some()),
+            Some(schedule) if schedule.paused.is_some() => self.paused += 1,
+            Some(_) => self.held += usize::from(holds.covers(credential)),
         }
         let current =
             credential.current.and_then(|number| state.versions().get(&(credential.name.clone(), number)));
@@ -83,7 +86,8 @@ impl EstateSummary {
     pub(super) fn render(&self, request: &PageRequest) -> Markup {
         let credentials =
             |name, value| filtered_url(request, "/ui/credentials", &[(name, value), ("severity", "")]);
-        let (total, unrotated) = (self.ages.iter().sum::<usize>().max(1), self.unscheduled + self.paused);
+        let (total, unrotated) =
+            (self.ages.iter().sum::<usize>().max(1), self.unscheduled + self.paused + self.held);
         html! {
             div.estate #estate {
                 section #ages {
@@ -106,7 +110,7 @@ impl EstateSummary {
                 section #unrotated {
                     h2 { "Not being rotated" }
                     b.warn[unrotated > 0] { (unrotated) }
-                    @for (count, state) in [(self.unscheduled, "without a schedule"), (self.paused, "paused")] {
+                    @for (count, state) in [(self.unscheduled, "without a schedule"), (self.paused, "paused"), (self.held, "on hold")] {
                         @if count > 0 { p { a href=(credentials("state", state)) { (count) " " (state) } } }
                     }
                     @if unrotated == 0 { p { "Every credential has a schedule." } }
@@ -118,7 +122,7 @@ impl EstateSummary {
                         p { "Median of " (pluralize(self.proof_times.len(), "recent revocation")) "; the longest took " (longest) "." }
                     } @else {
                         b { "–" }
-                        @if self.unproven == 0 { p { "There is no recent revocation to measure." } }
+                        @if self.unproven == 0 { p { "No recent revocation was timed." } }
                     }
                     @if self.unproven > 0 { p.bad { (self.unproven) " not proven" } }
                 }

@@ -139,6 +139,7 @@ fn render_status(state: &State, item: &Resource, now: Time) -> Markup {
     let Summary { state: text, tone, .. } = &item.summary;
     html! {
         @if let Some(problem_badge) = problem_badge { span { (problem_badge) " " (text) } }
+        @else if item.kind == Kind::Consumer && *tone == Tone::Good { (badge(*tone, "up to date")) }
         @else if !text.is_empty() { (badge(*tone, text)) }
     }
 }

@@ -262,8 +262,8 @@ fn render_details(request: &PageRequest, state: &State, rotation: &Rotation) -> 
                 @if !rotation.stage.is_terminal() && credential.is_some_and(|credential| credential.current.is_none()) { " " (badge(Tone::Warn, "has no login")) }
             }
             @if let Some(identity) = credential.and_then(|credential| state.identities().get(&credential.identity)) { dt { "Owner" } dd { (identity.owner) } }
-            @if let Some(from) = rotation.from { dt { "Old version" } dd { (from) } }
-            @if let Some(to) = rotation.to { dt { "New version" } dd { (to) } }
+            @if let Some(from) = rotation.from { dt { "From version" } dd { (from) } }
+            @if let Some(to) = rotation.to { dt { "To version" } dd { (to) } }
             dt { "Started" }
             dd {
                 (render_time(rotation.started.0, request.now)) ", "
@@ -286,7 +286,7 @@ fn render_actions(request: &PageRequest, rotation: &Rotation) -> Markup {
     let buttons = html! {
         (change_button(request, Change::Confirm, &id))
         (change_button(request, Change::Retry, &id))
-        @if !rotation.completed_stages.contains(RotationStage::Rollback) { (change_button(request, Change::Abort, &id)) }
+        @if !rotation.is_reverted() && !rotation.completed_stages.contains(RotationStage::Rollback) { (change_button(request, Change::Abort, &id)) }
     };
     html! { @if !buttons.0.is_empty() { div.actions #actions role="group" aria-label="Actions" { (buttons) } } }
 }

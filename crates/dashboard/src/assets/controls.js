@@ -16,6 +16,9 @@ document.addEventListener("click", (event) => {
   else dialog.showModal();
 });
 
+// A cancelled confirmation has to be typed again.
+document.addEventListener("close", ({ target }) => target instanceof HTMLDialogElement && target.querySelector("form")?.reset(), true);
+
 /** Moves the values into the form that they were typed in. @param {HTMLFormElement} draft */
 function restore(draft) {
   const values = new FormData(draft);

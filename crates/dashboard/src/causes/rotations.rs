@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
+    State,
     finding::Kind,
     name::{RotationId, TargetName},
     process::{
@@ -56,7 +57,7 @@ pub(super) fn collect_causes(
         let Some(credential) = state.credentials().get(&rotation.credential) else { continue };
         let is_stopped = rotation.stage == RotationStage::Quarantined;
         if !is_stopped && rotation.progress.retry.last_failure.is_none() {
-            activity.add_rotation(rotation, awaited_revisions);
+            activity.add_rotation(state, rotation, awaited_revisions);
             continue;
         }
         let kind = if is_stopped { Kind::RotationQuarantined } else { Kind::RotationFailing };
@@ -98,7 +99,7 @@ pub(super) fn collect_causes(
 }
 
 impl RotationActivity {
-    fn add_rotation(&mut self, rotation: &Rotation, awaited_revisions: &BTreeSet<u64>) {
+    fn add_rotation(&mut self, state: &State, rotation: &Rotation, awaited_revisions: &BTreeSet<u64>) {
         let is_awaited =
             rotation.published_revision.is_some_and(|revision| awaited_revisions.contains(&revision));
         let overlap_end =
@@ -108,6 +109,7 @@ impl RotationActivity {
             && overlap_end.is_some()
             && rotation.job_wait_until.is_none()
             && rotation.used_by.is_empty()
+            && !state.awaits_first_use(rotation)
         {
             self.in_overlap += 1;
             self.next_overlap_end = self.next_overlap_end.into_iter().chain(overlap_end).min();

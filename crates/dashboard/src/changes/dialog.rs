@@ -14,7 +14,10 @@ const REVOCATION_KINDS: [(ReasonCode, &str); 4] = [
     (ReasonCode::KeyCompromise, "Revolve creates a replacement."),
     (ReasonCode::CessationOfOperation, "Revolve creates no replacement."),
     (ReasonCode::AffiliationChanged, "Revolve creates no replacement."),
-    (ReasonCode::Hold, "The login keeps working, but applications cannot read it until you lift the hold."),
+    (
+        ReasonCode::Hold,
+        "The target still accepts it, but applications lose it until you lift the hold. Supervised programs are stopped.",
+    ),
 ];
 
 /// Renders the form that applies `change` to the object `name`. The result is empty if the change is not possible or
@@ -112,7 +115,9 @@ fn describe_old_version(state: &State, change: Change, name: &str) -> Option<Str
     let schedule = state.schedules().get(&name.parse().ok()?).filter(|_| change == Change::Trigger)?;
     let credential = state.credentials().get(&schedule.credential)?;
     let current = credential.current?;
-    Some(if credential.strategy.has_overlap() {
+    Some(if state.is_held(&credential.name, current) {
+        format!("Version {current} is on hold, and a rotation does not lift the hold.")
+    } else if credential.strategy.has_overlap() {
         format!("Version {current} keeps working during the overlap, while applications switch.")
     } else {
         format!(

@@ -45,6 +45,8 @@ struct HolderSearch<'a> {
     announcements: BTreeMap<u64, u32>,
     /// The consumer and name of each instance that halts the current rotation.
     failed_instances: Vec<(&'a str, &'a str)>,
+    /// The consumers that have yet to add or drop a key of the ring.
+    awaited_verifiers: Vec<&'a str>,
 }
 
 /// Returns the holders with problems first. `rotations` are those of the credential.
@@ -58,7 +60,12 @@ pub(super) fn find_holders<'a>(
     let halting = open.into_iter().flat_map(|rotation| state.halting_instances(rotation, now));
     let failed_instances = halting.map(|instance| (instance.consumer.name.as_str(), instance.name)).collect();
     let announcements = find_announcements(state, credential, rotations);
-    let search = HolderSearch { state, credential, rotations, announcements, failed_instances };
+    let ring_change =
+        open.filter(|rotation| rotation.ring.is_some() && rotation.stage != RotationStage::Drain);
+    let awaited = ring_change.into_iter().flat_map(|rotation| state.awaited_consumers(rotation));
+    let awaited_verifiers = awaited.map(|consumer| consumer.name.as_str()).collect();
+    let search =
+        HolderSearch { state, credential, rotations, announcements, failed_instances, awaited_verifiers };
     let consumers = state.consumers().values().filter(|consumer| {
         !consumer.settings.listen_only
             && consumer.subscription.covers_credential(&credential.name, &credential.target)
@@ -74,7 +81,7 @@ pub(super) fn find_holders<'a>(
         kind: Kind::Store,
         name: placement.store.as_str(),
         parts: vec![placement.path.as_str()],
-        status: store_status(state, credential, open),
+        status: store_status(state, credential, open, !search.announcements.is_empty()),
     }));
     holders.sort_by_key(|holder| (holder.status.tone != Tone::Bad, holder.status.tone != Tone::Warn));
     holders
@@ -95,7 +102,12 @@ fn find_announcements(state: &State, credential: &Credential, rotations: &[&Rota
     found
 }
 
-fn store_status(state: &State, credential: &Credential, open: Option<&Rotation>) -> HolderStatus {
+fn store_status(
+    state: &State,
+    credential: &Credential,
+    open: Option<&Rotation>,
+    has_rotated: bool,
+) -> HolderStatus {
     let is_changing = open.map(|rotation| rotation.completed_stages).is_some_and(|done| {
         done.contains(RotationStage::Verify)
             && (!done.contains(RotationStage::Publish) || done.contains(RotationStage::Rollback))
@@ -109,10 +121,14 @@ fn store_status(state: &State, credential: &Credential, open: Option<&Rotation>)
             Tone::Bad,
             format!("the last check of the stores found: {}", check.stores),
         ),
+        None if !has_rotated => HolderStatus::new(None, Tone::Plain, "no rotation has written to it yet"),
+        None if credential.current.is_none() => {
+            HolderStatus::new(None, Tone::Warn, "may still hold a revoked version")
+        }
         None => HolderStatus::new(
             credential.current,
             Tone::Plain,
-            "Revolve writes each new version to this store",
+            "should hold it, because each rotation writes to it",
         ),
     }
 }
@@ -151,8 +167,17 @@ impl<'a> HolderSearch<'a> {
         if self.state.has_never_connected(consumer) {
             return HolderStatus::new(None, Tone::Warn, "no connection seen yet");
         }
+        let Some(current) = self.credential.current else {
+            return HolderStatus::new(None, Tone::Warn, "has no current version to read");
+        };
+        if self.state.is_held(&self.credential.name, current) {
+            return HolderStatus::new(None, Tone::Warn, "cannot read the secret while it is on hold");
+        }
+        if self.awaited_verifiers.contains(&consumer.name.as_str()) {
+            return HolderStatus::new(Some(current), Tone::Warn, "has not confirmed the changed key ring");
+        }
         let Some((&revision, &newest)) = self.announcements.range(consumer.since + 1..).next_back() else {
-            return HolderStatus::new(self.credential.current, Tone::Plain, "has not had to switch yet");
+            return HolderStatus::new(Some(current), Tone::Plain, "has not had to switch yet");
         };
         let has_own_receipt =
             |revision| consumer.instance_enforced.get(instance).is_some_and(|set| set.contains(revision));

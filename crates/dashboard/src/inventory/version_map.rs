@@ -57,7 +57,7 @@ pub(super) fn render_map(
             @for version in &versions {
                 div class={ "lane is-" (version.state.as_str()) } id={ "lane-" (version.number) } {
                     div.version {
-                        h3 { "v" (version.number) " " span { (wording::version_state(version.state.as_str())) } }
+                        h3 { "v" (version.number) " " span { (describe_state(state, credential, version)) } }
                         small.below { (version.principal) }
                         small.below { "Created " (render_time(version.created.0, now)) }
                     }
@@ -75,6 +75,16 @@ pub(super) fn render_map(
                 p.hint { "Applications and stores hold a whole key ring. They are shown at the key that signs." }
             }
         }
+    }
+}
+
+fn describe_state(state: &State, credential: &Credential, version: &Version) -> &'static str {
+    if version.state.is_live() && state.is_held(&credential.name, version.number) {
+        "on hold"
+    } else if version.state == VersionState::Prepared && state.has_key_ring(credential) {
+        "next key"
+    } else {
+        wording::version_state(version.state.as_str())
     }
 }
 
@@ -141,9 +151,9 @@ fn find_answers(state: &State, credential: &Credential, version: &Version) -> Ve
     });
     let mut answers: Vec<_> = answers.collect();
     answers.sort_by_key(|answer| answer.tone == Tone::Good);
-    if answers.is_empty() {
-        at_target(if is_live { Tone::Plain } else { Tone::Warn }, "not tested", 0)
-    } else {
-        answers
+    match (answers.is_empty(), is_live) {
+        (false, _) => answers,
+        (true, true) => at_target(Tone::Plain, "no test on record", 0),
+        (true, false) => at_target(Tone::Warn, "may still work", 0),
     }
 }

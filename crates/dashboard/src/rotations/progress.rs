@@ -182,7 +182,10 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
         } @else if !awaited.is_empty() {
             p {
                 "Waiting for " (render_names(Kind::Consumer, &awaited))
-                " to confirm that the new secret is in use."
+                @if rotation.is_reverted() { " to switch back." } @else { " to confirm that the new secret is in use." }
+            }
+            @for consumer in state.awaited_consumers(rotation).filter(|row| !row.undelivered.is_empty()).take(MAX_NAMES) {
+                p { "Events do not reach " (consumer.name) ": " (consumer.undelivered) }
             }
             @let absent = document::rotation::to_wire(state, rotation).never_connected;
             @if !absent.is_empty() {
@@ -220,7 +223,9 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
         @if let Some(instance) = state.awaited_delivery(rotation) {
             p { "Nothing has changed yet, because " (render_message(&instance.describe_obstacle())) }
         }
-        @if rotation.is_reverted() { p { "The rotation was aborted. The new version is revoked when its users have switched back." } }
+        @if let Some(aborted) = rotation.from.filter(|_| rotation.is_reverted()) {
+            p { "The rotation is being rolled back. Version " (aborted) " is revoked when its users have switched back." }
+        }
         @if let Some(wait_deadline) = wait_deadline { p { "The deadline is " (render_time(wait_deadline.0, request.now)) "." } }
     }
 }

@@ -297,7 +297,7 @@ impl<'a> ActiveHolds<'a> {
         }
     }
 
-    fn covers(&self, credential: &Credential) -> bool {
+    pub(crate) fn covers(&self, credential: &Credential) -> bool {
         self.credentials.contains(credential.name.as_str())
             || self.identities.contains(credential.identity.as_str())
     }

@@ -58,6 +58,19 @@ async fn a_consumer_stands_at_the_new_version_only_after_its_own_acknowledgement
     );
 }
 
+#[tokio::test]
+async fn a_held_secret_has_no_holder_and_counts_as_not_rotated() {
+    let fleet = Fleet::with_credentials(12);
+    fleet.consumer("app", "team-orders");
+    fleet.publish("login-00");
+    fleet.apply(RecordDelivery { upto: [("app".parse().unwrap(), 1)].into() });
+    fleet.post("revoke", "name=login-00&sure=login-00&code=hold&text=suspicious").await;
+    let page = fleet.read("operator", "/ui/credentials/login-00").await;
+    let (versions, unknown) = page.split_once("id=\"lane-unknown\"").unwrap();
+    assert!(versions.contains("v2 <span>on hold") && unknown.contains("Cannot read the secret"), "{page}");
+    assert!(fleet.read("operator", "/ui").await.contains("1 on hold"));
+}
+
 impl Fleet {
     fn publish(&self, name: &str) {
         let id = self.begin_rotation(name);
