@@ -303,7 +303,8 @@ fn server_exit_kind(error: &ServerError) -> ExitKind {
 }
 
 /// Commands that users commonly guess, and the real command to suggest.
-const COMMAND_SUGGESTIONS: [(&[&str], &str); 8] = [
+const COMMAND_SUGGESTIONS: [(&[&str], &str); 9] = [
+    (&["diff"], "revolve plan -f FILE"),
     (&["disable"], "revolve revoke NAME"),
     (&["renew"], "revolve rotate NAME"),
     (

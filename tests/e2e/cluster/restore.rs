@@ -468,7 +468,7 @@ impl RestoreEnv {
         let refused = refusal(async || self.client.trigger_schedule(trigger()).await.map(drop)).await;
         assert_eq!(refused, "observing", "no rotation may start");
         let screen = self.cluster.cli(["status"]);
-        assert!(String::from_utf8_lossy(&screen.stdout).contains("NOTHING FIRES"));
+        assert!(String::from_utf8_lossy(&screen.stdout).contains("Rotations are paused until you confirm"));
 
         let unconfirmed = self.cluster.cli(["cluster", "snapshot", "confirm", "--reason", "looked at"]);
         assert_eq!(unconfirmed.status.code(), Some(64), "without a terminal, --yes is required");

@@ -163,7 +163,7 @@ fn conclude(
         _ if has_key_ring => "no check URL has shown that the key is refused",
         _ if status.is_refused() => "the target refuses the revoked login",
         _ if status.is_refused_so_far() => {
-            "it is refused so far, Revolve tests it until the target's delay has passed"
+            "it is refused so far (Revolve keeps testing it, because the target applies changes with a delay)"
         }
         _ if status.tests().any(|test| test.has_status(PlaceStatus::Works)) => {
             "it still worked at the last test"

@@ -89,7 +89,7 @@ pub async fn run(app: &App, verb: SnapshotCommand) -> CommandResult {
             }
             confirm(&app.output, args.yes, action, "confirm")?;
             app.client()?.confirm_restore(ConfirmRestoreRequest { reason: args.reason }).await?;
-            app.output.print_note("everything fires again");
+            app.output.print_note("the restore is confirmed, and rotations resume");
             Ok(ExitKind::Done)
         }
     }

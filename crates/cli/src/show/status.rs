@@ -14,7 +14,7 @@ impl TextView for Status {
         let leader = self.leader.map_or_else(|| "NONE".to_owned(), |id| format!("node-{id}"));
         let mut text = format!(
             "cluster     leader {leader}, {} of {} voting nodes reachable, latest event {}\n\
-             manages     {} identities, {} credentials, {} schedules, {} rotations in progress\n\
+             manages     identities: {}, credentials: {}, schedules: {}, rotations in progress: {}\n\
              as of       {}\n",
             self.reachable,
             self.voters,
@@ -76,9 +76,9 @@ fn render_unconfirmed_restore(restore: &UnconfirmedRestore) -> String {
         (first, last) => format!("ledger entries {first} to {last} replayed"),
     };
     format!(
-        "\nOBSERVING: put back at {} from a backup of {}, {entries}. NOTHING FIRES.{loss}\n\
+        "\nRESTORED at {} from a backup of {}, {entries}. Rotations are paused until you confirm.{loss}\n\
          Changes after that backup may be missing, and the findings name those that are known.\n\
-         {}next: look at it, then: revolve cluster snapshot confirm --reason …\n",
+         {}next: check the findings, then run: revolve cluster snapshot confirm --reason …\n",
         time_format::format_utc(Time(restore.at.0)),
         time_format::format_utc(Time(restore.backup_at.0)),
         render_probe_results(restore),

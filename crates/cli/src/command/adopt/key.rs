@@ -60,7 +60,7 @@ pub async fn run(app: &App, args: &AdoptArgs) -> CommandResult {
     app.output.print_note("\nThe key has not changed. Restart the application like this, with its own variable for `API_KEY`:\n");
     app.output.print_text(&result, &format!("  {}\n", result.command))?;
     app.output.print_note(&format!(
-        "\n{}\nThen run `revolve rotate {name}`. To write the key to a store, see `revolve help api-keys`.",
+        "\nThen run `revolve rotate {name}`. {}\nTo write the key to a store, see `revolve help api-keys`.",
         adoption.schedule_note
     ));
     Ok(exit)

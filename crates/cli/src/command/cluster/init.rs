@@ -61,7 +61,8 @@ pub async fn run(app: &App, args: &InitClusterArgs) -> CommandResult {
     }
     if args.keep_root_key {
         app.output.print_note(&format!(
-            "next: revolve cluster snapshot restore FILE --config {} --ledger FILE",
+            "next: add the cluster's [history] section to {0}, and run `revolve cluster snapshot restore --config {0}`\n\
+             To restore a backup file instead, see `revolve help backup-files`.",
             configuration.display()
         ));
         return Ok(ExitKind::Done);

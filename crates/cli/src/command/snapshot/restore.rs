@@ -130,7 +130,7 @@ pub(super) async fn restore(app: &App, args: RestoreSnapshotArgs) -> CommandResu
     }
     app.output.print_note(&format!(
         "next: revolve server --config {} and the other nodes with empty data folders; \
-         nothing fires until: revolve cluster snapshot confirm --reason …",
+         rotations are paused until you run: revolve cluster snapshot confirm --reason …",
         config_path.display()
     ));
     Ok(if needs_attention(&report) { ExitKind::Attention } else { ExitKind::Done })
