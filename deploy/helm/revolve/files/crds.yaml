@@ -479,7 +479,9 @@ spec:
                 description: The single purpose of the identity
                 type: string
               reviewBy:
-                description: When its next review is due; must be in the future
+                description: >-
+                  When its next review is due; if omitted, a new identity gets one year and an
+                  existing one keeps its date
                 pattern: ^[0-9]+-[0-9]+-[0-9]+
                 type: string
               tasks:
