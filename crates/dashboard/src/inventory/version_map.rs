@@ -133,7 +133,7 @@ fn find_answers(state: &State, credential: &Credential, version: &Version) -> Ve
     let check = state.login_checks().get(&(credential.name.clone(), version.number));
     if let Some(check) = check.filter(|check| is_live && Some(check.at) >= version.verified) {
         return match check.found {
-            Liveness::Live => at_target(Tone::Good, "check passed", check.at.0),
+            Liveness::Live => at_target(Tone::Good, "test passed", check.at.0),
             Liveness::Refused | Liveness::Absent => at_target(Tone::Bad, "refused", check.at.0),
             Liveness::Unknown => at_target(Tone::Warn, "could not be checked", check.at.0),
         };
