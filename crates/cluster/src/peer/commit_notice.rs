@@ -1,4 +1,4 @@
-//! Saves the round trip in which the leader only tells a follower that an entry is committed.
+//! Saves the round trip in which the leader only notifies a follower that an entry is committed.
 //!
 //! Raft sends such a notice after every entry. The next request repeats all that it says, so the leader waits briefly for
 //! one. It does not wait while followers serve callers, who need the notice before they get their response.
