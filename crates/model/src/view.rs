@@ -9,7 +9,7 @@ use crate::{
     cluster::key::{DataKey, DataKeyState, RootKey, RootKeyState},
     feed::event::{Event, EventSubject, Revocation, RevocationSubject},
     ledger::LastBackup,
-    name::{CredentialName, GrantId, TargetName},
+    name::{CredentialName, GrantId, RevocationId, TargetName},
     process::{attempt::Job, rotation::Rotation},
     resource::{
         consumer::{Consumer, Subscription},
@@ -212,10 +212,12 @@ impl State {
     pub fn awaited_consumers<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
         let of_ring = rotation.ring.iter().flat_map(|_| self.subscribers_of(&rotation.credential));
         let of_login = rotation.ring.is_none().then(|| self.required_consumers_of(rotation));
+        // No consumer can be using a version that is on hold, whatever it has acknowledged.
+        let is_held = self.blocking_hold(rotation).is_some();
         of_ring.chain(of_login.into_iter().flatten()).filter(move |consumer| {
             (consumer.required || rotation.ring.is_none())
                 && self.awaited_revision(rotation, consumer).is_some_and(|revision| {
-                    !consumer.has_settled(revision) || consumer.has_failed_instance(revision)
+                    is_held || !consumer.has_settled(revision) || consumer.has_failed_instance(revision)
                 })
         })
     }
@@ -300,16 +302,20 @@ impl State {
     /// Whether an active hold covers this version.
     #[must_use]
     pub fn is_held(&self, credential: &CredentialName, version: u32) -> bool {
-        let Some(identity) = self.credentials.get(credential).map(|credential| &credential.identity) else {
-            return false;
-        };
-        self.active_holds().any(|revocation| match &revocation.subject {
+        self.find_hold(credential, version).is_some()
+    }
+
+    /// The newest active hold that covers this version.
+    pub(crate) fn find_hold(&self, credential: &CredentialName, version: u32) -> Option<RevocationId> {
+        let identity = &self.credentials.get(credential)?.identity;
+        let hold = self.active_holds().find(|revocation| match &revocation.subject {
             RevocationSubject::Credential(name) => name == credential,
             RevocationSubject::Version(name, number) => name == credential && *number == version,
             RevocationSubject::Identity(name) => name == identity,
             RevocationSubject::Credentials(names) => names.contains(credential),
             RevocationSubject::Grant(_) => false,
-        })
+        });
+        hold.map(|revocation| revocation.id)
     }
 
     /// The active holds, newest first.

@@ -188,7 +188,7 @@ async fn settle(world: &World, operator: &mut SimClient, rng: &mut SeededRng) ->
         let running_nodes: Vec<_> = world.members.iter().filter_map(SimHost::node).collect();
         let state = world.checker.reference();
         let mut decisions = operator_decisions(&state);
-        if world.has_key_rings {
+        if world.has_key_rings || state.rotations().values().any(|row| state.blocking_hold(row).is_some()) {
             decisions.extend(key_rings::lift_holds(&state));
         }
         if let Some(command) = decisions.into_iter().next() {

@@ -187,6 +187,7 @@ impl State {
         basis: AckBasis,
     ) {
         let open = self.credentials.get(credential).and_then(|row| self.rotations.get(&row.rotation?));
+        let open = open.filter(|rotation| self.hold_on_new_version(rotation).is_none());
         let Some(rotation) = open.filter(|rotation| rotation.published_revision == Some(revision)) else {
             return;
         };

@@ -122,7 +122,9 @@ impl Apply for LiftRevocation {
                 ack_within,
             ));
         }
-        held_versions.keys().for_each(|credential| state.check_ring_wait_of(credential));
+        for (credential, numbers) in &held_versions {
+            state.resume_rotation_after_hold(credential, numbers);
+        }
         Ok(CommandEffect::Revoked { id: self.id, revisions })
     }
 }
@@ -195,7 +197,7 @@ impl State {
         let (id, revisions) = self.record_revocation(actor, command, &versions, announced);
         for (credential, numbers) in versions {
             if is_hold {
-                self.check_ring_wait_of(&credential);
+                self.suspend_rotation_for_hold(&credential);
             } else {
                 self.retire_now(&credential, numbers, command.code);
             }

@@ -441,6 +441,7 @@ impl Apply for TriggerSchedule {
             let message = format!("identity `{identity}` is locked: it gets no new login");
             return refuse(Code::IdentityLocked, message);
         }
+        state.check_rotation_can_wait_for_hold(credential)?;
         let (credential, policy) = (schedule.credential.clone(), schedule.policy.clone());
         let cause = RotationCause::Triggered { schedule: self.name.clone() };
         Ok(CommandEffect::Started(state.start_requested_rotation(&credential, cause, policy)))

@@ -1,6 +1,7 @@
 //! Rotations from start to end, including aborts, drains and pruning.
 
 mod gates;
+mod holds;
 
 use super::{
     Machine,

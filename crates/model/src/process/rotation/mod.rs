@@ -13,6 +13,7 @@ pub(super) mod commands;
 mod delivery_check;
 mod effects;
 mod gates;
+mod hold;
 pub(super) mod inherited;
 mod jobs;
 mod key_ring;

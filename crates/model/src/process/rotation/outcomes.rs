@@ -263,7 +263,10 @@ impl State {
             StepOutcome::Done { .. } | StepOutcome::Observed { .. }
                 if rotation.stage == RotationStage::Drain =>
             {
-                if self.quiet_remaining(rotation) > Span(0) || self.awaits_first_use(rotation) {
+                if self.quiet_remaining(rotation) > Span(0)
+                    || self.awaits_first_use(rotation)
+                    || self.blocking_hold(rotation).is_some()
+                {
                     RotationEvent::InUse
                 } else {
                     RotationEvent::Drained

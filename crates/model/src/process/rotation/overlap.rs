@@ -88,7 +88,8 @@ impl State {
     /// Ends the drain when all required consumers have acknowledged or the overlap has expired, unless a consumer job
     /// still needs it.
     fn check_overlap(&mut self, id: RotationId) {
-        if self.update_job_wait(id) || self.extend_overlap_for_gates(id) {
+        let is_suspended = self.suspend_overlap_if_held(id);
+        if self.update_job_wait(id) || is_suspended || self.extend_overlap_for_gates(id) {
             return;
         }
         let Some(rotation) =
@@ -231,6 +232,7 @@ impl State {
             && rotation.stage == RotationStage::Drain
             && rotation.held_until.is_none()
             && rotation.job_wait_until.is_none()
+            && self.blocking_hold(rotation).is_none()
             && self.runs_full_overlap(rotation);
         (!may_follow).then_some(id)
     }

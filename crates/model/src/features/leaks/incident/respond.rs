@@ -177,9 +177,22 @@ impl State {
         if let Some(leak) = self.incidents().get(&id).filter(|leak| leak.switched_at.is_none())
             && self.consumers_awaited_by(leak).next().is_none()
             && self.consumers_of_replacement(leak).next().is_some()
+            && !self.is_switch_delayed_by_hold(leak)
         {
             self.update_leak(id, |leak| leak.switched_at = Some(now));
         }
+    }
+
+    /// Whether the replacement is on hold, or was announced again after a hold and is still awaited.
+    fn is_switch_delayed_by_hold(&self, leak: &Leak) -> bool {
+        let open = self.leaked_credential(&leak.found).and_then(|row| self.rotations.get(&row.rotation?));
+        open.filter(|rotation| self.level() >= Level::FIFTH && rotation.to == leak.replacement).is_some_and(
+            |rotation| {
+                self.blocking_hold(rotation).is_some()
+                    || rotation.published_revision != leak.replacement_revision
+                        && self.awaited_consumers(rotation).next().is_some()
+            },
+        )
     }
 
     /// Closes the incident once the secret is no longer accepted and the consumers have its replacement, if one follows.
