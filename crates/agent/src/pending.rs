@@ -34,6 +34,8 @@ pub struct PendingWork {
     pub replaced_version: Option<u32>,
     /// Whether this instance started with a version that has no predecessor.
     pub has_no_predecessor: bool,
+    /// Whether one of the events lifts a hold.
+    pub is_hold_lifted: bool,
     /// Whether the last event has not been processed yet.
     pub has_new_event: bool,
     /// Whether the installed version must be compared with the cluster's.
@@ -67,7 +69,10 @@ impl PendingWork {
                 self.revoked_keys.extend((!event.revocation.is_empty()).then_some(version));
                 self.current = self.current.filter(|current| *current != version);
             }
-            EventKind::HoldLifted => drop(self.invalid_versions.remove(&version)),
+            EventKind::HoldLifted => {
+                self.invalid_versions.remove(&version);
+                self.is_hold_lifted = true;
+            }
             EventKind::Unspecified if event.is_staged() => drop(self.staged_revisions.insert(event.revision)),
             EventKind::GrantEnded | EventKind::Unspecified => self.needs_refetch = true,
         }
@@ -118,7 +123,9 @@ impl PendingWork {
     pub fn record_switch(&mut self, installed: Option<u32>, version: u32) {
         if installed != Some(version) {
             self.replaced_version = installed.or(self.previous);
-            self.has_no_predecessor = self.replaced_version.is_none();
+            // A hold has withdrawn the predecessor here, but a version is announced again only during an overlap.
+            let resumes_rotation = self.is_hold_lifted && self.current.is_some();
+            self.has_no_predecessor = self.replaced_version.is_none() && !resumes_rotation;
         }
     }
 
@@ -187,6 +194,16 @@ mod tests {
         assert!(pending.is_previous_invalid());
         let pending = pending_after(&[(Revoked, 2), (EventKind::HoldLifted, 2)]);
         assert!(pending.invalid_versions.is_empty());
+    }
+
+    #[test]
+    fn a_lifted_hold_has_a_grace_period_only_if_it_resumes_a_rotation() {
+        let events = [(EventKind::HoldLifted, 2), (EventKind::CredentialRotated, 2)];
+        for (count, skips_grace) in [(1, true), (2, false)] {
+            let mut pending = pending_after(&events[..count]);
+            pending.record_switch(None, 2);
+            assert_eq!(pending.is_previous_invalid(), skips_grace);
+        }
     }
 
     #[test]

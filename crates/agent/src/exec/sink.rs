@@ -348,7 +348,7 @@ impl ValueSink for ProgramSink {
 
     fn ack_basis(&self, credential: &str) -> AckBasis {
         if !self.is_running {
-            // A program that was stopped for a hold has shown nothing about the new value.
+            // A program that was stopped because another credential was withdrawn has not tried this one.
             AckBasis::GraceElapsed
         } else if self.runs_check(credential) {
             AckBasis::CheckPassed
