@@ -230,14 +230,22 @@ pub fn to_wire(state: &State, rotation: &rotation::Rotation) -> v1::Rotation {
     }
 }
 
+/// Names the hold that a rotation waits for, and the command that lifts it. The text follows "waiting for".
+#[must_use]
+pub fn describe_hold(state: &State, rotation: &rotation::Rotation) -> Option<String> {
+    let hold = state.blocking_hold(rotation)?;
+    Some(format!("the hold to be lifted with `revolve revocation lift {hold} --reason REASON`"))
+}
+
 /// Describes the pending manual step and its assignee, using the text from the target's parameters if there is one.
+/// Lifting a hold counts as a manual step.
 fn describe_manual_step(state: &State, rotation: &rotation::Rotation) -> Option<String> {
     let job = Job::Rotation(rotation.id);
-    let step = state.pending_manual_step(job)?;
+    let Some(step) = state.pending_manual_step(job) else { return describe_hold(state, rotation) };
     let params = &state.target_of_job(job)?.params;
     let (default_text, param) = match step {
-        Step::Install => ("make a new value", "install"),
-        Step::Rollback => ("see the old value work, and end the new one", "rollback"),
+        Step::Install => ("create a new value", "install"),
+        Step::Rollback => ("check that the old value works, and disable the new one", "rollback"),
         Step::Prepare
         | Step::Probe
         | Step::Verify

@@ -47,6 +47,31 @@ if [ -e held-up ]; then echo "held up with $ORDERS_DB_PASSWORD"; exit 1; fi
 "#;
 
 #[tokio::test]
+async fn a_rotation_during_a_hold_waits_for_the_lift_and_for_the_check() {
+    let env = AgentEnv::start().await;
+    let _application = env.application();
+    let _agent = env.agent();
+    env.rotate_to(1).await;
+    env.wait_for_current_login().await;
+    let hold = env.revoke("hold").await;
+    env.wait_for_login("nothing").await;
+
+    let id = env.trigger().await;
+    let advice = format!("revolve revocation lift {hold}");
+    env.wait_for_rotation(&id, "waiting for the hold", |rotation| rotation.by_hand.contains(&advice)).await;
+
+    fs::write(env.path("held-up"), "").unwrap();
+    let lift = v1::LiftRevocationRequest { id: hold, reason: "a false alarm".into() };
+    env.stage.client.lift_revocation(lift).await.unwrap();
+    eventually("the check to fail", WITHIN, async || env.status().contains("held up with …")).await;
+    assert_eq!(env.rotation(&id).await.waiting_for, [CONSUMER]);
+
+    fs::remove_file(env.path("held-up")).unwrap();
+    env.wait_until_settled(&id).await;
+    env.wait_for_current_login().await;
+}
+
+#[tokio::test]
 async fn a_rotation_reaches_the_running_program_before_it_is_acknowledged() {
     let mut env = AgentEnv::start().await;
     let application = env.application();

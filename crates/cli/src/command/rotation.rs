@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use document::{Rotation, Span};
+use document::{Rotation, Span, kind::Kind};
 use model::name::RotationId;
 use revolve_client::{
     Client,
@@ -19,7 +19,7 @@ use crate::{
     output::escape_line,
     query::{self, unexpected_response},
     settings,
-    show::rotation::print_with_evidence,
+    show::rotation::{explain_unreachable_consumer, print_with_evidence},
     wait::{self, PollStatus},
 };
 
@@ -94,7 +94,11 @@ pub async fn run(app: &App, verb: RotationCommand) -> CommandResult {
             let request =
                 api::v1::ListRotationsRequest { credential, open_only: open, limit, ..Default::default() };
             let page = client.rotations(request).await?;
-            app.output.print_list(&page.rotations.iter().map(Rotation::from).collect::<Vec<_>>())?;
+            let mut rotations: Vec<_> = page.rotations.iter().map(Rotation::from).collect();
+            if !app.output.is_machine_readable() {
+                explain_waits(&client, &mut rotations).await;
+            }
+            app.output.print_list(&rotations)?;
             note_if_truncated(app, &page.next_page_token);
         }
         RotationCommand::Get { id, wait: true, timeout } => {
@@ -130,6 +134,19 @@ pub async fn run(app: &App, verb: RotationCommand) -> CommandResult {
         }
     }
     Ok(ExitKind::Done)
+}
+
+/// Adds what is known about the awaited consumers. The list is still shown if the caller cannot read them.
+async fn explain_waits(client: &Client, rotations: &mut [Rotation]) {
+    if rotations.iter().all(|rotation| rotation.waiting_for.is_empty()) {
+        return;
+    }
+    for resource in query::fetch_all_resources(client, Kind::Consumer).await.unwrap_or_default() {
+        let Some(api::v1::resource::Kind::Consumer(consumer)) = resource.kind else { continue };
+        for rotation in &mut *rotations {
+            explain_unreachable_consumer(rotation, &consumer);
+        }
+    }
 }
 
 /// Returns an id as it is. For the name of a credential, returns its open rotation, or else its last one.

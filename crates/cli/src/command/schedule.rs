@@ -144,7 +144,7 @@ pub async fn wait_for_rotation(
         let rotation = rotation.ok_or_else(unexpected_response)?;
         Ok(match rotation.stage.as_str() {
             "settled" | "aborted" | "quarantined" => PollStatus::Done(rotation),
-            _ if !rotation.waiting_for_jobs.is_empty() => {
+            _ if !rotation.waiting_for_jobs.is_empty() || !rotation.by_hand.is_empty() => {
                 PollStatus::Pending(show::rotation::summarize_progress(&(&rotation).into()))
             }
             // The new version is in use, and no consumer is outstanding.

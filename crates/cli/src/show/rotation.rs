@@ -2,6 +2,7 @@
 
 use std::io;
 
+use api::v1;
 use document::{Rotation, wording};
 use model::time::Time;
 
@@ -111,9 +112,27 @@ pub fn waiting_for_text(rotation: &Rotation) -> String {
         .join(", ")
 }
 
-/// Like [`waiting_for_text`], but names the users of the old login if nothing else is awaited.
+/// Adds the cause to the name of an awaited consumer that events do not reach. Only for output that people read.
+pub fn explain_unreachable_consumer(rotation: &mut Rotation, consumer: &v1::Consumer) {
+    // Webhooks and the Kubernetes operator, which proves an identity, have no running instances.
+    let has_no_instance =
+        consumer.webhook.is_none() && consumer.identity.is_empty() && consumer.running_instances.is_empty();
+    let Some(name) = rotation.waiting_for.iter_mut().find(|name| **name == consumer.name) else { return };
+    if !consumer.undelivered.is_empty() {
+        *name = format!("{name} (its webhook is failing: {})", escape_line(&consumer.undelivered));
+    } else if has_no_instance && !rotation.never_connected.contains(&consumer.name) {
+        name.push_str(" (no instance is known to be running)");
+    }
+}
+
+/// Like [`waiting_for_text`], but names the users or the test of the old login if nothing else is awaited.
 fn wait_reason(rotation: &Rotation) -> String {
     let awaited = waiting_for_text(rotation);
+    let only_tests =
+        rotation.stage == "prove-refused" && rotation.to_version == 0 && rotation.by_hand.is_none();
+    if only_tests && awaited.is_empty() {
+        return "a conclusive test that an old, revoked value is refused".to_owned();
+    }
     match &rotation.used_by {
         Some(users) if awaited.is_empty() && rotation.stage == "drain" => {
             format!("users of the old login ({})", escape_line(users))
@@ -158,5 +177,31 @@ fn stage_tone(rotation: &Rotation) -> Tone {
         "quarantined" | "aborted" => Tone::Bad,
         _ if rotation.failed_attempts > 0 => Tone::Warn,
         _ => Tone::Plain,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_names_why_events_do_not_reach_a_consumer() {
+        let explain = |consumer: v1::Consumer| {
+            let mut rotation =
+                Rotation::from(&v1::Rotation { waiting_for: vec!["orders".into()], ..Default::default() });
+            explain_unreachable_consumer(&mut rotation, &v1::Consumer { name: "orders".into(), ..consumer });
+            wait_reason(&rotation)
+        };
+        assert_eq!(explain(v1::Consumer::default()), "orders (no instance is known to be running)");
+        let failing = v1::Consumer { undelivered: "status 503".into(), ..Default::default() };
+        assert_eq!(explain(failing), "orders (its webhook is failing: status 503)");
+        let running = v1::Consumer { running_instances: vec!["a".into()], ..Default::default() };
+        assert_eq!(explain(running), "orders");
+    }
+
+    #[test]
+    fn a_rotation_that_only_tests_an_old_value_says_so() {
+        let rotation = Rotation::from(&v1::Rotation { stage: "prove-refused".into(), ..Default::default() });
+        assert_eq!(wait_reason(&rotation), "a conclusive test that an old, revoked value is refused");
     }
 }

@@ -116,9 +116,7 @@ fn describe_old_version(state: &State, change: Change, name: &str) -> Option<Str
     let credential = state.credentials().get(&schedule.credential)?;
     let current = credential.current?;
     Some(if state.is_held(&credential.name, current) {
-        format!(
-            "Version {current} is on hold. Lift the hold first, so that applications can try the new secret."
-        )
+        format!("Version {current} is on hold, and a rotation does not lift the hold.")
     } else if credential.strategy.has_overlap() {
         format!("Version {current} keeps working during the overlap, while applications switch.")
     } else {

@@ -177,7 +177,9 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
         rotation.drain_until.filter(|_| rotation.stage == RotationStage::Drain && rotation.ring.is_none()),
     );
     html! {
-        @if rotation.ring.is_some() {
+        @if let Some(hold) = document::rotation::describe_hold(state, rotation) {
+            p { "Applications cannot read the secret while it is on hold. Waiting for " (render_message(&hold)) "." }
+        } @else if rotation.ring.is_some() {
             (render_key_waits(request, state, rotation))
         } @else if !awaited.is_empty() {
             p {
