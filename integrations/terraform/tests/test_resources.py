@@ -129,12 +129,18 @@ def test_saved_plan_does_not_overwrite_a_later_edit(project):
     assert project.query("identity", "get", "orders")["spec"]["purpose"] == "edited"
 
 
+def test_an_undeclared_review_date_is_not_drift(project):
+    project.apply()
+    project.change_outside("identity", "orders", reviewBy="2098-01-01")
+    project.tofu("plan", "-detailed-exitcode")
+
+
 def test_mistakes_fail_in_the_plan(project):
     project.apply()
     for old, new, message in [
         ("0 9 * * 1", "0 25 * * 1", "cron"),
-        ("2099-12-31", "soon", "review_by: `soon` is not a date"),
-        ("2099-12-31", "2001-01-01", "`review_by`"),
+        ("purpose ", 'review_by = "soon"\npurpose ', "review_by: `soon` is not a date"),
+        ("purpose ", 'review_by = "2001-01-01"\npurpose ', "`review_by`"),
         ("alternating-users", "alternating", "must be one of"),
         ('"postgres"', '"postgress"', "postgress"),
         ("orders_b", "orders_c", "adopt_password_wo"),

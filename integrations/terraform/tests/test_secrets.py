@@ -16,7 +16,6 @@ resource "revolve_identity" "revolve" {
   purpose     = "administers logins"
   workload    = "revolve"
   environment = "production"
-  review_by   = "2099-12-31"
 }
 resource "revolve_credential" "admin" {
   name              = "admin"
@@ -163,7 +162,7 @@ def test_pipeline_signs_in_with_an_oidc_token(project):
     (project.directory / "proof").write_text(proof)
     trust = {"issuer": issuer, "audience": "revolve", "claims": {"sub": "ci"}, "keys": json.dumps({"keys": [jwk]})}
     project.write(project.quick_start, project.logins[project.logins.index("resource ") :])
-    project.edit("review_by ", f'authentication = {json.dumps(trust)}\napi_access = {{ role = "auditor" }}\nreview_by ')
+    project.edit("purpose ", f'authentication = {json.dumps(trust)}\napi_access = {{ role = "auditor" }}\npurpose ')
     project.apply()
 
     del project.env["REVOLVE_TOKEN_FILE"]

@@ -22,12 +22,14 @@ type kindTraits struct {
 	replacedBy string
 	// required lists arguments that the model requires, although the parser does not.
 	required []string
+	// keptIfOmitted is the JSON key of a field that keeps its value in Revolve if it is not declared.
+	keptIfOmitted string
 	// isContextual means that the validity of an argument can depend on other resources.
 	isContextual bool
 }
 
 var traits = map[string]kindTraits{
-	"Identity":      {collection: "identities", required: []string{"owner", "purpose", "workload", "environment", "review_by"}},
+	"Identity":      {collection: "identities", required: []string{"owner", "purpose", "workload", "environment"}, keptIfOmitted: "reviewBy"},
 	"Target":        {replacedBy: "kind"},
 	"Store":         {replacedBy: "kind"},
 	"Notification":  {replacedBy: "kind"},

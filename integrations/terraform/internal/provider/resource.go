@@ -100,7 +100,12 @@ func (r *kindResource) Read(ctx context.Context, req resource.ReadRequest, resp 
 		return
 	}
 	applied := readPrivate[baseline](ctx, req.Private, &resp.Diagnostics)
-	members, err := r.root.membersFromJSON(mergeDrift(applied.Declared, applied.Stored, current.flatten()).(object))
+	fields := mergeDrift(applied.Declared, applied.Stored, current.flatten()).(object)
+	if applied.Declared != nil && applied.Declared[r.keptIfOmitted] == nil {
+		// An apply would not undo a change of this field, so the change is not drift.
+		delete(fields, r.keptIfOmitted)
+	}
+	members, err := r.root.membersFromJSON(fields)
 	if reportError(&resp.Diagnostics, "read "+r.label(name)+" with this version of the provider", err) {
 		return
 	}
