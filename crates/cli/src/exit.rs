@@ -321,12 +321,25 @@ const COMMAND_SUGGESTIONS: [(&[&str], &str); 9] = [
     (&["logs", "log", "history"], "revolve audit tail"),
 ];
 
+/// Returns the unknown command that caused `error`, and the command to suggest instead.
+fn suggest_command(error: &clap::Error) -> Option<(&str, &'static str)> {
+    let (ErrorKind::InvalidSubcommand, Some(ContextValue::String(word))) =
+        (error.kind(), error.get(ContextKind::InvalidSubcommand))
+    else {
+        return None;
+    };
+    let word = word.as_str();
+    // Only the usage line names the parent command.
+    let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
+    if matches!(word, "create" | "add" | "new") && usage.contains(" token ") {
+        return Some((word, "revolve token issue NAME --role ROLE"));
+    }
+    COMMAND_SUGGESTIONS.iter().find(|(words, _)| words.contains(&word)).map(|(_, next)| (word, *next))
+}
+
 /// Prints clap's output: help and version to stdout, usage errors to stderr.
 pub fn report_clap_error(error: &clap::Error) -> ExitCode {
-    if error.kind() == ErrorKind::InvalidSubcommand
-        && let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand)
-        && let Some((_, next)) = COMMAND_SUGGESTIONS.iter().find(|(words, _)| words.contains(&word.as_str()))
-    {
+    if let Some((word, next)) = suggest_command(error) {
         output::write_stderr_line(&format!("error: there is no command `{word}`\nnext: {next}"));
         return ExitKind::Usage.into();
     }
@@ -371,6 +384,15 @@ mod tests {
         ];
         for (failure, code) in cases {
             assert_eq!(failure.exit_kind() as u8, code, "{failure:?}");
+        }
+    }
+
+    #[test]
+    fn the_suggestion_for_create_depends_on_the_parent_command() {
+        for (line, expected) in [("revolve token create", "token issue"), ("revolve create", "adopt")] {
+            let error =
+                crate::command::catalog::definition().try_get_matches_from(line.split(' ')).unwrap_err();
+            assert!(suggest_command(&error).unwrap().1.contains(expected), "{line}");
         }
     }
 
