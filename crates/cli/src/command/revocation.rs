@@ -24,6 +24,7 @@ use crate::{
     app::App,
     confirm::confirm,
     exit::{CommandError, CommandResult, ExitKind},
+    output::escape_line,
     show::revocation::{summarize_acknowledgements, summarize_unproven},
     wait::{self, PollStatus},
 };
@@ -254,7 +255,7 @@ pub async fn wait_until_tested(
         Ok(if status.is_tested() {
             PollStatus::Done(())
         } else {
-            PollStatus::Pending(summarize_unproven(&status))
+            PollStatus::Pending(explain_missing_proof(client, &status).await)
         })
     });
     polling.await
@@ -275,10 +276,27 @@ async fn wait_for_condition(
             WaitCondition::Acked if status.revocation.acked => PollStatus::Done(status),
             WaitCondition::Acked => PollStatus::Pending(summarize_acknowledgements(&status)),
             WaitCondition::Refused if status.is_ended() => PollStatus::Done(status),
-            WaitCondition::Refused => PollStatus::Pending(summarize_unproven(&status)),
+            WaitCondition::Refused => PollStatus::Pending(explain_missing_proof(client, &status).await),
         })
     });
     polling.await
+}
+
+/// Summarizes the logins that may still work, with the last error of a rotation of their credentials.
+async fn explain_missing_proof(client: &Client, status: &RevocationStatus) -> String {
+    let summary = summarize_unproven(status);
+    let open = api::v1::ListRotationsRequest { open_only: true, ..Default::default() };
+    // The cause is only a detail, so a failure to read it must not end the wait.
+    let Ok(response) = client.rotations(open).await else { return summary };
+    let unproven = status.evidence.iter().filter(|evidence| evidence.refused.0 == 0);
+    let versions = unproven.filter_map(|evidence| evidence.subject.split_once('@'));
+    let credentials: BTreeSet<&str> = versions.map(|(credential, _)| credential).collect();
+    let failing = response
+        .rotations
+        .iter()
+        .find(|rotation| !rotation.failure.is_empty() && credentials.contains(rotation.credential.as_str()));
+    let Some(rotation) = failing else { return summary };
+    format!("{summary}; last error of {}: {}", rotation.id, escape_line(&rotation.failure))
 }
 
 /// Names each store or server that still lacks the replacement of a revoked version. Returns whether there is one.

@@ -39,7 +39,7 @@ impl TextView for Cluster {
         let peer = time_format::format_utc(Time(self.peer_certificate_expires.0));
         text.push_str(&format!("certs    of node-{} good until: peer port {peer}{client}\n", self.node));
         let backup = self.last_backup.as_ref().map_or_else(
-            || "none yet: revolve cluster snapshot save FILE --reason …".to_owned(),
+            || "none yet: see `revolve help restore`".to_owned(),
             |backup| {
                 format!(
                     "{} by {}, up to entry {}",

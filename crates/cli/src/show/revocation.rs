@@ -75,8 +75,8 @@ impl TextView for RevocationStatus {
                 0 if evidence.tests.iter().any(|test| test.has_status(PlaceStatus::NotProven)) => {
                     "not proven".to_owned()
                 }
-                0 if unproven_places.is_empty() => "refusal not confirmed yet".to_owned(),
-                0 => "refusal not confirmed at every endpoint".to_owned(),
+                0 if unproven_places.is_empty() => "may still work".to_owned(),
+                0 => "may still work at some endpoints".to_owned(),
                 _ if evidence.tests.iter().any(|test| test.has_status(PlaceStatus::CannotBeAsked)) => {
                     "ended, but not tested everywhere".to_owned()
                 }
@@ -114,7 +114,7 @@ pub fn summarize_unproven(status: &RevocationStatus) -> String {
         places => format!("{} at {}", evidence.subject, escape_line(&places)),
     });
     let unproven: Vec<String> = unproven.collect();
-    format!("{}: refusal not confirmed yet for {}", status.revocation.id, unproven.join(", "))
+    format!("{}: waiting for proof that the target refuses {}", status.revocation.id, unproven.join(", "))
 }
 
 /// Summarizes in one line the required consumers that have not acknowledged yet.
