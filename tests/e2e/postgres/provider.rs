@@ -57,7 +57,7 @@ async fn alternating_users_overlap_until_the_old_one_is_retired_and_severed() {
     assert!(matches!(live, StepOutcome::StillLive { .. }), "{live:?}");
     expect_success(&stage.perform(Step::Retire, &retirement).await);
     assert!(is_session_alive(&old).await, "PostgreSQL keeps sessions when a role is disabled");
-    assert_eq!(expect_success(&stage.perform(Step::Sever, &retirement).await), "1 session cut");
+    assert_eq!(expect_success(&stage.perform(Step::Sever, &retirement).await), "1 session closed");
     assert!(!is_session_alive(&old).await);
     expect_success(&stage.perform(Step::ProveRefused, &retirement).await);
     for step in [Step::Install, Step::Verify, Step::Publish, Step::Retire, Step::Sever, Step::ProveRefused] {
@@ -81,7 +81,7 @@ async fn single_user_gets_a_new_password_and_old_sessions_are_terminated() {
         ..run.clone()
     };
     expect_success(&stage.perform(Step::Retire, &retirement).await);
-    assert_eq!(expect_success(&stage.perform(Step::Sever, &retirement).await), "1 session cut");
+    assert_eq!(expect_success(&stage.perform(Step::Sever, &retirement).await), "1 session closed");
     assert!(!is_session_alive(&old).await);
     expect_success(&stage.perform(Step::ProveRefused, &retirement).await);
     stage.session(&second).await;
@@ -381,7 +381,7 @@ async fn login_is_proven_refused_only_when_every_server_refuses_it() {
         matches!(live, StepOutcome::StillLive { .. }),
         "the login works on the lagging standby: {live:?}"
     );
-    assert_eq!(expect_success(&perform(&both(Step::Sever)).await), "1 session cut");
+    assert_eq!(expect_success(&perform(&both(Step::Sever)).await), "1 session closed");
     assert!(!is_session_alive(&session).await);
     standby.admin().await.batch_execute("SELECT pg_wal_replay_resume()").await.unwrap();
     eventually("the standby to refuse it too", POLL_TIMEOUT, async || {
@@ -529,7 +529,7 @@ async fn temporary_user_expires_on_the_server_and_its_objects_remain() {
     there.batch_execute("CREATE TABLE public.made_there ()").await.unwrap();
 
     expect_success(&stage.perform_grant_step(Step::Retire, &grant).await);
-    assert_eq!(expect_success(&stage.perform_grant_step(Step::Sever, &grant).await), "2 sessions cut");
+    assert_eq!(expect_success(&stage.perform_grant_step(Step::Sever, &grant).await), "2 sessions closed");
     assert!(!is_session_alive(&here).await && !is_session_alive(&there).await);
     for step in
         [Step::ProveRefused, Step::Remove, Step::Remove, Step::Retire, Step::Sever, Step::ProveRefused]

@@ -52,10 +52,10 @@ impl AckBasis {
     #[must_use]
     pub const fn describe(self) -> &'static str {
         match self {
-            Self::GraceElapsed => "only its grace period passed",
-            Self::ProcessAlive => "only its process stayed alive",
+            Self::GraceElapsed => "its grace period passed, but nothing checked that it uses the new value",
+            Self::ProcessAlive => "it is running, but nothing checked that it uses the new value",
             Self::PortListening => "it listens on its ports again",
-            Self::Unstated => "it did not say what that rests on",
+            Self::Unstated => "it did not report how it checked the switch",
             Self::CheckPassed => "its check passed",
             Self::PoolClosed => "its pool closed the old connections",
         }

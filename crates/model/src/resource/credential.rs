@@ -118,6 +118,13 @@ pub struct SecretPlacement {
 }
 
 impl SecretPlacement {
+    /// Names a placement in the note of the `publish` step. That note is the only record of which stores have received a
+    /// version, so the dashboard searches it for this text.
+    #[must_use]
+    pub fn label(store: &StoreName, path: &str) -> String {
+        format!("`{path}` in store `{store}`")
+    }
+
     /// Whether one of its keys holds text of its own, and not just a field.
     #[must_use]
     pub fn has_templates(&self) -> bool {

@@ -66,7 +66,7 @@ impl PostgresProvider {
         method: Option<(Endpoint, HashedMethod)>,
     ) -> Result<&'static str, Fault> {
         if method.as_ref().is_some_and(|method| TESTED_METHODS.contains(method)) {
-            return Ok("the same method refused a wrong password within the last minute");
+            return Ok("the server checks passwords (tested within the last minute)");
         }
         check_wrong_password_refused(self, login).await?;
         if let Some(method) = method {

@@ -329,7 +329,7 @@ impl Provider for RecipeProvider {
         if !self.end_login(Verb::Retire, request).await? {
             return Ok(explain_not_found(self, request.login).await);
         }
-        Ok(format!("`{name}` is retired"))
+        Ok(format!("`{name}` was revoked at the service"))
     }
 
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
@@ -435,7 +435,7 @@ impl Inspector for RecipeProvider {
         let reason = if self.has(Verb::Sever) {
             "the service does not report how many sessions were closed"
         } else {
-            "this provider cannot close sessions or revoke tokens that were obtained with the value"
+            "Revolve cannot end sessions at this service, so any session or token that was obtained with the value may still work"
         };
         Ok(Some(reason.to_owned()))
     }

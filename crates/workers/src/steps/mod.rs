@@ -251,8 +251,8 @@ fn done(note: impl Into<String>) -> StepOutcome {
 
 fn describe_closed_sessions(closed: &ClosedSessions) -> String {
     let mut text = match closed.count {
-        1 => "1 session cut".to_owned(),
-        count => format!("{count} sessions cut"),
+        1 => "1 session closed".to_owned(),
+        count => format!("{count} sessions closed"),
     };
     for (place, reason) in &closed.missed {
         text.push_str(&format!("; not at {place}: {reason}"));

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use model::process::attempt::{FailureClass, Step, StepOutcome};
+use model::{
+    process::attempt::{FailureClass, Step, StepOutcome},
+    resource::credential::SecretPlacement,
+};
 use provider_sdk::{Fault, Provider};
 
 use super::{
@@ -45,10 +48,15 @@ pub(super) async fn publish(
     }
     first_fault.map_or(Ok(()), Err)?;
     places::install_where_missed(rotation, tools.key_rules(&task.target), provider).await?;
-    let store_note = match rotation.ring.as_ref().map_or(&rotation.placements, |ring| &ring.stores).len() {
-        0 => "no stores beside `builtin`".to_owned(),
-        1 => "1 store flipped".to_owned(),
-        count => format!("{count} stores flipped"),
+    let written = rotation.ring.as_ref().map_or(&rotation.placements, |ring| &ring.stores);
+    let labels: Vec<String> = written
+        .iter()
+        .map(|placement| SecretPlacement::label(&placement.store.name, &placement.path))
+        .collect();
+    let store_note = if labels.is_empty() {
+        "no stores beside `builtin`".to_owned()
+    } else {
+        format!("written to {}", labels.join(", "))
     };
     if proxy::reads_store(task, rotation)
         && let Some(proxy_note) = proxy::verify(task, rotation, provider).await?

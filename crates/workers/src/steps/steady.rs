@@ -68,7 +68,7 @@ pub(super) async fn await_steady_success(
         return Ok(None);
     }
     let note = format!(
-        "`{name}` logs in; it is published when it has done so on new connections for {}",
+        "`{name}` works; applications receive it once it has kept working for {}",
         steady_period(delay)
     );
     let test = PlaceTest { repeat_after: Some(pause(delay)), ..PlaceTest::default() };

@@ -44,7 +44,7 @@ async fn a_rotation_overlaps_and_ends_with_the_old_password_refused_and_its_sess
     assert!(matches!(live, StepOutcome::StillLive { .. }), "{live:?}");
     expect_done(&fixture.perform(Step::Retire, &retirement).await);
     assert_eq!(session.send("PING").await.as_deref(), Some("PONG"), "retiring does not close sessions");
-    assert_eq!(expect_done(&fixture.perform(Step::Sever, &retirement).await), "1 session cut");
+    assert_eq!(expect_done(&fixture.perform(Step::Sever, &retirement).await), "1 session closed");
     assert_eq!(session.send("PING").await, None);
     expect_done(&fixture.perform(Step::ProveRefused, &retirement).await);
 

@@ -24,7 +24,7 @@ async fn no_step_disables_the_administrative_user() {
     let retired = stage.perform(Step::Retire, &retirement(&never_installed)).await;
     assert!(expect_success(&retired).ends_with("it is unchanged"), "{retired:?}");
     let severed = stage.perform(Step::Sever, &retirement(&login)).await;
-    assert!(expect_success(&severed).starts_with("0 sessions cut"), "{severed:?}");
+    assert!(expect_success(&severed).starts_with("0 sessions closed"), "{severed:?}");
     assert!(stage.provider().accounts().close_user(&login).await.is_err());
     assert!(is_session_alive(&session).await);
     stage.publish_version(&stage.single_user_rotation(), None, 1).await;

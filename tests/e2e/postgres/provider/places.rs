@@ -116,7 +116,7 @@ async fn undeclared_standby_is_reported_and_severed_only_once_trusted() {
     stage.target.params.remove("ca_file");
     stage.set_param("standbys", "127.0.0.2");
     let message = stage.perform(Step::Sever, &retirement).await.to_string();
-    assert!(message.contains("1 session cut") && !message.contains("not terminated"), "{message}");
+    assert!(message.contains("1 session closed") && !message.contains("not terminated"), "{message}");
     assert!(!is_session_alive(&session).await);
 }
 

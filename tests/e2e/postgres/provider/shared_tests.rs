@@ -177,7 +177,7 @@ async fn a_session_that_has_passed_the_password_check_but_is_not_listed_yet_is_c
     };
     let (session, severed) =
         tokio::join!(stage.postgres.client("app", version.login.password(), "postgres"), sever);
-    assert!(expect_success(&severed).starts_with("1 session cut"), "{severed:?}");
+    assert!(expect_success(&severed).starts_with("1 session closed"), "{severed:?}");
     if let Ok(session) = session {
         assert!(!is_session_alive(&session).await);
     }

@@ -88,7 +88,7 @@ mod suite_topologies {
             let second = stage.publish_version(&run, Some(&first), 2).await;
             let retirement = RotationContext { retiring: vec![first], survivor: Some(second), ..run };
             expect_success(&stage.perform(Step::Retire, &retirement).await);
-            assert_eq!(expect_success(&stage.perform(Step::Sever, &retirement).await), "1 session cut");
+            assert_eq!(expect_success(&stage.perform(Step::Sever, &retirement).await), "1 session closed");
             assert!(!is_session_alive(&session).await);
             expect_success(&stage.perform(Step::ProveRefused, &retirement).await);
             check_temporary_user(&stage, number).await;

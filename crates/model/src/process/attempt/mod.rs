@@ -207,7 +207,7 @@ pub enum StepOutcome {
     },
     /// The step took effect.
     Done {
-        /// A human-readable result, such as `3 sessions cut`.
+        /// A human-readable result, such as `3 sessions closed`.
         note: String,
     },
     /// The step did not take effect.
