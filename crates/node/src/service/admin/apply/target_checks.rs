@@ -448,8 +448,9 @@ fn no_token_lifetime_warning(state: &State, put: &PutSchedule) -> Option<String>
         find_target_kind(&target.provider).ok()?.capabilities(target).origin == ValueOrigin::Generated;
     (is_generated && policy.token_lifetime.0 == 0 && !policy.encrypts_data).then(|| {
         format!(
-            "`{}` has no `keyRing.tokenLifetime`: its old tokens are refused as soon as the signers have switched",
-            credential.name
+            "`{}` has no `keyRing.tokenLifetime`: its old tokens are refused once every required signer has switched, \
+             or after {} (`overlapMax`) if it has no required signer",
+            credential.name, put.policy.overlap_max
         )
     })
 }
