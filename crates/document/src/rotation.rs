@@ -254,7 +254,7 @@ fn describe_manual_step(state: &State, rotation: &rotation::Rotation) -> Option<
         | Step::Sever
         | Step::ProveRefused
         | Step::Remove
-        | Step::Watch => ("end the old value, and see it refused", "retire"),
+        | Step::Watch => ("disable the old value, and check that it is refused", "retire"),
     };
     let mut instruction = params.get(param).map_or(default_text, String::as_str).to_owned();
     let retiring: &[u32] = match step {

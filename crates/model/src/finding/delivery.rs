@@ -66,9 +66,7 @@ impl<'a> FindingSearch<'a> {
         let waiting = self.open_rotation_of(credential).filter(|it| it.delivery_wait_since().is_some());
         let effect = match waiting.filter(|_| consumer.required) {
             _ if report.is_locked_out => format!("applications have lost their login to `{name}`"),
-            Some(Rotation { id, .. }) => format!(
-                "the rotation of `{name}` waits, unless you force it with `revolve rotation retry {id}`"
-            ),
+            Some(Rotation { id, .. }) => format!("the rotation of `{name}` ({id}) is waiting"),
             None => format!("`{name}` cannot be rotated safely"),
         };
         let finding = Finding::new(

@@ -185,18 +185,7 @@ impl<'a> FindingSearch<'a> {
         let (id, credential) = (rotation.id, &rotation.credential);
         let reason = match &rotation.progress.retry.last_failure {
             Some(failure) => sanitize_line(&failure.message),
-            None => {
-                let note = rotation.history.last().map(|last| sanitize_line(&last.note)).unwrap_or_default();
-                // After the drain stage, the old login was already retired and was then seen to still work.
-                let old = rotation.from.filter(|_| !rotation.completed_stages.contains(RotationStage::Drain));
-                let old = old.map_or_else(String::new, |from| {
-                    format!(
-                        ". `revolve revoke {credential}@{from} --reason-code superseded` ends the old login, and \
-                         `revolve rotation retry {id}` gives it more time"
-                    )
-                });
-                format!("{note}{old}")
-            }
+            None => rotation.history.last().map(|last| sanitize_line(&last.note)).unwrap_or_default(),
         };
         let current = self.state.credentials.get(credential).and_then(|credential| credential.current);
         let expires =
@@ -208,7 +197,14 @@ impl<'a> FindingSearch<'a> {
             false => "it has no login",
         };
         let text = format!("the rotation of `{credential}` has stopped, and {login}: {reason}");
-        let next_step = format!("revolve rotation get {id}");
+        let awaits_applications = rotation.progress.retry.last_failure.is_none()
+            && rotation.completed_stages.contains(RotationStage::Publish)
+            && !rotation.completed_stages.contains(RotationStage::Drain);
+        let next_step = if awaits_applications {
+            format!("run `revolve rotation retry {id}` once the applications have switched")
+        } else {
+            format!("revolve rotation get {id}")
+        };
         let object = format!("rotation/{id}");
         Some(
             self.with_failure_cause(
@@ -233,8 +229,8 @@ impl<'a> FindingSearch<'a> {
         let step = self.state.pending_manual_step(job)?;
         let owner = self.selected_owner_of(&rotation.credential)?;
         let (param, default_text, secret) = match step {
-            Step::Install => ("install", "make a new value", " --secret-file FILE"),
-            Step::Rollback => ("rollback", "see the old value work, and end the new one", ""),
+            Step::Install => ("install", "create a new value", " --secret-file FILE"),
+            Step::Rollback => ("rollback", "check that the old value works, and disable the new one", ""),
             Step::Prepare
             | Step::Probe
             | Step::Verify
@@ -243,7 +239,7 @@ impl<'a> FindingSearch<'a> {
             | Step::Sever
             | Step::ProveRefused
             | Step::Remove
-            | Step::Watch => ("retire", "end the old value, and see it refused", ""),
+            | Step::Watch => ("retire", "disable the old value, and check that it is refused", ""),
         };
         let params = &self.state.target_of_job(job)?.params;
         let (id, instruction) =

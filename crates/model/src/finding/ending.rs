@@ -46,23 +46,24 @@ impl<'a> FindingSearch<'a> {
         let is_server_down = !unreachable.is_empty() && rotation.order == RotationOrder::OverlapFirst;
         let alert_group =
             is_server_down.then(|| self.outage_group(target, FailureClass::Unreachable)).flatten();
-        let reason = if unreachable.is_empty() {
+        let (reason, next_step) = if unreachable.is_empty() {
             let failure =
                 last_failure_message(&rotation.progress.retry).or_else(|| describe_still_live(rotation));
-            failure.or_else(|| {
+            let reason = failure.or_else(|| {
                 retiring()
                     .filter(|version| !self.is_unused_candidate(version))
                     .flat_map(Version::provisional_places)
                     .find_map(|place| self.describe_unproven(place))
-            })?
+            })?;
+            (reason, format!("revolve rotation get {}", rotation.id))
         } else {
             let all: Vec<String> = unreachable.into_iter().collect();
             let advice = if self.state.is_certificate(&rotation.credential) {
-                "The issuer must revoke it, and each of the target's `addresses` must serve its replacement"
+                "check that the issuer has revoked it and that the target's `addresses` serve its replacement"
             } else {
-                "Start the unreachable server, or remove it from the target if it no longer exists"
+                "start the unreachable server (if it no longer exists, remove it from the target)"
             };
-            format!("{}. {advice}", all.join("; "))
+            (all.join("; "), advice.to_owned())
         };
         let since = first_attempt_in(rotation, &ENDING_STAGES);
         let versions: Vec<String> =
@@ -74,8 +75,7 @@ impl<'a> FindingSearch<'a> {
             sanitize_line(&reason),
             self.describe_open_sessions(target, retiring().map(|version| &version.principal))
         );
-        let (id, next_step) = (rotation.id, format!("revolve rotation get {}", rotation.id));
-        let object = format!("rotation/{id}/end");
+        let object = format!("rotation/{}/end", rotation.id);
         let finding = Finding::new(Kind::EndOutstanding, object, since, text, next_step).with_owners([owner]);
         let mut events = retiring().filter_map(|version| self.state.events.get(&version.revoked_revision?));
         let is_about_revocation =
@@ -145,7 +145,7 @@ impl<'a> FindingSearch<'a> {
         let advice = self.state.first_use_advice(rotation);
         let owner = (is_used || advice.is_some()).then(|| self.selected_owner_of(&rotation.credential))??;
         let action = match self.state.overlap_end_of(rotation) {
-            OverlapEndAction::Retire => "it is retired",
+            OverlapEndAction::Retire => "it will be disabled",
             OverlapEndAction::Hold => "a person must decide",
             OverlapEndAction::Abort => "the rotation rolls back",
         };
@@ -160,8 +160,10 @@ impl<'a> FindingSearch<'a> {
             None => end,
         };
         let (name, users) = (&rotation.credential, sanitize_line(&rotation.used_by));
-        let text = if let Some(advice) = advice.filter(|_| !is_used) {
-            advice
+        let text = if !is_used {
+            format!(
+                "no application has been seen with the new login of `{name}`, so the old login keeps working"
+            )
         } else if self.state.is_certificate(name) {
             let seen = format_to_second(rotation.last_used.unwrap_or_else(|| rotation.stage_entered_at()));
             format!("at {seen}, not every address served the current certificate of `{name}`: {users}")
@@ -198,7 +200,10 @@ fn describe_still_live(rotation: &Rotation) -> Option<String> {
     } else {
         ""
     };
-    Some(format!("{}{retired}. Disable it at the target{blocked}", rotation.history[still_live_index].note))
+    Some(format!(
+        "{}{retired}. It must be disabled at the target{blocked}",
+        rotation.history[still_live_index].note
+    ))
 }
 
 fn last_failure_message(retry: &RetryState) -> Option<String> {

@@ -25,7 +25,7 @@ impl<'a> FindingSearch<'a> {
             let action = match rotation.phase()? {
                 1 if state.credentials.get(name)?.current.is_none() && rotation.to > Some(1) => {
                     patience = patience.min(crate::caps::KEYLESS_PATIENCE);
-                    "accept the new key, and nothing can be signed until then: repair or waive them"
+                    "accept the new key, and nothing can be signed until then"
                 }
                 1 => "accept the new key",
                 2 => "sign with the current key",

@@ -183,7 +183,7 @@ kinds! {
         "Emergency access could go unnoticed.";
     AdminRecovered = "admin-recovered", Critical, "admin tokens were issued by the root key",
         "Root key was used for admin access",
-        "If you did not expect this, the root key has leaked: see `revolve help rotate-keys`.";
+        "If you did not expect this, the root key has leaked and must be rotated.";
     SingleAdmin = "single-admin", Notice, "only one admin token exists",
         "No spare admin token",
         "If it is lost, only the root key restores access.";

@@ -106,7 +106,7 @@ impl<'a> FindingSearch<'a> {
                 let next_step = format!(
                     "revolve revocation create credential {name} --reason-code cessation-of-operation --reason REASON"
                 );
-                let problem = format!("{problem}, {}: replace it, then revoke it", format_to_second(exit_date));
+                let problem = format!("{problem}, {}, and needs a replacement before it is revoked", format_to_second(exit_date));
                 key.finding(kind, since, &problem, next_step)
             })
         })

@@ -26,7 +26,7 @@ impl<'a> FindingSearch<'a> {
             }
             let name = &token.name;
             let text = format!(
-                "token `{name}` of {} expires too late or never: replace it, then revoke it",
+                "token `{name}` of {} expires too late or never, and stays valid after it is replaced unless it is revoked",
                 sanitize_line(&token.principal)
             );
             let next_step = reissue_command(token);

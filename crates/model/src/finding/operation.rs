@@ -48,8 +48,7 @@ impl<'a> FindingSearch<'a> {
                 (kind, since, "there is no backup yet".to_owned())
             }
         };
-        self.cluster_finding(kind, since, text, "revolve cluster snapshot save FILE --reason REASON")
-            .filter(|_| since <= self.now)
+        self.cluster_finding(kind, since, text, "revolve help restore").filter(|_| since <= self.now)
     }
 
     pub(super) fn backup_failing(self) -> Option<Finding> {
@@ -137,7 +136,7 @@ impl<'a> FindingSearch<'a> {
                 let (revision, instances) =
                     (first.revision, self.describe_awaited_instances(consumer, first.revision));
                 let text = format!(
-                    "consumer `{name}` has unacknowledged events, from revision {revision}{instances}{}",
+                    "consumer `{name}` has not yet confirmed that it acted on event {revision}{instances}{}",
                     Self::describe_failed_receipt(consumer)
                 );
                 let is_late =

@@ -89,7 +89,7 @@ impl FindingSearch<'_> {
     /// Returns a message suffix that names the instances that have yet to enforce an event.
     pub(super) fn describe_awaited_instances(self, consumer: &Consumer, revision: u64) -> String {
         if self.state.has_never_connected(consumer) {
-            return "; it has never connected: run the application with `revolve exec`, the agent or a client".to_owned();
+            return "; it has never connected through `revolve exec`, the agent or a client".to_owned();
         }
         let AwaitedInstances { running, missing } = self.state.awaited_instances(consumer, revision);
         let mut names: Vec<String> =

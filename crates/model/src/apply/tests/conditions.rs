@@ -250,7 +250,7 @@ fn a_pending_manual_step_is_a_finding() {
     machine.attempt(Job::Rotation(id), Step::Prepare, super::machine::prepared_for("orders"));
     let [found] = &findings_of(&machine, Kind::RotationByHand)[..] else { panic!("one") };
     assert_eq!(found.key(), "rotation-by-hand rotation/rot-1/install");
-    assert_eq!(found.text, "the rotation of `key` waits for ada: make a new value");
+    assert_eq!(found.text, "the rotation of `key` waits for ada: create a new value");
     let (evidence, principal) = ("INC-1".to_owned(), "orders".to_owned());
     machine.ok(ConfirmStep { id, evidence, principal, sealed: Some(sealed(3)) });
     assert_eq!(findings_of(&machine, Kind::RotationByHand), []);

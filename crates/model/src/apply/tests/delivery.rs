@@ -83,7 +83,7 @@ fn the_only_password_changes_after_a_successful_trial_that_followed_the_start() 
     assert!(texts(&machine, Kind::DeliveryFailing)[0].contains("is its operator or agent running?"));
     machine.ok(report("", "the disk is full"));
     let [text] = &texts(&machine, Kind::DeliveryFailing)[..] else { panic!("one cause is one finding") };
-    assert!(text.contains("the disk is full") && text.contains("revolve rotation retry"), "{text}");
+    assert!(text.contains("the disk is full") && text.contains("is waiting"), "{text}");
     machine.ok(report("", ""));
     machine.wait(Span::seconds(1));
     assert_waits(&mut machine, id, Step::Prepare);

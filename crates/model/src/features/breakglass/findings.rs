@@ -165,7 +165,7 @@ impl<'a> FindingSearch<'a> {
                     grant.target
                 );
                 if grant.envelope.is_some() && grant.opened_at().is_none() {
-                    text.push_str("; its printed envelope no longer works, so seal another");
+                    text.push_str("; its printed envelope no longer works");
                 }
                 let next_step = format!("revolve breakglass review {id} --note NOTE");
                 Some(Finding::new(kind, format!("grant/{id}"), since, text, next_step).with_owners(owners))

@@ -75,10 +75,14 @@ impl<'a> FindingSearch<'a> {
                 Time(key.expires.0.saturating_sub(caps::ENVELOPE_EXPIRY_WARNING.0)).max(grant.requested);
             let (holder, expires) = (sanitize_line(&key.holder), format_to_second(key.expires));
             let problem = format!(
-                "cannot be printed after the key of `{holder}` expires at {expires}; printed copies still open: \
-                 seal another with a renewed key"
+                "cannot be printed after the key of `{holder}` expires at {expires}, but printed copies still open"
             );
-            return due_finding("key", since, problem, "revolve help envelopes".to_owned());
+            return due_finding(
+                "key",
+                since,
+                problem,
+                "seal another with a renewed key (`revolve help envelopes`)".to_owned(),
+            );
         }
         let Some(printed_at) = envelope.printed else {
             let next_step = format!("revolve breakglass print {id}");
@@ -87,8 +91,8 @@ impl<'a> FindingSearch<'a> {
         let expires_at = grant.expires?;
         if expires_at.since(self.now) <= caps::ENVELOPE_EXPIRY_WARNING {
             let since = Time(expires_at.0.saturating_sub(caps::ENVELOPE_EXPIRY_WARNING.0)).max(printed_at);
-            let problem = format!("expires at {}: seal another", format_to_second(expires_at));
-            return due_finding("end", since, problem, "revolve help envelopes".to_owned());
+            let problem = format!("expires at {}", format_to_second(expires_at));
+            return due_finding("end", since, problem, "seal another (`revolve help envelopes`)".to_owned());
         }
         let last_drill = envelope.drilled.unwrap_or(printed_at);
         let since = last_drill.plus(caps::ENVELOPE_DRILL_INTERVAL);

@@ -16,28 +16,25 @@ impl<'a> FindingSearch<'a> {
         self.state.passwords_of_gates().filter_map(move |(gate, password)| {
             let PasswordStatus::Ended { by: revocation, refused: refused_at, is_replaced: false } = password.status else { return None };
             let (since, listener) = (self.state.revocations.get(&revocation)?.at, sanitize_line(&password.listener));
-            let (actual_kind, text) = match refused_at {
+            let (actual_kind, text, next_step) = match refused_at {
                 None if self.now.since(since) < CONFIRMATION_GRACE => return None,
                 None => (
                     Kind::EndOutstanding,
                     format!(
-                        "listener `{listener}` of gate `{gate}` may still accept the fixed password that {revocation} revoked. \
-                         Restore the gate's connection to the cluster, or restart it"
+                        "listener `{listener}` of gate `{gate}` may still accept the fixed password that {revocation} revoked"
                     ),
+                    "restore the gate's connection to the cluster",
                 ),
                 Some(_) => (
                     Kind::ReplacementMissing,
-                    format!(
-                        "listener `{listener}` of gate `{gate}` refuses its fixed password since {revocation}. Give the \
-                         application and the listener's `password.file` a new one, and restart the gate"
-                    ),
+                    format!("listener `{listener}` of gate `{gate}` refuses its fixed password since {revocation}"),
+                    "give the application and the listener's `password.file` a new password, and restart the gate",
                 ),
             };
             let owner = (actual_kind == kind).then(|| self.selected_owner_of(&password.credential))??;
             let owners = [owner, self.state.consumers.get(gate)?.owner.clone()];
-            let (object, next_step) =
-                (format!("consumer/{gate}/listener/{listener}/{revocation}"), format!("revolve revocation status {revocation}"));
-            Some(Finding::new(kind, object, since, text, next_step).with_owners(owners))
+            let object = format!("consumer/{gate}/listener/{listener}/{revocation}");
+            Some(Finding::new(kind, object, since, text, next_step.to_owned()).with_owners(owners))
         })
     }
 }
