@@ -29,6 +29,7 @@ mod operation;
 mod reach;
 mod recorded;
 mod review;
+mod rewording;
 mod rollout;
 mod upgrade;
 

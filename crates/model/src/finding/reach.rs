@@ -2,31 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, Kind, derive::FindingSearch, sanitize_line, sanitize_line_up_to};
+use super::{Finding, Kind, derive::FindingSearch, rewording::reword, sanitize_line, sanitize_line_up_to};
 use crate::{
     caps,
     name::{ConsumerName, CredentialName, IdentityName, TargetName, TemplateName},
     resource::identity::Identity,
     time::Time,
 };
-
-/// Phrases in recorded findings, whose stored text cannot change, and what is shown instead.
-const RECORDED_PHRASES: [(&str, &str); 11] = [
-    (" lets template `", " added access to template `"),
-    ("` lease more at `", "` at `"),
-    ("one proof of identity `", "the same proof of identity `"),
-    ("` was shown from ", "` was presented from "),
-    ("` came to gate `", "` used gate `"),
-    ("` asked outside of its task", "` requested access outside its task"),
-    ("` by template `", "` with template `"),
-    (" has spared `", " did not revoke `"),
-    ("`, end it there: ", "` and must be disabled there: "),
-    (
-        "left alone as machine or spare tokens, revoke any that they hold",
-        "machine or spare tokens to revoke if they hold them",
-    ),
-    ("they issued, which work on: ", "they issued, which still work: "),
-];
 
 impl<'a> FindingSearch<'a> {
     /// Recorded findings that are still open.
@@ -57,9 +39,7 @@ impl<'a> FindingSearch<'a> {
             } else {
                 sanitize_line(&recorded.text)
             };
-            let text =
-                RECORDED_PHRASES.into_iter().fold(text, |text, (stored, shown)| text.replace(stored, shown));
-            let text = format!("{text}{times}");
+            let text = format!("{}{times}", reword(&text));
             let next_step = format!("revolve finding close {} --reason REASON", recorded.id);
             let finding = Finding {
                 id: Some(recorded.id),
