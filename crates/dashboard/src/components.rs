@@ -12,13 +12,16 @@ const VERBATIM_FIELDS: [&str; 6] = ["labels", "params", "selector", "claims", "h
 
 /// A status, shown as text as well as by symbol and colour.
 pub(super) fn badge(tone: Tone, text: &str) -> Markup {
-    let symbol = match tone {
+    html! { span class={ "badge " (tone_class(tone)) } { span aria-hidden="true" { (tone_symbol(tone)) } " " (text) } }
+}
+
+pub(super) const fn tone_symbol(tone: Tone) -> &'static str {
+    match tone {
         Tone::Plain => "·",
         Tone::Good => "✓",
         Tone::Warn => "!",
         Tone::Bad => "✕",
-    };
-    html! { span class={ "badge " (tone_class(tone)) } { span aria-hidden="true" { (symbol) } " " (text) } }
+    }
 }
 
 pub(super) const fn tone_class(tone: Tone) -> &'static str {

@@ -6,7 +6,7 @@ mod credentials;
 mod holders;
 #[cfg(test)]
 mod tests;
-mod version_map;
+pub(super) mod version_map;
 
 use std::{ops::Bound, sync::Arc};
 

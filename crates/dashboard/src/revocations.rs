@@ -34,7 +34,7 @@ use self::{
 use crate::{
     change_kind::Change,
     changes::change_button,
-    components::{badge, object_link, render_time, resource_link, table},
+    components::{badge, object_link, render_time, resource_link, table, tone_class},
     error::{PageError, PageResult},
     history,
     layout::{live_region, render_page},
@@ -185,14 +185,13 @@ fn render_tiles(report: &RevocationReport<'_>) -> Markup {
         .filter(|receipt| receipt.progress.is_outstanding())
         .map(|receipt| receipt.deadline)
         .min();
-    let class = |tone: Tone| chart::tone_style(tone).0;
     html! {
         ul.tiles id="tiles" {
             @if !places.is_empty() {
-                li class=(class(report.proof.tone)) { b { (refused) " of " (places.len()) } "servers refuse the login" }
+                li class=(tone_class(report.proof.tone)) { b { (refused) " of " (places.len()) } "servers refuse the login" }
             }
             @if !required.is_empty() {
-                li class=(class(if deadline.is_some() { Tone::Warn } else { Tone::Good })) {
+                li class=(tone_class(if deadline.is_some() { Tone::Warn } else { Tone::Good })) {
                     b { (enforced) " of " (required.len()) } "required consumers enforced it"
                     @if let Some(at) = deadline { small { "Deadline " (render_time(at.0, report.now)) } }
                 }

@@ -7,14 +7,20 @@ use std::collections::BTreeMap;
 
 use document::{Tone, kind::Kind};
 use model::{
-    State,
+    State, caps,
     feed::event::{EventKind, EventSubject},
     process::rotation::{Rotation, RotationStage},
-    resource::{consumer::Consumer, credential::Credential},
-    time::Time,
+    resource::{
+        consumer::Consumer,
+        credential::{Credential, SecretPlacement},
+    },
+    time::{Span, Time},
 };
 
-pub(super) struct Holder<'a> {
+/// An instance that has missed two reports is shown as disconnected.
+const DISCONNECTED_AFTER: Span = Span(2 * caps::INSTANCE_REPORT_INTERVAL.0);
+
+pub(super) struct VersionHolder<'a> {
     pub(super) kind: Kind,
     pub(super) name: &'a str,
     /// Its instances, its job, or the path in its store.
@@ -55,7 +61,7 @@ pub(super) fn find_holders<'a>(
     credential: &'a Credential,
     rotations: &'a [&'a Rotation],
     now: Time,
-) -> Vec<Holder<'a>> {
+) -> Vec<VersionHolder<'a>> {
     let open = credential.rotation.and_then(|id| state.rotations().get(&id));
     let halting = open.into_iter().flat_map(|rotation| state.halting_instances(rotation, now));
     let failed_instances = halting.map(|instance| (instance.consumer.name.as_str(), instance.name)).collect();
@@ -70,18 +76,18 @@ pub(super) fn find_holders<'a>(
         !consumer.settings.listen_only
             && consumer.subscription.covers_credential(&credential.name, &credential.target)
     });
-    let mut holders: Vec<_> = consumers.flat_map(|consumer| search.group_instances(consumer)).collect();
-    holders.extend(state.jobs_of(&credential.name).map(|job| Holder {
+    let mut holders: Vec<_> = consumers.flat_map(|consumer| search.group_instances(consumer, now)).collect();
+    holders.extend(state.jobs_of(&credential.name).map(|job| VersionHolder {
         kind: Kind::Consumer,
         name: job.consumer.as_str(),
         parts: vec![job.name.as_str()],
         status: HolderStatus::new(Some(job.version), Tone::Plain, "this job holds it"),
     }));
-    holders.extend(credential.stores.iter().map(|placement| Holder {
+    holders.extend(credential.stores.iter().map(|placement| VersionHolder {
         kind: Kind::Store,
         name: placement.store.as_str(),
         parts: vec![placement.path.as_str()],
-        status: store_status(state, credential, open, !search.announcements.is_empty()),
+        status: store_status(state, credential, open, has_received(placement, credential.current, rotations)),
     }));
     holders.sort_by_key(|holder| (holder.status.tone != Tone::Bad, holder.status.tone != Tone::Warn));
     holders
@@ -102,11 +108,22 @@ fn find_announcements(state: &State, credential: &Credential, rotations: &[&Rota
     found
 }
 
+/// Whether a rotation has recorded that it wrote `version` to the placement. `None` stands for any version.
+fn has_received(placement: &SecretPlacement, version: Option<u32>, rotations: &[&Rotation]) -> bool {
+    let label = SecretPlacement::label(&placement.store, &placement.path);
+    let rotations = rotations.iter().filter(|rotation| version.is_none() || rotation.to == version);
+    rotations.flat_map(|rotation| &rotation.history).any(|entry| {
+        entry.stage == RotationStage::Publish
+            && entry.note.starts_with("done: ")
+            && entry.note.contains(&label)
+    })
+}
+
 fn store_status(
     state: &State,
     credential: &Credential,
     open: Option<&Rotation>,
-    has_rotated: bool,
+    is_written: bool,
 ) -> HolderStatus {
     let is_changing = open.map(|rotation| rotation.completed_stages).is_some_and(|done| {
         done.contains(RotationStage::Verify)
@@ -121,32 +138,41 @@ fn store_status(
             Tone::Bad,
             format!("the last check of the stores found: {}", check.stores),
         ),
-        None if !has_rotated => HolderStatus::new(None, Tone::Plain, "no rotation has written to it yet"),
+        None if !is_written => {
+            HolderStatus::new(None, Tone::Plain, "no write of the current version is on record")
+        }
         None if credential.current.is_none() => {
             HolderStatus::new(None, Tone::Warn, "may still hold a revoked version")
         }
-        None => HolderStatus::new(
-            credential.current,
-            Tone::Plain,
-            "should hold it, because each rotation writes to it",
-        ),
+        None => HolderStatus::new(credential.current, Tone::Plain, "a rotation has written it there"),
     }
 }
 
 impl<'a> HolderSearch<'a> {
     /// Returns one holder for each group of the consumer's instances that have the same status.
-    fn group_instances(&self, consumer: &'a Consumer) -> Vec<Holder<'a>> {
+    fn group_instances(&self, consumer: &'a Consumer, now: Time) -> Vec<VersionHolder<'a>> {
         let follows = |name: &&str| {
             let instance = self.state.instances().get(&(consumer.name.clone(), (*name).to_owned()));
             instance.is_none_or(|row| {
                 row.credentials.is_empty() || row.credentials.contains(&self.credential.name)
             })
         };
-        let holder =
-            |parts, status| Holder { kind: Kind::Consumer, name: consumer.name.as_str(), parts, status };
-        let mut groups: Vec<Holder<'a>> = Vec::new();
+        let holder = |parts, status| VersionHolder {
+            kind: Kind::Consumer,
+            name: consumer.name.as_str(),
+            parts,
+            status,
+        };
+        let mut groups: Vec<VersionHolder<'a>> = Vec::new();
         for instance in self.state.running_instances(&consumer.name).filter(follows) {
-            let status = self.status(consumer, instance);
+            let mut status = self.status(consumer, instance);
+            let row = self.state.instances().get(&(consumer.name.clone(), instance.to_owned()));
+            if row.is_some_and(|row| row.expires.plus(DISCONNECTED_AFTER) <= now.plus(caps::INSTANCE_TTL)) {
+                status.note.insert_str(0, "appears to be disconnected; ");
+                if status.tone != Tone::Bad {
+                    status.tone = Tone::Warn;
+                }
+            }
             match groups.iter_mut().find(|group| group.status == status) {
                 Some(group) => group.parts.push(instance),
                 None => groups.push(holder(vec![instance], status)),

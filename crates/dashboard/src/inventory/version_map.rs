@@ -12,7 +12,7 @@ use model::{
     time::Time,
 };
 
-use super::holders::{Holder, find_holders};
+use super::holders::{VersionHolder, find_holders};
 use crate::{
     components::{badge, render_message, render_time, tone_class},
     forms::capitalize,
@@ -31,14 +31,14 @@ struct TargetAnswer {
 }
 
 /// Shows the versions that are unfinished or held, and the newest one that has ended.
-pub(super) fn render_map(
+pub(crate) fn render_map(
     state: &State,
     credential: &Credential,
     rotations: &[&Rotation],
     now: Time,
 ) -> Markup {
     let holders = find_holders(state, credential, rotations, now);
-    let holds = |holder: &Holder<'_>, version: &Version| holder.status.version == Some(version.number);
+    let holds = |holder: &VersionHolder<'_>, version: &Version| holder.status.version == Some(version.number);
     let last_ended =
         state.versions_of(&credential.name).rfind(|row| !row.state.is_live()).map(|row| row.number);
     let versions = state.versions_of(&credential.name).rev().filter(|version| {
@@ -88,10 +88,10 @@ fn describe_state(state: &State, credential: &Credential, version: &Version) -> 
     }
 }
 
-fn render_holders(holders: &[&Holder<'_>], now: Time) -> Markup {
+fn render_holders(holders: &[&VersionHolder<'_>], now: Time) -> Markup {
     html! {
         ul.holders aria-label="Applications and stores" {
-            @for Holder { kind, name, parts, status } in holders.iter().take(MAX_ITEMS) {
+            @for VersionHolder { kind, name, parts, status } in holders.iter().take(MAX_ITEMS) {
                 li class=(tone_class(status.tone)) {
                     a href={ "/ui/" (kind.plural()) "/" (name) } { (render_icon(&kind.plural())) (name) }
                     @for part in parts.iter().take(MAX_ITEMS) { " " code { (part) } }

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use model::time::{Span, Time};
 
 use super::report::{BarEnd, ChartBar, RevocationReport, sanitize_line};
+use crate::components::{tone_class, tone_symbol};
 
 const WIDTH: u64 = 1_140;
 const MARGIN: u64 = 20;
@@ -39,7 +40,7 @@ pub(super) fn render_inline(report: &RevocationReport<'_>) -> Markup {
 pub(super) fn render_svg_file(report: &RevocationReport<'_>) -> String {
     let (chart, height) = render_shapes(report);
     let height = TITLE_HEIGHT + height + ROW_HEIGHT;
-    let (_, colour, symbol) = tone_style(report.proof.tone);
+    let (colour, symbol) = (tone_colour(report.proof.tone), tone_symbol(report.proof.tone));
     let file = html! {
         svg xmlns="http://www.w3.org/2000/svg" role="img" width=(WIDTH) height=(height)
             viewBox={ "0 0 " (WIDTH) " " (height) } font-family=(FONT) font-size="13" {
@@ -124,7 +125,7 @@ fn render_shapes(report: &RevocationReport<'_>) -> (Markup, u64) {
             }
         }
         @for (x, top) in &refusals {
-            line.good x1=(x) x2=(x) y1=(top) y2=(y) stroke=(tone_style(Tone::Good).1) stroke-width="2" {}
+            line.good x1=(x) x2=(x) y1=(top) y2=(y) stroke=(tone_colour(Tone::Good)) stroke-width="2" {}
         }
         @for row in &rows { (row) }
         @if let Some(at) = deadline { (render_marker(axis.x_of(at), y, 16, "deadline", Tone::Bad)) }
@@ -142,7 +143,7 @@ const fn end_time(end: BarEnd) -> Option<Time> {
 
 /// Draws one bar. A bar that has not ended yet is translucent.
 fn render_bar(bar: &ChartBar, axis: &TimeAxis, now: Time, top: u64) -> Markup {
-    let (class, colour, symbol) = tone_style(bar.tone);
+    let (class, colour, symbol) = (tone_class(bar.tone), tone_colour(bar.tone), tone_symbol(bar.tone));
     let width = (end_time(bar.end).map_or(axis.x_of_now(now), |at| axis.x_of(at)) - AXIS_LEFT).max(3);
     html! {
         g {
@@ -158,20 +159,19 @@ fn render_bar(bar: &ChartBar, axis: &TimeAxis, now: Time, top: u64) -> Markup {
 }
 
 fn render_marker(x: u64, bottom: u64, label_y: u64, label: &str, tone: Tone) -> Markup {
-    let (class, colour, _) = tone_style(tone);
+    let (class, colour) = (tone_class(tone), tone_colour(tone));
     html! {
         line class=(class) x1=(x) x2=(x) y1=(AXIS_HEIGHT) y2=(bottom) stroke=(colour) stroke-width="2" stroke-dasharray="4 3" {}
         text class=(class) x=(x) y=(label_y) text-anchor="middle" fill=(colour) { (label) }
     }
 }
 
-/// Returns the CSS class, colour and symbol for a tone.
-pub(super) const fn tone_style(tone: Tone) -> (&'static str, &'static str, &'static str) {
+const fn tone_colour(tone: Tone) -> &'static str {
     match tone {
-        Tone::Plain => ("faint", FAINT_COLOUR, "·"),
-        Tone::Good => ("good", "#17663a", "✓"),
-        Tone::Warn => ("warn", "#7d4e00", "!"),
-        Tone::Bad => ("bad", "#a81c1c", "✕"),
+        Tone::Plain => FAINT_COLOUR,
+        Tone::Good => "#17663a",
+        Tone::Warn => "#7d4e00",
+        Tone::Bad => "#a81c1c",
     }
 }
 

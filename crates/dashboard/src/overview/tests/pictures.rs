@@ -1,6 +1,9 @@
 //! The summary of all secrets, and the picture of a credential's versions.
 
+use model::resource::credential::SecretPlacement;
+
 use super::*;
+use crate::inventory::version_map::render_map;
 
 #[tokio::test]
 async fn the_summary_counts_the_selected_secrets_and_no_unproven_revocation_as_fast() {
@@ -71,7 +74,60 @@ async fn a_held_secret_has_no_holder_and_counts_as_not_rotated() {
     assert!(fleet.read("operator", "/ui").await.contains("1 on hold"));
 }
 
+#[tokio::test]
+async fn a_store_stands_only_at_a_version_that_was_written_to_it() {
+    let fleet = Fleet::with_credentials(1);
+    let [written, added] = ["written", "added"].map(|path| SecretPlacement {
+        store: "vault".parse().unwrap(),
+        path: path.to_owned(),
+        keys: Default::default(),
+    });
+    let id = fleet.begin_rotation("login-00");
+    for step in [Step::Install, Step::Verify, Step::Publish] {
+        let note = SecretPlacement::label(&written.store, &written.path);
+        fleet.finish_step(id, step, StepOutcome::Done { note });
+    }
+    let state = fleet.node.cluster.local();
+    let rotation = state.rotations().get(&id).unwrap();
+    let mut credential = state.credentials().get(&rotation.credential).unwrap().clone();
+    credential.stores = vec![written, added];
+
+    let map = render_map(&state, &credential, &[rotation], Time(0)).into_string();
+    let (versions, unknown) = map.split_once("id=\"lane-unknown\"").unwrap();
+    assert!(versions.contains("<code>written<") && unknown.contains("<code>added<"), "{map}");
+}
+
+#[tokio::test]
+async fn the_expiry_card_names_what_expires_within_30_days_with_the_earliest_first() {
+    let fleet = Fleet::with_credentials(12);
+    for (name, days) in [("login-00", 20), ("login-01", 40), ("login-02", 10)] {
+        fleet.publish_expiring(name, Span::days(days));
+    }
+    let page = fleet.read("operator", "/ui").await;
+    let card = page.split_once("id=\"expiring\"").unwrap().1.split_once("</section>").unwrap().0;
+    let names = card.split("/ui/credentials/").skip(1).map(|rest| rest.split('"').next().unwrap());
+    assert_eq!(names.collect::<Vec<_>>(), ["login-02", "login-00"], "{card}");
+}
+
 impl Fleet {
+    fn publish_expiring(&self, name: &str, lifetime: Span) {
+        let (id, credential) = (self.trigger(name), name.parse().unwrap());
+        let state = self.node.cluster.local();
+        let place = associated::version(&credential, state.next_version(&credential));
+        let sealed = self.node.context.keys.seal(&state, &"next".into(), &place).unwrap();
+        let expires = Some(state.now().plus(lifetime));
+        let reserved = StepOutcome::Reserved { principal: name.to_owned(), foreign_keys: Vec::new() };
+        self.finish_step(id, Step::Prepare, reserved);
+        self.finish_step(
+            id,
+            Step::Install,
+            StepOutcome::Issued { principal: format!("{name}-key"), sealed, expires },
+        );
+        for step in [Step::Verify, Step::Publish] {
+            self.finish_step(id, step, StepOutcome::Done { note: "done".into() });
+        }
+    }
+
     fn publish(&self, name: &str) {
         let id = self.begin_rotation(name);
         for step in [Step::Install, Step::Verify, Step::Publish] {
