@@ -362,7 +362,12 @@ impl ValueSink for FileInstaller {
 
     fn ack_basis(&self, credential: &str) -> AckBasis {
         let has_check = self.credential_config(credential).is_ok_and(|config| !config.check.is_empty());
-        if has_check { AckBasis::CheckPassed } else { AckBasis::GraceElapsed }
+        // No check runs while the value is withdrawn.
+        if has_check && self.installed(credential).is_some() {
+            AckBasis::CheckPassed
+        } else {
+            AckBasis::GraceElapsed
+        }
     }
 
     fn record_cursor(&mut self, cursor: u64, confirmed_ms: u64) {
