@@ -51,7 +51,7 @@ async fn pages_of_an_empty_cluster_are_accessible() {
         .stdin(File::open(cluster.token_file()).unwrap());
     let result = run_script(command).await;
     let (stdout, stderr) = (String::from_utf8_lossy(&result.stdout), String::from_utf8_lossy(&result.stderr));
-    assert!(result.status.success() && stdout.contains("17 pages examined"), "{stdout}\n{stderr}");
+    assert!(result.status.success() && stdout.contains("18 pages examined"), "{stdout}\n{stderr}");
 }
 
 /// Builds the command for a script that drives Chromium.

@@ -7,7 +7,7 @@ const [packages, address] = process.argv.slice(2);
 const token = readFileSync(0, "utf8").trim();
 const PAGES = [
   "", "/timeline", "/credentials", "/targets", "/identities", "/leases", "/consumers", "/schedules", "/rotations", "/revocations", "/grants",
-  "/leaks", "/leaks/check", "/findings", "/cluster", "/audit", "/audit?verify=yes",
+  "/leaks", "/leaks/check", "/findings", "/cluster", "/audit", "/audit?verify=yes", "/manual/reference/kinds",
 ];
 
 const { page, examine, visit, finish } = await open(packages, 60_000);

@@ -228,6 +228,6 @@ await check("PostgreSQL", "manual-page");
 await page.locator('article a[href^="/ui/manual/"]').first().click();
 await page.locator("article").waitFor();
 const kinds = ["identity", "credential", "template", "policy", "sign-in", "freeze", "target", "store?provider=vault-kv", "target?provider=http"];
-await visit(`${address}/ui`, ["/approvals", "/adopt", "/manual/reference/kinds", "/tokens/admin", ...kinds.map((kind) => `/new/${kind}`)]);
+await visit(`${address}/ui`, ["/approvals", "/adopt", "/tokens/admin", ...kinds.map((kind) => `/new/${kind}`)]);
 await finish();
 console.log("all forms work");

@@ -10,7 +10,7 @@ export async function open(packages, within) {
   const require = createRequire(`${packages}/`);
   const { chromium } = require("playwright-core");
   const axe = readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
-  const browser = await chromium.launch({ executablePath: process.env.REVOLVE_TEST_CHROMIUM, args: ["--no-sandbox"] });
+  const browser = await chromium.launch({ executablePath: process.env.REVOLVE_TEST_CHROMIUM, args: ["--no-sandbox", "--disable-gpu"] });
   const context = await browser.newContext({ viewport: { width: 1280, height: 800 } });
   context.setDefaultTimeout(within);
   const page = await context.newPage();
@@ -26,7 +26,8 @@ export async function open(packages, within) {
     const where = `${shown.url()} at ${shown.viewportSize().width} px`;
     const session = await shown.context().newCDPSession(shown);
     await session.send("Runtime.evaluate", { expression: axe });
-    const expression = "axe.run(document).then((found) => JSON.stringify(found.violations))";
+    // Without `resultTypes`, axe-core also describes every element that passes.
+    const expression = "axe.run(document, { resultTypes: ['violations'] }).then((found) => JSON.stringify(found.violations))";
     const { result } = await session.send("Runtime.evaluate", { expression, awaitPromise: true, returnByValue: true });
     for (const { id, nodes } of JSON.parse(result.value)) faults.push(`${where}: ${id}: ${nodes[0].html}`);
     await session.detach();

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::build::{self, BuildOutput, Lints, TestBinary};
 use super::runner::TestJob;
-use super::suites::{FULL, QUICK, Suite, check_not_quick_list, suite_of};
+use super::suites::{DASHBOARD, FULL, QUICK, Suite, check_not_quick_list, suite_of};
 use crate::cargo::{clean_command, workspace_root};
 use crate::tools::TestVariables;
 
@@ -77,8 +77,9 @@ pub fn collect(
         check_not_quick_list(&all_tests)?;
     }
     jobs.retain(|job| filters.is_empty() || filters.iter().any(|filter| job.name.contains(filter)));
-    // The quick tests are short and keep the cores busy while the last long tests finish.
-    jobs.sort_by_key(|job| (job.suite == QUICK, job.suite == FULL));
+    // A browser does its work on one thread, so it runs before the load tests, whose many threads would starve it. The
+    // quick tests are short and keep the cores busy while the last long tests finish.
+    jobs.sort_by_key(|job| (job.suite != DASHBOARD, job.suite == QUICK, job.suite == FULL));
     Ok(jobs)
 }
 

@@ -9,6 +9,8 @@ pub const QUICK: &str = "quick";
 pub const FULL: &str = "full";
 /// The end-to-end tests that need both builds.
 pub const SLIM: &str = "slim";
+/// The tests that drive a browser.
+pub const DASHBOARD: &str = "dashboard";
 
 /// Tests that take too long for every run, or need a kind that the slim build lacks, by their target and the start of
 /// their name. They are in [`FULL`].
@@ -64,7 +66,7 @@ pub const SUITES: &[Suite] = &[
     Suite::new("redis", BOTH, &[tools::REDIS, tools::POSTGRES], "The `redis` kind, and a job that uses Redis and PostgreSQL").core(),
     Suite::new("gate", E2E, &[tools::POSTGRES, tools::PGBOUNCER, tools::CURL, tools::MCP, tools::GENERATORS],
         "The gate between real PostgreSQL, HTTP and MCP clients and servers").core(),
-    Suite::new("dashboard", E2E, &[tools::BROWSER, tools::POSTGRES], "The dashboard in Chromium, with accessibility checks").core(),
+    Suite::new(DASHBOARD, E2E, &[tools::BROWSER, tools::POSTGRES], "The dashboard in Chromium, with accessibility checks").core(),
     Suite::new("sdk", E2E, &[tools::PYTHON_CLIENT_TOOLS, tools::GENERATORS, tools::GO_CHECKS, tools::JAVA],
         "Linters, unit tests and generated code of the clients, the Terraform provider and the GitHub Action")
         .with_scripts(&["clients/python/test.sh", "clients/check-node.sh", "clients/go/check.sh", "clients/java/check.sh",

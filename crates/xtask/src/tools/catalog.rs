@@ -199,7 +199,10 @@ pub const SECRET_SCANNERS: Tools = &[
     program("git", "git"),
 ];
 pub const BROWSER: Tools = &[
-    Tool::File("REVOLVE_TEST_CHROMIUM", DebianPackage { name: "chromium", file: "chromium" }),
+    Tool::File(
+        "REVOLVE_TEST_CHROMIUM",
+        DebianPackage { name: "chromium-headless-shell", file: "chromium-headless-shell" },
+    ),
     Tool::Npm("REVOLVE_TEST_BROWSER_MODULES", npm!("browser")),
 ];
 /// psycopg with its pool.
