@@ -116,10 +116,9 @@ fn run_suites(args: &TestArgs, report: &mut TestReport) -> Result<()> {
     let is_selected = |name| suites.iter().any(|suite| suite.name == name);
     let needs_slim = is_selected(QUICK) || is_selected(SLIM);
     let needs_full = args.verify || suites.iter().any(|suite| suite.name != QUICK);
-    let built = BuildOutputs {
-        slim: needs_slim.then(|| build::build_slim(is_selected(QUICK), lints)).transpose()?,
-        full: needs_full.then(|| build::build_full(&suites, lints)).transpose()?,
-    };
+    let slim = needs_slim.then(|| build::build_slim(is_selected(QUICK), lints)).transpose()?;
+    let full = needs_full.then(|| build::build_full(&suites, slim.as_ref(), lints)).transpose()?;
+    let built = BuildOutputs { slim, full };
     if args.verify && built.slim.iter().chain(&built.full).any(|built| !built.warnings.is_empty()) {
         report.record_step_failure("the lints and the documentation");
     }

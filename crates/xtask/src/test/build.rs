@@ -15,6 +15,10 @@ use crate::cargo::{cargo, clean_command, command_line, test_env_dir, workspace_r
 /// Takes the place of rustc, to lint each crate while it is compiled.
 const LINTING_WRAPPER: &str = "crates/xtask/rustc.sh";
 
+/// Packages whose unit tests link the list of providers, but use only kinds of the slim build. Building and running them
+/// a second time on the full build would show nothing new.
+const SLIM_KINDS_ONLY: [&str; 4] = ["http-api", "provider-conformance", "reconcile", "server"];
+
 /// Whether the build also reports lints and mistakes in the documentation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Lints {
@@ -34,7 +38,7 @@ pub struct BuildOutput {
 }
 
 /// An executable with tests.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TestBinary {
     /// The name of its cargo target.
     pub target: String,
@@ -52,8 +56,16 @@ pub fn build_slim(tests: bool, lints: Lints) -> Result<BuildOutput> {
 }
 
 /// Builds the tests of `suites` and the full `revolve` binary. With lints, it builds every target, so that all are checked.
-pub fn build_full(suites: &[&Suite], lints: Lints) -> Result<BuildOutput> {
-    let mut built = BuildOutput::default();
+pub fn build_full(suites: &[&Suite], slim: Option<&BuildOutput>, lints: Lints) -> Result<BuildOutput> {
+    let (mut built, mut unit_tests) = (BuildOutput::default(), vec!["--tests"]);
+    for binary in slim.iter().flat_map(|slim| &slim.test_binaries) {
+        if let Some(package) =
+            SLIM_KINDS_ONLY.into_iter().find(|name| binary.package_directory.ends_with(name))
+        {
+            built.test_binaries.push(binary.clone());
+            unit_tests.extend(["--exclude", package]);
+        }
+    }
     let mut build = |selection: &[&str]| {
         let mut command = cargo_command("build", lints);
         command.arg("--workspace").args(selection);
@@ -61,9 +73,9 @@ pub fn build_full(suites: &[&Suite], lints: Lints) -> Result<BuildOutput> {
     };
     // Two builds, because `--tests` makes cargo ignore `--test NAME`.
     if lints == Lints::Reported {
-        build(&["--lib", "--bins", "--tests"])?;
+        build(&[&["--lib", "--bins"], &unit_tests[..]].concat())?;
     } else if suites.iter().any(|suite| suite.name != QUICK && suite.has_default_targets()) {
-        build(&["--tests"])?;
+        build(&unit_tests)?;
     }
     let linted = if lints == Lints::Reported { SUITES } else { &[] };
     let targets = suites.iter().copied().chain(linted).flat_map(|suite| suite.targets);
