@@ -1,4 +1,4 @@
-//! Builds the commit into the program.
+//! Builds the commit into the program, and makes an unoptimised one start faster.
 
 use std::{
     env,
@@ -13,6 +13,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let from_env = env::var("REVOLVE_COMMIT").ok().filter(|commit| !commit.is_empty());
     let commit = from_env.or_else(|| commit(&root)).unwrap_or_else(|| "unknown".to_owned());
     println!("cargo::rustc-env=REVOLVE_VERSION={}+{commit}", env::var("CARGO_PKG_VERSION")?);
+    // The loader would relocate megabytes of pointers at every start. Optimised builds keep their random addresses.
+    if env::var("OPT_LEVEL")? == "0" && env::var("TARGET")?.ends_with("-linux-gnu") {
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
     Ok(())
 }
 
