@@ -193,7 +193,8 @@ impl StepExecutor for NodeExecutor {
                 Err(error) => Err(error.to_string_with_causes()),
             };
             measured.unwrap_or_else(|cause| {
-                let usage = ObservedUsage::unmeasured(format!("the target did not tell: {cause}"));
+                let usage =
+                    ObservedUsage::unmeasured(format!("failed to read usage from the target: {cause}"));
                 UsageMeasurement { usage, ..UsageMeasurement::default() }.truncated()
             })
         })
@@ -263,7 +264,7 @@ impl NodeExecutor {
     ) -> Result<StepOutcome, TaskError> {
         if former_servers::is_only_for_former_servers(state, work) {
             return Ok(StepOutcome::Done {
-                note: "nothing is left to end at the current address".to_owned(),
+                note: "nothing is left to revoke at the current address".to_owned(),
             });
         }
         let started = tokio::time::Instant::now();

@@ -102,7 +102,7 @@ pub trait StepExecutor: Send + Sync + 'static {
         _version: u32,
         _timeout: Duration,
     ) -> BoxFuture<'a, (Liveness, String)> {
-        Box::pin(async { (Liveness::Unknown, "this node cannot log in anywhere".to_owned()) })
+        Box::pin(async { (Liveness::Unknown, "this node cannot test logins".to_owned()) })
     }
 
     /// Reads the expiry and the last use of a version at its target.
@@ -140,7 +140,7 @@ pub trait StepExecutor: Send + Sync + 'static {
     /// Queries the target for the privileges and activity of a lease's login. A failure also yields a measurement,
     /// which records the cause as its gap.
     fn measure_lease<'a>(&'a self, _state: &'a State, _lease: &'a Grant) -> BoxFuture<'a, UsageMeasurement> {
-        let usage = ObservedUsage::unmeasured("this node cannot ask targets");
+        let usage = ObservedUsage::unmeasured("this node cannot query targets");
         Box::pin(async { UsageMeasurement { usage, ..UsageMeasurement::default() } })
     }
 
@@ -152,7 +152,7 @@ pub trait StepExecutor: Send + Sync + 'static {
         _changes: FindingChanges,
         _now: Time,
     ) -> BoxFuture<'a, RecordNotificationDelivery> {
-        let failure = Some(("this node cannot tell anybody".to_owned(), Span::minutes(1)));
+        let failure = Some(("this node cannot send notifications".to_owned(), Span::minutes(1)));
         let (name, since) = (notification.name.clone(), notification.since);
         Box::pin(async move {
             RecordNotificationDelivery { failure, ..RecordNotificationDelivery::empty(name, since) }

@@ -182,7 +182,7 @@ impl StepWorker {
     async fn abandon_orphans(&self) {
         let Ok(state) = self.context.consensus.read().await else { return };
         for (job, attempt) in self.orphaned_attempts(&state) {
-            let message = "nobody performs the attempt any more".to_owned();
+            let message = "no node is running the attempt any more".to_owned();
             let outcome = StepOutcome::Unknown { message };
             let finish = FinishAttempt { job, fence: attempt.fence, outcome, begin_next_on: None };
             commit_outcome(&self.context, (job, attempt.fence), finish.into(), attempt.deadline).await;

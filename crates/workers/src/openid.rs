@@ -183,7 +183,9 @@ async fn fetch_json(
         Ok(_) | Err(_) if reply.status == reqwest::StatusCode::NOT_FOUND && url.ends_with(DISCOVERY) => {
             Err(OpenIdError::Misconfigured(format!("`{}` does not exist: check `issuer`", printable(url))))
         }
-        Ok(_) | Err(_) => Err(unavailable(format!("answers with HTTP {}, not as OAuth does", reply.status))),
+        Ok(_) | Err(_) => {
+            Err(unavailable(format!("returned HTTP {} without a valid OAuth response", reply.status)))
+        }
     }
 }
 

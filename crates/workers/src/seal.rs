@@ -38,7 +38,7 @@ pub enum SealError {
     #[error("the root key does not open data key {0}: is it the root key of this cluster?")]
     WrongRootKey(u32),
     /// The blob was modified, or its associated data does not match.
-    #[error("a sealed secret does not open here: it was altered or moved from its place")]
+    #[error("a sealed secret cannot be decrypted: it was altered or belongs to another record")]
     Altered,
 }
 

@@ -212,7 +212,7 @@ impl TemporaryUsers for DemoProvider {
         check_user(&login.principal).map_err(Fault::permanent)?;
         self.admin_command(format!("ADD {} {} {}", login.principal, hex(login), temporary.valid_until.0))
             .await?;
-        Ok(format!("`{}` is honoured until {}", login.principal, temporary.valid_until))
+        Ok(format!("`{}` is valid until {}", login.principal, temporary.valid_until))
     }
 
     async fn remove_user(&self, principal: &str, _role: &str) -> Result<String, Fault> {

@@ -354,7 +354,7 @@ impl AccountControl for ExecProvider {
 impl Inspector for ExecProvider {
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         let has_sever = self.programs.find("sever")?.is_some();
-        Ok((!has_sever).then(|| "there is no program `sever`: open sessions go on".to_owned()))
+        Ok((!has_sever).then(|| "there is no program `sever`: open sessions are not closed".to_owned()))
     }
 }
 

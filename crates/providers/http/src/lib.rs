@@ -311,7 +311,7 @@ impl Provider for HttpProvider {
         if self.send_for_login(RequestVerb::Retire, request.login).await? == StatusCode::NOT_FOUND {
             return Ok(explain_not_found(self, request.login).await);
         }
-        Ok(format!("`{}` is ended", request.login.principal))
+        Ok(format!("`{}` is revoked", request.login.principal))
     }
 
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
@@ -380,8 +380,8 @@ impl AccountControl for HttpProvider {
 impl Inspector for HttpProvider {
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         Ok(Some(match self.requests.get(RequestVerb::Sever) {
-            Some(_) => "`sever` does not tell how many there were".to_owned(),
-            None => "there is no request `sever`: sessions, where there are any, go on".to_owned(),
+            Some(_) => "the request `sever` does not report how many sessions it closed".to_owned(),
+            None => "there is no request `sever`: open sessions are not closed".to_owned(),
         }))
     }
 }

@@ -85,8 +85,8 @@ pub async fn post(
 
 /// Makes a header value that is marked as sensitive.
 pub fn sensitive_header(text: &SecretString) -> Result<HeaderValue, &'static str> {
-    let mut value =
-        HeaderValue::from_str(text.expose_secret()).map_err(|_| "it holds characters that no header can")?;
+    let mut value = HeaderValue::from_str(text.expose_secret())
+        .map_err(|_| "it contains characters that are not allowed in an HTTP header")?;
     value.set_sensitive(true);
     Ok(value)
 }

@@ -170,7 +170,7 @@ async fn run_checks(check: &TargetCheck, tools: &dyn StepTools) -> Result<Vec<Pr
         match provider.probe(login).await {
             Probe::Live => {}
             Probe::Admitted(reason) => issues.push(PreflightIssue::notice(format!(
-                "the password of `{}` is accepted, and no session given: {reason}",
+                "the password of `{}` is accepted, but the target refused to open a session: {reason}",
                 login.principal
             ))),
             Probe::Refused(reason) => issues.push(PreflightIssue::locked_out(format!(

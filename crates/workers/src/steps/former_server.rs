@@ -86,7 +86,7 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<For
     }
     if !former.can_administer {
         return Err(Fault::rejected(format!(
-            "`{}` still logs in, and the target's new administrative secret is not sent there: end it by hand",
+            "`{}` still logs in, and the target's new administrative secret is not sent there: revoke the login by hand",
             login.principal
         )));
     }

@@ -50,11 +50,13 @@ pub(super) async fn retire_users(
         let result = match (task.step == Step::Retire, is_issued) {
             (true, _) if is_admin => Err(admin_not_disabled(user)),
             (false, _) if is_admin => continue,
-            (true, true) if rules.rotates_itself => Err(Fault::permanent("only the token itself can end it")),
+            (true, true) if rules.rotates_itself => {
+                Err(Fault::permanent("the token can only be revoked with its own value"))
+            }
             (true, true) if rules.replaces_in_place || is_key => {
                 retire_by_id(std::slice::from_ref(user), provider)
                     .await
-                    .map(|()| format!("the value of `{user}` is ended"))
+                    .map(|()| format!("the value of `{user}` is revoked"))
             }
             (true, true) => retire_unrecorded_keys(rotation, user, rules, provider)
                 .await

@@ -79,7 +79,7 @@ fn describe_unrecorded(
     (!unrecorded.is_empty()).then(|| PreflightIssue {
         severity: IssueSeverity::Missing,
         message: format!(
-            "`{account}` has values that no version records: `{}`; {advice}",
+            "`{account}` has values that Revolve has no record of: `{}`; {advice}",
             unrecorded.join("`, `")
         ),
         fix: (!removals.is_empty()).then(|| removals.join("; ")),

@@ -192,7 +192,7 @@ pub async fn step(task: &StepTask, tools: &dyn StepTools) -> StepOutcome {
 /// The outcome of a step that timed out. An install's effect is unknown; any other step can be repeated.
 #[must_use]
 pub fn timeout_outcome(task: &StepTask, tools: &dyn StepTools, within: Duration) -> StepOutcome {
-    let message = format!("not done within {} ms, given up on", within.as_millis());
+    let message = format!("timed out after {} ms", within.as_millis());
     failure_outcome(task, tools, Fault { effect: Effect::Unknown, ..Fault::retryable(message) })
 }
 

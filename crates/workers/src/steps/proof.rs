@@ -84,7 +84,9 @@ pub(super) async fn prove_refused(
         {
             match revived::name_to_watch(task, rotation, tools, provider, &version.login).await {
                 Ok(listed_as) => first.test.listed_as = listed_as,
-                Err(fault) => notes.push(format!("a return of `{name}` will not be noticed: {fault}")),
+                Err(fault) => {
+                    notes.push(format!("Revolve will not notice if `{name}` is enabled again: {fault}"))
+                }
             }
         }
         let is_ended_elsewhere = observations.iter().any(|it| it.found == PlaceStatus::Refused);

@@ -171,10 +171,10 @@ pub(super) fn check(
     }
     let reason = match comparison_at(&check.target) {
         RightsComparison::Unknown | RightsComparison::OfAccount if strategy.usernames().len() > 1 => {
-            "Revolve cannot see whether both accounts may do the same"
+            "Revolve cannot see whether both accounts have the same rights"
         }
         RightsComparison::Unknown if origin == ValueOrigin::Issued && !check.target.is_manual() => {
-            "Revolve cannot see whether a new key may do what the old one did"
+            "Revolve cannot see whether a new key has the same rights as the old one"
         }
         RightsComparison::Described(_) if check.login.is_some() => {
             "those of the value in use could not be read"

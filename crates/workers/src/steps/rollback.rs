@@ -95,7 +95,7 @@ async fn retire_candidate(
     }
     let restored = match current {
         Some(version) => format!("version {} logs in", version.number),
-        None => "there was no version before".to_owned(),
+        None => "there was no previous version".to_owned(),
     };
     if rotation.proof.keeps_evidence && !task.target.profile().is_certificate {
         notes.push(restored);

@@ -100,6 +100,6 @@ pub(super) async fn probe_for_refusal(
     }
     match probes.into_iter().next() {
         Some((_, Probe::Unknown(fault))) => Err(fault),
-        Some(_) | None => Err(Fault::permanent("the target names no place to try")),
+        Some(_) | None => Err(Fault::permanent("the target has no address at which to test the login")),
     }
 }

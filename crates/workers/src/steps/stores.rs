@@ -149,7 +149,7 @@ async fn check_store(
         published.former_logins.iter().find_map(|former| find_undeclared_key(&bundle, former, &text))
     {
         return Ok(StoreStatus::Problem(missing_issue(format!(
-            "`{key}` still holds the password before, which ends: {advice}"
+            "`{key}` still holds the previous password, which stops working when it is retired: {advice}"
         ))));
     }
     let drift = if bundle.is_in_place() {
@@ -170,7 +170,7 @@ async fn check_store(
     let (description, version) = (drift.description, published.version.number);
     if repair_mode == RepairMode::Never {
         return Ok(StoreStatus::Problem(missing_issue(format!(
-            "consumers read {description} there; version {version} is put back within a quarter of an hour, or after a rotation that is open"
+            "consumers read {description} there; version {version} will be restored within 15 minutes, or after any rotation in progress"
         ))));
     }
     store.replace(path, &stored, &bundle).await?;

@@ -105,6 +105,6 @@ async fn find_old_use(
         (false, _, _) => StepOutcome::InUse { by: users.join("; "), retry_after: caps::WATCH_INTERVAL },
         (true, _, Some(last_used)) => done(format!("the old version has been idle since {last_used}")),
         (true, true, None) => done("the target shows no further use of the old version"),
-        (true, false, None) => done("the target does not tell who uses the old version"),
+        (true, false, None) => done("the target does not report who uses the old version"),
     })
 }

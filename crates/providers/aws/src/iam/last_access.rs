@@ -21,7 +21,7 @@ const MAX_POLLS: u32 = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const SERVICES_PER_PAGE: &str = "1000";
 const LAST_ACCESSED_GAP: &str =
-    "AWS tells the last attempt at each service, up to four hours late; CloudTrail has each call";
+    "AWS reports the last attempt at each service, up to four hours late; CloudTrail has each call";
 const PERMISSIONS_HINT: &str =
     "allow `iam:GetUser`, `iam:GenerateServiceLastAccessedDetails` and `iam:GetServiceLastAccessedDetails`";
 

@@ -266,7 +266,7 @@ impl Provider for IamProvider {
             Probe::Untestable(reason) => Err(Fault::permanent(reason)),
             Probe::Live | Probe::Admitted(_) => {
                 let note =
-                    format!("IAM has the password of `{}`; AWS lets no program try it", login.principal);
+                    format!("IAM has the password of `{}`; AWS has no API to test it", login.principal);
                 Ok(note.into())
             }
         }
@@ -375,7 +375,9 @@ impl Inspector for IamProvider {
     }
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
-        Ok(Some("temporary credentials that were made with the key go on until they expire".to_owned()))
+        Ok(Some(
+            "temporary credentials that were created with the key stay valid until they expire".to_owned(),
+        ))
     }
 }
 
