@@ -303,7 +303,9 @@ fn server_exit_kind(error: &ServerError) -> ExitKind {
 }
 
 /// Commands that users commonly guess, and the real command to suggest.
-const COMMAND_SUGGESTIONS: [(&[&str], &str); 9] = [
+const COMMAND_SUGGESTIONS: [(&[&str], &str); 11] = [
+    (&["backup"], "revolve help backup"),
+    (&["hold"], "revolve revocation create credential NAME --reason-code hold --reason REASON"),
     (&["diff"], "revolve plan -f FILE"),
     (&["disable"], "revolve revoke NAME"),
     (&["renew"], "revolve rotate NAME"),

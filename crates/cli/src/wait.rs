@@ -57,7 +57,7 @@ pub async fn poll_until<T>(
             reporter.finish();
             return Err(CommandError::Local {
                 exit: ExitKind::TimedOut,
-                message: format!("still running after {timeout}: {status}"),
+                message: format!("still running after {timeout}: {}", status.trim_start()),
                 next: resume.to_owned(),
             });
         }

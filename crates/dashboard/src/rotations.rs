@@ -214,7 +214,8 @@ fn stage_badge(rotation: &v1::Rotation) -> Markup {
         _ if !rotation.failure.is_empty() || !rotation.by_hand.is_empty() => Tone::Warn,
         _ => Tone::Plain,
     };
-    badge(tone, wording::stage(&rotation.stage))
+    let is_held = !rotation.by_hand.is_empty() && matches!(rotation.stage.as_str(), "drain" | "distribute");
+    badge(tone, if is_held { "waiting for a person" } else { wording::stage(&rotation.stage) })
 }
 
 pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) -> PageResult {

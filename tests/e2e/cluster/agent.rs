@@ -65,6 +65,11 @@ async fn a_rotation_during_a_hold_waits_for_the_lift_and_for_the_check() {
     env.stage.client.lift_revocation(lift).await.unwrap();
     eventually("the check to fail", WITHIN, async || env.status().contains("held up with …")).await;
     assert_eq!(env.rotation(&id).await.waiting_for, [CONSUMER]);
+    eventually("the list to name the failed check", WITHIN, async || {
+        let notes = String::from_utf8(env.stage.cluster.cli(["rotation", "list"]).stderr).unwrap();
+        if notes.contains("has failed on the new version") { Ok(()) } else { Err(notes) }
+    })
+    .await;
 
     fs::remove_file(env.path("held-up")).unwrap();
     env.wait_until_settled(&id).await;

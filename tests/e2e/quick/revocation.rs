@@ -39,6 +39,20 @@ async fn revocation_replaces_the_value_and_waits_for_the_last_consumer() {
 }
 
 #[tokio::test]
+async fn status_and_revoke_name_a_hold_until_it_is_lifted() {
+    let stage = DemoStage::with_credential(Setup::default()).await;
+    let hold = revoke(&stage, "hold", HOUR_MS).await;
+    let notes = |line: &str| String::from_utf8(stage.cluster.cli(line.split(' ')).stderr).unwrap();
+    let lift = format!("revocation lift {hold} --reason REASON");
+    for line in ["status", &format!("revoke {CREDENTIAL} --yes")] {
+        let notes = notes(line);
+        assert!(notes.contains(&lift), "{line}: {notes}");
+    }
+    assert!(notes(&lift).contains("is lifted"));
+    assert!(!notes("status").contains(&lift));
+}
+
+#[tokio::test]
 async fn a_forged_acknowledgement_is_refused_and_audited() {
     let stage = DemoStage::with_credential(Setup::default()).await;
     let api = stage.consumer("api").await;

@@ -207,7 +207,7 @@ impl ProgramSink {
             OnRotation::Restart => {
                 tracing::warn!(
                     credential,
-                    "the value was revoked; stopping the program until a new one is available"
+                    "the value was revoked or put on hold; stopping the program until one is available"
                 );
                 self.suspend().await?;
             }

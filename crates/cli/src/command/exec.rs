@@ -59,7 +59,7 @@ pub struct ExecArgs {
     /// Action at a rotation: restart, signal NAME, or nothing
     #[arg(long, value_name = "ACTION", num_args = 1..=2, default_value = "restart")]
     on_rotation: Vec<String>,
-    /// Health check that must pass before a new value is acknowledged
+    /// Health check that must pass before a new value is acknowledged; it does not get the program's variables
     #[arg(long, value_name = "PROGRAM", requires = "consumer")]
     check: Option<String>,
     /// Without a check: how long the program takes to be ready after a restart or signal [default: until it listens on its ports again, and then 10s]

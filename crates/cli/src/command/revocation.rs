@@ -1,6 +1,7 @@
 //! `revolve revocation`: revokes access and tracks enforcement.
 
 pub mod dependents;
+pub mod holds;
 
 use std::collections::BTreeSet;
 
@@ -123,12 +124,17 @@ pub async fn run(app: &App, verb: RevocationCommand) -> CommandResult {
             app.output.print_list(&response.revocations.iter().map(Revocation::from).collect::<Vec<_>>())?;
             note_if_truncated(app, &response.next_page_token);
             super::note_if_pruned(app, "revocations", response.pruned);
+            if !app.output.is_machine_readable() && !response.revocations.is_empty() {
+                app.output
+                    .print_note("`revolve revocation status ID` shows whether the target refuses the value");
+            }
             Ok(ExitKind::Done)
         }
         RevocationCommand::Lift { id, reason } => {
             let request = LiftRevocationRequest { id: id.clone(), reason };
             let revisions = app.client()?.lift_revocation(request).await?.revisions;
-            app.output.print_summary(&RevocationResult { id, revisions })?;
+            app.output.print_summary(&RevocationResult { id: id.clone(), revisions })?;
+            app.output.print_note(&format!("the hold {id} is lifted"));
             Ok(ExitKind::Done)
         }
     }
@@ -138,6 +144,7 @@ async fn create_revocation(app: &App, args: CreateRevocationArgs) -> CommandResu
     let CreateRevocationArgs { kind, name, selector, reason_code, reason, ack_within, wait, timeout, yes } =
         args;
     let client = app.client()?;
+    let is_hold = reason_code == ReasonCode::Hold.as_str();
     let ack_within_ms = ack_within.unwrap_or_default().0;
     let response = if let (Some(kind), Some(name)) = (kind, name) {
         let subject = parse_subject(kind, &name)?;
@@ -162,6 +169,10 @@ async fn create_revocation(app: &App, args: CreateRevocationArgs) -> CommandResu
             .await?
     };
     let result = RevocationResult { id: response.id, revisions: response.revisions };
+    if is_hold {
+        let advice = holds::explain_hold(&result.id);
+        app.output.print_note(&format!("A hold does not disable the secret at its target. {advice}"));
+    }
     match wait {
         None => {
             app.output.print_summary(&result)?;

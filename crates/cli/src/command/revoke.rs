@@ -11,7 +11,7 @@ use revolve_client::Client;
 use super::{
     non_empty,
     revocation::{
-        SubjectKindArg, allowed_reason_codes, dependents, note_partial_publications, parse_subject,
+        SubjectKindArg, allowed_reason_codes, dependents, holds, note_partial_publications, parse_subject,
         wait_until_tested,
     },
     rotate::follow_rotation,
@@ -80,6 +80,7 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
     let after = query::fetch_credential(&client, credential).await?;
     let (sentence, exit) = conclude(&name, &status, &before, &after);
     app.output.print_text(&status, &format!("{sentence}\n"))?;
+    holds::note_holds(app, &client, Some(&after)).await;
     Ok(if note_partial_publications(app, &client, &status).await? { ExitKind::Attention } else { exit })
 }
 

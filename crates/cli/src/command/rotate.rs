@@ -9,7 +9,7 @@ use document::{
 use model::{features::gates::gate_password::PasswordEvidence, process::attempt::PlaceStatus, time::Time};
 use revolve_client::Client;
 
-use super::non_empty;
+use super::{non_empty, rotation::note_wait};
 use crate::{
     app::{self, App},
     exit::{CommandError, CommandResult, ExitKind},
@@ -80,7 +80,9 @@ pub async fn follow_rotation(
 ) -> Result<v1::Rotation, CommandError> {
     let mut printed: Vec<v1::Passage> = Vec::new();
     let mut has_key_ring = false;
-    wait::poll_until(&app.output, timeout, &format!("revolve rotation get {id}"), async || {
+    let mut waiting = None;
+    let result = wait::poll_until(&app.output, timeout, &format!("revolve rotation get {id}"), async || {
+        waiting = None;
         let rotation = client.get_rotation(GetRotationRequest { id: id.to_owned() }).await?.rotation;
         let rotation = rotation.ok_or_else(unexpected_response)?;
         has_key_ring |= is_key_rotation(&rotation);
@@ -90,6 +92,7 @@ pub async fn follow_rotation(
         printed.clone_from(&rotation.history);
         let document = Rotation::from(&rotation);
         let awaited = waiting_for_text(&document);
+        waiting = (!rotation.waiting_for.is_empty()).then(|| Rotation::from(&rotation));
         let advice = if rotation.never_connected.is_empty() { "" } else { START_CONSUMER };
         let has_ended = ["settled", "aborted", "quarantined"].contains(&rotation.stage.as_str());
         let waits_long = !rotation.by_hand.is_empty()
@@ -122,7 +125,11 @@ pub async fn follow_rotation(
             PollStatus::Pending(format!("  waiting for {awaited}; the old login {old_login}{advice}"))
         })
     })
-    .await
+    .await;
+    if let (Err(CommandError::Local { exit: ExitKind::TimedOut, .. }), Some(rotation)) = (&result, waiting) {
+        note_wait(app, client, rotation).await;
+    }
+    result
 }
 
 /// Whether consumers get the new version although its publication is still retried, as with the replacement of a revoked one.

@@ -1,6 +1,6 @@
 //! `revolve rotation`: inspects, confirms, retries and aborts rotations.
 
-use std::path::PathBuf;
+use std::{collections::BTreeSet, path::PathBuf};
 
 use clap::Subcommand;
 use document::{Rotation, Span, kind::Kind};
@@ -19,7 +19,7 @@ use crate::{
     output::escape_line,
     query::{self, unexpected_response},
     settings,
-    show::rotation::{explain_unreachable_consumer, print_with_evidence},
+    show::rotation::{explain_unreachable_consumer, print_with_evidence, summarize_progress},
     wait::{self, PollStatus},
 };
 
@@ -99,6 +99,9 @@ pub async fn run(app: &App, verb: RotationCommand) -> CommandResult {
                 explain_waits(&client, &mut rotations).await;
             }
             app.output.print_list(&rotations)?;
+            if !app.output.is_machine_readable() {
+                note_halted_rollouts(app, &client, &rotations).await;
+            }
             note_if_truncated(app, &page.next_page_token);
         }
         RotationCommand::Get { id, wait: true, timeout } => {
@@ -147,6 +150,34 @@ async fn explain_waits(client: &Client, rotations: &mut [Rotation]) {
             explain_unreachable_consumer(rotation, &consumer);
         }
     }
+}
+
+/// Prints the error of each instance that keeps one of these rotations waiting.
+async fn note_halted_rollouts(app: &App, client: &Client, rotations: &[Rotation]) {
+    let waiting = rotations.iter().filter(|rotation| !rotation.waiting_for.is_empty());
+    let ids: BTreeSet<&str> = waiting.map(|rotation| rotation.id.as_str()).collect();
+    if ids.is_empty() {
+        return;
+    }
+    let kind = model::finding::Kind::RolloutHalted.as_str().to_owned();
+    let findings = match client.findings(v1::ListFindingsRequest { kind, ..Default::default() }).await {
+        Ok(response) => response.findings,
+        Err(error) => return app.output.print_note(&format!("findings could not be listed: {error}")),
+    };
+    for finding in findings {
+        let id = finding.object.strip_prefix("rotation/").and_then(|rest| rest.split('/').next());
+        if let Some(id) = id.filter(|id| ids.contains(id)) {
+            app.output.print_note(&format!("{id}: {}", escape_line(&finding.text)));
+        }
+    }
+}
+
+/// Prints what is known about the consumers that a rotation is still waiting for.
+pub(super) async fn note_wait(app: &App, client: &Client, rotation: Rotation) {
+    let mut rotations = [rotation];
+    explain_waits(client, &mut rotations).await;
+    app.output.print_note(&escape_line(&summarize_progress(&rotations[0])));
+    note_halted_rollouts(app, client, &rotations).await;
 }
 
 /// Returns an id as it is. For the name of a credential, returns its open rotation, or else its last one.

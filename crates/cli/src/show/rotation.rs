@@ -31,7 +31,7 @@ impl TableRow for Rotation {
             self.cause.clone().into(),
             time_format::format_with_relative(self.started.0, now).into(),
             self.failed_attempts.to_string().into(),
-            self.by_hand.clone().unwrap_or_else(|| wait_reason(self)).into(),
+            self.by_hand.clone().unwrap_or_else(|| wait_reason_or_failure(self)).into(),
         ]
     }
 
@@ -141,6 +141,14 @@ fn wait_reason(rotation: &Rotation) -> String {
     }
 }
 
+fn wait_reason_or_failure(rotation: &Rotation) -> String {
+    let reason = wait_reason(rotation);
+    match &rotation.failure {
+        Some(failure) if reason.is_empty() && rotation.ended.0 == 0 => format!("a retry after: {failure}"),
+        Some(_) | None => reason,
+    }
+}
+
 fn key_ring_waits(rotation: &Rotation) -> impl Iterator<Item = String> {
     let certificates = rotation.waiting_for_certificates.iter().map(|name| format!("certificate {name}"));
     let reencryption =
@@ -197,6 +205,14 @@ mod tests {
         assert_eq!(explain(failing), "orders (its webhook is failing: status 503)");
         let running = v1::Consumer { running_instances: vec!["a".into()], ..Default::default() };
         assert_eq!(explain(running), "orders");
+    }
+
+    #[test]
+    fn only_an_open_rotation_waits_for_a_retry() {
+        for (ended_ms, expected) in [(0, "a retry after: connection refused"), (1, "")] {
+            let wire = v1::Rotation { failure: "connection refused".into(), ended_ms, ..Default::default() };
+            assert_eq!(wait_reason_or_failure(&Rotation::from(&wire)), expected);
+        }
     }
 
     #[test]

@@ -1,0 +1,58 @@
+//! Reminds the user of holds, which keep applications from reading a secret until someone lifts them.
+
+use api::v1;
+use model::feed::event::ReasonCode;
+use revolve_client::Client;
+
+use crate::app::App;
+
+/// Names the active holds among the newest page of revocations: those that cover `credential`, or else all of them.
+pub async fn note_holds(app: &App, client: &Client, credential: Option<&v1::Credential>) {
+    let revocations = match client.revocations(v1::ListRevocationsRequest::default()).await {
+        Ok(response) => response.revocations,
+        Err(error) => return app.output.print_note(&format!("holds could not be listed: {error}")),
+    };
+    for revocation in revocations {
+        if revocation.reason_code == ReasonCode::Hold.as_str()
+            && revocation.lifted_ms == 0
+            && credential.is_none_or(|credential| covers_all_versions(&revocation.subject, credential))
+        {
+            app.output.print_note(&format!(
+                "{} is on hold. {}",
+                revocation.subject,
+                explain_hold(&revocation.id)
+            ));
+        }
+    }
+}
+
+pub fn explain_hold(id: &str) -> String {
+    format!("Applications cannot read it until you run `revolve revocation lift {id} --reason REASON`.")
+}
+
+fn covers_all_versions(subject: &str, credential: &v1::Credential) -> bool {
+    match subject.split_once('/') {
+        Some(("identity", name)) => name == credential.identity,
+        Some(("credential" | "credentials", names)) => {
+            // A long list ends with the number of further names.
+            names.split(' ').take(1).flat_map(|list| list.split(',')).any(|name| name == credential.name)
+        }
+        Some(_) | None => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_hold_on_the_credential_or_its_identity_covers_a_replacement() {
+        let credential = v1::Credential { name: "db".into(), identity: "shop".into(), ..Default::default() };
+        for subject in ["credential/db", "identity/shop", "credentials/a,db and 2 more"] {
+            assert!(covers_all_versions(subject, &credential), "{subject}");
+        }
+        for subject in ["credential/db-2", "identity/db", "version/db@1"] {
+            assert!(!covers_all_versions(subject, &credential), "{subject}");
+        }
+    }
+}
