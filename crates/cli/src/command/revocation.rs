@@ -124,7 +124,7 @@ pub async fn run(app: &App, verb: RevocationCommand) -> CommandResult {
             app.output.print_list(&response.revocations.iter().map(Revocation::from).collect::<Vec<_>>())?;
             note_if_truncated(app, &response.next_page_token);
             super::note_if_pruned(app, "revocations", response.pruned);
-            if !app.output.is_machine_readable() && !response.revocations.is_empty() {
+            if app.output.is_table() && !response.revocations.is_empty() {
                 app.output
                     .print_note("`revolve revocation status ID` shows whether the target refuses the value");
             }

@@ -99,7 +99,7 @@ pub async fn run(app: &App, verb: RotationCommand) -> CommandResult {
                 explain_waits(&client, &mut rotations).await;
             }
             app.output.print_list(&rotations)?;
-            if !app.output.is_machine_readable() {
+            if app.output.is_table() {
                 note_halted_rollouts(app, &client, &rotations).await;
             }
             note_if_truncated(app, &page.next_page_token);

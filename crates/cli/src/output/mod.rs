@@ -105,6 +105,10 @@ impl Output {
         matches!(self.format, OutputFormat::Json | OutputFormat::Yaml)
     }
 
+    pub const fn is_table(&self) -> bool {
+        matches!(self.format, OutputFormat::Table | OutputFormat::Wide)
+    }
+
     pub const fn is_wide(&self) -> bool {
         matches!(self.format, OutputFormat::Wide)
     }
