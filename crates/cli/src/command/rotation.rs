@@ -160,7 +160,7 @@ async fn note_halted_rollouts(app: &App, client: &Client, rotations: &[Rotation]
         return;
     }
     let kind = model::finding::Kind::RolloutHalted.as_str().to_owned();
-    let findings = match client.findings(v1::ListFindingsRequest { kind, ..Default::default() }).await {
+    let findings = match client.findings(api::v1::ListFindingsRequest { kind, ..Default::default() }).await {
         Ok(response) => response.findings,
         Err(error) => return app.output.print_note(&format!("findings could not be listed: {error}")),
     };
