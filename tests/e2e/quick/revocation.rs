@@ -38,7 +38,7 @@ async fn revocation_replaces_the_value_and_waits_for_the_last_consumer() {
     assert!(stage.log_in(&replacement).await.is_some());
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn status_and_revoke_name_a_hold_until_it_is_lifted() {
     let stage = DemoStage::with_credential(Setup::default()).await;
     let hold = revoke(&stage, "hold", HOUR_MS).await;
