@@ -9,7 +9,8 @@ mod world;
 
 use world::World;
 
-#[tokio::test]
+// The scenarios block their thread with commands, so other threads must answer the connection's keep-alive pings.
+#[tokio::test(flavor = "multi_thread")]
 async fn the_operator_is_safe_for_existing_applications() {
     let mut world = World::start().await;
     tokio::join!(
