@@ -5,8 +5,11 @@ use std::fs;
 
 use harness::cluster::revolve;
 use harness::stage::revocation::{revoke, wait_for_revocation_state};
-use harness::stage::{CREDENTIAL, Deployment, TARGET, WITHIN, credential, identity, no_overlap, schedule};
-use harness::{Cluster, Setup, eventually};
+use harness::stage::{
+    CREDENTIAL, Consumer, Deployment, Login, TARGET, WITHIN, credential, describe_rotation, identity,
+    no_overlap, schedule,
+};
+use harness::{Cluster, Setup, eventually, sample_until};
 use model::resource::credential::Strategy;
 use revolve_client::v1;
 use serde_json::json;
@@ -43,7 +46,11 @@ impl RecipeTarget {
     }
 
     pub fn assert_test_fails(&self, account: &str, message: &str) {
-        let (has_passed, output) = self.run_conformance_suite(&[account]);
+        self.assert_test_fails_with_accounts(&[account], message);
+    }
+
+    pub fn assert_test_fails_with_accounts(&self, accounts: &[&str], message: &str) {
+        let (has_passed, output) = self.run_conformance_suite(accounts);
         let unwrapped = Vec::from_iter(output.split_whitespace()).join(" ");
         assert!(!has_passed && unwrapped.contains(message), "expected {message:?} in:\n{output}");
     }
@@ -65,6 +72,11 @@ impl RecipeTarget {
 
     /// Declares the target, and a credential that adopts `value`.
     pub fn resources(&self, account: &str, value: &str) -> Vec<v1::Resource> {
+        self.resources_with_strategy(&Strategy::Overlapping { username: account.into() }, value)
+    }
+
+    /// With `alternating-users`, `value` is the password of the first user.
+    pub fn resources_with_strategy(&self, strategy: &Strategy, value: &str) -> Vec<v1::Resource> {
         let target = v1::Target {
             name: TARGET.into(),
             provider: self.recipe.into(),
@@ -72,8 +84,7 @@ impl RecipeTarget {
             access: [(self.access.0.into(), self.access.1.clone())].into(),
             ..Default::default()
         };
-        let strategy = Strategy::Overlapping { username: account.into() };
-        let credential = v1::Credential { adopt_password: value.into(), ..credential(&strategy) };
+        let credential = v1::Credential { adopt_password: value.into(), ..credential(strategy) };
         vec![identity().into(), target.into(), credential.into(), schedule(no_overlap()).into()]
     }
 }
@@ -95,19 +106,49 @@ pub async fn assert_rotates(deployment: &Deployment, works: impl Fn(&str) -> boo
     assert!(works(&deployment.secret().await.password), "the new value should work");
 }
 
+/// Rotates three times while an application works continuously. `works` does one piece of its work, and returns false
+/// if the server refuses the login. The application is a required consumer, which acknowledges after it has switched.
+pub async fn assert_rotates_under_traffic(deployment: &Deployment, works: impl Fn(&Login) -> bool) {
+    let client = deployment.consumer("application").await;
+    deployment.apply(vec![schedule(v1::RotationPolicy::default()).into()]).await;
+    for _ in 0..3 {
+        let old = deployment.secret().await;
+        let id = deployment.trigger().await;
+        work_until_stage(deployment, &id, "drain", || works(&old)).await;
+        let new = deployment.secret().await;
+        let _acknowledging = Consumer::follow(&client);
+        work_until_stage(deployment, &id, "settled", || works(&new)).await;
+        assert!(!works(&old), "{old:?} should be refused");
+    }
+}
+
+async fn work_until_stage(deployment: &Deployment, id: &str, stage: &str, works: impl Fn() -> bool) {
+    sample_until(format!("{id} to reach `{stage}`"), WITHIN, async || {
+        let rotation = deployment.rotation(id).await;
+        assert!(works(), "the application was refused; {}", describe_rotation(&rotation));
+        if rotation.stage == stage { Ok(()) } else { Err(describe_rotation(&rotation)) }
+    })
+    .await;
+}
+
 /// Revokes the credential, and waits for the proof and for a replacement.
 pub async fn assert_revokes(deployment: &Deployment, works: impl Fn(&str) -> bool) {
+    assert_revokes_login(deployment, |login| works(&login.password)).await;
+}
+
+/// Like [`assert_revokes`], for a server that also needs the user name.
+pub async fn assert_revokes_login(deployment: &Deployment, works: impl Fn(&Login) -> bool) {
     let revoked = deployment.secret().await;
     let id = revoke(deployment, "key-compromise", 120_000).await;
     wait_for_revocation_state(deployment, &id, "the refusal is proven", |status| {
         !status.evidence.is_empty() && status.evidence.iter().all(|evidence| evidence.refused_ms > 0)
     })
     .await;
-    assert!(!works(&revoked.password), "the revoked value should be refused");
-    let replacement = eventually("a replacement", WITHIN, async || {
+    assert!(!works(&revoked), "the revoked value should be refused");
+    eventually("a replacement", WITHIN, async || {
         deployment.client.get_secret(v1::GetSecretRequest { credential: CREDENTIAL.into() }).await
     })
     .await;
-    assert!(works(&replacement.password), "the replacement should work");
-    assert!(!works(&revoked.password), "the replacement should not bring the revoked value back");
+    assert!(works(&deployment.secret().await), "the replacement should work");
+    assert!(!works(&revoked), "the replacement should not bring the revoked value back");
 }
