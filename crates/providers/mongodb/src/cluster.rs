@@ -30,6 +30,9 @@ impl ScramCluster for MongoCluster {
     }
 
     async fn list_members(&self, admin: &Login) -> Result<Vec<ClusterMember>, Fault> {
+        if self.only_tests_logins() {
+            return self.connector.at_any_server(|server| self.list_advertised_members(server)).await;
+        }
         self.connector.at_any_server(|server| self.list_members_at(server, admin)).await
     }
 
@@ -38,6 +41,10 @@ impl ScramCluster for MongoCluster {
     }
 
     async fn try_login_at(&self, server: &Endpoint, login: &Login) -> Result<(), Fault> {
+        // The administrative login is tried only to learn whether the server is available.
+        if self.only_tests_logins() && std::ptr::eq(login, &raw const self.connector.admin) {
+            return self.greet(server).await.map(drop);
+        }
         self.open(server, login).await.map(drop)
     }
 
@@ -122,6 +129,11 @@ impl MongoCluster {
         Ok(read_documents(&response, "users")?.pop().map(RawDocument::to_owned))
     }
 
+    /// A recipe's `probe.via` has no administrative access, because the recipe changes users through an API.
+    fn only_tests_logins(&self) -> bool {
+        self.connector.admin.password().is_empty()
+    }
+
     /// Returns the salt of the user's password and its `customData`, if the user exists.
     async fn read_salt_and_data(
         &self,
@@ -178,6 +190,14 @@ impl MongoCluster {
 
     async fn start_session(&self, connection: Connection) -> Result<MongoSession, Fault> {
         let session = MongoSession::start(connection).await?;
+        if self.only_tests_logins() {
+            return Ok(session);
+        }
+        if session.hello.get_str("msg").is_ok_and(|role| role == "isdbgrid") {
+            return Err(Fault::permanent(
+                "this is a router of a sharded cluster: use an `exec` target for it",
+            ));
+        }
         // A member that runs standalone for maintenance accepts writes, but does not replicate them.
         if session.is_standalone() && self.connector.network.servers.len() > 1 {
             return Err(Fault::unreachable("it is not in a replica set, which `endpoints` requires"));
@@ -201,6 +221,17 @@ impl MongoCluster {
             })
         };
         members.into_iter().filter(|member| !is_set(member, "arbiterOnly")).map(parse).collect()
+    }
+
+    /// Lists the members that applications see. A router does not name the others, so those are the declared ones.
+    async fn list_advertised_members(&self, server: &Endpoint) -> Result<Vec<ClusterMember>, Fault> {
+        let session = self.greet(server).await?;
+        if session.is_standalone() {
+            return Ok(self.connector.network.servers.iter().cloned().map(ClusterMember::from).collect());
+        }
+        let mut addresses = read_strings(&session.hello, "hosts")?;
+        addresses.extend(read_strings(&session.hello, "passives").unwrap_or_default());
+        addresses.into_iter().map(|address| parse_address(address).map(ClusterMember::from)).collect()
     }
 
     /// Times out before the request does, so that the error names the cause.

@@ -68,7 +68,7 @@ impl TargetKind for MongoDb {
             ],
             notes: &[
                 "A `single-user` rotation does not log out open connections.",
-                "Sharded clusters and Atlas are not supported by this kind.",
+                "Sharded clusters are not supported. For Atlas, use `mongodb-atlas-database-user`.",
             ],
             tested: Some(Tested::server("MongoDB 8.3")),
         }

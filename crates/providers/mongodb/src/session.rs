@@ -25,11 +25,6 @@ impl MongoSession {
     pub async fn start(connection: Connection) -> Result<Self, Fault> {
         let mut session = Self { connection, hello: RawDocumentBuf::new() };
         session.hello = session.run(ADMIN_DATABASE, doc! { "hello": 1 }).await?;
-        if session.hello.get_str("msg").is_ok_and(|role| role == "isdbgrid") {
-            return Err(Fault::permanent(
-                "this is a router of a sharded cluster: use an `exec` target for it",
-            ));
-        }
         Ok(session)
     }
 
@@ -112,13 +107,18 @@ fn check_response(response: &RawDocument, command: &str) -> Result<(), Fault> {
         let code = errors.get_document(0).and_then(|error| error.get_i32("code")).map_err(malformed)?;
         return Err(Fault::retryable(format!("`{command}` failed with code {code}: see the server's log")));
     }
-    if response.get_f64("ok").map_err(malformed)? > 0.0 {
+    // A proxy can send an integer.
+    if response.get_f64("ok").or_else(|_| response.get_i32("ok").map(f64::from)).map_err(malformed)? > 0.0 {
         return Ok(());
     }
     let name = response.get_str("codeName").map_err(malformed)?;
     let message = format!("`{command}` failed with {name}");
     Err(match name {
         "AuthenticationFailed" => Fault::wrong_credential("authentication failed"),
+        // Atlas's shared clusters have one code for all errors, so only the text identifies a wrong password.
+        "AtlasError" if response.get_str("errmsg").is_ok_and(|text| text.starts_with("bad auth")) => {
+            Fault::wrong_credential("authentication failed")
+        }
         "Unauthorized" => Fault::rejected(message)
             .with_advice("grant the privileges that `revolve target explain mongodb` lists"),
         "BadValue" | "CommandNotFound" | "MechanismUnavailable" | "UserNotFound" => {
@@ -127,4 +127,24 @@ fn check_response(response: &RawDocument, command: &str) -> Result<(), Fault> {
         // An election or a shutdown can interrupt a command after it has written.
         _ => Fault::response_lost(message),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use types::observation::FailureClass;
+
+    use super::*;
+
+    #[test]
+    fn an_atlas_error_is_a_refusal_only_for_a_wrong_password() {
+        for (text, is_refusal) in [
+            ("bad auth : Authentication failed.", true),
+            ("auth mechanism SCRAM-SHA-256 is not supported", false),
+        ] {
+            let response = doc! { "ok": 0, "errmsg": text, "code": 8000, "codeName": "AtlasError" };
+            let bytes = response.to_vec().unwrap();
+            let fault = check_response(RawDocument::from_bytes(&bytes).unwrap(), "saslStart").unwrap_err();
+            assert_eq!(fault.class == FailureClass::WrongCredential, is_refusal, "{fault}");
+        }
+    }
 }
