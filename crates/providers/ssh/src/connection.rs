@@ -2,10 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use provider_sdk::{Fault, Probe};
+use provider_sdk::{Fault, Login, Probe};
 use russh::{
-    ChannelMsg, Preferred,
-    client::{self, AuthResult},
+    ChannelMsg, MethodKind, Preferred,
+    client::{self, AuthResult, KeyboardInteractiveAuthResponse},
     keys::{Algorithm, HashAlg, PrivateKeyWithHashAlg, PublicKey, PublicKeyOrCertificate},
 };
 
@@ -88,20 +88,66 @@ impl<'a> SshConnection<'a> {
     /// Authenticates without starting a session, so the key's forced command does not run.
     pub(crate) async fn log_in(&mut self, user: &str, key: &SshKey) -> Result<Probe, HostError> {
         let signer = PrivateKeyWithHashAlg::new(Arc::clone(&key.private), Some(HashAlg::Sha256));
-        match with_timeout(self.settings.connect_timeout, self.handle.authenticate_publickey(user, signer))
-            .await?
-        {
-            AuthResult::Success => Ok(Probe::Live),
-            AuthResult::Failure { partial_success: true, .. } => {
-                Ok(Probe::Admitted("the host requires a second authentication method".to_owned()))
-            }
-            // This is how russh reports a lost connection, which does not prove that the key is refused.
+        let result =
+            with_timeout(self.settings.connect_timeout, self.handle.authenticate_publickey(user, signer))
+                .await?;
+        to_probe(&result, format!("permission denied for key {}", key.fingerprint()))
+    }
+
+    /// Returns the method with which `user` can send a password. PAM does not count this request as a failed login.
+    pub(crate) async fn password_method(&mut self, user: &str) -> Result<MethodKind, HostError> {
+        match with_timeout(self.settings.statement_timeout, self.handle.authenticate_none(user)).await? {
+            AuthResult::Success => Err(HostError::Rejected(format!(
+                "`{user}` logs in without a password: set `PermitEmptyPasswords no` for sshd"
+            ))),
             AuthResult::Failure { remaining_methods, .. } if remaining_methods.is_empty() => {
                 Err(russh::Error::Disconnect.into())
             }
-            AuthResult::Failure { .. } => {
-                Ok(Probe::Refused(format!("permission denied for key {}", key.fingerprint())))
+            AuthResult::Failure { remaining_methods, .. } => {
+                [MethodKind::Password, MethodKind::KeyboardInteractive]
+                    .into_iter()
+                    .find(|method| remaining_methods.contains(method))
+                    .ok_or_else(|| no_password_login(user))
             }
+        }
+    }
+
+    /// Sends the password once, and starts no session.
+    pub(crate) async fn log_in_with_password(&mut self, login: &Login) -> Result<Probe, HostError> {
+        // PAM delays a refusal by several seconds, which can exceed `connect_timeout`.
+        let (user, limit) = (login.principal.as_str(), self.settings.statement_timeout);
+        let result = if self.password_method(user).await? == MethodKind::Password {
+            with_timeout(limit, self.handle.authenticate_password(user, login.password())).await?
+        } else {
+            with_timeout(limit, self.answer_prompts(user, login.password())).await?
+        };
+        to_probe(&result, "permission denied for the password".to_owned())
+    }
+
+    async fn answer_prompts(&mut self, user: &str, password: &str) -> Result<AuthResult, HostError> {
+        let mut response = self.handle.authenticate_keyboard_interactive_start(user, None::<String>).await?;
+        let mut is_sent = false;
+        loop {
+            let answers = match response {
+                KeyboardInteractiveAuthResponse::Success => return Ok(AuthResult::Success),
+                KeyboardInteractiveAuthResponse::Failure { .. } if !is_sent => {
+                    return Err(no_password_login(user));
+                }
+                KeyboardInteractiveAuthResponse::Failure { remaining_methods, partial_success } => {
+                    return Ok(AuthResult::Failure { remaining_methods, partial_success });
+                }
+                KeyboardInteractiveAuthResponse::InfoRequest { prompts, .. } => match &prompts[..] {
+                    [] => Vec::new(),
+                    [prompt] if !is_sent && !prompt.echo => vec![password.to_owned()],
+                    _ => {
+                        return Err(HostError::Rejected(format!(
+                            "it asks `{user}` for more than a password: rotate the password if it has expired, or exempt the account from the second factor"
+                        )));
+                    }
+                },
+            };
+            is_sent |= !answers.is_empty();
+            response = self.handle.authenticate_keyboard_interactive_respond(answers).await?;
         }
     }
 
@@ -152,6 +198,26 @@ impl client::Handler for HostKeyVerifier {
         }
         Err(HostError::UnknownHostKey(format!("{} {}", key.algorithm(), key.fingerprint(HashAlg::Sha256))))
     }
+}
+
+fn to_probe(result: &AuthResult, refusal: String) -> Result<Probe, HostError> {
+    match result {
+        AuthResult::Success => Ok(Probe::Live),
+        AuthResult::Failure { partial_success: true, .. } => {
+            Ok(Probe::Admitted("the host requires a second authentication method".to_owned()))
+        }
+        // This is how russh reports a lost connection, which does not prove that the key is refused.
+        AuthResult::Failure { remaining_methods, .. } if remaining_methods.is_empty() => {
+            Err(russh::Error::Disconnect.into())
+        }
+        AuthResult::Failure { .. } => Ok(Probe::Refused(refusal)),
+    }
+}
+
+fn no_password_login(user: &str) -> HostError {
+    HostError::Rejected(format!(
+        "sshd offers no password login for `{user}`: set `PasswordAuthentication yes` under `Match User {user}`, and check `AuthenticationMethods`"
+    ))
 }
 
 async fn with_timeout<T, E: Into<HostError>>(

@@ -8,6 +8,8 @@ use russh::keys::{
     ssh_key::{self, LineEnding},
 };
 
+use crate::settings::OTHER_SECRET;
+
 pub(crate) const PRIVATE_KEY: &str = "private_key";
 pub(crate) const PUBLIC_KEY: &str = "public_key";
 
@@ -58,7 +60,10 @@ impl SshKey {
     }
 
     pub(crate) fn of_login(login: &Login) -> Result<Self, Fault> {
-        Self::parse(login.material.get(PRIVATE_KEY)).map_err(Fault::permanent)
+        match login.material.get(PRIVATE_KEY) {
+            "" => Err(Fault::permanent(OTHER_SECRET)),
+            text => Self::parse(text).map_err(Fault::permanent),
+        }
     }
 
     pub(crate) fn to_material(&self) -> Result<Material, SshKeyError> {

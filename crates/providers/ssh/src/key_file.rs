@@ -1,8 +1,6 @@
 //! An account's file of authorized keys on one host.
-//!
-//! The remote command is a constant. Names, paths and content are sent on its standard input, so no shell parses them.
 
-use provider_sdk::{Probe, shell::shell_quote};
+use provider_sdk::Probe;
 
 use crate::{
     connection::{HostError, SshConnection},
@@ -10,19 +8,8 @@ use crate::{
     settings::SshHost,
 };
 
-/// Runs the script in `$1` as the user on the first line of the input, so that an edit has only that user's rights.
-const RUN_AS_OWNER: &str = r#"IFS= read -r owner; cd /; PATH=$PATH:/usr/sbin:/sbin
-if [ "$(id -un)" = "$owner" ]; then exec /bin/sh -c "$1"; fi
-if [ "$(id -u)" = 0 ] && command -v runuser >/dev/null; then exec runuser -u "$owner" -- /bin/sh -c "$1"; fi
-exec sudo -n -u "$owner" -- /bin/sh -c "$1""#;
 const SCRIPT: &str = include_str!("key_file.sh");
-/// These enclose the script's output, because a login shell may print text of its own.
-const OUTPUT_START: &[u8] = b"revolve-output:";
-const OUTPUT_END: &[u8] = b":revolve-end";
-/// The script's exit status if the file is locked, or has changed since it was read.
-const CONFLICT_STATUS: u32 = 75;
 const MAX_EDIT_ATTEMPTS: usize = 4;
-const MAX_ERROR_CHARS: usize = 300;
 
 pub(crate) struct KeyFile<'a> {
     pub(crate) content: Vec<u8>,
@@ -77,17 +64,8 @@ impl<'a> KeyFile<'a> {
 
     async fn run_script(&self, action: &str, content: &[u8]) -> Result<Vec<u8>, HostError> {
         let Self { owner, account, path, .. } = self;
-        let command = format!("/bin/sh -c {} revolve {}", shell_quote(RUN_AS_OWNER), shell_quote(SCRIPT));
-        let arguments = format!("{owner}\n{account}\n{path}\n{action}\n");
-        let output = self.connection.run(&command, [arguments.as_bytes(), content].concat()).await?;
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        let cause = match (output.status, script_output(&output.stdout), stderr.trim().lines().last()) {
-            (0, Some(output), _) => return Ok(output.to_vec()),
-            (CONFLICT_STATUS, ..) => return Err(HostError::Contended),
-            (1.., _, Some(line)) => line.chars().filter(|c| !c.is_control()).take(MAX_ERROR_CHARS).collect(),
-            _ => "`login_user` needs a POSIX shell, and no forced command".to_owned(),
-        };
-        Err(HostError::Rejected(format!("cannot edit `{path}` as `{owner}`: {cause}")))
+        let input = [format!("{account}\n{path}\n{action}\n").as_bytes(), content].concat();
+        self.connection.run_script(SCRIPT, owner, &input, &format!("edit `{path}`")).await
     }
 }
 
@@ -100,10 +78,4 @@ impl SshProvider {
         }
         Ok(connection)
     }
-}
-
-fn script_output(stdout: &[u8]) -> Option<&[u8]> {
-    let start = stdout.windows(OUTPUT_START.len()).position(|window| window == OUTPUT_START)?;
-    let end = stdout.windows(OUTPUT_END.len()).rposition(|window| window == OUTPUT_END)?;
-    stdout.get(start + OUTPUT_START.len()..end)
 }

@@ -1,23 +1,28 @@
-//! The SSH provider, which rotates an account's key on a list of hosts. Revolve logs in with a key of its own to edit
-//! the account's `authorized_keys`, and tests a key by logging in with it.
+//! The SSH provider, which rotates an account's key or password on a list of hosts. Revolve logs in with a key of its own
+//! to edit the account's `authorized_keys` or to set its password, and tests a value by logging in with it.
 
+mod account;
 mod authorized_keys;
 mod connection;
 mod key;
 mod key_file;
+mod password;
 mod preflight;
 mod provider;
+mod script;
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use key::{PRIVATE_KEY, PUBLIC_KEY, SshKey};
+use password::{PasswordProvider, check_password};
 use provider::SshProvider;
 use provider_sdk::{
     Capabilities, Fault, KeyRights, KeyRules, KindDocs, Login, Material, NodeSettings, Provider,
     RightsComparison, TargetAddress, Tested, ValueOrigin,
     key_ring::InvalidValueError,
     params::{KindDescription, ParamError},
+    secret::PASSWORD,
     target::{StrategyError, TargetKind, invalid_target_fault},
 };
 use secrecy::{ExposeSecret as _, SecretString};
@@ -27,6 +32,8 @@ use types::{
     target::{ProviderProfile, Target},
 };
 
+const MIN_PASSWORD_CHARS: usize = 8;
+
 pub struct Ssh;
 
 impl TargetKind for Ssh {
@@ -35,7 +42,9 @@ impl TargetKind for Ssh {
     }
 
     fn rights_comparison(&self) -> RightsComparison {
-        RightsComparison::Described("`key_options`")
+        RightsComparison::Described(
+            "`key_options`, or for a password the account's groups, shell, sudo rules and sshd restrictions",
+        )
     }
 
     fn documentation(&self) -> KindDocs {
@@ -43,10 +52,11 @@ impl TargetKind for Ssh {
             account: "the name of an account that exists on every host",
             rights: &[
                 "a shell as the account itself, as root, or as a user that may `sudo` to the account without a password",
+                "with `secret: password`, a shell as root, or as a user that may `sudo` to root without a password",
             ],
             notes: &[
-                "Connections that are already open stay open after their key is removed.",
-                "A host that is removed from `hosts` keeps its key until the next rotation or revocation.",
+                "Connections that are already open stay open after their key or password is removed.",
+                "A host that is removed from `hosts` keeps its key or password until the next rotation or revocation.",
             ],
             tested: Some(Tested::server("OpenSSH 9.2")),
         }
@@ -65,13 +75,21 @@ impl TargetKind for Ssh {
             .map_err(|error| ParamError::invalid(PRIVATE_KEY, error))
     }
 
-    fn check_strategy(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
-        let Strategy::Overlapping { username } = strategy else {
-            return Err(StrategyError::NeedsOverlapping {
-                reason: "an account has several SSH keys at a time",
-            });
-        };
-        Ok(check_user_name(username)?)
+    fn check_strategy(&self, target: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
+        match (rotates_passwords(target), strategy) {
+            (true, Strategy::Overlapping { .. }) => {
+                Err(StrategyError::OnePassword { account: "a Unix account" })
+            }
+            (true, Strategy::AlternatingUsers { usernames: [first, second] }) if first == second => {
+                Err(StrategyError::SameUserTwice { noun: "accounts", name: first.clone() })
+            }
+            (true, _) | (false, Strategy::Overlapping { .. }) => {
+                Ok(strategy.usernames().into_iter().try_for_each(check_user_name)?)
+            }
+            (false, _) => {
+                Err(StrategyError::NeedsOverlapping { reason: "an account has several SSH keys at a time" })
+            }
+        }
     }
 
     fn profile(&self) -> ProviderProfile {
@@ -98,15 +116,24 @@ impl TargetKind for Ssh {
     }
 
     fn generate_value(&self, target: &Target) -> Result<Option<Material>, Fault> {
+        if rotates_passwords(target) {
+            return Ok(None);
+        }
         let key = SshKey::generate(declared_settings(target)?.algorithm);
         key.and_then(|key| key.to_material()).map(Some).map_err(Fault::permanent)
     }
 
-    fn import_value(&self, _: &Target, text: &SecretString) -> Result<Material, InvalidValueError> {
+    fn import_value(&self, target: &Target, text: &SecretString) -> Result<Material, InvalidValueError> {
+        if rotates_passwords(target) {
+            return check_password(text.expose_secret()).map(|()| text.clone().into());
+        }
         SshKey::parse(text.expose_secret()).and_then(|key| key.to_material()).map_err(InvalidValueError::new)
     }
 
     fn weakness(&self, value: &Material) -> Option<String> {
+        if (1..MIN_PASSWORD_CHARS).contains(&value.get(PASSWORD).chars().count()) {
+            return Some(format!("it has fewer than {MIN_PASSWORD_CHARS} characters"));
+        }
         let key = russh::keys::PublicKey::from_openssh(value.get(PUBLIC_KEY)).ok()?;
         let bits = key.key_data().rsa()?.key_size();
         (bits < 2048).then(|| format!("it is an RSA key of only {bits} bits"))
@@ -145,8 +172,17 @@ impl TargetKind for Ssh {
     ) -> Result<Box<dyn Provider>, Fault> {
         let login_key = SshKey::parse(access.get(PRIVATE_KEY))
             .map_err(|error| Fault::wrong_credential(format!("`access.{PRIVATE_KEY}`: {error}")))?;
-        Ok(Box::new(SshProvider { settings: declared_settings(target)?, login_key }))
+        let provider = SshProvider { settings: declared_settings(target)?, login_key };
+        if rotates_passwords(target) {
+            Ok(Box::new(PasswordProvider(provider)))
+        } else {
+            Ok(Box::new(provider))
+        }
     }
+}
+
+fn rotates_passwords(target: &Target) -> bool {
+    target.params.get("secret").is_some_and(|secret| secret.trim() == "password")
 }
 
 fn declared_settings(target: &Target) -> Result<SshSettings, Fault> {

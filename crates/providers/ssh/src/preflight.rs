@@ -1,10 +1,15 @@
 //! Checks that a rotation can edit the file on every host, and would neither widen access nor lock Revolve out.
 
 use provider_sdk::{Fault, PreflightIssue, Requirements};
+use types::strategy::Strategy;
 
 use crate::{
-    authorized_keys::find_entries, connection::HostError, key::SshKey, key_file::KeyFile,
-    provider::SshProvider, settings::SshHost,
+    authorized_keys::find_entries,
+    connection::HostError,
+    key::SshKey,
+    key_file::KeyFile,
+    provider::SshProvider,
+    settings::{OTHER_SECRET, SshHost},
 };
 
 impl SshProvider {
@@ -13,6 +18,9 @@ impl SshProvider {
         &self,
         requirements: Requirements<'_>,
     ) -> Result<(Vec<PreflightIssue>, Vec<(String, HostError)>), Fault> {
+        if !matches!(requirements.strategy, None | Some(Strategy::Overlapping { .. })) {
+            return Ok((vec![PreflightIssue::refused(OTHER_SECRET)], Vec::new()));
+        }
         let account = requirements.strategy.map(|strategy| strategy.next_username(None));
         let current = requirements.current.map(SshKey::of_login).transpose()?;
         let current = current.as_ref();

@@ -19,7 +19,7 @@ use crate::{
     settings::{SshHost, SshSettings},
 };
 
-type HostResults<T> = Vec<(String, Result<T, HostError>)>;
+pub(crate) type HostResults<T> = Vec<(String, Result<T, HostError>)>;
 
 pub(crate) struct SshProvider {
     pub(crate) settings: SshSettings,
@@ -29,14 +29,8 @@ pub(crate) struct SshProvider {
 #[async_trait]
 impl Provider for SshProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let (mut issues, failed) = self.find_issues(requirements).await?;
-        for (host, error) in failed {
-            if matches!(error, HostError::LoginRefused(_) | HostError::Contended) {
-                return Err(error.to_fault(&host));
-            }
-            issues.push(PreflightIssue::blocking(format!("{host}: {error}")));
-        }
-        Ok(issues)
+        let (issues, failed) = self.find_issues(requirements).await?;
+        with_failed_hosts(issues, failed)
     }
 
     /// Ignores hosts that fail: the install decides whether to wait for them.
@@ -51,24 +45,12 @@ impl Provider for SshProvider {
         let edits = files
             .into_iter()
             .map(|(host, file)| async move { (host, async { self.add_key(file?, key).await }.await) });
-        let hosts = summarize(&join_all(edits).await, request.is_urgent).map_err(|fault| {
-            if fault.class == FailureClass::Unreachable { Fault::response_lost(fault) } else { fault }
-        })?;
+        let hosts = summarize_install(&join_all(edits).await, request.is_urgent)?;
         Ok(format!("added key {} on {hosts}", key.fingerprint()))
     }
 
-    /// A key is live only if every host accepts it, so that an interrupted install is repeated.
     async fn probe(&self, login: &Login) -> Probe {
-        let worst = self.probe_everywhere(login).await.into_iter().min_by_key(|(_, probe)| match probe {
-            Probe::Unknown(_) | Probe::Untestable(_) => 0,
-            Probe::Refused(_) => 1,
-            Probe::Admitted(_) => 2,
-            Probe::Live => 3,
-        });
-        match worst.expect("a target has at least one host") {
-            (host, Probe::Refused(reason)) => Probe::Refused(format!("{host}: {reason}")),
-            (_, probe) => probe,
-        }
+        worst_probe(self.probe_everywhere(login).await)
     }
 
     async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
@@ -88,13 +70,10 @@ impl Provider for SshProvider {
     /// Closes no connections, but reports the hosts that may still list the key. A refused login alone would not prove
     /// that it is gone, because a `from` option may refuse only Revolve.
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
-        let mut closed = ClosedSessions::default();
         if split_key_name(&request.login.principal).is_some() {
-            return Ok(closed);
+            return Ok(ClosedSessions::default());
         }
-        let results = self.remove_key(request).await?.into_iter();
-        closed.missed.extend(results.filter_map(|(host, result)| Some((host, result.err()?.to_string()))));
-        Ok(closed)
+        Ok(missed_hosts(self.remove_key(request).await?))
     }
 
     fn accounts(&self) -> &dyn AccountControl {
@@ -174,6 +153,10 @@ impl Inspector for SshProvider {
     }
 
     async fn enabled_users(&self, names: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
+        // The names are those of accounts if the target had `secret: password` before.
+        if !names.is_empty() && names.iter().all(|name| split_key_name(name).is_none()) {
+            return Ok(None);
+        }
         let own_key = self.login_key.name_at(&self.settings.login_user);
         let keys: Vec<_> = names
             .iter()
@@ -283,7 +266,7 @@ impl SshProvider {
 
 /// Describes where an operation succeeded, or returns its failures. With `may_skip_hosts`, it fails only if it
 /// has failed on all hosts.
-fn summarize<T>(results: &HostResults<T>, may_skip_hosts: bool) -> Result<String, Fault> {
+pub(crate) fn summarize<T>(results: &HostResults<T>, may_skip_hosts: bool) -> Result<String, Fault> {
     let mut errors: Vec<_> =
         results.iter().filter_map(|(host, result)| Some((host, result.as_ref().err()?))).collect();
     errors.sort_by_key(|(_, error)| error.is_unreachable());
@@ -301,7 +284,46 @@ fn summarize<T>(results: &HostResults<T>, may_skip_hosts: bool) -> Result<String
     Err(if is_retried { Fault::unreachable(message) } else { Fault { message, ..fault } })
 }
 
-fn to_probes(results: HostResults<Probe>) -> Vec<(String, Probe)> {
+/// A host that did not respond to a change may have made it.
+pub(crate) fn summarize_install<T>(results: &HostResults<T>, is_urgent: bool) -> Result<String, Fault> {
+    summarize(results, is_urgent).map_err(|fault| {
+        if fault.class == FailureClass::Unreachable { Fault::response_lost(fault) } else { fault }
+    })
+}
+
+pub(crate) fn with_failed_hosts(
+    mut issues: Vec<PreflightIssue>,
+    failed: Vec<(String, HostError)>,
+) -> Result<Vec<PreflightIssue>, Fault> {
+    for (host, error) in failed {
+        if matches!(error, HostError::LoginRefused(_) | HostError::Contended) {
+            return Err(error.to_fault(&host));
+        }
+        issues.push(PreflightIssue::blocking(format!("{host}: {error}")));
+    }
+    Ok(issues)
+}
+
+pub(crate) fn missed_hosts(results: HostResults<()>) -> ClosedSessions {
+    let missed = results.into_iter().filter_map(|(host, result)| Some((host, result.err()?.to_string())));
+    ClosedSessions { count: 0, missed: missed.collect() }
+}
+
+/// A value is live only if every host accepts it, so that an interrupted install is repeated.
+pub(crate) fn worst_probe(probes: Vec<(String, Probe)>) -> Probe {
+    let worst = probes.into_iter().min_by_key(|(_, probe)| match probe {
+        Probe::Unknown(_) | Probe::Untestable(_) => 0,
+        Probe::Refused(_) => 1,
+        Probe::Admitted(_) => 2,
+        Probe::Live => 3,
+    });
+    match worst.expect("a target has at least one host") {
+        (host, Probe::Refused(reason)) => Probe::Refused(format!("{host}: {reason}")),
+        (_, probe) => probe,
+    }
+}
+
+pub(crate) fn to_probes(results: HostResults<Probe>) -> Vec<(String, Probe)> {
     let probes = results.into_iter().map(|(host, result)| {
         let probe = result.unwrap_or_else(|error| Probe::Unknown(error.to_fault(&host)));
         (host, probe)

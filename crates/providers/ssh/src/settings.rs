@@ -17,10 +17,12 @@ use types::caps;
 use crate::{authorized_keys::is_options_field, key::PRIVATE_KEY};
 
 const DEFAULT_PORT: u16 = 22;
+pub(crate) const OTHER_SECRET: &str = "the target's `secret` has changed since this credential was declared: change it \
+                                       back, and use separate targets for keys and passwords";
 
 pub(crate) static DESCRIPTION: KindDescription = KindDescription {
     name: "ssh",
-    about: "SSH keys in `authorized_keys` on a list of hosts",
+    about: "SSH keys in `authorized_keys`, or passwords of Unix accounts, on a list of hosts",
     params: &[
         Param::required("hosts", ParamType::Text, "the hosts, as comma-separated `host` or `host:port`"),
         Param::required(
@@ -29,7 +31,13 @@ pub(crate) static DESCRIPTION: KindDescription = KindDescription {
             "the public key of each host, as lines of an OpenSSH `known_hosts` file",
         ),
         // Unlike an `admin_user`, it may also be the user of a credential, which has another key.
-        Param::required("login_user", ParamType::Text, "the user that Revolve logs in as to edit the file"),
+        Param::required("login_user", ParamType::Text, "the user that Revolve logs in as to make changes"),
+        Param::default(
+            "secret",
+            ParamType::OneOf(&["key", "password"]),
+            "key",
+            "whether an account's SSH key or its password is rotated",
+        ),
         Param::default(
             "authorized_keys_file",
             ParamType::Text,
@@ -82,6 +90,12 @@ pub(crate) struct SshHost {
 impl SshSettings {
     pub(crate) fn parse(values: &BTreeMap<String, String>) -> Result<Self, ParamError> {
         let params = Params::read(values, &DESCRIPTION)?;
+        if params.choice("secret")? == Some("password")
+            && let Some(name) =
+                ["file_owner", "key_options"].into_iter().find(|name| values.contains_key(*name))
+        {
+            return Err(ParamError::invalid(name, "it has no effect with `secret: password`"));
+        }
         let known_hosts = parse_known_hosts(params.required("known_hosts")?)?;
         let hosts = parse_hosts(values)?.into_iter().map(|endpoint| SshHost::new(endpoint, &known_hosts));
         for name in ["login_user", "file_owner"] {
@@ -207,6 +221,7 @@ mod tests {
             ("known_hosts", &format!("{known_hosts}\n@revoked * {key}"), "no key for `a`"),
             ("known_hosts", &format!("@cert-authority a {key}"), "no key for `a`"),
             ("known_hosts", &format!("a {key}\n{key}"), "line 2"),
+            ("secret", "passwords", "`secret` is invalid"),
             ("login_user", "-root", "name of an account"),
             ("file_owner", "a\nb", "name of an account"),
             ("authorized_keys_file", "a\nb", "one path"),
