@@ -168,6 +168,10 @@ class Service(ABC):
     def set_up(self) -> None:
         """Create the initial state, and fill in `params` and `access`."""
 
+    async def start(self) -> None:
+        """Start servers for other protocols. They share the thread that handles the HTTP requests."""
+        return
+
     def handle(self, request: Request) -> Response:
         matches = [
             (count_literals(template), name, values)

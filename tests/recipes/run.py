@@ -11,6 +11,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -36,6 +37,18 @@ class Trial:
         # Nothing is inherited: a proxy or a saved context could take the requests off this host.
         home = str(self.directory)
         self.environment = {"HOME": home, "TMPDIR": home, "REVOLVE_RECIPES": f"{home}/recipes"}
+
+    @property
+    def is_generated(self) -> bool:
+        return bool(self.recipe.get("keys", {}).get("origin") == "generated")
+
+    @property
+    def strategy(self) -> str:
+        if len(self.service.accounts) == 2:
+            return "alternating-users"
+        keys = self.recipe.get("keys", {})
+        has_one_value = keys.get("replacesInPlace") or keys.get("max", 1 if self.is_generated else None) == 1
+        return "single-user" if has_one_value else "overlapping"
 
     @contextmanager
     def run_cluster(self, port: int) -> Iterator[None]:
@@ -109,11 +122,10 @@ def check_adoption(trial: Trial, port: int) -> None:
     key.last_used = key.last_used or time.time() - DAY
     adopted = replace(key)
     service.params = {name: value for name, value in service.params.items() if name not in service.rights_params}
-    strategy = "single-user" if trial.recipe.get("keys", {}).get("replacesInPlace") else "overlapping"
     credential = {
         "identity": name,
         "target": name,
-        "strategy": "alternating-users" if len(service.accounts) == 2 else strategy,
+        "strategy": trial.strategy,
         "usernames": service.accounts,
         "adoptPassword": {"file": trial.write_file("adopted", key.secret)},
     }
@@ -143,7 +155,7 @@ def check_adoption(trial: Trial, port: int) -> None:
 
 
 def check_replacement(trial: Trial, adopted: Key) -> None:
-    """Revoke an adopted key and rotate its replacement twice. The service must give each successor the same rights."""
+    """Revoke an adopted key and rotate its replacement. The service must give each successor the same rights."""
     service, name = trial.service, trial.recipe["name"]
     policy = {"overlapQuiet": "1s", "overlapMax": "1s"}
     trial.run_revolve(
@@ -153,16 +165,24 @@ def check_replacement(trial: Trial, adopted: Key) -> None:
     def active_rights() -> list[Json]:
         return [it.rights for it in service.keys_of(adopted.owner) if it.is_active]
 
+    def account_rights() -> dict[str, Json]:
+        return {it.owner: deepcopy(it.rights) for it in service.keys if it.owner in service.accounts}
+
+    rights_before = account_rights()
+    rotations = 1 if trial.is_generated else 2 if service.rights_params else 0
     # After a revocation, a key that rotates itself has nothing to issue its replacement with.
     first = ["rotate"] if service.first_value else ["revoke", "--yes"]
-    for number, command in enumerate([first] + [["rotate"]] * (2 if service.rights_params else 0), 2):
+    for number, command in enumerate([first] + [["rotate"]] * rotations, 2):
         print(trial.run_revolve(*command, name, "--timeout=1m"))
         assert trial.read_version(number), "the key was not replaced"
         assert not any(it.secret == adopted.secret and it.is_active for it in service.keys), "the adopted key works"
-        if service.rights_params:
+        if trial.is_generated:
+            assert account_rights() == rights_before, "setting a password changed an account's rights"
+        elif service.rights_params:
             assert adopted.rights is not None
             wait_until("one key is left", lambda: len(active_rights()) == 1)
             assert active_rights() == [adopted.rights]
+        if rotations:
             wait_until("the rotation ends", lambda: not trial.read_status().get("rotation"))
     wait_until("the refusal is final", lambda: "refused" in trial.read_version(1))
     trial.run_revolve("credential", "check", name)

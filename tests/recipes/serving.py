@@ -45,6 +45,7 @@ class MockServer:
             assert f"{url}/".startswith(f"{self.service.url}/"), f"the mock must set `{parameter[1]}` to its own URL"
 
     async def _serve(self, listener: socket.socket) -> None:
+        await self.service.start()
         await (await asyncio.start_server(self._exchange, sock=listener)).serve_forever()
 
     async def _exchange(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
