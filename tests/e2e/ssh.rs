@@ -2,5 +2,6 @@
 
 mod files;
 pub mod fixture;
+mod password;
 mod rotation;
 mod takeover;

@@ -51,9 +51,13 @@ END";
 
 /// Runs in a mount namespace, so that each server has its own accounts and the machine's are untouched.
 const START_HOST: &str = r#"
-for file in passwd group shadow sudoers; do mount --bind $file /etc/$file; done
+if [ -d etc ]; then
+  mount --bind etc /etc
+else
+  for file in passwd group shadow sudoers; do mount --bind $file /etc/$file; done
+fi
 mount -t tmpfs -o mode=755 tmpfs /run
-mkdir /run/sshd /run/host
+mkdir /run/faillock /run/sshd /run/host
 mount --bind . /run/host
 mount --bind home /home
 set -- -f /run/host/config -o "ListenAddress=127.0.0.1:$1"
@@ -231,7 +235,7 @@ fn run_in(directory: &Path, script: &str) -> String {
     try_run_in(directory, script).unwrap_or_else(|error| panic!("{script}\n{error}"))
 }
 
-fn try_run_in(directory: &Path, script: &str) -> Result<String, String> {
+pub fn try_run_in(directory: &Path, script: &str) -> Result<String, String> {
     let output = Command::new("sh")
         .args(["-ec", &format!("umask 022; {script}")])
         .current_dir(directory)

@@ -29,7 +29,7 @@ state: state
 credentials:
   - name: orders-db
     files:
-      - {path: app/key, format: template, template: "{{private_key}}"}
+      - {path: app/key, format: template, template: "$KEY"}
       - {path: app/known_hosts, format: template, template: "{{known_hosts}}"}
     exec: [/bin/sh, -ec, 'for lock in "$APP"/*.lock; do flock "$lock" true; done']
 "#;
@@ -39,9 +39,10 @@ async fn no_login_fails_through_five_rotations_an_abort_and_a_stopped_host() {
     let mut stage = SshStage::start(3).await;
     stage.declare(stage.target(&[]), credential("")).await.unwrap();
     stage.rotate().await;
-    let _agent = start_agent(&stage).await;
+    let _agent = start_agent(&stage, "{{private_key}}").await;
     let app = stage.directory.path().join("app");
-    let mut traffic: Vec<_> = stage.servers.iter().map(|server| Traffic::start(&app, server.port)).collect();
+    let mut traffic: Vec<_> =
+        stage.servers.iter().map(|server| Traffic::start(&app, server.port, log_in)).collect();
 
     for round in 1..=5 {
         stage.save_current_key("old").await;
@@ -53,7 +54,7 @@ async fn no_login_fails_through_five_rotations_an_abort_and_a_stopped_host() {
         if round == 3 {
             assert_eq!(stage.wait_for_failure(&id, &stage.servers[2].address()).await.stage, "install");
             stage.servers[2].start().await;
-            traffic.push(Traffic::start(&app, stage.servers[2].port));
+            traffic.push(Traffic::start(&app, stage.servers[2].port, log_in));
         }
         stage.wait_until_settled(&id).await;
         assert_eq!(stage.accepted_by("old"), [false; 3]);
@@ -231,11 +232,13 @@ async fn the_resources_of_the_guide_create_a_working_key() {
     assert_eq!(stage.accepted_by("key"), [true]);
 }
 
-async fn start_agent(stage: &SshStage) -> Child {
+/// Starts an agent that writes `app/key` from `template`.
+pub async fn start_agent(stage: &SshStage, template: &str) -> Child {
     let directory = stage.directory.path();
     stage.apply(vec![stage::schedule(v1::RotationPolicy::default()).into()]).await;
     stage.write_private("token", stage.consumer_token("deployer").await.expose_secret());
-    stage.write_private("agent.yaml", &AGENT_CONFIG.replace("$APP", directory.join("app").to_str().unwrap()));
+    let config = AGENT_CONFIG.replace("$KEY", template);
+    stage.write_private("agent.yaml", &config.replace("$APP", directory.join("app").to_str().unwrap()));
     stage.run("mkdir app");
     let mut command = stage.cluster.command(["agent", "--config", "agent.yaml"]);
     command.env_remove("REVOLVE_TOKEN_FILE").current_dir(directory);
@@ -263,21 +266,23 @@ async fn abort_after_delivery(stage: &SshStage) {
     assert_eq!(stage.accepted_by("aborted"), [false; 3]);
 }
 
-async fn wait_until_proven(stage: &SshStage, id: &str) {
+pub async fn wait_until_proven(stage: &SshStage, id: &str) {
     wait_for_revocation_state(stage, id, "proven", |status| {
         !status.evidence.is_empty() && status.evidence.iter().all(|row| row.refused_ms > 0)
     })
     .await;
 }
 
+type LogIn = fn(&Path, u16, &str) -> Result<String, String>;
+
 /// Logs in to one server again and again with the agent's files, without retries.
-struct Traffic {
+pub struct Traffic {
     stop: mpsc::Sender<()>,
     thread: JoinHandle<Vec<Result<String, String>>>,
 }
 
 impl Traffic {
-    fn start(directory: &Path, port: u16) -> Self {
+    pub fn start(directory: &Path, port: u16, log_in: LogIn) -> Self {
         let (directory, (stop, stopped)) = (directory.to_owned(), mpsc::channel());
         let thread = thread::spawn(move || {
             let mut results = Vec::new();
@@ -294,11 +299,12 @@ impl Traffic {
         Self { stop, thread }
     }
 
-    fn assert_no_failure(self) {
+    pub fn assert_no_failure(self) {
         drop(self.stop);
         let results = self.thread.join().unwrap();
         assert!(
-            results.len() > 1 && results.iter().all(|result| result.as_deref() == Ok("deploy\n")),
+            results.len() > 1
+                && results.iter().all(|result| matches!(result.as_deref(), Ok("deploy\n" | "deploy_b\n"))),
             "{results:?}"
         );
     }
