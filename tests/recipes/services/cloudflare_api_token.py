@@ -46,8 +46,8 @@ def _describe(key: Key) -> Json:
 
 
 class Mock(NamedKeyService):
-    reports = ("expires", "lastUsed")
-    variants = ("account", "user")
+    reports: tuple[str, ...] = ("expires", "lastUsed")
+    variants: tuple[str, ...] = ("account", "user")
     rights_params = ("policies", "condition")
 
     def set_up(self) -> None:
@@ -93,7 +93,7 @@ class Mock(NamedKeyService):
         key = self.create_key(request.json["name"])
         key.rights = (request.json["policies"], request.json.get("condition"))
         assert "policies" not in self.params or key.rights == (
-            POLICIES,
+            json.loads(self.params["policies"]),
             json.loads(self.params.get("condition", "null")),
         )
         key.expires = parse_time(request.json.get("expires_on"))

@@ -24,25 +24,19 @@ def _describe(key: Key) -> Json:
     return secret | ({"lastUsedAt": format_time(key.last_used)} if key.last_used else {})
 
 
-class Mock(TargetService):
-    accounts = ("mdb_sa_id_" + "b" * 24,)
-    reports = ("expires", "lastUsed")
-    variants = ("service-account", "api-key")
+class AtlasService(TargetService):
+    """Signs Revolve in as a service account or, in the variant `api-key`, with an API key."""
+
+    media_type = MEDIA_TYPE
 
     def set_up(self) -> None:
-        self.create_secret(self.accounts[0], 2400)
-        self.own_key = self.create_secret("abcdefgh" if self.variant == "api-key" else "mdb_sa_id_" + "c" * 24, 2400)
+        self.own_key = self.add_key(Key("abcdefgh" if self.variant == "api-key" else "mdb_sa_id_" + "c" * 24))
         self.token, self.nonce = secrets.token_hex(), secrets.token_hex()
-        self.params |= {"organization_id": ORGANIZATION, "client_id": self.own_key.owner}
+        self.params |= {"client_id": self.own_key.owner}
         self.access = {"client_secret": self.own_key.secret}
 
     def create_existing_key(self) -> Key:
         return self.keys[0]
-
-    def create_secret(self, client: str, hours: int) -> Key:
-        for old in self.keys_of(client):
-            old.expires = min(old.expires or 0, time.time() + 7 * DAY)
-        return self.add_key(Key(client, id=secrets.token_hex(12), expires=time.time() + hours * 3600))
 
     def has_valid_digest(self, request: Request) -> bool:
         fields = parse_keqv_list(parse_http_list(request.authorization("Digest")))
@@ -51,15 +45,13 @@ class Mock(TargetService):
         login, call = _md5(self.own_key.owner, REALM, self.own_key.secret), _md5(request.method, request.target)
         return fields["response"] == _md5(login, self.nonce, fields["nc"], fields["cnonce"], "auth", call)
 
-    def authorize(self, request: Request, client: str) -> None:
+    def authenticate(self, request: Request) -> None:
         if not (self.has_valid_digest(request) if self.variant == "api-key" else request.bearer == self.token):
             challenge = (
                 f'Digest realm="{REALM}", domain="", nonce="{self.nonce}", algorithm=MD5, qop="auth", stale=false'
             )
             raise ServiceError(401, {"error": 401, "errorCode": "UNAUTHORIZED"}, {"WWW-Authenticate": challenge})
-        assert request.headers["accept"] == MEDIA_TYPE
-        if not self.keys_of(client):
-            raise NOT_FOUND
+        assert request.headers["accept"] == self.media_type
 
     @route("POST", "/api/oauth/token")
     def sign_in(self, request: Request) -> Response:
@@ -69,6 +61,27 @@ class Mock(TargetService):
             raise INVALID_CLIENT
         token = self.token if key is self.own_key else secrets.token_hex()
         return Response(200, {"access_token": token, "token_type": "Bearer", "expires_in": 3600})
+
+
+class Mock(AtlasService):
+    accounts = ("mdb_sa_id_" + "b" * 24,)
+    reports = ("expires", "lastUsed")
+    variants = ("service-account", "api-key")
+
+    def set_up(self) -> None:
+        self.create_secret(self.accounts[0], 2400)
+        super().set_up()
+        self.params["organization_id"] = ORGANIZATION
+
+    def create_secret(self, client: str, hours: int) -> Key:
+        for old in self.keys_of(client):
+            old.expires = min(old.expires or 0, time.time() + 7 * DAY)
+        return self.add_key(Key(client, id=secrets.token_hex(12), expires=time.time() + hours * 3600))
+
+    def authorize(self, request: Request, client: str) -> None:
+        self.authenticate(request)
+        if not self.keys_of(client):
+            raise NOT_FOUND
 
     @route("GET", ACCOUNT)
     def get_account(self, request: Request, client: str) -> Response:
