@@ -2,8 +2,12 @@
 
 mod consul;
 mod elasticsearch;
+mod etcd;
 pub mod gitea;
+mod influxdb;
 mod keycloak;
 pub mod kubernetes;
+mod nomad;
 pub mod server;
 pub mod target;
+mod vault_approle;

@@ -190,6 +190,12 @@ pub fn consul() -> PathBuf {
     required("REVOLVE_TEST_CONSUL")
 }
 
+/// The Nomad binary, which is both server and client.
+#[must_use]
+pub fn nomad() -> PathBuf {
+    required("REVOLVE_TEST_NOMAD")
+}
+
 /// The binary of `gitleaks`, `trufflehog` or `kingfisher`.
 #[must_use]
 pub fn scanner(name: &str) -> PathBuf {

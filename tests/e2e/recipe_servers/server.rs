@@ -64,7 +64,7 @@ impl Curl {
             tokio::time::sleep(START_POLL_INTERVAL).await;
             assert_eq!(server.exit_status(), None, "the server has exited");
             let response = self.request("GET", path);
-            if response.0 == 200 { Ok(()) } else { Err(response) }
+            if matches!(response.0, 200 | 204) { Ok(()) } else { Err(response) }
         })
         .await;
     }
@@ -79,6 +79,14 @@ pub fn unprivileged_user() -> User {
 pub fn run_checked(command: &mut Command) {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {output:?}");
+}
+
+/// Runs a service's own client. Returns its output, or `None` if it fails with `refusal`. Any other error fails the test.
+pub fn run_client(command: &mut Command, refusal: &str) -> Option<String> {
+    let output = command.output().unwrap();
+    let is_refused = String::from_utf8_lossy(&output.stderr).contains(refusal);
+    assert!(output.status.success() || is_refused, "{output:?}");
+    output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
 }
 
 pub fn text(value: &Value) -> String {

@@ -111,7 +111,7 @@ pub const SUITES: &[Suite] = &[
     Suite::new("operator", E2E, &[tools::KUBERNETES_API, tools::POSTGRES, tools::CURL],
         "The operator's decisions, against a Kubernetes API server without running pods").core(),
     Suite::new("recipe-servers", BOTH, &[tools::RECIPE_SERVERS, tools::CURL],
-        "The recipes for Keycloak, Gitea, Consul, Elasticsearch, Kubernetes tokens and Vault KV version 1, against real servers"),
+        "The recipes whose services can run locally, such as Keycloak, Gitea, Nomad and OpenBao, against real servers"),
     Suite::new("leaks", E2E, &[tools::SECRET_SCANNERS, tools::GITEA, tools::POSTGRES, tools::CURL],
         "The rules and reports of gitleaks, TruffleHog and Kingfisher; the response to a leak at Gitea and PostgreSQL"),
     Suite::new("keys", E2E, &[tools::SIGNING_LIBRARIES],

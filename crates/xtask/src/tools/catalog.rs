@@ -170,6 +170,16 @@ pub const RECIPE_SERVERS: Tools = &[
         &[CondaEnvironment { name: "consul", package: "consul=1.7" }],
         "bin/consul",
     ),
+    Tool::Conda(
+        "REVOLVE_TEST_NOMAD",
+        &[CondaEnvironment { name: "nomad", package: "nomad=1.11" }],
+        "bin/nomad",
+    ),
+    // The older etcdctl of `KUBERNETES` does not retry a request that coincides with a password change.
+    program("etcd", "etcd-server"),
+    program("etcdctl", "etcd-client"),
+    program("influxd", "influxdb"),
+    program("influx", "influxdb-client"),
     GITEA[0],
     GITEA[1],
     Tool::Maven(

@@ -1,0 +1,100 @@
+//! Secret IDs of an AppRole at OpenBao.
+
+use std::process::Command;
+
+use harness::stage::Login;
+use harness::{Openbao, surroundings};
+use serde_json::{Value, json};
+
+use super::server::{run_client, text};
+use super::target::{RecipeTarget, assert_revokes_login, assert_rotates_under_traffic, start_single_node};
+
+const ROLE: &str = "auth/approle/role/orders";
+const POLICY: &str = r#"
+    path "auth/approle/role/orders" { capabilities = ["read"] }
+    path "auth/approle/role/orders/secret-id*" { capabilities = ["list", "update"] }"#;
+
+#[tokio::test]
+async fn secret_ids_conform_without_a_login() {
+    let (bao, target) = start_openbao().await;
+    let without_destroy =
+        format!("{POLICY}\npath \"{ROLE}/secret-id-accessor/destroy\" {{ capabilities = [\"deny\"] }}");
+    target
+        .with_access(&bao.token("weak", &without_destroy).await)
+        .assert_test_fails("orders", "policy needs");
+
+    // Any login would spend the only use, or fail for its address.
+    write(&bao, ROLE, json!({ "secret_id_num_uses": 1, "secret_id_bound_cidrs": "192.0.2.0/24" })).await;
+    let count_tokens =
+        async || bao.run(&["list", "auth/token/accessors"], "").await.unwrap().as_array().unwrap().len();
+    let tokens = count_tokens().await;
+    target.assert_conforms(&["orders"]);
+    assert_eq!(count_tokens().await, tokens);
+
+    target.with_param("num_uses", "2").assert_test_fails("orders", "set the target's `num_uses`");
+    write(&bao, ROLE, json!({ "bind_secret_id": false })).await;
+    target.assert_test_fails("orders", "accepts logins without a secret ID");
+}
+
+#[tokio::test]
+async fn a_secret_id_keeps_its_restrictions_through_rotations_and_a_revocation() {
+    let (bao, target) = start_openbao().await;
+    bao.run(&["policy", "write", "orders", "-"], r#"path "secret/*" { capabilities = ["read"] }"#)
+        .await
+        .unwrap();
+    write(&bao, "secret/data/orders", json!({ "data": { "currency": "EUR" } })).await;
+    let create =
+        async |body: Value| text(&write(&bao, &format!("{ROLE}/secret-id"), body).await["data"]["secret_id"]);
+    let unusual = json!({
+        "cidr_list": ["127.0.0.0/8"],
+        "token_bound_cidrs": ["127.0.0.0/24"],
+        "metadata": r#"{"team": "R&D"}"#,
+        "ttl": "480h",
+        "num_uses": 5000,
+    });
+    let (adopted, unrelated) = (create(unusual).await, create(json!({})).await);
+
+    let works = |login: &Login| read_secret(&bao, &login.password);
+    let deployment = start_single_node().await;
+    deployment.apply(target.with_param("num_uses", "5000").resources("orders", &adopted)).await;
+    assert_rotates_under_traffic(&deployment, works).await;
+    assert_revokes_login(&deployment, works).await;
+    assert!(read_secret(&bao, &unrelated));
+
+    let lookup = json!({ "secret_id": deployment.secret().await.password });
+    let found = write(&bao, &format!("{ROLE}/secret-id/lookup"), lookup).await;
+    assert_eq!(found["data"]["cidr_list"], json!(["127.0.0.0/8"]));
+    assert_eq!(found["data"]["token_bound_cidrs"], json!(["127.0.0.0/24"]));
+    assert_eq!(found["data"]["metadata"], json!({ "team": "R&D", "rotated_by": "revolve" }));
+    assert_eq!(found["data"]["secret_id_ttl"], 480 * 3600);
+    assert_eq!(found["data"]["secret_id_num_uses"], 4999, "only the application should have logged in");
+}
+
+/// Logs in and reads a secret. Returns false if the secret ID is refused.
+fn read_secret(bao: &Openbao, secret_id: &str) -> bool {
+    let run = |token: &str, arguments: &[&str]| {
+        let mut command = Command::new(surroundings::openbao());
+        command.args(arguments).env("BAO_ADDR", bao.url()).env("BAO_TOKEN", token);
+        run_client(&mut command, "invalid role or secret ID")
+    };
+    let secret_id = format!("secret_id={secret_id}");
+    run("none", &["write", "-field=token", "auth/approle/login", "role_id=orders", &secret_id])
+        .and_then(|token| run(token.trim(), &["read", "secret/data/orders"]))
+        .is_some()
+}
+
+async fn write(bao: &Openbao, path: &str, body: Value) -> Value {
+    bao.run(&["write", path, "-"], &body.to_string()).await.unwrap()
+}
+
+async fn start_openbao() -> (Openbao, RecipeTarget) {
+    let bao = Openbao::start().await;
+    write(&bao, "sys/auth/approle", json!({ "type": "approle" })).await;
+    write(&bao, ROLE, json!({ "role_id": "orders", "token_policies": "orders" })).await;
+    let target = RecipeTarget {
+        recipe: "vault-approle-secret-id",
+        params: [("url", bao.url())].into(),
+        access: ("token", bao.token("revolve", POLICY).await),
+    };
+    (bao, target)
+}
