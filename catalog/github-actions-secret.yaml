@@ -4,14 +4,16 @@ about: GitHub Actions secrets of a repository, an environment or an organization
 path: The name of the secret in upper case, such as `DB_PASSWORD`.
 pathPattern: "[A-Z_][A-Z0-9_]*"
 formats: [value, bundle]
+takesEffect: >-
+  Workflow runs that are queued after the write get the new value. Earlier runs can keep the old one, so choose an overlap that is
+  longer than your longest run.
 rights:
   - A fine-grained token or a GitHub App with write access to Secrets of the repository or organization, or to Environments for an environment.
 notes:
   - >-
     GitHub never returns a secret's value. Revolve knows only that GitHub accepted the write. It cannot prove what workflows receive,
     detect a change by someone else, or restore the value that the secret had before the first rotation.
-  - A workflow run keeps the value that it started with. Choose an overlap that is longer than your longest run.
-  - Dependabot and Codespaces have secrets of their own. Revolve does not write those, so a copy there keeps the old value.
+  - Dependabot and Codespaces have secrets of their own. Add a `github-dependabot-secret` store for the former; Revolve cannot write the latter.
   - An organization's secret must exist already. Revolve keeps its visibility and its list of repositories.
   - With the format `bundle`, GitHub does not mask the password in logs once a workflow has extracted it from the JSON.
 tested: {against: description, source: "GitHub's OpenAPI description, and libsodium for the encryption"}

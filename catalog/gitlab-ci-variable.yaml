@@ -4,13 +4,15 @@ about: CI/CD variables of a GitLab project or group
 path: The key of the variable, such as `DB_PASSWORD`.
 pathPattern: "[A-Za-z0-9_]{1,255}"
 formats: [value]
+takesEffect: >-
+  Jobs that start after the write get the new value. A running job keeps the old one, so choose an overlap that is longer than your
+  longest job.
 rights:
   - An access token with the scope `api`, of a Maintainer of the project or an Owner of the group.
 notes:
   - An existing variable keeps its type, protection and masking. Revolve turns off the expansion of `$` in its value.
   - GitLab masks only values of at least 8 characters without spaces or line breaks. For others, such as key files, turn `masked` off.
   - Each write is read back, so hidden variables are not supported. A later change by someone else is not detected.
-  - A job keeps the value that it started with. Choose an overlap that is longer than your longest job.
 tested: {against: sdk, source: "the community's `python-gitlab`, and GitLab's API documentation"}
 
 params:

@@ -4,6 +4,8 @@ about: Sensitive variables of a workspace or variable set in HCP Terraform (Terr
 path: The key of the variable, such as `db_password`.
 pathPattern: "[A-Za-z_][A-Za-z0-9_-]*"
 formats: [value, bundle]
+takesEffect: A write starts no run. Resources that hold the value keep the old one until you start and apply a new run.
+needsDeployment: true
 rights:
   - A team or user token that may read and write the workspace's variables, or manage the variable set.
 notes:
@@ -11,7 +13,6 @@ notes:
     A sensitive variable cannot be read. Revolve knows only that the service accepted the write. It cannot prove what runs receive,
     detect a change by someone else, or restore the value that the variable had before the first rotation.
   - An existing variable becomes sensitive, and is no longer evaluated as HCL.
-  - A write starts no run. Resources that hold the value keep the old one until the next apply, which must happen within the overlap.
 tested: {against: description, source: HashiCorp's OpenAPI description in `go-tfe`}
 
 params:

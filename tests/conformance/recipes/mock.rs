@@ -67,6 +67,13 @@ impl MockStore {
         serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
     }
 
+    /// The mock's store with one parameter changed.
+    pub fn store_with(&self, param: &str, value: &str) -> StoreConfig {
+        let mut config = self.store();
+        config.declared.params.insert(param.to_owned(), value.to_owned());
+        config
+    }
+
     fn config_with(&self, access: &str) -> StoreConfig {
         let params = self.settings["params"].as_object().unwrap();
         let params: Vec<_> =

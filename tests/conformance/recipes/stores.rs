@@ -8,9 +8,12 @@ use provider_sdk::{
     bundle::Bundle,
     store::{Store, find_store_kind},
 };
+use serde_json::json;
 
 use super::mock::MockStore;
-use crate::stores::exam::{StoreFixture as _, bundle, open_placement, retry_until_done, run_store_suite};
+use crate::stores::exam::{
+    StoreConfig, StoreFixture as _, bundle, open_placement, retry_until_done, run_store_suite,
+};
 
 #[tokio::test]
 async fn azure_key_vault() {
@@ -59,10 +62,124 @@ async fn github_actions_secret() {
 
 #[tokio::test]
 async fn a_github_organization_secret_must_exist_and_keeps_its_repositories() {
-    let mock = MockStore::start("github-actions-secret", "organization").await;
-    assert_stage_fails(&mock, "NEW", &[], "create the organization's secret").await;
+    for recipe in ["github-actions-secret", "github-dependabot-secret"] {
+        let mock = MockStore::start(recipe, "organization").await;
+        assert_stage_fails(&mock, "NEW", &[], "create the organization's secret").await;
+        let store = mock.store().connect().await.unwrap();
+        values_are_staged_promoted_and_restored(&mock, &*store, Rollback::WriteOnly).await;
+    }
+}
+
+#[tokio::test]
+async fn github_dependabot_secret() {
+    let mock = MockStore::start("github-dependabot-secret", "app").await;
+    run_value_suite(&mock, Rollback::WriteOnly).await;
+}
+
+#[tokio::test]
+async fn azure_devops_variable() {
+    let mock = MockStore::start("azure-devops-variable", "default").await;
     let store = mock.store().connect().await.unwrap();
+    for path in ["CANCELLED", "MAIN", "URL"] {
+        mock.write_entry(path, "placeholder").await;
+    }
     values_are_staged_promoted_and_restored(&mock, &*store, Rollback::WriteOnly).await;
+    a_cancelled_promotion_can_be_completed(&mock, &*store).await;
+    each_extra_key_is_an_entry(&mock).await;
+
+    // Each of these writes replaces the whole group.
+    let (two, three) = (bundle(2), bundle(3));
+    tokio::try_join!(store.promote("MAIN", &two), store.promote("EXISTING", &three)).unwrap();
+    assert_holds(&mock, "MAIN", &two).await;
+    assert_holds(&mock, "EXISTING", &three).await;
+    assert_eq!(mock.read_entry("signing.key").await.unwrap(), "hidden");
+    assert_eq!(mock.read_entry("region").await.unwrap(), "eu");
+
+    for path in ["NEW", "region"] {
+        assert_stage_fails(&mock, path, &[], "as a secret variable").await;
+    }
+    assert_config_fails(mock.refused(), "Administrator").await;
+    assert_config_fails(mock.store_with("group", "vault"), "`azure-key-vault`").await;
+    an_invalid_token_is_recognized(&mock).await;
+}
+
+#[tokio::test]
+async fn circleci_context_variable() {
+    let mock = MockStore::start("circleci-context-variable", "default").await;
+    run_value_suite(&mock, Rollback::WriteOnly).await;
+    let unknown = mock.store_with("context_id", "00000000-0000-4000-8000-000000000000");
+    assert_config_fails(unknown, "check `context_id`").await;
+}
+
+#[tokio::test]
+async fn vercel_environment_variable() {
+    let mock = MockStore::start("vercel-environment-variable", "default").await;
+    run_value_suite(&mock, Rollback::WriteOnly).await;
+    an_invalid_token_is_recognized(&mock).await;
+    assert_config_fails(mock.store_with("team_id", "team_other"), "`team_id`").await;
+    assert_stage_fails(&mock, "INTEGRATION", &[], "an integration").await;
+    let store = mock.store().connect().await.unwrap();
+    assert!(store.access_expiry().await.unwrap().is_some());
+
+    let one = bundle(1);
+    mock.control("contend", json!({})).await;
+    retry_until_done(|| store.promote("CONTENDED", &one)).await;
+    assert_holds(&mock, "CONTENDED", &one).await;
+}
+
+#[tokio::test]
+async fn a_vercel_variable_reaches_exactly_the_declared_environments() {
+    let mock = MockStore::start("vercel-environment-variable", "default").await;
+    for path in ["SHARED", "SHARED_REVERSED", "CUSTOM"] {
+        assert_stage_fails(&mock, path, &[], "other environments").await;
+    }
+    mock.store().connect().await.unwrap().promote("SPLIT", &bundle(1)).await.unwrap();
+    assert_holds(&mock, "SPLIT", &bundle(1)).await;
+    assert_eq!(mock.read_entry("SPLIT@preview").await.unwrap(), "theirs");
+
+    let store = mock.store_with("environments", "production,preview,development").connect().await.unwrap();
+    for path in ["SHARED", "SPLIT"] {
+        store.promote(path, &bundle(2)).await.unwrap();
+        for environment in ["production", "preview", "development"] {
+            assert_holds(&mock, &format!("{path}@{environment}"), &bundle(2)).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn heroku_config_var() {
+    let mock = MockStore::start("heroku-config-var", "default").await;
+    run_value_suite(&mock, Rollback::WriteOnly).await;
+    for path in ["MAIL_PASSWORD", "REPORTS_URL"] {
+        assert_stage_fails(&mock, path, &[], "an add-on").await;
+    }
+    // The add-on has a variable of this name only in the app that owns it.
+    mock.store().connect().await.unwrap().stage("DATABASE_URL", &bundle(1)).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_heroku_write_counts_only_when_its_release_succeeds() {
+    let mock = MockStore::start("heroku-config-var", "release-phase").await;
+    let store = mock.store().connect().await.unwrap();
+    let (path, one, two) = ("PASSWORD", bundle(1), bundle(2));
+    for _ in 0..2 {
+        let fault = store.promote(path, &one).await.unwrap_err();
+        assert_eq!(fault.class, FailureClass::Retryable, "{fault}");
+        assert!(fault.message.contains("v2 is pending"), "{fault}");
+    }
+    mock.control("finish", json!({ "status": "succeeded" })).await;
+    store.promote(path, &one).await.unwrap();
+
+    // A rollback must wait, because the pending release could still deploy the abandoned value.
+    store.promote(path, &two).await.unwrap_err();
+    let fault = store.restore(path, &two, Some(&one)).await.unwrap_err();
+    assert!(fault.message.contains("v3 is pending"), "{fault}");
+
+    mock.control("finish", json!({ "status": "failed" })).await;
+    let fault = store.promote(path, &two).await.unwrap_err();
+    assert!(fault.message.contains("v3 has failed"), "{fault}");
+    store.restore(path, &two, Some(&one)).await.unwrap();
+    assert_holds(&mock, path, &one).await;
 }
 
 #[tokio::test]
@@ -154,6 +271,18 @@ async fn denied_access_is_detected_before_promotion(mock: &MockStore) {
     let fault = store.stage("REFUSED", &bundle(1)).await.unwrap_err();
     assert_eq!(fault.class, FailureClass::RejectedByTarget, "{fault}");
     assert_eq!(mock.read_entry("REFUSED").await, None);
+}
+
+async fn an_invalid_token_is_recognized(mock: &MockStore) {
+    let config =
+        StoreConfig { access: Some(json!({ "token": "expired-token" }).to_string().into()), ..mock.store() };
+    let fault = config.connect().await.unwrap().stage("MAIN", &bundle(1)).await.unwrap_err();
+    assert_eq!(fault.class, FailureClass::WrongCredential, "{fault}");
+}
+
+async fn assert_config_fails(config: StoreConfig, expected: &str) {
+    let fault = config.connect().await.unwrap().stage("MAIN", &bundle(1)).await.unwrap_err();
+    assert!(fault.message.contains(expected), "{fault}");
 }
 
 async fn assert_holds(mock: &MockStore, path: &str, version: &Bundle) {

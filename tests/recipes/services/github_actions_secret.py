@@ -20,6 +20,8 @@ LOCATIONS = {
 
 class Mock(StoreService):
     variants = tuple(LOCATIONS)
+    # The ids of the repositories that share an organization's secret, as a write must repeat them.
+    repository_ids: tuple[int | str, ...] = (1, 2)
 
     def set_up(self) -> None:
         self.base, params = LOCATIONS[self.variant]
@@ -68,8 +70,8 @@ class Mock(StoreService):
         now = format_time(time.time())
         return Response(200, {"name": name, "visibility": "selected", "created_at": now, "updated_at": now})
 
-    @route("GET", "/orgs/acme/actions/secrets/{name}/repositories")
-    def list_repositories(self, request: Request, _: str) -> Response:
+    @route("GET", "/orgs/acme/{product}/secrets/{name}/repositories")
+    def list_repositories(self, request: Request, *_: str) -> Response:
         self.authorize(request)
         page = int(request.query["page"])
         headers = {"link": f'<{self.url}{request.path}?page=2>; rel="next"'} if page == 1 else {}
@@ -80,10 +82,8 @@ class Mock(StoreService):
         self.authorize(request)
         body = request.json
         sealed = base64.b64decode(body.pop("encrypted_value"), validate=True)
-        sharing = (
-            {"visibility": "selected", "selected_repository_ids": [1, 2]} if self.variant == "organization" else {}
-        )
-        assert body == {"key_id": "0123", **sharing}
+        sharing = {"visibility": "selected", "selected_repository_ids": list(self.repository_ids)}
+        assert body == {"key_id": "0123"} | (sharing if self.variant == "organization" else {})
         response = Response(204) if name in self.values else Response(201, {})
         self.values[name] = SealedBox(self.box_key).decrypt(sealed).decode()
         return response
