@@ -27,10 +27,13 @@ target_tests! {
     auth0_client_secret,
     azure_storage_key,
     cloudflare_api_token,
+    cloudflare_r2_key,
     confluent_api_key,
+    databricks_client_secret,
     datadog_api_key,
     datadog_application_key,
     entra_client_secret,
+    github_deploy_key,
     github_token,
     gitlab_access_token,
     gitlab_self_rotating_token,
@@ -38,12 +41,24 @@ target_tests! {
     google_api_key,
     google_service_account_key,
     grafana_token,
+    harbor_robot_account,
     mongodb_atlas_client_secret,
     okta_client_secret,
     openai_api_key,
     sendgrid_api_key,
     slack_token,
+    snowflake_key_pair,
     twilio_api_key,
+}
+
+/// Its mock applies each change to a real MongoDB server.
+const ATLAS_USER: &str = "mongodb-atlas-database-user";
+
+mod suite_mongodb {
+    #[tokio::test]
+    async fn mongodb_atlas_database_user() {
+        super::test_target(super::ATLAS_USER).await;
+    }
 }
 
 #[test]
@@ -60,7 +75,10 @@ fn every_recipe_in_the_catalog_has_a_test() {
         } else if recipe["kind"] == "store" {
             (include_str!("recipes/stores.rs").contains(&quoted), "conformance/recipes/stores.rs")
         } else {
-            (TARGET_MODULES.contains(&name.replace('-', "_").as_str()), "conformance/recipes.rs")
+            (
+                name == ATLAS_USER || TARGET_MODULES.contains(&name.replace('-', "_").as_str()),
+                "conformance/recipes.rs",
+            )
         };
         assert!(is_tested, "the recipe `{name}` needs a test in tests/{place}");
     }

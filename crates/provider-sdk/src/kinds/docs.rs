@@ -35,6 +35,29 @@ pub enum TestedAgainst {
     Mock,
 }
 
+impl KindDocs {
+    /// What the kind was tested against, in a few words.
+    #[must_use]
+    pub fn tested_label(&self) -> &'static str {
+        match self.tested.map(|tested| tested.against) {
+            Some(TestedAgainst::Server) => "real server",
+            Some(TestedAgainst::Description) => "API description only",
+            Some(TestedAgainst::Sdk) => "SDK only",
+            Some(TestedAgainst::Mock) => "mock or emulator only",
+            None => "not stated",
+        }
+    }
+
+    /// Advice for a kind of target that is not known to work with the real service.
+    #[must_use]
+    pub fn trial_advice(&self) -> Option<&'static str> {
+        self.tested.is_none_or(|tested| tested.against != TestedAgainst::Server).then_some(
+            "This kind is not known to have run against the real service. Before you rotate a key that is in use, \
+             try a spare one with `revolve target test`.",
+        )
+    }
+}
+
 impl Tested {
     #[must_use]
     pub const fn server(source: &'static str) -> Self {

@@ -43,6 +43,16 @@ pub trait StoreKind: Send + Sync {
         KindDocs::default()
     }
 
+    /// Full sentences that say what it takes until running code has a value that was written.
+    fn takes_effect(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// Whether running code keeps its value until a person or a pipeline deploys it again.
+    fn needs_deployment(&self) -> bool {
+        false
+    }
+
     fn reports_access_expiry(&self) -> bool {
         false
     }

@@ -10,6 +10,8 @@ use minijinja::{
     Environment, Error, ErrorKind, Value,
     value::{Object, Serde, merge_maps},
 };
+use provider_signing_key::EncodedPair;
+use rustls::pki_types::{SubjectPublicKeyInfoDer, pem::PemObject as _};
 use sha2::{Digest as _, Sha256};
 use types::time::Time;
 
@@ -39,6 +41,7 @@ pub fn register(environment: &mut Environment<'_>) {
         BASE64_STANDARD.encode(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), data))
     });
     environment.add_filter("sealed_box", seal_box);
+    environment.add_filter("fingerprint", fingerprint);
     environment.add_filter("capture", capture);
     environment.add_filter("without", |value: &Value, paths: Vec<String>| {
         let mut json = to_json(value)?;
@@ -127,6 +130,14 @@ fn remove_members(json: &mut serde_json::Value, path: &str) {
         (Array(items), Some(("*", rest))) => items.iter_mut().for_each(|item| remove_members(item, rest)),
         _ => {}
     }
+}
+
+fn fingerprint(pem: &str) -> Result<String, Error> {
+    let pair = EncodedPair::parse_rsa(pem);
+    let public = pair.as_ref().map_or(pem, |pair| &pair.public);
+    let der = SubjectPublicKeyInfoDer::from_pem_slice(public.as_bytes())
+        .map_err(|_| malformed("an RSA key in PEM format without a passphrase"))?;
+    Ok(format!("SHA256:{}", BASE64_STANDARD.encode(Sha256::digest(der))))
 }
 
 fn seal_box(data: &[u8], public_key: &str) -> Result<String, Error> {

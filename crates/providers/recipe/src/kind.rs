@@ -81,7 +81,7 @@ impl RecipeKind {
         let docs = KindDocs {
             account: &recipe.account,
             rights: strings(&recipe.rights),
-            notes: strings(&recipe.notes),
+            notes: Vec::from_iter(recipe.takes_effect.iter().chain(&recipe.notes).map(String::as_str)).leak(),
             tested: recipe
                 .tested
                 .as_ref()

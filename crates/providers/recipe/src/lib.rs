@@ -5,7 +5,9 @@ mod auth;
 mod connection;
 mod filters;
 mod key_format;
+mod key_pair;
 mod kind;
+mod provider;
 mod request;
 mod rights;
 mod run;
@@ -15,6 +17,7 @@ mod store;
 mod target;
 mod template;
 mod validate;
+mod via;
 mod yaml;
 
 use std::{

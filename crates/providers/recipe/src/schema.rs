@@ -45,6 +45,9 @@ pub struct Recipe {
     pub keys: Located<Keys>,
     #[serde(default)]
     pub formats: Vec<Format>,
+    pub takes_effect: Option<String>,
+    #[serde(default)]
+    pub needs_deployment: bool,
     check: Option<Located<Operation>>,
     issue: Option<Located<Operation>>,
     list: Option<Located<Operation>>,
@@ -93,6 +96,10 @@ verbs!(
 impl Recipe {
     pub const fn has(&self, verb: Verb) -> bool {
         self.operation(verb).is_some()
+    }
+
+    pub fn via(&self) -> Option<&Via> {
+        self.probe.as_ref()?.via.as_ref()
     }
 }
 
@@ -147,11 +154,13 @@ pub struct AccessSpec {
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Keys {
     pub origin: Origin,
+    pub pair: Option<PairType>,
     pub pattern: Option<Pattern>,
     pub max: Option<std::num::NonZeroUsize>,
     pub keeps_last: bool,
     pub replaces_in_place: bool,
     pub rotates_itself: bool,
+    pub tested_by_lookup: bool,
     pub usable_after: Period,
     pub refused_after: Period,
     pub last_use_delay: Period,
@@ -166,6 +175,13 @@ impl Keys {
     pub fn username(&self) -> Username {
         if self.origin == Origin::Generated { Username::Account } else { self.username }
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PairType {
+    Rsa,
+    Ssh,
 }
 
 /// What the rights of a value belong to.
@@ -201,6 +217,7 @@ pub enum Username {
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Operation {
     pub requests: Vec<Located<Step>>,
+    pub via: Option<Via>,
     pub id: Option<Expression>,
     pub secrets: Pairs<Expression>,
     pub rights: Pairs<Expression>,
@@ -212,6 +229,23 @@ pub struct Operation {
     pub refused: Option<Expression>,
     pub value: Option<Expression>,
     pub revision: Option<Expression>,
+}
+
+/// A test login through a built-in kind of target.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Via {
+    pub kind: ViaKind,
+    pub user: Option<Template>,
+    pub params: Pairs<Template>,
+}
+
+/// The built-in kinds that can test a login without administrative access.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ViaKind {
+    Mongodb,
+    Ssh,
 }
 
 /// An entry of `requests`.

@@ -29,6 +29,14 @@ impl StoreKind for RecipeKind {
         self.docs
     }
 
+    fn takes_effect(&self) -> Option<&'static str> {
+        self.recipe.takes_effect.as_deref()
+    }
+
+    fn needs_deployment(&self) -> bool {
+        self.recipe.needs_deployment
+    }
+
     fn can_read_back(&self) -> bool {
         self.recipe.has(Verb::Read) && self.recipe.formats != [Format::Value]
     }

@@ -1,36 +1,29 @@
-//! A recipe as a target.
+//! A recipe as a kind of target.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use async_trait::async_trait;
-use minijinja::Value;
 use provider_sdk::{
-    AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey,
-    KeyInfo, KeyIssuer, KeyRights, KeyRules, KindDocs, Login, Material, NodeSettings, Password,
-    PreflightIssue, Probe, Provider, Requirements, RetireRequest, RightsComparison, TargetAddress,
-    ValueOrigin,
+    Capabilities, Fault, KeyRights, KeyRules, KindDocs, Material, NodeSettings, Provider, RightsComparison,
+    TargetAddress,
+    key_ring::InvalidValueError,
     params::{KindDescription, ParamError},
-    target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
+    target::{AccountNameError, StrategyError, TargetKind, find_target_kind, invalid_target_fault},
     tls::{CA_CERT, CA_FILE},
-    values::{ValueSettings, explain_not_found, protect_access},
 };
-use secrecy::ExposeSecret as _;
+use secrecy::{ExposeSecret as _, SecretString};
 use types::{
-    observation::FailureClass,
     strategy::Strategy,
-    target::{ProviderProfile, SecretPolicy, Target},
-    time::{Span, Time},
+    target::{ProviderProfile, Target},
 };
 
 use crate::{
     connection::Connection,
-    filters::parse_time,
+    key_pair::PairFormat,
     kind::RecipeKind,
+    provider::{RecipeProvider, value_settings},
     rights,
-    run::{Run, read_access_expiry, unix_now, with_unknown_effect},
-    schema::{Keys, Origin, Username, Verb},
-    scope::Stop,
-    template::{Expression, LENIENT},
+    schema::{Origin, Username},
+    via::ViaTarget,
 };
 
 impl TargetKind for RecipeKind {
@@ -50,6 +43,9 @@ impl TargetKind for RecipeKind {
             ));
         }
         let settings = self.settings(&target.params)?;
+        if let Some(via) = ViaTarget::render(self, target)? {
+            find_target_kind(&via.target.provider)?.check(&via.target)?;
+        }
         rights::declared(self.recipe, &settings)
             .map(drop)
             .map_err(|stop| ParamError::invalid("params", Fault::from(stop)))
@@ -119,7 +115,26 @@ impl TargetKind for RecipeKind {
         self.recipe.access.0.iter().find(|(name, _)| name == field)?.1.id_param.as_deref()
     }
 
+    fn import_value(&self, target: &Target, text: &SecretString) -> Result<Material, InvalidValueError> {
+        let via = ViaTarget::render(self, target).map_err(InvalidValueError::new)?;
+        Ok(match PairFormat::of(&self.recipe.keys, via.as_ref().map(|via| &via.target)) {
+            Some(format) => format.parse(text.expose_secret())?.private.into(),
+            None => text.clone().into(),
+        })
+    }
+
+    fn connection_fields(&self, target: &Target) -> BTreeMap<String, String> {
+        // `address` reports these errors.
+        let Ok(Some(via)) = ViaTarget::render(self, target) else { return BTreeMap::new() };
+        find_target_kind(&via.target.provider)
+            .map(|kind| kind.connection_fields(&via.target))
+            .unwrap_or_default()
+    }
+
     fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
+        if let Some(via) = ViaTarget::render(self, target)? {
+            return find_target_kind(&via.target.provider)?.address(&via.target);
+        }
         let url = &self.settings(&target.params)?.hosts[0];
         let (engine, host) = (self.description.name.to_owned(), url.host_str().map(str::to_owned));
         Ok(TargetAddress { engine, host, port: url.port(), database: None })
@@ -129,314 +144,16 @@ impl TargetKind for RecipeKind {
         &self,
         target: &Target,
         access: Material,
-        _: &NodeSettings,
+        node: &NodeSettings,
     ) -> Result<Box<dyn Provider>, Fault> {
         let settings = self.settings(&target.params).map_err(|error| invalid_target_fault(target, &error))?;
         let connection = Connection::new(self, settings, access)?;
+        let via = ViaTarget::render(self, target).map_err(|error| invalid_target_fault(target, &error))?;
         Ok(Box::new(RecipeProvider {
             connection,
+            via: via.map(|via| via.connect(node)).transpose()?,
             keys: &self.recipe.keys,
             secret_policy: target.secrets.clone(),
         }))
-    }
-}
-
-fn value_settings(keys: &Keys) -> ValueSettings {
-    let is_issued = keys.origin == Origin::Issued;
-    ValueSettings {
-        origin: if is_issued { ValueOrigin::Issued } else { ValueOrigin::Generated },
-        allows_multiple: !keys.replaces_in_place && keys.max.map_or(is_issued, |max| max.get() > 1),
-    }
-}
-
-struct RecipeProvider {
-    connection: Connection,
-    keys: &'static Keys,
-    secret_policy: SecretPolicy,
-}
-
-impl RecipeProvider {
-    fn has(&self, verb: Verb) -> bool {
-        self.connection.recipe.has(verb)
-    }
-
-    /// Returns the account and the key's id, as far as the principal has them.
-    fn split_principal<'a>(&self, principal: &'a str) -> (Option<&'a str>, Option<&'a str>) {
-        let pattern = self.connection.recipe.account_pattern.as_ref();
-        let is_account = |account: &str| pattern.is_none_or(|pattern| pattern.regex.is_match(account));
-        match (self.keys.username(), principal.rsplit_once('/')) {
-            (Username::Id, _) => (None, Some(principal)),
-            (Username::AccountAndId, Some((account, id))) if is_account(account) => (Some(account), Some(id)),
-            (Username::AccountAndId | Username::Account, _) => (Some(principal), None),
-        }
-    }
-
-    fn start(&self, verb: Verb, account: Option<&str>) -> Result<Run<'_>, Fault> {
-        let (mut run, random) = (Run::new(&self.connection, verb)?, Password::generate(&self.secret_policy));
-        run.scope.set("account", account);
-        run.scope.set("random", random.expose());
-        run.scope.hide(random.expose());
-        Ok(run)
-    }
-
-    fn start_for_login(&self, verb: Verb, login: &Login) -> Result<Run<'_>, Fault> {
-        let mut run = self.start(verb, self.split_principal(&login.principal).0)?;
-        let variables = self.login_variables(&mut run, login);
-        run.scope.variables.extend(variables);
-        Ok(run)
-    }
-
-    fn login_variables(&self, run: &mut Run<'_>, login: &Login) -> [(&'static str, Value); 3] {
-        let secrets = login.material.iter().map(|(name, secret)| (name, secret.expose_secret()));
-        [
-            ("id", self.split_principal(&login.principal).1.into()),
-            ("password", Some(login.password()).filter(|password| !password.is_empty()).into()),
-            ("secrets", Value::from_pairs(secrets.inspect(|(_, secret)| run.scope.hide(secret)))),
-        ]
-    }
-
-    fn set_login(&self, run: &mut Run<'_>, name: &'static str, login: Option<&Login>) {
-        let fields = login.map(|login| Value::from_pairs(self.login_variables(run, login)));
-        run.scope.set(name, fields);
-    }
-
-    fn set_lifetime(&self, run: &mut Run<'_>, wanted: Option<Span>) {
-        let seconds = wanted.or(self.keys.default_lifetime.map(|default| default.0)).map(|lifetime| {
-            let lifetime = lifetime.max(self.keys.min_lifetime.0);
-            self.keys.max_lifetime.map_or(lifetime, |max| lifetime.min(max.0)).0.div_ceil(1_000)
-        });
-        run.scope.set("lifetime", seconds);
-        run.scope.set("expires", seconds.map(|seconds| unix_now() + seconds));
-    }
-
-    /// Evaluates the results that describe a key.
-    fn read_key(&self, run: &mut Run<'_>, account: &str) -> Result<KeyInfo, Stop> {
-        let (operation, scope) = (run.operation, &mut run.scope);
-        let id = match (&operation.id, self.keys.username()) {
-            (None, _) | (_, Username::Account) => account.to_owned(),
-            (Some(id), Username::Id) => scope.required_text(id)?,
-            (Some(id), Username::AccountAndId) => match scope.required_text(id)? {
-                text if text.contains('/') => return Err(scope.mistake(id.line, "`id` must not contain `/`")),
-                text => format!("{account}/{text}"),
-            },
-        };
-        let mut time = |result: &Option<Expression>| {
-            result
-                .as_ref()
-                .map_or(Ok(None), |time| scope.evaluate(&LENIENT, time).map(|time| parse_time(&time)))
-        };
-        let (expires, last_used) = (time(&operation.expires)?, time(&operation.last_used)?);
-        Ok(KeyInfo { id, expires, last_used, renew_at: None })
-    }
-
-    fn read_issued_key(&self, run: &mut Run<'_>, account: &str) -> Result<IssuedKey, Stop> {
-        let KeyInfo { id, expires, .. } = self.read_key(run, account)?;
-        let secrets = run.operation.secrets.0.iter();
-        let secrets =
-            secrets.map(|(name, secret)| Ok((name.clone(), run.scope.required_text(secret)?.into())));
-        let login = Login::new(id, Material::new(secrets.collect::<Result<Vec<_>, Stop>>()?));
-        if login.principal.contains(login.password()) {
-            return Err(run.scope.mistake(
-                run.operation.line,
-                "`id` is public and must not contain the secret: hash it with `sha256`",
-            ));
-        }
-        Ok(IssuedKey { login, expires })
-    }
-
-    /// Runs an operation that may find a key.
-    async fn find_key(&self, mut run: Run<'_>, account: &str) -> Result<Option<KeyInfo>, Fault> {
-        let id = run.operation.id.as_ref();
-        let is_found = run.execute().await? && (id.is_none() || run.scope.optional_text(id)?.is_some());
-        Ok(is_found.then(|| self.read_key(&mut run, account)).transpose()?)
-    }
-
-    async fn own_principal(&self, account: Option<&str>) -> Result<Option<String>, Fault> {
-        if !self.has(Verb::OwnKey) {
-            return Ok(None);
-        }
-        let key = self.find_key(self.start(Verb::OwnKey, account)?, account.unwrap_or_default()).await?;
-        Ok(key.map(|key| key.id))
-    }
-
-    async fn end_login(&self, verb: Verb, request: &RetireRequest<'_>) -> Result<bool, Fault> {
-        let mut run = self.start_for_login(verb, request.login)?;
-        self.set_login(&mut run, "survivor", request.survivor);
-        Ok(run.execute().await?)
-    }
-
-    async fn check_account(
-        &self,
-        account: &str,
-        requirements: Requirements<'_>,
-    ) -> Result<Vec<String>, Fault> {
-        if !self.has(Verb::Check) {
-            self.list_keys(account).await?;
-            return Ok(rights::next(&self.connection, requirements.inherited).map(|_| Vec::new())?);
-        }
-        let mut run = self.start(Verb::Check, Some(account))?;
-        self.set_lifetime(&mut run, requirements.lifetime);
-        run.scope.set("rights", rights::next(&self.connection, requirements.inherited)?);
-        run.execute().await?;
-        Ok(run.notices)
-    }
-}
-
-#[async_trait]
-impl Provider for RecipeProvider {
-    async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let mut issues = Vec::new();
-        for account in requirements.strategy.map(Strategy::usernames).unwrap_or_default() {
-            match self.check_account(account, requirements).await {
-                Ok(notices) => issues.extend(notices.into_iter().map(PreflightIssue::notice)),
-                Err(fault) if fault.class == FailureClass::RejectedByTarget => {
-                    issues.push(PreflightIssue::blocking(format!("`{account}`: {fault}")));
-                }
-                Err(fault) => return Err(fault),
-            }
-        }
-        Ok(issues)
-    }
-
-    async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
-        let mut run = self.start_for_login(Verb::Install, request.login)?;
-        let remaining = request.needed_until.since(Time(unix_now() * 1_000));
-        self.set_lifetime(&mut run, Some(remaining).filter(|remaining| remaining.0 > 0));
-        self.set_login(&mut run, "current", request.current);
-        run.execute().await?;
-        Ok(format!("`{}` has its new value", request.login.principal))
-    }
-
-    async fn probe(&self, login: &Login) -> Probe {
-        match async { self.start_for_login(Verb::Probe, login)?.execute().await }.await {
-            Ok(_) => Probe::Live,
-            Err(Stop::Refused(reason)) => Probe::Refused(reason),
-            Err(stop) => Probe::Unknown(stop.into()),
-        }
-    }
-
-    async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
-        if let Some(note) = value_settings(self.keys).already_replaced_note(request) {
-            return Ok(note);
-        }
-        let name = &request.login.principal;
-        protect_access(&self.connection.access, request)?;
-        if self.own_principal(self.split_principal(name).0).await?.as_ref() == Some(name) {
-            return Err(Fault::permanent(format!(
-                "`{name}` is the target's own `access`: give the target another one first"
-            )));
-        }
-        if !self.end_login(Verb::Retire, request).await? {
-            return Ok(explain_not_found(self, request.login).await);
-        }
-        Ok(format!("`{name}` was revoked at the service"))
-    }
-
-    async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
-        if self.has(Verb::Sever) {
-            self.end_login(Verb::Sever, request).await?;
-        }
-        Ok(ClosedSessions::default())
-    }
-
-    fn issuer(&self) -> &dyn KeyIssuer {
-        self
-    }
-
-    fn accounts(&self) -> &dyn AccountControl {
-        self
-    }
-
-    fn inspector(&self) -> &dyn Inspector {
-        self
-    }
-}
-
-#[async_trait]
-impl KeyIssuer for RecipeProvider {
-    async fn issue_key(&self, request: &IssueRequest<'_>) -> Result<IssuedKey, Fault> {
-        if let Some(login) = request.current.filter(|_| self.keys.replaces_in_place) {
-            protect_access(&self.connection.access, &RetireRequest { login, survivor: None })?;
-        }
-        let mut run = self.start(Verb::Issue, Some(request.account))?;
-        run.scope.set("idempotency_key", request.idempotency_key);
-        self.set_login(&mut run, "current", request.current);
-        self.set_lifetime(&mut run, request.lifetime);
-        run.scope.set("rights", rights::next(&self.connection, request.inherited)?);
-        run.execute().await?;
-        self.read_issued_key(&mut run, request.account).map_err(with_unknown_effect)
-    }
-
-    async fn list_keys(&self, account: &str) -> Result<Vec<KeyInfo>, Fault> {
-        let mut keys = Vec::new();
-        let list = self.connection.recipe.operation(Verb::List);
-        let Some(items) = list.and_then(|list| list.items.as_ref()) else { return Ok(keys) };
-        let mut run = self.start(Verb::List, Some(account))?;
-        run.execute().await?;
-        for item in run.scope.list(items)? {
-            run.scope.set("item", item);
-            if run.scope.test(run.operation.filter.as_ref(), true)? {
-                keys.push(self.read_key(&mut run, account)?);
-            }
-        }
-        let own_principal = self.own_principal(Some(account)).await?;
-        keys.retain(|key| Some(&key.id) != own_principal.as_ref());
-        Ok(keys)
-    }
-
-    async fn identify_key(&self, account: &str, login: &Login) -> Result<Option<KeyInfo>, Fault> {
-        let is_adoption = login.principal == account;
-        if is_adoption {
-            protect_access(&self.connection.access, &RetireRequest { login, survivor: None })?;
-        }
-        if !self.has(Verb::Identify) {
-            return Ok(None);
-        }
-        let mut run = self.start_for_login(Verb::Identify, login)?;
-        run.scope.set("account", account);
-        if is_adoption {
-            run.scope.set("id", ());
-        }
-        let can_find = run.operation.id.as_ref().is_some_and(|id| !id.variables.is_empty());
-        let key = self.find_key(run, account).await?;
-        // Otherwise the account's only key would be taken for the value, and later be deleted in its place.
-        if key.is_none() && is_adoption && can_find && value_settings(self.keys).allows_multiple {
-            return Err(Fault::rejected(format!("the value is not a key of `{account}`; check both")));
-        }
-        Ok(key)
-    }
-}
-
-#[async_trait]
-impl AccountControl for RecipeProvider {
-    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
-        if self.keys.replaces_in_place {
-            let login = Login::new(&stand_in.principal, Material::default());
-            return self.retire(&RetireRequest { login: &login, survivor: None }).await;
-        }
-        value_settings(self.keys).close_user(self, stand_in).await
-    }
-}
-
-#[async_trait]
-impl Inspector for RecipeProvider {
-    async fn describe_rights(&self, login: &Login) -> Result<Option<KeyRights>, Fault> {
-        if !self.has(Verb::Describe) {
-            return Ok(None);
-        }
-        Ok(rights::describe(self.start_for_login(Verb::Describe, login)?).await?)
-    }
-
-    async fn access_expiry(&self) -> Result<Option<Time>, Fault> {
-        read_access_expiry(&self.connection).await
-    }
-
-    async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
-        let reason = if self.has(Verb::Sever) {
-            "the service does not report how many sessions were closed"
-        } else {
-            "Revolve cannot end sessions at this service, so any session or token that was obtained with the value may still work"
-        };
-        Ok(Some(reason.to_owned()))
     }
 }

@@ -8,7 +8,7 @@ use reqwest::header::HeaderName;
 use crate::{
     key_format::URL_PARAM,
     kind::COMMON_PARAMS,
-    schema::{Auth, ErrorRule, Operation, Origin, Recipe, Role, Step, Username, Verb},
+    schema::{Auth, ErrorRule, Operation, Origin, PairType, Recipe, Role, Step, Username, Verb, ViaKind},
     scope::{RESPONSE_VARIABLES, secret_owner},
     template::{Expression, Template},
     yaml::{JsonTemplate, Located, Mistake, Pairs},
@@ -31,6 +31,10 @@ pub fn check(recipe: &Recipe) -> Result<(), Mistake> {
         check_key_recipe(recipe)?;
     }
     ensure(recipe.kind == Role::Store || recipe.formats.is_empty(), name.line, "only a store has `formats`")?;
+    let has_effect = recipe.takes_effect.is_some();
+    ensure(recipe.kind == Role::Store || !has_effect, name.line, "only a store has `takesEffect`")?;
+    ensure(has_effect || !recipe.needs_deployment, name.line, "`needsDeployment` needs `takesEffect`")?;
+    check_key_type(recipe)?;
     if let Some(install) = recipe.operation(Verb::Install) {
         ensure(
             keys.origin == Origin::Generated,
@@ -50,6 +54,9 @@ pub fn check(recipe: &Recipe) -> Result<(), Mistake> {
     known.params.extend((recipe.formats.len() > 1).then_some("format"));
     known.check_templates(recipe.hosts.iter())?;
     known.check_headers(&recipe.headers)?;
+    known.check_templates(
+        recipe.via().into_iter().flat_map(|via| via.user.iter().chain(via.params.values())),
+    )?;
     known.variables.extend(["access", "now"]);
     known.check_auth(&recipe.auth)?;
     known.variables.extend(match recipe.kind {
@@ -77,6 +84,23 @@ pub fn check(recipe: &Recipe) -> Result<(), Mistake> {
     Ok(())
 }
 
+/// Checks that `keys.pair`, `keys.origin` and `probe.via` fit together.
+fn check_key_type(recipe: &Recipe) -> Result<(), Mistake> {
+    let (keys, via) = (&recipe.keys, recipe.via());
+    let line = keys.line.max(recipe.name.line);
+    let is_target_with = |origin| recipe.kind == Role::Target && keys.origin == origin;
+    ensure(
+        keys.pair.is_none() || is_target_with(Origin::Issued),
+        line,
+        "`pair` needs a target with `issue`",
+    )?;
+    let is_ssh = via.is_some_and(|via| via.kind == ViaKind::Ssh);
+    let message = "`pair: ssh` and a `probe` with `via: {kind: ssh}` need each other";
+    ensure(is_ssh == (keys.pair == Some(PairType::Ssh)), line, message)?;
+    let fits = via.is_none_or(|via| is_ssh || is_target_with(Origin::Generated) && via.user.is_none());
+    ensure(fits, line, "`via: {kind: mongodb}` needs `keys: {origin: generated}`, and has no `user`")
+}
+
 /// Such a recipe runs with nothing but a leaked key and a URL.
 fn check_key_recipe(recipe: &Recipe) -> Result<(), Mistake> {
     let line = recipe.name.line;
@@ -98,10 +122,10 @@ fn is_required(recipe: &Recipe, verb: Verb) -> Option<bool> {
         Verb::Check | Verb::OwnExpiry => Some(false),
         Verb::Issue => issues.then_some(true),
         Verb::List => issues.then_some(!recipe.keys.replaces_in_place),
-        Verb::Identify | Verb::Describe | Verb::OwnKey => issues.then_some(false),
+        Verb::Identify | Verb::OwnKey => issues.then_some(false),
         Verb::Install => (is_target && !issues).then_some(true),
         Verb::Probe | Verb::Retire => is_target.then_some(true),
-        Verb::Sever => is_target.then_some(false),
+        Verb::Describe | Verb::Sever => is_target.then_some(false),
         Verb::Read => (!is_target).then_some(recipe.has(Verb::Delete)),
         Verb::Write => (!is_target).then_some(true),
         Verb::Delete => (!is_target).then_some(false),
@@ -117,7 +141,7 @@ fn signature(recipe: &Recipe, verb: Verb) -> [&'static [&'static str]; 3] {
         Verb::Check | Verb::Write => [&["value", "exists", "revision"], &[], &[]],
         Verb::Issue => [
             &["idempotency_key", "current", "lifetime", "expires", "random", "rights"],
-            &["id", "secrets"],
+            if recipe.keys.pair.is_some() { &["id"] } else { &["id", "secrets"] },
             &["expires"],
         ],
         Verb::List => [&[], &["items", "id"], &["where", "expires", "lastUsed"]],
@@ -188,17 +212,31 @@ impl<'a> KnownNames<'a> {
         Ok(())
     }
 
-    fn check_operation(mut self, verb: Verb, operation: &'a Located<Operation>) -> Result<(), Mistake> {
-        let ([inputs, required, optional], username) =
-            (signature(self.recipe, verb), self.recipe.keys.username());
+    fn add_inputs(&mut self, verb: Verb, inputs: &[&'a str]) {
+        let keys = &self.recipe.keys;
         self.variables.extend(inputs);
-        if username == Username::Id
+        if keys.username() == Username::Id
             && matches!(verb, Verb::Probe | Verb::Describe | Verb::Retire | Verb::Sever)
         {
             self.variables.remove("account");
         }
         if verb == Verb::OwnExpiry {
             self.variables.retain(|name| !["account", "path"].contains(name));
+        }
+        if keys.pair.is_some() && (verb == Verb::Issue || inputs.contains(&"password")) {
+            self.variables.insert("public_key");
+            self.variables.retain(|name| verb == Verb::Probe || !["password", "secrets"].contains(name));
+        }
+    }
+
+    fn check_operation(mut self, verb: Verb, operation: &'a Located<Operation>) -> Result<(), Mistake> {
+        let ([inputs, required, optional], username) =
+            (signature(self.recipe, verb), self.recipe.keys.username());
+        self.add_inputs(verb, inputs);
+        if operation.via.is_some() {
+            let is_alone =
+                verb == Verb::Probe && operation.requests.is_empty() && operation.refused.is_none();
+            return ensure(is_alone, operation.line, "only `probe` can have `via`, and then nothing else");
         }
         let may_be_empty = matches!(
             verb,

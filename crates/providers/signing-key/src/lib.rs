@@ -20,6 +20,7 @@ use types::{
     target::{ProviderProfile, SecretPolicy, Target},
 };
 
+pub use crate::pair::EncodedPair;
 use crate::{
     key::{Algorithm, Scheme},
     pair::KeyPair,

@@ -25,6 +25,30 @@ use zeroize::Zeroizing;
 /// These many bytes fill the 64 characters of a line of PEM.
 const PEM_LINE_BYTES: usize = 48;
 
+/// The two halves of a key pair as text.
+pub struct EncodedPair {
+    pub private: SecretString,
+    pub public: String,
+}
+
+impl EncodedPair {
+    const RSA: PairScheme = PairScheme::Rsa(&RSA_PKCS1_SHA256);
+
+    /// Generates an RSA key of 2048 bits, in PEM.
+    pub fn generate_rsa() -> Result<Self, Unspecified> {
+        Self::encode(&KeyPair::generate(Self::RSA, KeySize::Rsa2048)?)
+    }
+
+    /// Parses an RSA private key, and converts it to PKCS#8.
+    pub fn parse_rsa(pem: &str) -> Result<Self, InvalidValueError> {
+        Self::encode(&KeyPair::from_pem(Self::RSA, pem)?).map_err(InvalidValueError::new)
+    }
+
+    fn encode(pair: &KeyPair) -> Result<Self, Unspecified> {
+        Ok(Self { private: pair.private_pem()?, public: pair.public_pem()? })
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(crate) enum PairScheme {
     Rsa(&'static RsaSignatureEncoding),

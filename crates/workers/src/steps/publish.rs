@@ -6,7 +6,7 @@ use model::{
     process::attempt::{FailureClass, Step, StepOutcome},
     resource::credential::SecretPlacement,
 };
-use provider_sdk::{Fault, Provider};
+use provider_sdk::{Fault, Provider, store::find_store_kind};
 
 use super::{
     StepTools, done, places, proxy,
@@ -53,11 +53,17 @@ pub(super) async fn publish(
         .iter()
         .map(|placement| SecretPlacement::label(&placement.store.name, &placement.path))
         .collect();
-    let store_note = if labels.is_empty() {
+    let mut store_note = if labels.is_empty() {
         "no stores beside `builtin`".to_owned()
     } else {
         format!("written to {}", labels.join(", "))
     };
+    for StorePlacement { store, .. } in written {
+        if find_store_kind(&store.kind).is_ok_and(|kind| kind.needs_deployment()) {
+            store_note +=
+                &format!("; the code behind `{}` gets it only with its next deployment", store.name);
+        }
+    }
     if proxy::reads_store(task, rotation)
         && let Some(proxy_note) = proxy::verify(task, rotation, provider).await?
     {

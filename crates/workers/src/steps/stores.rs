@@ -113,8 +113,11 @@ async fn check_store(
     let (store, path) = (tools.store(placement).await?, placement.path.as_str());
     let bundle = published.bundle(placement)?;
     let stored = store.read(path).await?;
-    if find_store_kind(&placement.store.kind).is_ok_and(|kind| !kind.can_read_back()) {
-        notices.push(WRITE_ONLY_NOTICE.to_owned());
+    if let Ok(kind) = find_store_kind(&placement.store.kind) {
+        notices.extend((!kind.can_read_back()).then(|| WRITE_ONLY_NOTICE.to_owned()));
+        notices.extend(
+            kind.takes_effect().map(|effect| format!("a write does not switch an application. {effect}")),
+        );
     }
     if let Some(stored) = &stored
         && let Err(fault) = placement.claims.check(path, stored, &bundle)

@@ -225,3 +225,53 @@ async fn the_own_access_is_neither_listed_nor_retired() {
     retire(login("app/3", "")).await.unwrap();
     server.assert_received(&["GET", "DELETE /projects/app/keys/3 "]);
 }
+
+const RSA_PAIR: Edits<'static> = &[
+    ("max: 5", "max: 5, pair: rsa"),
+    ("  secrets: {password: body.key}\n", ""),
+    ("label: revolve", r#"key: "{{ public_key }}", old: "{{ current | tojson }}""#),
+    ("{{ password }}", "{{ password | fingerprint }} {{ public_key | fingerprint }}"),
+];
+
+#[tokio::test]
+async fn the_service_gets_only_the_public_half_of_a_pair() {
+    let server = ScriptedServer::start(&[NEW_KEY, NEW_KEY]);
+    let first = issue(&server, RSA_PAIR).await.unwrap().login;
+    let pair = provider_signing_key::EncodedPair::parse_rsa(first.password()).unwrap();
+    server.assert_received(&[&pair.public.replace('\n', "\\n")]);
+
+    let request = IssueRequest { current: Some(&first), ..IssueRequest::initial("app", "attempt") };
+    let second = connect(&server, MAIL, RSA_PAIR).issuer().issue_key(&request).await.unwrap().login;
+    assert_ne!(first.password(), second.password());
+    let request = server.requests.recv().unwrap();
+    assert!(request.contains("PUBLIC KEY") && !request.contains("PRIVATE"), "{request}");
+
+    let leaking = [RSA_PAIR, &[("- method: DELETE", r#"- json: {key: "{{ password }}"}"#)]].concat();
+    let error = crate::check_recipe("r.yaml", &guide_recipe(MAIL, &leaking)).unwrap_err();
+    assert_contains(error, "unknown variable `password`");
+}
+
+#[tokio::test]
+async fn only_the_service_can_refuse_a_key_pair() {
+    let server = ScriptedServer::start(&[OK]);
+    let provider = connect(&server, MAIL, RSA_PAIR);
+    // The control must notice a service that accepts every key.
+    assert_eq!(provider.probe(&login("app/7", "deliberately-wrong")).await, Probe::Live);
+    let request = server.requests.recv().unwrap();
+    let fingerprints = Vec::from_iter(request.split_whitespace().filter(|word| word.starts_with("SHA256:")));
+    assert_eq!(fingerprints[0], fingerprints[1]);
+    for damaged in ["", "-----BEGIN PRIVATE KEY-----"] {
+        assert!(matches!(provider.probe(&login("app/7", damaged)).await, Probe::Unknown(_)));
+    }
+}
+
+#[tokio::test]
+async fn a_lookup_is_not_reported_as_a_login() {
+    let server = ScriptedServer::start(&[OK, OK, (401, "", ""), (401, "", "")]);
+    let (provider, key) =
+        (connect(&server, MAIL, &[("max: 5", "testedByLookup: true")]), login("app/7", "old-key"));
+    assert_contains(provider.verify(&key).await.unwrap().note, "not by a login");
+    assert!(
+        matches!(provider.probe(&key).await, Probe::Refused(reason) if reason.contains("not by a login"))
+    );
+}

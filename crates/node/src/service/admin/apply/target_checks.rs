@@ -249,6 +249,7 @@ pub(super) async fn check_targets(
         }
         if let Command::PutCredential(put) = command {
             add_legacy_notes(after, put, notes);
+            notes.extend(deployment_warnings(after, put));
             let shared = after
                 .credentials()
                 .get(&put.name)
@@ -453,6 +454,21 @@ fn no_token_lifetime_warning(state: &State, put: &PutSchedule) -> Option<String>
             credential.name, put.policy.overlap_max
         )
     })
+}
+
+/// Revolve cannot tell whether one of the credential's consumers stands for a store's readers, so it always warns.
+fn deployment_warnings(state: &State, put: &PutCredential) -> Vec<String> {
+    let stores = put.stores.iter().filter_map(|placement| state.stores().get(&placement.store));
+    stores
+        .filter(|declared| store::find_store_kind(&declared.kind).is_ok_and(|kind| kind.needs_deployment()))
+        .map(|declared| {
+            format!(
+                "the code behind store `{}` keeps the old value until it is deployed again: unless its pipeline is a \
+                 required consumer, a rotation ends that value while it is in use; see `revolve help stores`",
+                declared.name
+            )
+        })
+        .collect()
 }
 
 /// Warns how long the old login keeps working after a rotation if no required consumer acknowledges the switch.
