@@ -292,16 +292,19 @@ fn find_provider(kind: Kind, name: &str) -> Option<&'static KindDescription> {
     providers_of(kind)?.descriptions.into_iter().find(|provider| provider.name == name)
 }
 
-/// Describes a provider: the rights that it needs, its limits, and how it was tested.
-pub(super) fn render_provider_docs(kind: Kind, provider: &KindDescription) -> Markup {
-    let docs = if kind == Kind::Target {
+fn find_docs(kind: Kind, provider: &KindDescription) -> Option<provider_sdk::KindDocs> {
+    if kind == Kind::Target {
         find_target_kind(provider.name).ok().map(|it| it.documentation())
     } else if kind == Kind::Store {
         find_store_kind(provider.name).ok().map(|it| it.documentation())
     } else {
         None
-    };
-    let docs = docs.unwrap_or_default();
+    }
+}
+
+/// Describes a provider: the rights that it needs, its limits, and how it was tested.
+pub(super) fn render_provider_docs(kind: Kind, provider: &KindDescription) -> Markup {
+    let docs = find_docs(kind, provider).unwrap_or_default();
     let list = |items: &[&str]| html! { ul { @for item in items { li { (render_message(item)) } } } };
     html! {
         p { b { (provider.name) } ": " (render_message(provider.about)) }

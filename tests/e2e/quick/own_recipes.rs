@@ -133,7 +133,7 @@ async fn target_test_chooses_the_strategy_and_can_start_from_an_existing_key() {
     user.check(
         "target test --recipes recipes -f target.yaml --account shop --value-file first.key --yes",
         0,
-        &["passed"],
+        &["passed", "kind acme-key, accounts: 1"],
     );
     assert!(user.keys.lock().unwrap().is_empty());
 }
@@ -147,7 +147,7 @@ async fn the_nodes_of_dev_adopt_a_key_and_can_revoke_it() {
     user.env.push(("REVOLVE_RECIPES", recipes));
     user.write("other.key", "s3cret-other");
     let adopt = format!("adopt acme-key --owner team --account shop --param url={}", user.url);
-    user.check(&adopt, 64, &["--access key_file=FILE"]);
+    user.check(&adopt, 64, &["--access key_file=FILE", "try a spare one with `revolve target test`"]);
     user.check(&format!("{adopt} --access key_file={ADMIN_TOKEN}"), 64, &["cannot find the file"]);
     user.check(&format!("adopt {FIRST_KEY}"), 64, &["revolve target kinds"]);
     let adopt = format!("{adopt} --access key_file=admin.json --password-file");

@@ -9,7 +9,8 @@ use super::{non_empty, resource, store_scan};
 use crate::{
     app::App,
     exit::{CommandError, CommandResult, ExitKind},
-    show::kind::KindDetails,
+    output::TableRow,
+    show::kind::{KindDetails, NotifierRow},
 };
 
 #[derive(Debug, Subcommand)]
@@ -53,7 +54,9 @@ pub async fn run_notification(app: &App, verb: NotificationCommand) -> CommandRe
     match verb {
         NotificationCommand::Resource(verb) => resource::run(app, Kind::Notification, verb).await,
         NotificationCommand::Test { name } => send_test_notification(app, name).await,
-        NotificationCommand::Kinds => list_kinds(app, &notification_kinds()),
+        NotificationCommand::Kinds => {
+            list_kinds(app, &Vec::from_iter(notification_kinds().into_iter().map(NotifierRow)))
+        }
         NotificationCommand::Explain { kind } => explain_kind(app, notify::find_notifier_kind(&kind)),
     }
 }
@@ -91,7 +94,7 @@ pub fn kind_name_parser(kinds: &[KindDetails]) -> PossibleValuesParser {
     PossibleValuesParser::new(kinds.iter().map(|details| details.kind.name))
 }
 
-pub fn list_kinds(app: &App, kinds: &[KindDetails]) -> CommandResult {
+pub fn list_kinds(app: &App, kinds: &[impl TableRow]) -> CommandResult {
     app.output.print_list(kinds)?;
     if provider_sdk::is_slim_build() {
         app.output.print_note(&format!(

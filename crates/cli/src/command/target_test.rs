@@ -16,7 +16,7 @@ use crate::{
     exit::{CommandError, CommandResult, ExitKind},
     resource::source,
     settings::read_secret,
-    show::target_test::ConformanceRow,
+    show::target_test::{ConformanceRow, render_public_report},
 };
 use document::FromRequest;
 
@@ -53,7 +53,11 @@ pub async fn run(app: &App, args: TargetTestArgs) -> CommandResult {
         .check_access(secret_names)
         .map_err(|error| CommandError::refused(error.to_string(), hint))?;
     let strategy = adopt::choose_strategy(kind, &target, &args.accounts)?;
-    let first_value = args.value_file.as_deref().map(read_secret).transpose()?.map(Material::from);
+    let first_value = args.value_file.as_deref().map(read_secret).transpose()?;
+    let first_value = first_value
+        .map(|text| kind.import_value(&target, &text))
+        .transpose()
+        .map_err(|error| CommandError::refused(format!("`--value-file`: {error}"), ""))?;
     if first_value.is_none() && kind.key_rules(&target).rotates_itself {
         let message = format!("a `{}` token rotates itself, so the test needs a first one", target.provider);
         return Err(CommandError::usage(message, "create a token for the test, and add `--value-file FILE`"));
@@ -84,6 +88,9 @@ pub async fn run(app: &App, args: TargetTestArgs) -> CommandResult {
         })
         .await;
     print_result?;
+    if app.output.is_table() {
+        app.output.print_note(&render_public_report(kind.description().name, args.accounts.len(), &reports));
+    }
     let failed = |report: &CheckReport| matches!(report.verdict, CheckVerdict::Failed(_));
     Ok(if reports.iter().any(failed) { ExitKind::Attention } else { ExitKind::Done })
 }

@@ -74,14 +74,32 @@ impl KindDetails {
 }
 
 impl TableRow for KindDetails {
-    const HEADERS: &'static [&'static str] = &["kind", "about"];
+    const HEADERS: &'static [&'static str] = &["kind", "about", "tested against"];
 
     fn name(&self) -> String {
         self.kind.name.to_owned()
     }
 
     fn cells(&self, _: Time) -> Vec<TableCell> {
-        vec![self.kind.name.into(), self.kind.about.into()]
+        let tested = self.docs.unwrap_or_default().tested_label();
+        vec![self.kind.name.into(), self.kind.about.into(), tested.into()]
+    }
+}
+
+/// A kind of notification does not record how it was tested.
+#[derive(Debug, Serialize)]
+#[serde(transparent)]
+pub struct NotifierRow(pub KindDetails);
+
+impl TableRow for NotifierRow {
+    const HEADERS: &'static [&'static str] = &["kind", "about"];
+
+    fn name(&self) -> String {
+        self.0.name()
+    }
+
+    fn cells(&self, _: Time) -> Vec<TableCell> {
+        vec![self.0.kind.name.into(), self.0.kind.about.into()]
     }
 }
 
@@ -183,16 +201,31 @@ mod tests {
         snapbox::Assert::new().action_env("TRYCMD").eq(page, golden.raw());
     }
 
+    #[test]
+    fn the_readme_says_how_far_each_kind_is_proven() {
+        use TestedAgainst::{Description, Mock, Sdk, Server};
+        let rows = [
+            ("a real server", &[Server][..]),
+            ("only its API description or SDK", &[Description, Sdk]),
+            ("only a mock or emulator", &[Mock]),
+        ];
+        let table = rows.map(|(label, levels)| {
+            let [targets, stores] = [target_kinds(), store_kinds()].map(|mut kinds| {
+                kinds.retain(|it| levels.contains(&it.docs.unwrap().tested.unwrap().against));
+                Vec::from_iter(kinds.iter().map(|it| format!("`{}`", it.kind.name))).join(", ")
+            });
+            format!("| {label} | {targets} | {stores} |\n")
+        });
+        let table = table.concat();
+        let readme =
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../README.md")).unwrap();
+        assert!(readme.contains(&table), "README.md lacks these rows:\n{table}");
+    }
+
     fn overview_row(details: &KindDetails) -> Option<String> {
         let KindDescription { name, about, .. } = details.kind;
-        let tested =
-            details.docs?.tested.unwrap_or_else(|| panic!("`{name}` does not say how it was tested"));
-        let against = match tested.against {
-            TestedAgainst::Server => "real server",
-            TestedAgainst::Description => "API description",
-            TestedAgainst::Sdk => "SDK",
-            TestedAgainst::Mock => "mock or emulator",
-        };
+        assert!(details.docs?.tested.is_some(), "`{name}` does not say how it was tested");
+        let against = details.docs?.tested_label();
         Some(format!("| [`{name}`](#{name}) | {about} | {against} |\n"))
     }
 

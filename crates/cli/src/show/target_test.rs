@@ -6,6 +6,30 @@ use serde::{Serialize, Serializer, ser::SerializeStruct as _};
 
 use crate::output::{TableCell, TableRow};
 
+/// Renders a report that is safe to publish. A service's messages can name anything, so it takes only numbers from them.
+pub fn render_public_report(kind: &str, account_count: usize, reports: &[CheckReport]) -> String {
+    let mut text = format!(
+        "\nYou can attach the report below to an issue. It has no secrets, account names or addresses.\n\n\
+         revolve {}, kind {kind}, accounts: {account_count}",
+        env!("CARGO_PKG_VERSION")
+    );
+    for report in reports {
+        text.push_str(&format!("\n- {}: {}", ConformanceRow(report).verdict().0, report.check));
+        if let CheckVerdict::Failed(message) = &report.verdict {
+            for (marker, label) in [("HTTP ", "HTTP"), (".yaml:", "recipe line")] {
+                text.extend(short_number_after(marker, message).map(|number| format!("; {label} {number}")));
+            }
+        }
+    }
+    text
+}
+
+/// A longer number could be the id of an account.
+fn short_number_after<'a>(marker: &str, message: &'a str) -> Option<&'a str> {
+    let number = message.split_once(marker)?.1.split(|c: char| !c.is_ascii_digit()).next()?;
+    (1..=3).contains(&number.len()).then_some(number)
+}
+
 #[derive(Debug)]
 pub struct ConformanceRow<'a>(pub &'a CheckReport);
 
@@ -40,5 +64,25 @@ impl TableRow for ConformanceRow<'_> {
     fn cells(&self, _: Time) -> Vec<TableCell> {
         let (verdict, detail) = self.verdict();
         vec![verdict.into(), self.0.check.into(), detail.into()]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_public_report_keeps_only_the_status_and_the_line_of_a_message() {
+        let message = "HTTP 403 from shop.example: `orders` may not (`issue`, /home/orders/acme.yaml:41)";
+        let verdicts = [
+            CheckVerdict::Passed(message.into()),
+            CheckVerdict::Failed(message.into()),
+            CheckVerdict::Failed("HTTP 123456789012".into()),
+        ];
+        let report =
+            render_public_report("acme", 1, &verdicts.map(|verdict| CheckReport { check: "it", verdict }));
+        let expected =
+            "kind acme, accounts: 1\n- passed: it\n- FAILED: it; HTTP 403; recipe line 41\n- FAILED: it";
+        assert!(report.ends_with(expected), "{report}");
     }
 }

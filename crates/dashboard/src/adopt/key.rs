@@ -97,6 +97,11 @@ fn form_page(request: &PageRequest, kind: &dyn TargetKind, entered: &FormState) 
     };
     let body = html! {
         (render_provider_docs(Kind::Target, provider))
+        @if let Some(advice) = kind.documentation().trial_advice() {
+            div.callout.warning {
+                p { (crate::components::render_message(advice)) " " a href="/ui/manual/guides/api-keys" { "See the steps" } "." }
+            }
+        }
         @if !target.is_empty() { p { "The credential will use the target " b { (target) } "." } }
         @else if !targets.is_empty() {
             details {

@@ -34,6 +34,9 @@ pub(crate) fn render_choice(kind: Kind, url_prefix: &str, providers: &[&KindDesc
                             li {
                                 a href={ (url_prefix) (provider.name) } { (provider.name) }
                                 p.hint { (render_message(&super::capitalize(provider.about))) }
+                                @if let Some(docs) = super::find_docs(kind, provider) {
+                                    p.hint { "Tested against: " (docs.tested_label()) }
+                                }
                             }
                         }
                     }

@@ -34,6 +34,9 @@ pub async fn run(app: &App, args: &AdoptArgs) -> CommandResult {
             "give Revolve's own secrets with `--access NAME=FILE`",
         ));
     }
+    if let Some(advice) = kind.documentation().trial_advice() {
+        app.output.print_note(&format!("note: {advice} `revolve help api-keys` has the steps."));
+    }
     let client = app.client()?;
     let existing = fetch_existing(&client).await?;
     let adoption = KeyAdoption::plan(&complete_request(app, args, kind)?, &existing, app.output.now())?;
