@@ -110,7 +110,9 @@ pub async fn assert_rotates(deployment: &Deployment, works: impl Fn(&str) -> boo
 /// if the server refuses the login. The application is a required consumer, which acknowledges after it has switched.
 pub async fn assert_rotates_under_traffic(deployment: &Deployment, works: impl Fn(&Login) -> bool) {
     let client = deployment.consumer("application").await;
-    deployment.apply(vec![schedule(v1::RotationPolicy::default()).into()]).await;
+    // Without a minimum, a local rotation ends within a request or two.
+    let policy = v1::RotationPolicy { overlap_min_ms: 2_000, ..Default::default() };
+    deployment.apply(vec![schedule(policy).into()]).await;
     for _ in 0..3 {
         let old = deployment.secret().await;
         let id = deployment.trigger().await;
