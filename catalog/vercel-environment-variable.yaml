@@ -33,7 +33,7 @@ access:
 hosts: ["{{ params.url }}"]
 auth: {bearer: "{{ access.token }}"}
 errors:
-  - {when: body.error.invalidToken, class: wrong-credential}
+  - {when: body.error.invalidToken, class: wrong-credential, message: the token is invalid or has expired}
   - {when: "body.error.code in ['envs_ongoing_update', 'ENV_CONFLICT', 'ENV_ALREADY_EXISTS']", class: retryable}
   # A variable that was not created can be reported with status 201.
   - {when: body.failed, class: retryable, message: "the variable was not created: {{ body.failed[0].error.message }}"}

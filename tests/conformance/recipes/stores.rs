@@ -118,7 +118,7 @@ async fn vercel_environment_variable() {
     an_invalid_token_is_recognized(&mock).await;
     assert_config_fails(mock.store_with("team_id", "team_other"), "`team_id`").await;
     assert_stage_fails(&mock, "INTEGRATION", &[], "an integration").await;
-    let store = mock.store().connect().await.unwrap();
+    let store = open_placement(&mock, "CONTENDED", &[]).await;
     assert!(store.access_expiry().await.unwrap().is_some());
 
     let one = bundle(1);
