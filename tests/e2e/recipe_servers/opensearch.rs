@@ -1,4 +1,4 @@
-//! The internal users of OpenSearch's security plugin.
+//! The recipe `opensearch-user`, against a node with the security plugin.
 
 use std::{fs, os::unix::process::CommandExt as _, path::Path, process::Command};
 
