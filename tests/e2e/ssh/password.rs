@@ -152,12 +152,20 @@ async fn a_host_without_password_logins_stops_a_rotation_and_proves_no_refusal()
 }
 
 #[tokio::test]
-async fn a_password_with_a_line_break_is_not_adopted() {
+async fn a_password_cannot_have_two_lines_or_replace_the_key_of_revolve() {
     let stage = start(1).await;
-    let two_lines =
-        v1::Credential { adopt_password: "one\ndeploy_b:two".into(), ..stage::credential(&single_user()) };
-    let refusal = stage.declare(stage.target(&[("secret", "password")]), two_lines).await.unwrap_err();
-    assert!(refusal.contains("one line"), "{refusal}");
+    for (password, access_for, cause) in [
+        ("one\ndeploy_b:two", String::new(), "one line"),
+        (ADOPTED, format!("target/{TARGET}#private_key"), "logs in with a key"),
+    ] {
+        let credential = v1::Credential {
+            adopt_password: password.into(),
+            access_for,
+            ..stage::credential(&single_user())
+        };
+        let refusal = stage.declare(stage.target(&[("secret", "password")]), credential).await.unwrap_err();
+        assert!(refusal.contains(cause), "{refusal}");
+    }
 }
 
 #[tokio::test]
@@ -223,7 +231,7 @@ fn log_in(directory: &Path, port: u16, file: &str) -> Result<String, String> {
         "PASSWORD=$(cut -d: -f2- {file}) SSH_ASKPASS=./askpass SSH_ASKPASS_REQUIRE=force ssh -F none \
          -oPubkeyAuthentication=no -oNumberOfPasswordPrompts=1 -oStrictHostKeyChecking=yes \
          -oUserKnownHostsFile=known_hosts -oKexAlgorithms=curve25519-sha256 -oLogLevel=ERROR \
-         -p {port} $(cut -d: -f1 {file})@127.0.0.1 id -un"
+         -p {port} -l $(cut -d: -f1 {file}) 127.0.0.1 id -un"
     );
     try_run_in(directory, &command)
 }

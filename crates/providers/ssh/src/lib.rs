@@ -23,7 +23,7 @@ use provider_sdk::{
     key_ring::InvalidValueError,
     params::{KindDescription, ParamError},
     secret::PASSWORD,
-    target::{StrategyError, TargetKind, invalid_target_fault},
+    target::{OwnLoginError, StrategyError, TargetKind, invalid_target_fault},
 };
 use secrecy::{ExposeSecret as _, SecretString};
 use settings::{DESCRIPTION, SshSettings, check_user_name};
@@ -90,6 +90,16 @@ impl TargetKind for Ssh {
                 Err(StrategyError::NeedsOverlapping { reason: "an account has several SSH keys at a time" })
             }
         }
+    }
+
+    /// Only passwords have the other strategies.
+    fn check_own_login(&self, strategy: &Strategy) -> Result<(), OwnLoginError> {
+        if matches!(strategy, Strategy::Overlapping { .. }) {
+            return Ok(());
+        }
+        Err(OwnLoginError::NeedsOverlapping {
+            product: "an `ssh` target, which logs in with a key and never a password,",
+        })
     }
 
     fn profile(&self) -> ProviderProfile {

@@ -168,11 +168,6 @@ impl PasswordProvider {
         if matches!(requirements.strategy, Some(Strategy::Overlapping { .. })) {
             return (vec![PreflightIssue::refused(OTHER_SECRET)], failed);
         }
-        if requirements.is_own_login {
-            let reason =
-                "Revolve logs in to this target with a key, not with this password: remove `accessFor`";
-            return (vec![PreflightIssue::refused(reason)], failed);
-        }
         for (host, result) in self.0.on_each_host(|host| self.check_host(host, requirements)).await {
             match result {
                 Ok(found) => {
