@@ -9,7 +9,7 @@ rights:
   - A user who is a Project Admin of `project` or, for system robots, a system administrator. A robot cannot change another robot's secret.
 notes:
   - If Harbor signs its users in with OIDC, only `admin` has a password. A CLI secret does not work for this API.
-  - A new secret does not extend the robot's expiry. The check fails if the robot would expire while its secret is still needed.
+  - A new secret does not extend the robot's expiry. The check reports the date; extend it in Harbor, for both robots of a pair.
   - Registry tokens stay valid until they expire, by default for 30 minutes. Robots that a leaked robot has created are not removed.
 tested: {against: description, source: "the Swagger document of Harbor 2.16; logins and permissions follow its source code"}
 
@@ -57,8 +57,9 @@ check:
       fail: the robot does not exist; give its full name with the prefix, and set `project` unless it is a system robot
     - {when: not robot.editable, fail: the token of a legacy robot cannot be replaced; create a new robot}
     - {when: robot.disable, fail: the robot is deactivated; activate it}
-    - when: robot.expires_at != -1 and robot.expires_at < (expires or now)
-      fail: the robot's expiry is {{ robot.expires_at | date }}, but it must be valid beyond {{ (expires or now) | date }}; extend it in Harbor
+    - when: robot.expires_at != -1 and robot.expires_at <= now
+      fail: the robot expired on {{ robot.expires_at | date }}; extend it in Harbor
+    # A failure would also block the replacement of a leaked secret.
     - when: robot.expires_at != -1
       notice: "`{{ account }}` expires on {{ robot.expires_at | date }}, and a rotation does not extend that"
 
