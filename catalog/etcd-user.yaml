@@ -10,7 +10,7 @@ notes:
     When any password changes, etcd can reject the requests in flight of all users, and rejects all earlier tokens with `--auth-token jwt`.
     Clients must sign in again and retry on "revision of auth store is old", as the Go client does in 3.4.23, but not in 3.4.16.
   - A new password invalidates the user's tokens, but watches that are already open continue.
-tested: {against: server, source: etcd 3.4}
+tested: {against: server, source: etcd 3.4 and 3.5}
 
 params:
   url: {help: "The client URL of a member, such as `https://etcd.example.com:2379`."}
