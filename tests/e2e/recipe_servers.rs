@@ -8,6 +8,7 @@ mod influxdb;
 mod keycloak;
 pub mod kubernetes;
 mod nomad;
+mod opensearch;
 pub mod server;
 pub mod target;
 mod vault_approle;

@@ -229,6 +229,12 @@ pub fn elasticsearch() -> PathBuf {
     required("REVOLVE_TEST_ELASTICSEARCH")
 }
 
+/// The directory with the archives of OpenSearch's test distribution and its security plugin.
+#[must_use]
+pub fn opensearch() -> PathBuf {
+    required("REVOLVE_TEST_OPENSEARCH")
+}
+
 /// The directory that holds only the archive of Keycloak's distribution.
 #[must_use]
 pub fn keycloak() -> PathBuf {

@@ -187,6 +187,11 @@ pub const RECIPE_SERVERS: Tools = &[
         &MavenJars { name: "elasticsearch", artifacts: include_str!("../../pins/maven-elasticsearch.txt") },
     ),
     Tool::Maven(
+        "REVOLVE_TEST_OPENSEARCH",
+        &MavenJars { name: "opensearch", artifacts: include_str!("../../pins/maven-opensearch.txt") },
+    ),
+    program("openssl", "openssl"),
+    Tool::Maven(
         "REVOLVE_TEST_KEYCLOAK",
         &MavenJars { name: "keycloak", artifacts: include_str!("../../pins/maven-keycloak.txt") },
     ),
