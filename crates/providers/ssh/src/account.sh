@@ -57,6 +57,7 @@ groups=$(id -Gn "$account" 2>/dev/null) || true
 sshd=$(sshd -T -C "user=$account,host=${1-},addr=${1-},laddr=${3-},lport=${4-}" 2>/dev/null) || true
 
 if [ "$action" = check ]; then
+  [ -w /etc ] || fail "/etc is read-only: mount it for writing"
   today=$(($(date +%s) / 86400))
   [ "${expires:--1}" -lt 0 ] || [ "$expires" -gt "$today" ] || fail "the account has expired: run chage -E -1 $account"
   # In these cases sshd offers a login with a password, and then refuses every password.
