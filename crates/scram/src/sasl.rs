@@ -17,6 +17,7 @@ const MAX_ITERATIONS: u32 = 1_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScramMechanism {
+    Sha1,
     Sha256,
     Sha512,
 }
@@ -24,6 +25,7 @@ pub enum ScramMechanism {
 impl ScramMechanism {
     pub const fn name(self) -> &'static str {
         match self {
+            Self::Sha1 => "SCRAM-SHA-1",
             Self::Sha256 => "SCRAM-SHA-256",
             Self::Sha512 => "SCRAM-SHA-512",
         }
@@ -42,6 +44,7 @@ impl ScramMechanism {
                 ))
             })?;
         let (algorithm, length) = match self {
+            Self::Sha1 => (pbkdf2::PBKDF2_HMAC_SHA1, digest::SHA1_OUTPUT_LEN),
             Self::Sha256 => (pbkdf2::PBKDF2_HMAC_SHA256, digest::SHA256_OUTPUT_LEN),
             Self::Sha512 => (pbkdf2::PBKDF2_HMAC_SHA512, digest::SHA512_OUTPUT_LEN),
         };

@@ -74,7 +74,9 @@ class Mock(AtlasService):
 
     def deploy(self, name: str, password: str, due: float) -> None:
         time.sleep(max(0, due - time.monotonic()))
-        self.cluster.run("updateUser", name, pwd=password)
+        # Many Atlas clusters offer only SCRAM-SHA-1 (percona/mongodb_exporter#771), so each user tests one mechanism.
+        mechanism = "SCRAM-SHA-1" if name == self.accounts[0] else "SCRAM-SHA-256"
+        self.cluster.run("updateUser", name, pwd=password, mechanisms=[mechanism])
 
     def verify(self) -> None:
         for deployment in self.deployments:

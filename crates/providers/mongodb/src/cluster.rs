@@ -153,8 +153,15 @@ impl MongoCluster {
 
     async fn open(&self, server: &Endpoint, login: &Login) -> Result<MongoSession, Fault> {
         let database = self.database_of(&login.principal);
-        let log_in =
-            |connection| async { self.start_session(connection).await?.log_in(database, login).await };
+        let log_in = |connection| async {
+            let mut session = self.start_session(connection).await?;
+            let mechanism = if self.only_tests_logins() {
+                session.negotiate_mechanism(database, &login.principal).await?
+            } else {
+                MECHANISM
+            };
+            session.log_in(mechanism, database, login).await
+        };
         self.connector.open(server, log_in).await
     }
 

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use bson::{Binary, Document, RawBsonRef, RawDocument, RawDocumentBuf, doc, spec::BinarySubtype};
+use md5::{Digest as _, Md5};
 use provider_sdk::{Fault, Login};
 use scram::{Connection, ScramExchange, ScramMechanism};
 use zeroize::Zeroizing;
@@ -36,12 +37,31 @@ impl MongoSession {
         self.is_primary() && self.hello.get_str("setName").is_err()
     }
 
-    pub async fn log_in(mut self, database: &str, login: &Login) -> Result<Self, Fault> {
-        let password = stringprep::saslprep(login.password())
-            .map_err(|_| Fault::permanent("the password has a character that SCRAM does not allow"))?;
-        let mut exchange = ScramExchange::new(MECHANISM, &login.principal, &password)?;
+    /// Chooses as drivers do. Many Atlas clusters offer only SCRAM-SHA-1.
+    pub async fn negotiate_mechanism(&mut self, database: &str, user: &str) -> Result<ScramMechanism, Fault> {
+        let command = doc! { "hello": 1, "saslSupportedMechs": format!("{database}.{user}") };
+        let response = self.run(ADMIN_DATABASE, command).await?;
+        let offered = read_strings(&response, "saslSupportedMechs").unwrap_or_default();
+        Ok(if offered.contains(&MECHANISM.name()) { MECHANISM } else { ScramMechanism::Sha1 })
+    }
+
+    pub async fn log_in(
+        mut self,
+        mechanism: ScramMechanism,
+        database: &str,
+        login: &Login,
+    ) -> Result<Self, Fault> {
+        let password = Zeroizing::new(if mechanism == ScramMechanism::Sha1 {
+            let hash = Md5::new().chain_update(&login.principal).chain_update(":mongo:");
+            hex::encode(hash.chain_update(login.password()).finalize())
+        } else {
+            stringprep::saslprep(login.password())
+                .map_err(|_| Fault::permanent("the password has a character that SCRAM does not allow"))?
+                .into_owned()
+        });
+        let mut exchange = ScramExchange::new(mechanism, &login.principal, &password)?;
         let mut command =
-            doc! { "saslStart": 1, "mechanism": MECHANISM.name(), "options": { "skipEmptyExchange": true } };
+            doc! { "saslStart": 1, "mechanism": mechanism.name(), "options": { "skipEmptyExchange": true } };
         let mut message = exchange.next_message(None)?;
         while let Some(bytes) = message {
             command.insert("payload", Binary { subtype: BinarySubtype::Generic, bytes });
