@@ -108,6 +108,7 @@ impl PlacementStore {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods, reason = "a default method would hide that of the store")]
 impl Store for PlacementStore {
     fn lister(&self) -> Option<&dyn StoreLister> {
         self.store.lister()
@@ -127,6 +128,10 @@ impl Store for PlacementStore {
 
     async fn renew_access(&self) -> Result<Option<String>, Fault> {
         self.store.renew_access().await
+    }
+
+    async fn access_expiry(&self) -> Result<Option<model::time::Time>, Fault> {
+        self.store.access_expiry().await
     }
 
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
