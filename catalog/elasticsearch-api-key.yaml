@@ -11,7 +11,7 @@ notes:
   - Revolve must sign in as a user, because a key that another API key creates has no privileges.
   - With a schedule, new keys expire. Revolve reads the expiry. The API does not report the last use.
   - Limits that a key has from the roles of its owner, such as a document filter, are not compared.
-  - OpenSearch and cross-cluster keys are not covered.
+  - Cross-cluster keys are not covered. For OpenSearch, use `opensearch-user`.
 tested: {against: server, source: Elasticsearch 8.15}
 
 params:

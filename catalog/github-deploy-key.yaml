@@ -66,6 +66,8 @@ check:
       set: {managed: "items | selectattr('title', 'eq', account) | list"}
     - when: items | selectattr('enabled', 'false') | list
       fail: a policy disables the repository's deploy keys; enable them in the settings of the organization or enterprise
+    - when: access.token
+      notice: GitHub deletes these deploy keys together with Revolve's token; regenerate that token instead of deleting it
     # Deleting a key that does not exist needs write access, and changes nothing.
     - {method: DELETE, url: "{{ params.url }}/repos/{{ params.owner }}/{{ params.repository }}/keys/0", success: "status in [204, 404]"}
 

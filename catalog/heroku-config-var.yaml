@@ -31,6 +31,10 @@ auth: {bearer: "{{ access.token }}"}
 
 check:
   requests:
+    - when: value == username
+      fail: >-
+        `{{ path }}` would hold only the user name, and the app would restart with the password of another; put both into one variable,
+        or set `{{ path }}` yourself if it never changes
     # A trial write could restart the app. A user who may read config vars may also write them, if the token's scope allows it.
     - url: &config "{{ params.url }}/apps/{{ params.app }}/config-vars"
     - when: headers['oauth-scope'] and not headers['oauth-scope'] | capture('global|write-protected')

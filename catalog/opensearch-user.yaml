@@ -81,11 +81,12 @@ describe:
   requests:
     - *read_user
     - {url: "{{ params.url }}/_plugins/_security/api/roles", name: definitions}
-    - &log_in
-      url: &authinfo "{{ params.url }}/_plugins/_security/authinfo"
-      auth: {basic: {username: "{{ account }}", password: "{{ password }}"}}
-      success: status in [200, 401]
-  where: status == 200
+    - when: password
+      <<: &log_in
+        url: &authinfo "{{ params.url }}/_plugins/_security/authinfo"
+        auth: {basic: {username: "{{ account }}", password: "{{ password }}"}}
+        success: status in [200, 401]
+  where: password and status == 200
   rights:
     roles: body.roles
     backend_roles: body.backend_roles

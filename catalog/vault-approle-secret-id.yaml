@@ -37,6 +37,7 @@ access:
   role_id: {help: The role ID of Revolve's own role., optional: true}
   secret_id: {help: "Its secret ID, if the role requires one.", optional: true}
 hosts: ["{{ params.url }}"]
+keys: {testedByLookup: true}
 headers: &namespace {X-Vault-Namespace: "{{ params.namespace }}"}
 auth: &own_access
   - when: access.token

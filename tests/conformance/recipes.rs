@@ -1,5 +1,6 @@
 //! Tests the catalog's recipes against the mocks in `tests/recipes`, for services that cannot run locally.
 
+mod deployment;
 mod mock;
 mod stores;
 

@@ -263,6 +263,7 @@ fn kind_of_test(state: &State, version: &Version) -> &'static str {
     match target.map(|target| target.profile()) {
         Some(profile) if profile.has_key_ring => "a token signed with it",
         Some(profile) if profile.is_certificate => "a TLS handshake",
+        Some(profile) if profile.is_tested_by_lookup => "a lookup of the value",
         Some(_) | None => "a login",
     }
 }

@@ -66,6 +66,9 @@ pub struct ProviderProfile {
     /// Whether the values are certificates.
     #[serde(default, skip_serializing_if = "added_fields::is_default", with = "added_fields::level_4")]
     pub is_certificate: bool,
+    /// Whether a test only asks the target whether it knows a value, and does not log in.
+    #[serde(default, skip_serializing_if = "added_fields::is_default", with = "added_fields::level_5")]
+    pub is_tested_by_lookup: bool,
 }
 
 impl Target {

@@ -67,6 +67,17 @@ impl MockStore {
         serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
     }
 
+    /// The mock's store as a resource of a cluster.
+    pub fn resource(&self, name: &str) -> revolve_client::v1::Store {
+        revolve_client::v1::Store {
+            name: name.into(),
+            kind: self.recipe.into(),
+            params: serde_json::from_value(self.settings["params"].clone()).unwrap(),
+            access: serde_json::from_value(self.settings["access"].clone()).unwrap(),
+            ..Default::default()
+        }
+    }
+
     /// The mock's store with one parameter changed.
     pub fn store_with(&self, param: &str, value: &str) -> StoreConfig {
         let mut config = self.store();

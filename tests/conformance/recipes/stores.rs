@@ -153,6 +153,7 @@ async fn heroku_config_var() {
     for path in ["MAIL_PASSWORD", "REPORTS_URL"] {
         assert_stage_fails(&mock, path, &[], "an add-on").await;
     }
+    assert_stage_fails(&mock, "PASSWORD", &[("USER", "username")], "only the user name").await;
     // The add-on has a variable of this name only in the app that owns it.
     mock.store().connect().await.unwrap().stage("DATABASE_URL", &bundle(1)).await.unwrap();
 }

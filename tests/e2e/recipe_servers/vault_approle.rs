@@ -60,6 +60,10 @@ async fn a_secret_id_keeps_its_restrictions_through_rotations_and_a_revocation()
     assert_rotates_under_traffic(&deployment, works).await;
     assert_revokes_login(&deployment, works).await;
     assert!(read_secret(&bao, &unrelated));
+    let shown =
+        deployment.cluster.cli(["rotation", "get", &deployment.rotations().await[0].id, "-o", "json"]);
+    let shown = String::from_utf8(shown.stdout).unwrap();
+    assert!(shown.contains("a lookup of the value") && !shown.contains("logged in"), "{shown}");
 
     let lookup = json!({ "secret_id": deployment.secret().await.password });
     let found = write(&bao, &format!("{ROLE}/secret-id/lookup"), lookup).await;

@@ -53,6 +53,11 @@ pub trait StoreKind: Send + Sync {
         false
     }
 
+    /// Whether a secret holds the password without the user name.
+    fn holds_only_password(&self, _: &DeclaredStore) -> bool {
+        false
+    }
+
     fn reports_access_expiry(&self) -> bool {
         false
     }

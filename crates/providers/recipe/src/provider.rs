@@ -1,18 +1,19 @@
 //! The operations of a target that a recipe describes.
 
+mod check;
+
 use async_trait::async_trait;
 use minijinja::Value;
 use provider_sdk::{
     AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey, KeyInfo,
     KeyIssuer, KeyRights, Login, Material, Password, PreflightIssue, Probe, Provider, Requirements,
     RetireRequest, Topology, ValueOrigin, Verification,
+    preflight::fail_if_blocking,
     provider::verify,
     values::{ValueSettings, explain_not_found, protect_access},
 };
 use secrecy::ExposeSecret as _;
 use types::{
-    observation::FailureClass,
-    strategy::Strategy,
     target::SecretPolicy,
     time::{Span, Time},
 };
@@ -190,38 +191,21 @@ impl RecipeProvider {
         self.set_login(&mut run, "survivor", request.survivor);
         Ok(run.execute().await?)
     }
-
-    async fn check_account(
-        &self,
-        account: &str,
-        requirements: Requirements<'_>,
-    ) -> Result<Vec<String>, Fault> {
-        if !self.has(Verb::Check) {
-            self.list_keys(account).await?;
-            return Ok(rights::next(&self.connection, requirements.inherited).map(|_| Vec::new())?);
-        }
-        let mut run = self.start(Verb::Check, Some(account))?;
-        self.set_lifetime(&mut run, requirements.lifetime);
-        run.scope.set("rights", rights::next(&self.connection, requirements.inherited)?);
-        run.execute().await?;
-        Ok(run.notices)
-    }
 }
 
 #[async_trait]
 impl Provider for RecipeProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let mut issues = Vec::new();
-        for account in requirements.strategy.map(Strategy::usernames).unwrap_or_default() {
-            match self.check_account(account, requirements).await {
-                Ok(notices) => issues.extend(notices.into_iter().map(PreflightIssue::notice)),
-                Err(fault) if fault.class == FailureClass::RejectedByTarget => {
-                    issues.push(PreflightIssue::blocking(format!("`{account}`: {fault}")));
-                }
-                Err(fault) => return Err(fault),
-            }
+        let mut issues = self.find_issues(requirements).await?;
+        if fail_if_blocking(&issues).is_ok() {
+            issues.extend(self.compare_accounts(requirements).await?);
         }
         Ok(issues)
+    }
+
+    /// Leaves the rights to the rotation's own comparison, which knows when a value that differs is better than none.
+    async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
+        fail_if_blocking(&self.find_issues(requirements).await?)
     }
 
     async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
@@ -389,10 +373,6 @@ impl Inspector for RecipeProvider {
         } else {
             "Revolve cannot end sessions at this service, so any session or token that was obtained with the value may still work"
         };
-        Ok(Some(if self.keys.tested_by_lookup {
-            format!("{reason}; the value is {LOOKUP_NOTE}")
-        } else {
-            reason.to_owned()
-        }))
+        Ok(Some(reason.to_owned()))
     }
 }

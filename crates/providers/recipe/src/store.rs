@@ -37,6 +37,10 @@ impl StoreKind for RecipeKind {
         self.recipe.needs_deployment
     }
 
+    fn holds_only_password(&self, store: &DeclaredStore) -> bool {
+        self.settings(&store.params).is_ok_and(|settings| settings.format == Format::Value)
+    }
+
     fn can_read_back(&self) -> bool {
         self.recipe.has(Verb::Read) && self.recipe.formats != [Format::Value]
     }
@@ -166,9 +170,16 @@ impl RecipeStore {
         })
     }
 
-    async fn send(&self, verb: Verb, entry: &Entry<'_>, value: &SecretString) -> Result<(), Fault> {
+    async fn send(
+        &self,
+        verb: Verb,
+        entry: &Entry<'_>,
+        value: &SecretString,
+        bundle: &Bundle,
+    ) -> Result<(), Fault> {
         let mut run = Run::new(&self.connection, verb)?;
         run.scope.set("path", entry.path);
+        run.scope.set("username", bundle.login.principal.as_str());
         run.scope.set("exists", entry.exists);
         run.scope.set("revision", entry.revision.as_deref());
         run.scope.set("value", value.expose_secret());
@@ -188,7 +199,7 @@ impl RecipeStore {
         if is_same_object || entry.text() == Some(content.expose_secret()) {
             return Ok(());
         }
-        self.send(Verb::Write, entry, &content).await?;
+        self.send(Verb::Write, entry, &content, bundle).await?;
         let after_write = |fault| Fault { effect: Effect::Unknown, ..fault };
         let written = self.read_entry(entry.path).await.map_err(after_write)?;
         if written.exists.is_some() && !self.has_login(&written, bundle)? {
@@ -208,9 +219,9 @@ impl RecipeStore {
             remaining = Some(candidate.keeping_address_of(Some(stored))?.to_json_without(stored, None));
         }
         if self.kind.recipe.has(Verb::Delete) && parse_json_object(remaining.as_ref()).is_empty() {
-            self.send(Verb::Delete, entry, stored).await?;
+            self.send(Verb::Delete, entry, stored, candidate).await?;
         } else if let Some(remaining) = remaining {
-            self.send(Verb::Write, entry, &remaining).await?;
+            self.send(Verb::Write, entry, &remaining, candidate).await?;
         }
         Ok(())
     }
@@ -223,7 +234,7 @@ impl Store for RecipeStore {
             let entry = self.read_entry(path).await?;
             let content = self.content_for(&entry, bundle)?;
             if self.kind.recipe.has(Verb::Check) {
-                self.send(Verb::Check, &entry, &content).await?;
+                self.send(Verb::Check, &entry, &content, bundle).await?;
             }
         }
         Ok(())

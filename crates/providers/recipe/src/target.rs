@@ -74,7 +74,11 @@ impl TargetKind for RecipeKind {
     }
 
     fn profile(&self) -> ProviderProfile {
-        ProviderProfile { is_identified_by_params: true, ..ProviderProfile::default() }
+        ProviderProfile {
+            is_identified_by_params: true,
+            is_tested_by_lookup: self.recipe.keys.tested_by_lookup,
+            ..ProviderProfile::default()
+        }
     }
 
     fn capabilities(&self, _: &Target) -> Capabilities {

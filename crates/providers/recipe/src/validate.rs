@@ -138,7 +138,7 @@ fn signature(recipe: &Recipe, verb: Verb) -> [&'static [&'static str]; 3] {
         Verb::Probe if recipe.kind == Role::Key => [&["password"], &[], &["refused"]],
         Verb::Retire if recipe.kind == Role::Key => [&["password"], &[], &[]],
         Verb::Check if recipe.kind == Role::Target => [&["lifetime", "expires", "rights"], &[], &[]],
-        Verb::Check | Verb::Write => [&["value", "exists", "revision"], &[], &[]],
+        Verb::Check | Verb::Write => [&["value", "username", "exists", "revision"], &[], &[]],
         Verb::Issue => [
             &["idempotency_key", "current", "lifetime", "expires", "random", "rights"],
             if recipe.keys.pair.is_some() { &["id"] } else { &["id", "secrets"] },

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use provider_sdk::{
-    Fault, IssueSeverity, Login, Material, PreflightIssue, Probe, Provider,
+    Fault, IssueSeverity, Login, Material, PreflightIssue, Probe, Provider, ValueOrigin,
     bundle::{Bundle, parse_json_object},
     secret_document::{PasswordSearch, SecretDocument},
     store::find_store_kind,
@@ -17,6 +17,8 @@ use crate::{deadline::respond_within, placement::StorePlacement, task::Publicati
 
 /// A secret of this length is never part of another value by coincidence.
 const LONG_SECRET_BYTES: usize = 32;
+const MISSING_USERNAME: &str = "each rotation changes the user, but this store gets only the password: add a key with \
+    `{{username}}` to the store's `keys` in the credential";
 const WRITE_ONLY_NOTICE: &str = "this store cannot be read back, so it is unproven that it holds the version in use; a \
     rotation overwrites the secret, and changes by others go unnoticed";
 
@@ -114,6 +116,9 @@ async fn check_store(
     let bundle = published.bundle(placement)?;
     let stored = store.read(path).await?;
     if let Ok(kind) = find_store_kind(&placement.store.kind) {
+        if kind.holds_only_password(&placement.store) && lacks_username(published, placement, tools)? {
+            return Ok(StoreStatus::Problem(missing_issue(MISSING_USERNAME)));
+        }
         notices.extend((!kind.can_read_back()).then(|| WRITE_ONLY_NOTICE.to_owned()));
         notices.extend(
             kind.takes_effect().map(|effect| format!("a write does not switch an application. {effect}")),
@@ -178,6 +183,20 @@ async fn check_store(
     }
     store.replace(path, &stored, &bundle).await?;
     Ok(StoreStatus::Repaired(format!("it held {description}, and has version {version} again")))
+}
+
+/// Whether the user changes with each rotation, and none of the credential's keys in this store names it.
+fn lacks_username(
+    published: &Publication,
+    placement: &StorePlacement,
+    tools: &dyn StepTools,
+) -> Result<bool, Fault> {
+    // The two accounts of an issued value can be slots, which applications need not know.
+    let alternates =
+        published.users.len() > 1 && tools.capabilities(&published.target)?.origin == ValueOrigin::Generated;
+    let siblings = published.stores.iter().filter(|other| other.store.name == placement.store.name);
+    Ok(alternates
+        && !siblings.flat_map(|other| other.keys.values()).any(|source| source.contains("username")))
 }
 
 /// Finds a key that Revolve does not write, but that contains a secret of `login`.

@@ -275,3 +275,20 @@ async fn a_lookup_is_not_reported_as_a_login() {
         matches!(provider.probe(&key).await, Probe::Refused(reason) if reason.contains("not by a login"))
     );
 }
+
+#[tokio::test]
+async fn a_check_names_the_rights_that_the_second_account_lacks() {
+    let server = ScriptedServer::start(&[
+        (200, "", r#"{"session": "s"}"#),
+        OK,
+        OK,
+        (200, "", r#"["read", "write"]"#),
+        (200, "", r#"["read"]"#),
+    ]);
+    let describe =
+        "describe: {requests: [{url: '{{ params.url }}/{{ account }}'}], rights: {roles: body}}\ninstall:";
+    let strategy = types::strategy::Strategy::AlternatingUsers { usernames: ["a".into(), "b".into()] };
+    let requirements = provider_sdk::Requirements::rotation(&strategy);
+    let issues = connect(&server, DATABASE, &[("install:", describe)]).check(requirements).await.unwrap();
+    assert_contains(provider_sdk::preflight::fail_if_blocking(&issues).unwrap_err(), "`roles` loses `write`");
+}

@@ -1,0 +1,78 @@
+//! Finds what a rotation would lack, before anything changes.
+
+use provider_sdk::{
+    Fault, Inspector as _, KeyIssuer as _, Login, Material, Password, PreflightIssue, Requirements,
+    provider::check_wrong_password_refused, rights::difference,
+};
+use types::{observation::FailureClass, strategy::Strategy};
+
+use super::RecipeProvider;
+use crate::{
+    rights,
+    schema::{Origin, Verb},
+};
+
+impl RecipeProvider {
+    pub(super) async fn find_issues(
+        &self,
+        requirements: Requirements<'_>,
+    ) -> Result<Vec<PreflightIssue>, Fault> {
+        let accounts = requirements.strategy.map(Strategy::usernames).unwrap_or_default();
+        let mut issues = Vec::new();
+        for account in &accounts {
+            match self.check_account(account, requirements).await {
+                Ok(notices) => issues.extend(notices.into_iter().map(PreflightIssue::notice)),
+                Err(fault) if fault.class == FailureClass::RejectedByTarget => {
+                    issues.push(PreflightIssue::blocking(format!("`{account}`: {fault}")));
+                }
+                Err(fault) => return Err(fault),
+            }
+        }
+        // The API can be reachable while the server is not. A password that was then changed could not be published.
+        if let Some(account) = accounts.first().filter(|_| self.via.is_some()) {
+            let login = Login::new(*account, Password::generate(&self.secret_policy));
+            let tested = check_wrong_password_refused(self, &login).await;
+            tested.map_err(|fault| fault.with_context("a new value could not be tested"))?;
+        }
+        Ok(issues)
+    }
+
+    /// Compares the rights of two alternating accounts.
+    pub(super) async fn compare_accounts(
+        &self,
+        requirements: Requirements<'_>,
+    ) -> Result<Vec<PreflightIssue>, Fault> {
+        let is_comparable = self.keys.origin == Origin::Generated && self.has(Verb::Describe);
+        let Some(Strategy::AlternatingUsers { usernames }) = requirements.strategy.filter(|_| is_comparable)
+        else {
+            return Ok(Vec::new());
+        };
+        let mut both = Vec::new();
+        for account in usernames {
+            both.extend(self.describe_rights(&Login::new(account, Material::default())).await?);
+        }
+        let ([first, second], [old, new]) = (usernames, &both[..]) else {
+            let notice = "rights not compared yet: the service shows them only once the new password logs in";
+            return Ok(vec![PreflightIssue::notice(notice)]);
+        };
+        let changes = old.0.keys().filter_map(|name| difference(name, old, new));
+        let advice = format!("give `{second}` the same rights as `{first}`: in a switch to it");
+        Ok(changes.map(|change| PreflightIssue::blocking(format!("{advice}, {change}"))).collect())
+    }
+
+    async fn check_account(
+        &self,
+        account: &str,
+        requirements: Requirements<'_>,
+    ) -> Result<Vec<String>, Fault> {
+        if !self.has(Verb::Check) {
+            self.list_keys(account).await?;
+            return Ok(rights::next(&self.connection, requirements.inherited).map(|_| Vec::new())?);
+        }
+        let mut run = self.start(Verb::Check, Some(account))?;
+        self.set_lifetime(&mut run, requirements.lifetime);
+        run.scope.set("rights", rights::next(&self.connection, requirements.inherited)?);
+        run.execute().await?;
+        Ok(run.notices)
+    }
+}
