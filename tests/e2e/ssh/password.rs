@@ -181,6 +181,24 @@ async fn a_revocation_fails_while_the_target_is_switched_to_keys() {
     assert_eq!(accepted_by(&stage, "adopted"), [true]);
 }
 
+#[tokio::test]
+async fn a_renamed_host_keeps_its_password_when_another_host_is_removed() {
+    let stage = start(2).await;
+    adopt(&stage, &single_user()).await;
+    let renamed = format!("localhost:{}", stage.servers[0].port);
+    let known_hosts = stage.run("sed s/127.0.0.1/localhost/ known_hosts");
+    let params = [("secret", "password"), ("hosts", &renamed), ("known_hosts", &known_hosts)];
+    stage.apply(vec![stage.target(&params).into()]).await;
+    stage.trigger().await;
+    eventually("the removed host to be reported", WITHIN, async || {
+        let status = format!("{:?} {:?}", stage.status().await, stage.credential().await);
+        if status.contains("only renamed") { Ok(()) } else { Err(status) }
+    })
+    .await;
+    save_current(&stage, "new").await;
+    assert!(accepts(&stage, &stage.servers[0], "new"));
+}
+
 fn single_user() -> Strategy {
     Strategy::SingleUser { username: "deploy".into() }
 }

@@ -5,8 +5,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use model::{evidence::RefusalControl, time::Time};
-use provider_sdk::{Fault, Login, Probe, Provider, RetireRequest};
+use model::{
+    evidence::RefusalControl,
+    resource::{credential::Strategy, target::Target},
+    time::Time,
+};
+use provider_sdk::{Fault, Login, Probe, Provider, RetireRequest, target::kind_of};
 
 use super::StepTools;
 use crate::{deadline::respond_within, task::LoginProbeRequest, thread_pool};
@@ -90,6 +94,14 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<For
             login.principal
         )));
     }
+    if let Some(survivor) = survivor.filter(|_| has_password_per_host(target, login, tools))
+        && probe_refusal(provider, survivor).await?.is_none()
+    {
+        return Err(Fault::rejected(format!(
+            "one former host has the password in use, so it was only renamed: remove the password of `{}` from the others by hand",
+            login.principal
+        )));
+    }
     // Independent hosts would be given the survivor, which must not spread to a former file.
     let working_survivor = match survivor.filter(|_| !tools.key_rules(target).has_independent_places) {
         Some(survivor) if probe_refusal(provider, survivor).await?.is_none() => Some(survivor),
@@ -111,6 +123,13 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<For
         reason = format!("{reason}; the disabled user remains: {fault}");
     }
     Ok(FormerRefusal { reason, control })
+}
+
+/// Whether retiring `login` removes whichever password its user has at each host.
+fn has_password_per_host(target: &Target, login: &Login, tools: &dyn StepTools) -> bool {
+    let strategy = Strategy::SingleUser { username: login.principal.clone() };
+    tools.key_rules(target).has_independent_places
+        && kind_of(target).is_ok_and(|kind| kind.check_strategy(target, &strategy).is_ok())
 }
 
 async fn accepts_survivor(former: &FormerLogin, provider: &dyn Provider) -> Option<RefusalControl> {
