@@ -33,6 +33,39 @@ async fn the_old_value_works_until_the_pipeline_has_deployed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_abort_waits_for_a_pipeline_that_may_be_deploying() {
+    let mock = MockStore::start("vercel-environment-variable", "default").await;
+    let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
+    let pipeline = v1::Consumer {
+        name: "pipeline".into(),
+        owner: "team".into(),
+        subscription: Some(v1::Subscription { credentials: vec![CREDENTIAL.into()], ..Default::default() }),
+        required: true,
+        listen_only: true,
+        ..Default::default()
+    };
+    let stored = stored_credential(&Strategy::Overlapping { username: CREDENTIAL.into() }, &[]);
+    stage.apply(vec![mock.resource("site").into(), stored.into(), pipeline.into()]).await;
+    let id = stage.trigger().await;
+    stage.wait_for_rotation_stage(&id, "drain").await;
+    let deployed = stage.secret().await;
+
+    let abort = stage.cluster.cli(["rotation", "abort", &id, "--reason", "test", "--yes"]);
+    assert!(abort.status.success(), "{abort:?}");
+    stage
+        .wait_for_rotation_state(&id, "the way back", |it| {
+            it.to_version == 1 && it.waiting_for == ["pipeline"]
+        })
+        .await;
+    assert!(stage.log_in(&deployed).await.is_some());
+
+    let _acknowledging =
+        Consumer::follow(&stage.cluster.client(stage.cluster.consumer_token("pipeline").await));
+    stage.wait_for_rotation_stage(&id, "aborted").await;
+    assert!(stage.log_in(&deployed).await.is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_store_that_lacks_the_name_of_an_alternating_user_is_reported() {
     let mock = MockStore::start("vercel-environment-variable", "default").await;
     let stage = DemoStage::start(Setup { nodes: 1, ..Setup::default() }).await;

@@ -54,6 +54,9 @@ impl State {
         if !self.keeps_evidence() {
             return "every required consumer has moved".to_owned();
         }
+        if rotation.is_reverted() && self.required_consumers_of(rotation).next().is_none() {
+            return "no consumer is known to have used the aborted version".to_owned();
+        }
         format!("every required consumer has acknowledged{}", rotation.describe_acknowledgements())
     }
 

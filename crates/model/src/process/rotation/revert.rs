@@ -47,12 +47,15 @@ impl State {
 
     fn consumers_that_may_have_switched(&self, rotation: &Rotation) -> BTreeSet<ConsumerName> {
         let Some(revision) = rotation.published_revision else { return BTreeSet::new() };
+        let has_stores = self.credentials.get(&rotation.credential).is_some_and(|it| !it.stores.is_empty());
         let switched = self.required_consumers_of(rotation).filter(|consumer| {
             // The Kubernetes operator has no running instances. It acknowledges receipt before it changes a Secret.
             (consumer.settings.identity.is_some() && consumer.received.contains(revision))
                 || consumer.enforced.contains(revision)
                 || consumer.instance_enforced.values().any(|receipts| receipts.contains(revision))
                 || self.running_instances(&consumer.name).next().is_some()
+                // It gets its values from a store, so it may be deploying the new one unseen.
+                || (consumer.settings.listen_only && has_stores && self.level() >= Level::FIFTH)
         });
         let optional = self.optional_consumers_with_new_version(rotation, revision);
         let later = self.later_readers(rotation, revision);
