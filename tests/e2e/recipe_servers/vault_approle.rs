@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use harness::stage::Login;
-use harness::{Openbao, surroundings};
+use harness::stage::{Login, WITHIN, revocation::revoke};
+use harness::{Openbao, eventually, surroundings};
 use serde_json::{Value, json};
 
 use super::server::{run_client, text};
@@ -72,6 +72,23 @@ async fn a_secret_id_keeps_its_restrictions_through_rotations_and_a_revocation()
     assert_eq!(found["data"]["metadata"], json!({ "team": "R&D", "rotated_by": "revolve" }));
     assert_eq!(found["data"]["secret_id_ttl"], 480 * 3600);
     assert_eq!(found["data"]["secret_id_num_uses"], 4999, "only the application should have logged in");
+}
+
+#[tokio::test]
+async fn a_replacement_keeps_its_networks_although_its_uses_cannot_be_inherited() {
+    let (bao, target) = start_openbao().await;
+    let limited = json!({ "cidr_list": ["192.0.2.0/24"], "num_uses": 50 });
+    let adopted = text(&write(&bao, &format!("{ROLE}/secret-id"), limited).await["data"]["secret_id"]);
+    let deployment = start_single_node().await;
+    deployment.apply(target.resources("orders", &adopted)).await;
+    revoke(&deployment, "key-compromise", 120_000).await;
+    eventually("the replacement", WITHIN, async || {
+        deployment.versions().await.contains(&(2, "active".into()))
+    })
+    .await;
+    let lookup = json!({ "secret_id": deployment.secret().await.password });
+    let found = write(&bao, &format!("{ROLE}/secret-id/lookup"), lookup).await;
+    assert_eq!(found["data"]["cidr_list"], json!(["192.0.2.0/24"]));
 }
 
 /// Logs in and reads a secret. Returns false if the secret ID is refused.

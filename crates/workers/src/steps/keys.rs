@@ -148,27 +148,32 @@ pub(super) async fn issue(
     Ok(StepOutcome::Issued { principal: login.principal, sealed, expires })
 }
 
-/// Runs the preflight check, and returns the rights that the next key inherits. If no key is left, one with the
-/// target's default rights is better than none.
+/// Runs the preflight check, and returns the rights that the next key inherits. If no key is left, one with other
+/// rights is better than none. It still inherits each aspect that the target accepts, because some are restrictions.
 async fn check_inherited_rights(
     task: &StepTask,
     rotation: &RotationContext,
     provider: &dyn Provider,
 ) -> Result<Option<KeyRights>, Fault> {
     let inherited = rights::of_predecessor(task, rotation, provider).await?;
-    let requirements = Requirements { inherited: inherited.as_ref(), ..preflight_requirements(rotation) };
-    let Err(fault) = provider.preflight(requirements).await else { return Ok(inherited) };
+    let requirements = preflight_requirements(rotation);
+    let checked = provider.preflight(Requirements { inherited: inherited.as_ref(), ..requirements }).await;
+    let Err(fault) = checked else { return Ok(inherited) };
     let may_fall_back =
         rotation.current.is_none() && inherited.is_some() && fault.class == FailureClass::RejectedByTarget;
-    if may_fall_back
-        && provider
-            .preflight(Requirements { inherited: None, ..preflight_requirements(rotation) })
-            .await
-            .is_ok()
-    {
-        return Ok(None);
+    if !may_fall_back || provider.preflight(requirements).await.is_err() {
+        return Err(fault);
     }
-    Err(fault)
+    let mut kept = KeyRights::default();
+    for (name, value) in inherited.unwrap_or_default().0 {
+        kept.0.insert(name.clone(), value);
+        let checked = provider.preflight(Requirements { inherited: Some(&kept), ..requirements }).await;
+        match checked {
+            Err(fault) if fault.class == FailureClass::RejectedByTarget => drop(kept.0.remove(&name)),
+            checked => checked?,
+        }
+    }
+    Ok((!kept.0.is_empty()).then_some(kept))
 }
 
 pub(super) fn issue_request<'a>(
