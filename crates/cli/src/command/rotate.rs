@@ -258,6 +258,8 @@ fn describe_proof(rotation: &v1::Rotation, credential: &v1::Credential, details:
         format!(
             "and version {old} is refused so far. Revolve tests it until the target's delay has passed; {details}."
         )
+    } else if of_old().any(|test| test.has_status(PlaceStatus::Works)) {
+        format!("but version {old} still worked at the last test; {details}.")
     } else {
         format!("but no test could show that version {old} is refused; {details}.")
     }

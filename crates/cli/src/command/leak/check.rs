@@ -203,9 +203,11 @@ impl LeakLookup {
             (0, _) if !self.warnings.is_empty() => "No match, but the check is incomplete.".to_owned(),
             (0, _) => "No match. Only the complete value of a secret that this cluster manages can match."
                 .to_owned(),
-            (1, 0) => "Found 1 secret, which no longer works.".to_owned(),
+            (1, 0) => "Found 1 secret, which has already ended. It was not tested again.".to_owned(),
             (1, _) => "Found 1 secret, which may still work.".to_owned(),
-            (found, 0) => format!("Found {found} secrets, which no longer work."),
+            (found, 0) => {
+                format!("Found {found} secrets, which have already ended. They were not tested again.")
+            }
             (found, working) => format!("Found {found} secrets, of which {working} may still work."),
         });
         if let Some(counts) = self.counts.filter(|counts| counts.unmatched_findings > 0) {
