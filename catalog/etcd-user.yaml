@@ -9,6 +9,7 @@ notes:
   - >-
     When any password changes, etcd can reject the requests in flight of all users, and rejects all earlier tokens with `--auth-token jwt`.
     Clients must sign in again and retry on "revision of auth store is old", as the Go client does in 3.4.23, but not in 3.4.16.
+  - While the member at `url` is down, nothing is rotated or revoked. Give the address of a load balancer if you have one.
   - A new password invalidates the user's tokens, but watches that are already open continue.
 tested: {against: server, source: etcd 3.4 and 3.5}
 

@@ -9,6 +9,7 @@ notes:
   - Deleting a personal access token also deletes the deploy keys that it created. Use a GitHub App, or regenerate the token instead of replacing it.
   - An organization or enterprise can disable deploy keys, and new organizations do so by default. The check detects this only if the repository has a key.
   - The password is an Ed25519 private key in OpenSSH format. The username only identifies the key, so applications must log in as `ssh_user`.
+  - "`ssh` needs the key in a file, which `revolve exec --files` and the agent can write."
   - Revolve must reach GitHub over SSH. It tests the login, and does not fetch from the repository.
 tested: {against: description, source: "GitHub's OpenAPI description, and AsyncSSH for the logins"}
 

@@ -6,6 +6,7 @@ rights:
   - A user with key-pair authentication whose role has `OWNERSHIP` of the managed user, which `DESCRIBE USER` requires.
 notes:
   - A rotation needs both `RSA_PUBLIC_KEY` and `RSA_PUBLIC_KEY_2`, so no other application or tool, such as Terraform, may set either.
+  - Revolve names a key by its fingerprint, with `_` in place of each `/`.
   - Named key pairs (`ADD KEY PAIR`) cannot be adopted, and a revocation leaves them alone.
   - The password is an unencrypted private key in PKCS#8 PEM. The username only identifies the key, so applications must keep their own login name.
   - The user's network and authentication policies must let Revolve log in through the SQL API. Its tests also appear as failed logins.

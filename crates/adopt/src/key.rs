@@ -13,7 +13,7 @@ use model::{
     time::Time,
 };
 use provider_sdk::{
-    is_builtin_kind,
+    ValueOrigin, is_builtin_kind,
     params::ParamError,
     target::{StrategyError, TargetKind, find_target_kind},
 };
@@ -51,6 +51,7 @@ pub struct KeyAdoption {
     pub resources: Vec<v1::Resource>,
     /// What the user must know about the coming rotations.
     pub schedule_note: String,
+    changes_username: bool,
 }
 
 impl KeyAdoption {
@@ -89,13 +90,23 @@ impl KeyAdoption {
                 request.key.expose_secret().clone_into(&mut credential.adopt_password);
             }
         }
-        let schedule_note = if yaml::has_overlap(&strategy) {
+        // The two accounts of an issued value can be slots, which applications need not know.
+        let has_two_users = accounts.len() > 1 && kind.capabilities(&target).origin == ValueOrigin::Generated;
+        let changes_username = has_two_users || kind.key_rules(&target).has_id_as_username;
+        let schedule = if yaml::has_overlap(&strategy) {
             format!("Revolve rotates the key every {every}, the first time within that period.")
         } else {
-            "A rotation ends this key at once, so it has no schedule yet. Add one when the application gets the key from Revolve."
+            "A rotation ends this key at once, so it has no schedule yet, and cannot be rotated. When the application gets the \
+             key from Revolve, first apply the schedule at the end of the YAML."
                 .to_owned()
         };
-        Ok(Self { name, yaml, resources, schedule_note })
+        let notes = [
+            Some(schedule.as_str()),
+            changes_username.then_some("Each rotation also changes the user name or key id, so the application must read `API_USER` too."),
+            has_two_users.then_some("The first rotation overwrites the password of the other account."),
+        ];
+        let schedule_note = Vec::from_iter(notes.into_iter().flatten()).join(" ");
+        Ok(Self { name, yaml, resources, schedule_note, changes_username })
     }
 
     /// Refuses a key that the dry run could not test, which `apply` only notes.
@@ -108,7 +119,8 @@ impl KeyAdoption {
     /// The command line that starts the application with the key in `API_KEY`.
     #[must_use]
     pub fn exec_command(&self, token_file: &str) -> String {
-        exec_command(&self.name, token_file, "API_KEY=password")
+        let username = if self.changes_username { " --env API_USER=username" } else { "" };
+        exec_command(&self.name, token_file, &format!("API_KEY=password{username}"))
     }
 }
 
@@ -189,6 +201,28 @@ mod tests {
             let KeyAdoption { yaml, resources, .. } = KeyAdoption::plan(&request, &[], Time(0)).unwrap();
             assert!(yaml.contains(strategy) && yaml.contains("kind: Schedule"), "{yaml}");
             assert_eq!(resources.len(), count);
+        }
+    }
+
+    #[test]
+    fn the_application_also_gets_the_user_name_if_that_changes() {
+        for (accounts, has_username) in [("app", false), ("app app_b", true)] {
+            let params = [("url", "https://etcd.example"), ("admin_user", "root")];
+            let request = KeyRequest {
+                kind: find_recipe("etcd-user").unwrap(),
+                target: KeyTarget::New {
+                    params: params.map(|(name, value)| (name.into(), value.into())).into(),
+                    access: BTreeMap::new(),
+                },
+                accounts: accounts.split(' ').map(str::to_owned).collect(),
+                key: "value".into(),
+                name: None,
+                owner: "team".into(),
+                environment: "test".into(),
+                every: "30d".into(),
+            };
+            let command = KeyAdoption::plan(&request, &[], Time(0)).unwrap().exec_command("token");
+            assert_eq!(command.contains("--env API_USER=username"), has_username, "{command}");
         }
     }
 }

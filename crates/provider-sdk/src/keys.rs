@@ -31,6 +31,8 @@ pub struct KeyRules {
     pub has_one_password: bool,
     /// Issuing a value authenticates with the current one.
     pub rotates_itself: bool,
+    /// Consumers get the id of each new key as their user name.
+    pub has_id_as_username: bool,
     /// The places do not replicate. One that misses an install gets the value only when an older one is retired there.
     pub has_independent_places: bool,
     /// Restrictions belong to a key instead of its account, so the preflight check must see a key before it is adopted.

@@ -203,9 +203,12 @@ impl Provider for RecipeProvider {
         Ok(issues)
     }
 
-    /// Leaves the rights to the rotation's own comparison, which knows when a value that differs is better than none.
     async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
-        fail_if_blocking(&self.find_issues(requirements).await?)
+        // After a revocation, a password with other rights is better than none.
+        fail_if_blocking(&match requirements.current {
+            Some(_) => self.check(requirements).await?,
+            None => self.find_issues(requirements).await?,
+        })
     }
 
     async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {

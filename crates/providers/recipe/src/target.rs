@@ -94,6 +94,7 @@ impl TargetKind for RecipeKind {
             refused_after: keys.refused_after.0,
             last_use_delay: keys.last_use_delay.0,
             replaces_in_place: keys.replaces_in_place,
+            has_id_as_username: keys.username() == Username::Id,
             rotates_itself: keys.rotates_itself,
             ..KeyRules::default()
         }

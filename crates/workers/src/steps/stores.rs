@@ -17,8 +17,8 @@ use crate::{deadline::respond_within, placement::StorePlacement, task::Publicati
 
 /// A secret of this length is never part of another value by coincidence.
 const LONG_SECRET_BYTES: usize = 32;
-const MISSING_USERNAME: &str = "each rotation changes the user, but this store gets only the password: add a key with \
-    `{{username}}` to the store's `keys` in the credential";
+const MISSING_USERNAME: &str = "each rotation changes the user name or key id, but this store gets only the password: \
+    add a key with `{{username}}` to the store's `keys` in the credential";
 const WRITE_ONLY_NOTICE: &str = "this store cannot be read back, so it is unproven that it holds the version in use; a \
     rotation overwrites the secret, and changes by others go unnoticed";
 
@@ -116,8 +116,16 @@ async fn check_store(
     let bundle = published.bundle(placement)?;
     let stored = store.read(path).await?;
     if let Ok(kind) = find_store_kind(&placement.store.kind) {
-        if kind.holds_only_password(&placement.store) && lacks_username(published, placement, tools)? {
-            return Ok(StoreStatus::Problem(missing_issue(MISSING_USERNAME)));
+        if kind.holds_only_password(&placement.store) && !has_username_key(published, placement) {
+            // The two accounts of an issued value can be slots, and some keys contain their own id.
+            if published.users.len() > 1
+                && tools.capabilities(&published.target)?.origin == ValueOrigin::Generated
+            {
+                return Ok(StoreStatus::Problem(missing_issue(MISSING_USERNAME)));
+            }
+            notices.extend(
+                tools.key_rules(&published.target).has_id_as_username.then(|| MISSING_USERNAME.to_owned()),
+            );
         }
         notices.extend((!kind.can_read_back()).then(|| WRITE_ONLY_NOTICE.to_owned()));
         notices.extend(
@@ -185,18 +193,10 @@ async fn check_store(
     Ok(StoreStatus::Repaired(format!("it held {description}, and has version {version} again")))
 }
 
-/// Whether the user changes with each rotation, and none of the credential's keys in this store names it.
-fn lacks_username(
-    published: &Publication,
-    placement: &StorePlacement,
-    tools: &dyn StepTools,
-) -> Result<bool, Fault> {
-    // The two accounts of an issued value can be slots, which applications need not know.
-    let alternates =
-        published.users.len() > 1 && tools.capabilities(&published.target)?.origin == ValueOrigin::Generated;
+/// Whether one of the credential's keys in this store has the user name.
+fn has_username_key(published: &Publication, placement: &StorePlacement) -> bool {
     let siblings = published.stores.iter().filter(|other| other.store.name == placement.store.name);
-    Ok(alternates
-        && !siblings.flat_map(|other| other.keys.values()).any(|source| source.contains("username")))
+    siblings.flat_map(|other| other.keys.values()).any(|source| source.contains("username"))
 }
 
 /// Finds a key that Revolve does not write, but that contains a secret of `login`.
