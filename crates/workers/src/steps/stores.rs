@@ -115,23 +115,7 @@ async fn check_store(
     let (store, path) = (tools.store(placement).await?, placement.path.as_str());
     let bundle = published.bundle(placement)?;
     let stored = store.read(path).await?;
-    if let Ok(kind) = find_store_kind(&placement.store.kind) {
-        if kind.holds_only_password(&placement.store) && !has_username_key(published, placement) {
-            // The two accounts of an issued value can be slots, and some keys contain their own id.
-            if published.users.len() > 1
-                && tools.capabilities(&published.target)?.origin == ValueOrigin::Generated
-            {
-                return Ok(StoreStatus::Problem(missing_issue(MISSING_USERNAME)));
-            }
-            notices.extend(
-                tools.key_rules(&published.target).has_id_as_username.then(|| MISSING_USERNAME.to_owned()),
-            );
-        }
-        notices.extend((!kind.can_read_back()).then(|| WRITE_ONLY_NOTICE.to_owned()));
-        notices.extend(
-            kind.takes_effect().map(|effect| format!("a write does not switch an application. {effect}")),
-        );
-    }
+    check_kind(published, placement, tools, notices)?;
     if let Some(stored) = &stored
         && let Err(fault) = placement.claims.check(path, stored, &bundle)
     {
@@ -191,6 +175,32 @@ async fn check_store(
     }
     store.replace(path, &stored, &bundle).await?;
     Ok(StoreStatus::Repaired(format!("it held {description}, and has version {version} again")))
+}
+
+/// Reports the limits that follow from the kind of store.
+fn check_kind(
+    published: &Publication,
+    placement: &StorePlacement,
+    tools: &dyn StepTools,
+    notices: &mut Vec<String>,
+) -> Result<(), Fault> {
+    let Ok(kind) = find_store_kind(&placement.store.kind) else { return Ok(()) };
+    if kind.holds_only_password(&placement.store) && !has_username_key(published, placement) {
+        // The two accounts of an issued value can be slots, and some keys contain their own id.
+        if published.users.len() > 1
+            && tools.capabilities(&published.target)?.origin == ValueOrigin::Generated
+        {
+            return Err(Fault::rejected(MISSING_USERNAME));
+        }
+        notices.extend(
+            tools.key_rules(&published.target).has_id_as_username.then(|| MISSING_USERNAME.to_owned()),
+        );
+    }
+    notices.extend((!kind.can_read_back()).then(|| WRITE_ONLY_NOTICE.to_owned()));
+    notices.extend(
+        kind.takes_effect().map(|effect| format!("a write does not switch an application. {effect}")),
+    );
+    Ok(())
 }
 
 /// Whether one of the credential's keys in this store has the user name.
