@@ -3,11 +3,11 @@
 use super::{
     Machine,
     instances::Rollout,
-    machine::{revoke, schedule},
+    machine::{alternating, credential, revoke, schedule},
     name,
 };
 use crate::{
-    command::{AbortRotation, RetryRotation},
+    command::{AbortRotation, PutCredential, PutStore, RaiseLevel, RetryRotation},
     feed::event::{
         EventKind::{CredentialRestored, CredentialRevoked, CredentialRotated},
         ReasonCode, RevocationSubject,
@@ -15,7 +15,10 @@ use crate::{
     level::Level,
     outcome::CommandEffect,
     process::{attempt::Step, rotation::RotationStage},
-    resource::{credential::VersionState, schedule::OverlapEndAction},
+    resource::{
+        credential::{SecretPlacement, VersionState},
+        schedule::OverlapEndAction,
+    },
     time::Span,
 };
 
@@ -79,6 +82,46 @@ fn a_version_that_no_consumer_has_taken_ends_at_once() {
     abort(&mut rollout);
     assert_eq!(rollout.machine.run(rollout.id), [Step::Rollback]);
     assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Aborted);
+}
+
+/// A credential with a store and without consumers, whose rotation was aborted after the publication.
+fn reverted_in_a_store(level: Level) -> Rollout {
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: level });
+    machine.ok(PutStore { name: name("files"), kind: "file".into(), params: [].into(), access: None });
+    let stores = vec![SecretPlacement { store: name("files"), path: "db".into(), keys: Default::default() }];
+    machine.ok(PutCredential { stores, ..credential("orders-db", alternating()) });
+    let id = machine.trigger();
+    machine.run(id);
+    machine.ok(AbortRotation { id, reason: "errors".into() });
+    machine.run(id);
+    Rollout { machine, id }
+}
+
+#[test]
+fn the_readers_of_a_store_get_a_full_overlap_to_switch_back() {
+    let Rollout { machine, id } = &mut reverted_in_a_store(Level::FOURTH);
+    assert_eq!(machine.stage(*id), RotationStage::Aborted);
+
+    let Rollout { machine, id } = &mut reverted_in_a_store(Level::FIFTH);
+    assert_eq!((machine.credential().current, machine.version_state(2)), (Some(1), VersionState::Tainted));
+    machine.wait(Span::hours(1));
+    machine.run(*id);
+    assert_eq!(
+        (machine.stage(*id), machine.version_state(2)),
+        (RotationStage::Aborted, VersionState::Destroyed)
+    );
+}
+
+#[test]
+fn the_next_rotation_takes_over_the_overlap_of_an_abort() {
+    let Rollout { machine, id } = &mut reverted_in_a_store(Level::FIFTH);
+    let next = machine.trigger();
+    machine.run(next);
+    let aborted = machine.rotation(*id);
+    assert_eq!((aborted.stage, aborted.from, aborted.to), (RotationStage::Aborted, Some(1), Some(2)));
+    let states = [1, 2, 3].map(|number| machine.version_state(number));
+    assert_eq!(states, [VersionState::Tainted, VersionState::Destroyed, VersionState::Active]);
 }
 
 #[test]

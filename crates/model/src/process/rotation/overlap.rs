@@ -4,7 +4,8 @@
 //! - It ends early once every required consumer has acknowledged. From feature level 3 on, the target is first watched
 //!   for use of the old version. A version that was seen in use must then stay idle for the quiet period.
 //! - From level 2 on, it normally runs its full length if there is no required consumer. The next rotation may take
-//!   over such an overlap, and then retires the old version first.
+//!   over such an overlap, and then retires the old version first. From level 5 on, this also holds for an abort if the
+//!   credential has stores.
 //! - If it expires with a consumer missing or the old version in use, the policy decides: retire, hold or abort.
 //! - The rotation is held instead of retiring if the rollout has halted or the first use of the new version is awaited,
 //!   and instead of aborting if it was already aborted or the old version cannot be served.
@@ -184,8 +185,11 @@ impl State {
         credential.strategy.has_overlap()
             && rotation.ring.is_none()
             && !self.has_served_certificate(&credential.name)
-            && !rotation.is_reverted()
-            && self.required_consumers_of(rotation).next().is_none()
+            && if rotation.is_reverted() {
+                self.has_unknown_store_readers(credential)
+            } else {
+                self.required_consumers_of(rotation).next().is_none()
+            }
     }
 
     /// Starts the next rotation of a credential. If the previous one is only waiting for its overlap to expire, the new
@@ -219,6 +223,9 @@ impl State {
         }
         (rotation.stage, rotation.ended, rotation.held_until) =
             (RotationStage::Settled, Some(self.now()), None);
+        if rotation.is_reverted() {
+            rotation.finish_reverse_overlap();
+        }
         self.credentials.update(credential, |credential| credential.rotation = None);
         self.write_rotation(rotation);
         self.prune_finished_rotations(credential);
@@ -236,7 +243,8 @@ impl State {
             && rotation.held_until.is_none()
             && rotation.job_wait_until.is_none()
             && self.blocking_hold(rotation).is_none()
-            && self.runs_full_overlap(rotation);
+            && self.runs_full_overlap(rotation)
+            && self.awaited_consumers(rotation).next().is_none();
         (!may_follow).then_some(id)
     }
 

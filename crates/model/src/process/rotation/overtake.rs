@@ -94,7 +94,7 @@ impl State {
         cause: RotationCause,
         policy: RotationPolicy,
     ) -> RotationId {
-        let (name, waiting_id, is_reverted) = (waiting.credential.clone(), waiting.id, waiting.is_reverted());
+        let name = waiting.credential.clone();
         waiting.progress.cancel_attempt();
         (waiting.is_acknowledged, waiting.job_wait_until) = (false, None);
         self.write_rotation(waiting.clone());
@@ -103,9 +103,6 @@ impl State {
         });
         self.hand_to_follow_up(&waiting, unproven.collect());
         let old = self.close_overlap(&name, "the next rotation cannot wait, and takes over the old version");
-        if is_reverted {
-            self.rotations.update(&waiting_id, Rotation::finish_reverse_overlap);
-        }
         let (expired, kept): (Vec<_>, Vec<_>) = old
             .into_iter()
             .flatten()

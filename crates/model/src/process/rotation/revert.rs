@@ -10,7 +10,10 @@ use crate::{
     level::Level,
     name::ConsumerName,
     process::rotation::{Rotation, RotationStage},
-    resource::{consumer::Consumer, credential::VersionState},
+    resource::{
+        consumer::Consumer,
+        credential::{Credential, VersionState},
+    },
     time::Span,
 };
 
@@ -43,6 +46,17 @@ impl State {
             && (!credential.stores.is_empty()
                 || self.has_served_certificate(&credential.name)
                 || !self.consumers_that_may_have_switched(rotation).is_empty())
+    }
+
+    /// Whether applications may have read the aborted version from a store, and no required consumer speaks for them.
+    /// From feature level 5 on, they get as long to switch back as they had to switch.
+    pub(super) fn has_unknown_store_readers(&self, credential: &Credential) -> bool {
+        self.level() >= Level::FIFTH
+            && !credential.stores.is_empty()
+            && !self.consumers.values().any(|consumer| {
+                consumer.required
+                    && consumer.subscription.covers_credential(&credential.name, &credential.target)
+            })
     }
 
     fn consumers_that_may_have_switched(&self, rotation: &Rotation) -> BTreeSet<ConsumerName> {
