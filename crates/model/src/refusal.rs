@@ -91,7 +91,7 @@ codes! {
     AttemptInFlight = "attempt_in_flight", "wait for the current attempt to finish";
     NotYet = "not_yet", "wait until it is due";
     OutcomeMismatch = "outcome_mismatch", "report the outcome of the step that was begun";
-    NothingToRevoke = "nothing_to_revoke", "it is already invalid; see `revolve revocation list`";
+    NothingToRevoke = "nothing_to_revoke", "see `revolve revocation list` for what has been revoked";
     NotAHold = "not_a_hold", "create a new version instead; only a hold can be lifted";
     AlreadyLifted = "already_lifted", "nothing needs to be done";
     EmptySubscription = "empty_subscription", "name credentials or targets, or set `all: true`";

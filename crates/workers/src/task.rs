@@ -118,6 +118,8 @@ pub struct ProofContext {
     pub versions: BTreeMap<u32, VersionEvidence>,
     /// A revoked value is going to get a successor.
     pub expects_replacement: bool,
+    /// A restore has lost the value that applications may still be using.
+    pub is_current_lost: bool,
     /// The versions to retire whose values are erased, and that were found enabled again.
     pub revived: Vec<EndedLogin>,
     /// Nothing shows yet that the application uses what Revolve delivers.

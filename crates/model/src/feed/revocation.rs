@@ -183,6 +183,9 @@ impl State {
             && obsolete.is_empty()
             && !blocks_access
             && !(record_if_empty && existing.is_none());
+        if nothing_new && !record_if_empty {
+            self.check_nothing_lost(&command.subject)?;
+        }
         let announced = match existing {
             Some(existing) if nothing_new || is_hold && leases.is_empty() => {
                 return Ok(CommandEffect::Revoked { id: existing.id, revisions: existing.revisions });

@@ -3,6 +3,8 @@
 use super::ReplaySummary;
 use crate::{
     State,
+    apply::refuse,
+    feed::event::RevocationSubject,
     finding::Kind,
     ledger::LoginCheck,
     name::{CredentialName, FindingId},
@@ -11,6 +13,7 @@ use crate::{
         attempt::{Job, Liveness},
         rotation::{Rotation, RotationOrder, RotationStage},
     },
+    refusal::{Code, Refusal},
     resource::{
         ResourceKind,
         credential::{Credential, Strategy, Version},
@@ -68,6 +71,29 @@ impl State {
             Some(ResourceKind::Policy) => true,
             Some(ResourceKind::Schedule | ResourceKind::Freeze) | None => false,
             Some(_) => self.generation_of(resource) > 0,
+        }
+    }
+
+    /// Refuses to report that `subject` has nothing left to revoke while a value that a restore has lost may still work.
+    pub(crate) fn check_nothing_lost(&self, subject: &RevocationSubject) -> Result<(), Refusal> {
+        let is_covered = |object: &str| {
+            let is_of = |name: &CredentialName| object.starts_with(&format!("version/{name}@"));
+            match subject {
+                RevocationSubject::Version(name, number) => object == version_object(name, *number),
+                RevocationSubject::Credential(name) => is_of(name),
+                RevocationSubject::Credentials(names) => names.iter().any(is_of),
+                RevocationSubject::Identity(name) => {
+                    self.credentials.values().any(|it| it.identity == *name && is_of(&it.name))
+                }
+                RevocationSubject::Grant(_) => false,
+            }
+        };
+        let lost = self.findings.values().rfind(|it| it.kind == Kind::SecretLost && is_covered(&it.object));
+        match lost.filter(|_| self.keeps_evidence()) {
+            Some(finding) => {
+                refuse(Code::NothingToRevoke, format!("cannot revoke {subject}: {}", finding.text))
+            }
+            None => Ok(()),
         }
     }
 

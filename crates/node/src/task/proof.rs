@@ -22,6 +22,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         now: state.now(),
         versions: rotation.retiring.iter().chain(&rotation.to).filter_map(version).map(evidence).collect(),
         expects_replacement: open.is_some_and(|open| open.order == RotationOrder::RevokeFirst),
+        is_current_lost: state.lost().get(&credential.name).is_some(),
         revived: revived.map(EndedLogin::from).collect(),
         recorded_rights: state.recorded_rights(&credential.name).cloned(),
         must_report_rights: state.must_report_rights(rotation),

@@ -38,9 +38,11 @@ pub(super) async fn reserve(
     let listed = list_key_ids(account, rules, provider).await?;
     let foreign_keys =
         Vec::from_iter(listed.iter().filter(|id| !rotation.recorded_principals.contains(id)).cloned());
-    // The application has no key, so other keys must not hold up the replacement if there is room for it.
-    let is_urgent =
-        rotation.current.is_none() && rotation.proof.expects_replacement && rotation.proof.keeps_evidence;
+    // Revolve has no key to serve, so other keys must not hold up the replacement if there is room for it.
+    let proof = &rotation.proof;
+    let is_urgent = rotation.current.is_none()
+        && (proof.expects_replacement || proof.is_current_lost)
+        && proof.keeps_evidence;
     let has_room = listed.len() < rules.max_keys.unwrap_or(caps::MAX_LIST_ENTRIES);
     let issue = describe_unrecorded(listed, &rotation.recorded_principals, account, rules, provider);
     if let Err(fault) = fail_if_blocking(issue.filter(|_| !(is_urgent && has_room)).as_slice()) {

@@ -27,6 +27,7 @@ const PROGRAMS: [(&str, &str); 4] = [
 ];
 
 struct Fixture {
+    proof: workers::task::ProofContext,
     dir: TempDir,
     key: Arc<DataKey>,
 }
@@ -41,7 +42,7 @@ impl Fixture {
             fs::write(programs.join(verb), script).unwrap();
             fs::set_permissions(programs.join(verb), fs::Permissions::from_mode(0o755)).unwrap();
         }
-        Self { dir, key: Arc::new(DataKey::generate(1)) }
+        Self { proof: Default::default(), dir, key: Arc::new(DataKey::generate(1)) }
     }
 
     fn program_file(&self, name: &str) -> std::path::PathBuf {
@@ -63,7 +64,7 @@ impl Fixture {
     async fn perform(&self, step: Step, candidate: Option<&Login>, recorded: &[&str]) -> StepOutcome {
         let opened = |login: &Login| OpenedVersion { number: 2, login: login.clone() };
         let rotation = RotationContext {
-            proof: workers::task::ProofContext::default(),
+            proof: self.proof.clone(),
             credential: "erp-key".parse().unwrap(),
             strategy: Strategy::Overlapping { username: "erp".into() },
             former_user: None,
@@ -150,4 +151,13 @@ async fn an_unrecorded_value_is_reported_before_anything_changes() {
     assert_eq!(failure.class, FailureClass::RejectedByTarget);
     assert!(failure.message.contains("`key-9`"), "{}", failure.message);
     assert_eq!(fixture.keys(), ["key-9"]);
+}
+
+#[tokio::test]
+async fn a_key_that_a_restore_has_lost_keeps_working_while_it_is_replaced() {
+    let mut fixture = Fixture::new();
+    (fixture.proof.keeps_evidence, fixture.proof.is_current_lost) = (true, true);
+    fs::write(fixture.program_file("keys").join("key-9"), "lost").unwrap();
+    let reserved = StepOutcome::Reserved { principal: "erp".into(), foreign_keys: vec!["key-9".into()] };
+    assert_eq!(fixture.perform(Step::Prepare, None, &[]).await, reserved);
 }

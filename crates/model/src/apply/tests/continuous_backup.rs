@@ -12,6 +12,7 @@ use crate::{
     finding::Kind,
     level::Level,
     process::attempt::{Job, Liveness, Step},
+    refusal::Code,
     resource::{credential::Strategy, identity::ApiAccess},
     restore::{ArchiveWait, BackupStep, ConfirmRestore, LoginCheckResult, RecordLoginChecks, RecordRestore},
 };
@@ -50,6 +51,20 @@ fn a_rotation_waits_for_the_archive_and_a_revocation_does_not() {
     }
     report(&mut machine, BackupStep::Stopped);
     assert_eq!(finding_objects(&machine, Kind::BackupFailing), [""; 0]);
+}
+
+#[test]
+fn an_earlier_revocation_does_not_stand_for_a_lost_value() {
+    let mut machine = at_level_5(overlapping());
+    let before = backup(&mut machine);
+    let revocation = revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise);
+    machine.ok(revocation.clone());
+    machine.run(machine.credential().rotation.unwrap());
+    machine.state = restored(before, &mut machine);
+    machine.ok(ConfirmRestore { reason: "checked".into() });
+    let refusal = machine.send("alice", revocation).unwrap_err();
+    assert_eq!(refusal.code, Code::NothingToRevoke);
+    assert!(refusal.message.contains("`orders-db@2` was lost in a restore"), "{refusal:?}");
 }
 
 #[test]
