@@ -158,8 +158,15 @@ fn conclude(
     after: &v1::Credential,
 ) -> (String, ExitKind) {
     let has_key_ring = !before.ring.is_empty();
+    let was_erased = |subject: &str| {
+        let mut erased = before.versions.iter().filter(|version| version.state == "destroyed");
+        erased.any(|version| subject == format!("{}@{}", before.name, version.number))
+    };
     let proof = match status.evidence.as_slice() {
         [] => "it had no working login",
+        all if status.is_refused() && all.iter().all(|evidence| was_erased(&evidence.subject)) => {
+            "it was refused earlier (its value is erased, so it was not tested again)"
+        }
         _ if has_key_ring && status.is_refused() => "the check URLs refuse the revoked key",
         _ if has_key_ring => "no check URL has shown that the key is refused",
         _ if status.is_refused() => "the target refuses the revoked login",
@@ -195,5 +202,22 @@ fn conclude(
         (format!("{sentence}."), ExitKind::Done)
     } else {
         (format!("{sentence}; {details}."), ExitKind::Attention)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_revocation_does_not_claim_a_new_test() {
+        let evidence = vec![v1::Evidence { subject: "shop@1".into(), refused_ms: 1, ..Default::default() }];
+        let status = RevocationStatus::from(&v1::GetRevocationResponse { evidence, ..Default::default() });
+        for (state, expected) in [("active", "the target refuses"), ("destroyed", "not tested again")] {
+            let versions = vec![v1::Version { number: 1, state: state.into(), ..Default::default() }];
+            let credential = v1::Credential { name: "shop".into(), versions, ..Default::default() };
+            let (sentence, _) = conclude("shop@1", &status, &credential, &credential);
+            assert!(sentence.contains(expected), "{sentence}");
+        }
     }
 }
