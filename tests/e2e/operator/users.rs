@@ -4,24 +4,26 @@ use serde_json::{Value, json};
 
 use super::world::{FIRST_PASSWORD, World, owned_by, reading_all_keys, wait_for};
 
-fn reading(key: &str) -> Value {
-    let variable = json!({ "name": "A", "valueFrom": { "secretKeyRef": { "name": "db", "key": key } } });
-    json!({ "spec": { "template": { "spec": { "containers": [{ "name": "app", "image": "app", "env": [variable] }] } } } })
+fn reading(keys: &[&str]) -> Value {
+    let variable =
+        |key: &&str| json!({ "name": key, "valueFrom": { "secretKeyRef": { "name": "db", "key": key } } });
+    let variables = Vec::from_iter(keys.iter().map(variable));
+    json!({ "spec": { "template": { "spec": { "containers": [{ "name": "app", "image": "app", "env": variables }] } } } })
 }
 
 pub async fn a_dry_run_predicts_that_only_users_of_bound_keys_restart(world: &World) {
     let app = world.app("shared", 2).await;
     app.create_secret(&json!({}));
-    app.deploy("orders", &reading("password")).await;
-    app.deploy("database", &reading("root")).await;
+    app.deploy("orders", &reading(&["password", "username"])).await;
+    app.deploy("database", &reading(&["root"])).await;
     app.deploy("setup", &json!({ "metadata": { "annotations": { "revolve.dev/ignore": "true" } } })).await;
     let secret = app.get("secrets/db");
     app.bind(&json!({ "dryRun": true }));
-    let workload = |name: &str, key: &str, action: &str| json!({ "name": format!("Deployment/{name}"), "keys": [key], "restartsNow": false, "atRotation": action });
+    let workload = |name: &str, keys: &[&str], action: &str| json!({ "name": format!("Deployment/{name}"), "keys": keys, "restartsNow": false, "atRotation": action });
     let workloads = [
-        workload("orders", "password", "Restart"),
-        workload("database", "root", "None"),
-        workload("setup", "*", "None"),
+        workload("orders", &["password", "username"], "Restart"),
+        workload("database", &["root"], "None"),
+        workload("setup", &["*"], "None"),
     ];
     let expected = json!({ "writtenKeys": [], "workloads": workloads, "obstacles": [] });
     assert_eq!(app.wait_for_binding("Ready DryRun").await["preview"], expected);
@@ -35,7 +37,13 @@ pub async fn a_dry_run_predicts_that_only_users_of_bound_keys_restart(world: &Wo
     app.patch_as("kubectl", "credentialbindings/db", &json!({ "spec": { "dryRun": false } }));
     assert_eq!(app.wait_for_binding("have version 1").await["workloads"], json!(["Deployment/orders"]));
     assert_eq!(app.restart_of("orders"), None);
+
+    app.patch_as("kubectl", "deployments/orders", &reading(&["password"]));
+    app.wait_for_binding("Deployment/orders reads only the password").await;
     let rotation = app.start_rotation().await;
+    wait_for("the halt", async || app.findings().await.iter().any(|it| it.contains("rollout-halted"))).await;
+    assert_eq!(app.secret("password"), FIRST_PASSWORD);
+    app.patch_as("kubectl", "deployments/orders", &reading(&["password", "username"]));
     app.wait_for_binding("Reconciling RollingOut: Deployment/orders").await;
     app.replace_pod("orders", 1, 2).await;
     app.wait_for_rotation(&rotation, |it| it.stage == "settled").await;

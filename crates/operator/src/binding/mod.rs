@@ -5,6 +5,7 @@ mod delivery;
 mod freshness;
 mod history;
 mod index;
+mod keys;
 mod preview;
 mod reconcile;
 mod references;

@@ -144,6 +144,10 @@ impl<'a> BindingPass<'a> {
         self.has_locked_out_pods = !secret.is_right() && wrong_since.is_some_and(has_started_since);
         let is_old_login_dead = has_events && !is_previous_valid || wrong_since.is_some();
 
+        // The replacement of a revoked value must not wait.
+        if is_previous_valid && !secret.is_right() {
+            self.check_username_is_read(&bound.credential, value, &secret)?;
+        }
         let is_withheld = lacks_key(self.binding, value);
         if !is_withheld || secret.exists() {
             self.write_secret(&mut secret, digest).await?;
@@ -176,6 +180,7 @@ impl<'a> BindingPass<'a> {
         }
         self.set_job(bound, job).await?;
         self.check_next_delivery(bound, &secret, &rollout, digest).await?;
+        self.check_username_is_read(&bound.credential, value, &secret)?;
         Ok(state)
     }
 
