@@ -119,6 +119,8 @@ async fn the_check_names_what_would_break_a_login() {
         ("sed -i s/,deploy_b// etc/group", "`groups` loses `release`"),
         ("echo 'deploy_b ALL=(root) /bin/ls' >>etc/sudoers", "`sudo` gains"),
         (r"printf 'Match User deploy_b\nForceCommand id\n' >>config", "forcecommand id"),
+        ("echo 'NoSuchOption yes' >>config", "sshd -T failed"),
+        ("echo 'Defaults !root_sudo' >>etc/sudoers", "sudo -l failed"),
         ("echo 'DenyUsers *_b' >>config", "DenyUsers"),
         ("sed -i /^deploy_b/d etc/shadow", "not in /etc/shadow"),
         ("sed -i 's/^deploy_b:!/&$6$a$b/' etc/shadow", "usermod -U deploy_b"),

@@ -35,7 +35,7 @@ pub(crate) fn combined_rights(hosts: &[&AccountFacts]) -> KeyRights {
 pub(crate) enum AccountAction<'a> {
     /// Reports `enabled` if the account has a password.
     Status(&'a str),
-    /// Reports the [`RIGHTS`].
+    /// Reports the [`RIGHTS`], and `unreadable` for each command that failed to list some of them.
     Describe(&'a str),
     /// Also reports `max_days` and `expired`, and fails if a new password could not log in.
     Check(&'a str),

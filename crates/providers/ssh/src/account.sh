@@ -7,6 +7,7 @@ fail() { printf '%s\n' "$1" >&2; exit 1; }
 finish() { printf :revolve-end; exit; }
 entry() { awk -F: -v name="$account" '$1 == name' "$1"; }
 setting() { printf '%s\n' "$sshd" | sed -n "s/^$1 //p"; }
+unreadable() { printf 'unreadable %s failed: %.200s\n' "$1" "$(printf %s "$2" | tr -c '[:print:]' ' ')"; }
 matches() {
   for pattern in $1; do
     # shellcheck disable=SC2254
@@ -54,7 +55,8 @@ IFS=: read -r changed _ max_days _ _ expires _ <<END
 $(entry /etc/shadow | cut -d: -f3-)
 END
 groups=$(id -Gn "$account" 2>/dev/null) || true
-sshd=$(sshd -T -C "user=$account,host=${1-},addr=${1-},laddr=${3-},lport=${4-}" 2>/dev/null) || true
+sshd=$(sshd -T -C "user=$account,host=${1-},addr=${1-},laddr=${3-},lport=${4-}" 2>&1) ||
+  { unreadable 'sshd -T' "$sshd"; sshd=; }
 
 if [ "$action" = check ]; then
   [ -w /etc ] || fail "/etc is read-only: mount it for writing"
@@ -84,6 +86,11 @@ for group in $groups; do
 done
 [ "$user_id" != 0 ] || echo superuser yes
 printf 'shell %s\n' "$(readlink -f "${shell:-/bin/sh}")"
-sudo -n -l -U "$account" 2>/dev/null | sed -n 's/^ *(/sudo (/p'
+if command -v sudo >/dev/null; then
+  # Some versions of sudo also exit with 1 for an account that has no rules.
+  rules=$(sudo -n -l -U "$account" 2>&1) ||
+    case $rules in *"User $account is not allowed to run sudo"*) ;; *) unreadable 'sudo -l' "$rules" ;; esac
+  printf '%s\n' "$rules" | sed -n 's/^ *(/sudo (/p'
+fi
 printf '%s\n' "$sshd" | sed -En 's/^(forcecommand|chrootdirectory|permit(tty|open|listen|tunnel)|[a-z1]*forwarding) /sshd &/p'
 finish

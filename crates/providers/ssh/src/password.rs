@@ -135,7 +135,8 @@ impl Inspector for PasswordProvider {
         // The steps that need a host report its failure.
         let results = self.manage_everywhere(AccountAction::Describe(&login.principal)).await;
         let hosts: Vec<_> = results.iter().filter_map(|(_, facts)| facts.as_ref().ok()).collect();
-        Ok((!hosts.is_empty()).then(|| combined_rights(&hosts)))
+        let is_complete = !hosts.is_empty() && !hosts.iter().any(|facts| facts.has("unreadable"));
+        Ok(is_complete.then(|| combined_rights(&hosts)))
     }
 
     async fn enabled_users(&self, names: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
@@ -191,20 +192,26 @@ impl PasswordProvider {
         let Some(strategy) = requirements.strategy else {
             return self.manage(host, AccountAction::Status("root")).await.map(|_| issues);
         };
+        // A single account keeps its rights. After a revocation, a password with other rights is better than none.
+        let must_compare = strategy.usernames().len() > 1 && requirements.current.is_some();
+        let rights_issue = |message: String| {
+            if must_compare { PreflightIssue::blocking(message) } else { PreflightIssue::notice(message) }
+        };
         for account in strategy.usernames() {
             let (_, facts) = self.check_account(host, account).await?;
             issues.extend(ageing_notice(account, &facts, requirements.lifetime));
-            rights.push((account, combined_rights(&[&facts])));
+            for cause in facts.values("unreadable") {
+                issues.push(rights_issue(format!("cannot read the rights of `{account}`: {cause}")));
+            }
+            if !facts.has("unreadable") {
+                rights.push((account, combined_rights(&[&facts])));
+            }
         }
         if let [(first, old), (second, new)] = &rights[..] {
             for change in RIGHTS.iter().filter_map(|name| difference(name, old, new)) {
                 let message =
                     format!("give `{second}` the same rights as `{first}`: in a switch to it, {change}");
-                // After a revocation, a password with other rights is better than none.
-                issues.push(match requirements.current {
-                    Some(_) => PreflightIssue::blocking(message),
-                    None => PreflightIssue::notice(message),
-                });
+                issues.push(rights_issue(message));
             }
         }
         Ok(issues)
