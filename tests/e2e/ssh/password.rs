@@ -154,6 +154,15 @@ async fn a_host_without_password_logins_stops_a_rotation_and_proves_no_refusal()
 }
 
 #[tokio::test]
+async fn a_failure_to_restore_the_current_password_is_reported() {
+    let stage = start(1).await;
+    adopt(&stage, &single_user()).await;
+    // chpasswd needs this name for its temporary file.
+    stage.servers[0].run("mkdir etc/shadow+");
+    stage.wait_for_failure(&stage.trigger().await, "failed to restore the current password").await;
+}
+
+#[tokio::test]
 async fn a_password_cannot_have_two_lines_or_replace_the_key_of_revolve() {
     let stage = start(1).await;
     for (password, access_for, cause) in [

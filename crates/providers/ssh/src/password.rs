@@ -51,12 +51,17 @@ impl Provider for PasswordProvider {
         let changes = ready.into_iter().map(|(host, ready)| async move {
             (host, async { ready?.0.manage_account(AccountAction::Set(login)).await }.await)
         });
-        let hosts = summarize_install(&join_all(changes).await, request.is_urgent);
+        let mut hosts = summarize_install(&join_all(changes).await, request.is_urgent);
         if let Some(current) =
             request.current.filter(|current| hosts.is_err() && current.principal == account)
         {
             // Consumers keep the current password until every host has the new one.
-            self.manage_everywhere(AccountAction::Set(current)).await;
+            let restored = self.manage_everywhere(AccountAction::Set(current)).await;
+            if let Err(cause) = summarize(&restored, false) {
+                let warning =
+                    format!("failed to restore the current password, so it may be refused at {cause}");
+                hosts = hosts.map_err(|fault| fault.with_advice(&warning));
+            }
         }
         Ok(format!("set the password of `{account}` on {}", hosts?))
     }
