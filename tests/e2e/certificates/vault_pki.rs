@@ -126,24 +126,27 @@ async fn a_revoked_rsa_certificate_is_found_beside_an_ecdsa_one() {
 }
 
 #[tokio::test]
-async fn changed_names_are_announced_and_a_lost_usage_stops_the_renewal() {
+async fn changed_names_are_announced_and_a_changed_subject_or_usage_stops_the_renewal() {
     let node = &SingleNode::init();
     let (_process, bao) = (node.start("").await, start_pki(node).await);
     let change_role = async |settings: &str| {
         let command = format!("patch pki/roles/web allow_subdomains=true {settings}");
         bao.run(&Vec::from_iter(command.split(' ')), "").await.unwrap();
     };
-    change_role("client_flag=true").await;
+    change_role("client_flag=true ou=ops").await;
     node.run(&declaration("shop", &target(&bao, "ttl: 1d"), ""));
     rotate(node).await;
     let renamed = target(&bao, "ttl: 1d").replace("shop.test, 127.0.0.1", "127.0.0.1, www.shop.test");
     let output = node.run(&SingleNode::apply("Target", "shop", &renamed));
     let output = Vec::from_iter(output.split_whitespace()).join(" ");
     assert!(output.contains("`domains` loses `shop.test`, and gains `www.shop.test`"), "{output}");
+    assert!(output.contains("`common_name` is `www.shop.test` instead of `shop.test`"), "{output}");
     rotate(node).await;
     let serial = save_current(node, "renamed");
     node.run("openssl x509 -in renamed.pem -noout -ext subjectAltName | grep DNS:www.shop.test");
 
+    change_role("ou=web").await;
+    node.assert_refused("revolve rotate shop", "`client_subject` loses `OU=ops`");
     change_role("client_flag=false").await;
     node.assert_refused("revolve rotate shop", "`usages` loses `client`");
     assert_eq!(save_current(node, "kept"), serial);

@@ -30,6 +30,7 @@ pub const ACCOUNT_DOCS: &str = "not needed; each version is named by its certifi
 pub struct CertificateKind {
     pub(crate) description: &'static KindDescription,
     pub(crate) docs: KindDocs,
+    pub(crate) requests_common_name: bool,
     pub(crate) check_issuer: fn(Params<'_>) -> Result<(), ParamError>,
     pub(crate) connect_issuer: ConnectIssuer,
 }
@@ -64,7 +65,8 @@ pub trait CertificateIssuer: Send + Sync {
 impl CertificateKind {
     fn read<'a>(&self, target: &'a Target) -> Result<(Params<'a>, CertificateSettings), ParamError> {
         let params = Params::read(&target.params, self.description)?;
-        Ok((params, CertificateSettings::read(params)?))
+        let settings = CertificateSettings::read(params)?;
+        Ok((params, CertificateSettings { requests_common_name: self.requests_common_name, ..settings }))
     }
 }
 
@@ -74,7 +76,9 @@ impl TargetKind for CertificateKind {
     }
 
     fn rights_comparison(&self) -> RightsComparison {
-        RightsComparison::Described("`domains` (all alternative names) and `usages`")
+        RightsComparison::Described(
+            "`domains` (all alternative names), `usages`, and the organization and location in the subject of a client certificate",
+        )
     }
 
     fn documentation(&self) -> KindDocs {

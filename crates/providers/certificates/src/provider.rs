@@ -179,7 +179,7 @@ impl Provider for CertificateProvider {
 #[async_trait]
 impl Inspector for CertificateProvider {
     async fn describe_rights(&self, login: &Login) -> Result<Option<KeyRights>, Fault> {
-        Ok(Some(rights::describe(&CertificateChain::from_login(login)?)))
+        Ok(Some(rights::describe(&CertificateChain::from_login(login)?, &self.settings)))
     }
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {

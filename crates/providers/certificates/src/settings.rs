@@ -53,6 +53,8 @@ pub struct CertificateSettings {
     /// Never empty.
     pub domains: Vec<String>,
     pub usages: Option<Vec<String>>,
+    /// Whether Revolve chooses the common name, and not the issuer.
+    pub requests_common_name: bool,
     pub addresses: Vec<Endpoint>,
     pub server_name: ServerName<'static>,
     pub handshake_timeout: Duration,
@@ -71,6 +73,7 @@ impl CertificateSettings {
         Ok(Self {
             domains,
             usages: params.choice(USAGES.name)?.map(|usages| usages.split(',').map(str::to_owned).collect()),
+            requests_common_name: false,
             addresses,
             server_name: server_name
                 .try_into()
@@ -95,6 +98,11 @@ impl CertificateSettings {
         let request = params.serialize_request(&key)?;
         Ok((key, request))
     }
+}
+
+/// Prefers a DNS name, because Vault checks a common name against the role's domains, also if it is an IP address.
+pub fn choose_common_name(domains: &[String]) -> Option<&String> {
+    domains.iter().find(|name| name.parse::<std::net::IpAddr>().is_err()).or(domains.first())
 }
 
 fn parse_domain(text: &str) -> Result<String, ParamError> {

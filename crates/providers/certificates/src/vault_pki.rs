@@ -22,7 +22,9 @@ use crate::{
     chain::{CertificateChain, encode_pem},
     kind::{ACCOUNT_DOCS, CertificateIssuer, CertificateKind},
     order::CertificateOrder,
-    settings::{ADDRESSES, DOMAINS, HANDSHAKE_TIMEOUT, KEY_TYPE, SERVER_NAME, TIMEOUT, USAGES},
+    settings::{
+        ADDRESSES, DOMAINS, HANDSHAKE_TIMEOUT, KEY_TYPE, SERVER_NAME, TIMEOUT, USAGES, choose_common_name,
+    },
 };
 
 pub static VAULT_PKI: CertificateKind = CertificateKind {
@@ -73,6 +75,7 @@ pub static VAULT_PKI: CertificateKind = CertificateKind {
         notes: &["Only clients that check the CRL or OCSP refuse a revoked certificate."],
         tested: Some(Tested::server("OpenBao")),
     },
+    requests_common_name: true,
     check_issuer: |params| PkiSettings::read(params).map(drop),
     connect_issuer: |params, access, _| Ok(Box::new(PkiIssuer::new(params, access)?)),
 };
@@ -176,8 +179,7 @@ impl CertificateIssuer for PkiIssuer {
         self.client.renew_token().await?;
         let body = json!({
             "csr": order.request.pem().map_err(Fault::permanent)?,
-            // Vault checks a common name against the role's domains, also if it is an IP address.
-            "common_name": domains.iter().find(|name| name.parse::<std::net::IpAddr>().is_err()).or(domains.first()),
+            "common_name": choose_common_name(domains),
             "ttl": self.settings.ttl.as_secs(),
             "remove_roots_from_chain": true,
         });

@@ -75,6 +75,7 @@ pub static ACME: CertificateKind = CertificateKind {
         ],
         tested: Some(Tested::server("Pebble, with nginx and BIND")),
     },
+    requests_common_name: false,
     check_issuer: |params| AcmeSettings::read(params).map(drop),
     connect_issuer,
 };
