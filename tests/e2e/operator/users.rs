@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::world::{FIRST_PASSWORD, World, owned_by, reading_all_keys, wait_for};
+use super::world::{App, FIRST_PASSWORD, World, owned_by, reading_all_keys, wait_for};
 
 fn reading(keys: &[&str]) -> Value {
     let variable =
@@ -50,6 +50,19 @@ pub async fn a_dry_run_predicts_that_only_users_of_bound_keys_restart(world: &Wo
     assert_eq!(["database", "setup"].map(|name| app.restart_of(name)), [None, None]);
     assert!(!app.has_first_login().await && app.secret("root") == "of-the-superuser");
     assert_eq!(app.findings().await, [""; 0]);
+    a_removed_key_counts_until_its_last_pod_is_gone(&app).await;
+}
+
+async fn a_removed_key_counts_until_its_last_pod_is_gone(app: &App<'_>) {
+    let keys = json!({ "username": null, "password": null, "url": "url" });
+    app.patch_as("kubectl", "credentialbindings/db", &json!({ "spec": { "keys": keys } }));
+    app.wait_for_binding("Stalled KeyInUse: Deployment/orders still reads key `password`").await;
+    assert!(app.can_log_in(&app.secret("username"), &app.secret("password")).await);
+
+    app.patch_as("kubectl", "deployments/orders", &reading(&["url"]));
+    app.wait_for_binding("the previous value is still in 1 of 1 pods").await;
+    app.replace_pod("orders", 2, 2).await;
+    app.wait_for_binding("have version 2").await;
 }
 
 pub async fn an_abort_waits_for_exactly_the_pods_with_the_aborted_value(world: &World) {

@@ -8,7 +8,7 @@ use std::cell::Cell;
 use agent::{CredentialValue, EnvMapping};
 use revolve_client::proto::Credential;
 
-use super::{reconcile::BindingPass, secret::BoundSecret};
+use super::{reconcile::BindingPass, references::SecretReference, secret::BoundSecret};
 use crate::error::ReconcileError;
 
 impl BindingPass<'_> {
@@ -50,6 +50,40 @@ impl BindingPass<'_> {
         Ok(())
     }
 
+    /// Fails if a write would remove a key without which a workload cannot start its pods.
+    pub(super) fn check_removed_keys(&self, secret: &BoundSecret<'_>) -> Result<(), ReconcileError> {
+        for key in secret.keys_to_remove() {
+            if self.siblings.iter().any(|sibling| sibling.spec.keys.contains_key(key)) {
+                continue;
+            }
+            let users = self.all_users();
+            if let Some(workload) = users.workloads.values().find(|it| names_key(&it.references, key)) {
+                let message = format!(
+                    "{} still reads key `{key}` of Secret `{}`; add it to `keys` again, or change the workload",
+                    workload.id,
+                    self.binding.secret_name()
+                );
+                return Err(ReconcileError::blocked("KeyInUse", message));
+            }
+        }
+        Ok(())
+    }
+
+    /// The bound keys, and the removed keys from which pods still have their login.
+    pub(super) fn keys_in_use(&self, value: &CredentialValue, secret: &BoundSecret<'_>) -> Vec<String> {
+        let mut keys = secret.bound_keys();
+        if keys.is_empty() || value.has_no_current_key() {
+            return keys;
+        }
+        for key in &self.status.keys {
+            let is_removed = secret.existing.data.as_ref().is_none_or(|data| !data.contains_key(key));
+            if is_removed && self.users().pods.iter().any(|pod| names_key(&pod.references, key)) {
+                keys.push(key.clone());
+            }
+        }
+        keys
+    }
+
     /// The keys that bindings of this credential fill with `field` and without `other_field`.
     fn keys_with_only(&self, field: &str, other_field: &str, value: &CredentialValue) -> Vec<String> {
         let mut keys = Vec::new();
@@ -66,6 +100,10 @@ impl BindingPass<'_> {
         }
         keys
     }
+}
+
+fn names_key(references: &[SecretReference], key: &str) -> bool {
+    references.iter().any(|reference| reference.keys.as_ref().is_some_and(|keys| keys.contains(key)))
 }
 
 fn uses_field(source: &str, field: &str, value: &CredentialValue) -> bool {

@@ -148,6 +148,9 @@ impl<'a> BindingPass<'a> {
         if is_previous_valid && !secret.is_right() {
             self.check_username_is_read(&bound.credential, value, &secret)?;
         }
+        if !is_old_login_dead && !value.has_no_current_key() {
+            self.check_removed_keys(&secret)?;
+        }
         let is_withheld = lacks_key(self.binding, value);
         if !is_withheld || secret.exists() {
             self.write_secret(&mut secret, digest).await?;
@@ -160,7 +163,7 @@ impl<'a> BindingPass<'a> {
         if !secret.is_right() {
             return Ok(self.wait_for_other_tool(value.version, digest, has_events && !is_previous_valid));
         }
-        self.status.keys = secret.bound_keys();
+        self.status.keys = self.keys_in_use(value, &secret);
         // Another writer's change of other keys moves the time, which must not start the rollout again.
         let revision = secret.revision_of(&secret.keys())?;
         let arrival = self.memory.arrival.get_or_insert_with(|| (digest.clone(), revision.clone())).1.clone();
@@ -356,8 +359,8 @@ impl<'a> BindingPass<'a> {
 
     /// The users of the bound keys.
     pub(super) fn users(&self) -> SecretUsers {
-        let declared = Vec::from_iter(self.binding.spec.keys.keys().cloned());
-        self.all_users().of_keys(if declared.is_empty() { &self.status.keys } else { &declared })
+        let keys = Vec::from_iter(self.binding.spec.keys.keys().chain(&self.status.keys).cloned());
+        self.all_users().of_keys(&keys)
     }
 }
 

@@ -105,6 +105,15 @@ impl<'a> BoundSecret<'a> {
         !self.is_external && (self.wrong_keys().next().is_some() || has_dropped_key || is_untracked)
     }
 
+    /// The keys that a write removes, because the binding no longer wants them and no other manager has them.
+    pub fn keys_to_remove(&self) -> BTreeSet<&str> {
+        let (manager, entries) = (Some(self.binding.field_manager()), self.existing.managed_fields());
+        let is_shared =
+            |key: &str| entries.iter().any(|it| it.manager != manager && managed_keys(it).contains(key));
+        let keys = entries.iter().flat_map(managed_keys);
+        keys.filter(|&key| !self.is_external && !self.wanted.contains_key(key) && !is_shared(key)).collect()
+    }
+
     /// The manager that has given a bound key another value, and that key.
     pub fn overwriter(&self) -> Option<(&str, &str)> {
         self.wrong_keys().find_map(|key| {
