@@ -165,6 +165,22 @@ async fn server_at_its_connection_limit_is_rotated_and_old_sessions_closed() {
 }
 
 #[tokio::test]
+async fn user_that_holds_the_global_read_lock_is_retired() {
+    let server = MySql::mariadb(&[]).await;
+    server.run(SETUP).await;
+    server.run("GRANT RELOAD ON *.* TO app@'%'").await;
+    let application = App(&server);
+    let provider = connect(&test_target(&server, overlapping(), &application));
+    let old = login("app", "the old password");
+    provider.install(&InstallRequest::initial(&old)).await.unwrap();
+    let mut session = server.open("app", old.password()).await.unwrap();
+    session.query("FLUSH TABLES WITH READ LOCK").await.unwrap();
+    provider.retire(&RetireRequest { login: &old, survivor: None }).await.unwrap();
+    assert!(session.query("SELECT 1").await.is_err());
+    assert!(matches!(provider.probe(&old).await, Probe::Refused(_)));
+}
+
+#[tokio::test]
 async fn password_rejected_by_policy_changes_nothing_and_is_not_leaked() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;

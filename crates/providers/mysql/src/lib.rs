@@ -264,6 +264,24 @@ impl MySqlProvider {
         Ok(())
     }
 
+    /// Locks a user. If that stalls, its sessions are terminated early, because they may hold the lock that the change
+    /// waits for, such as the global read lock of a dump.
+    async fn lock_user(&self, login: &Login) -> Result<String, Fault> {
+        let mut users = self.user_manager().await?;
+        let mut locking = Box::pin(users.retire(login, None));
+        let stall_timeout = self.connector.settings().network.statement_timeout / 3;
+        if let Ok(result) = tokio::time::timeout(stall_timeout, &mut locking).await {
+            return result;
+        }
+        // The statement stays queued, so that it runs before a client can reconnect and take the lock again.
+        let (locked, closed) = tokio::join!(locking, self.terminate_sessions(&login.principal));
+        let sessions = match closed {
+            Ok(closed) => format!("sessions terminated while the change was waiting: {}", closed.count),
+            Err(fault) => format!("failed to terminate its sessions: {}", fault.message),
+        };
+        locked.map(|note| format!("{note}; {sessions}")).map_err(|fault| fault.with_advice(&sessions))
+    }
+
     fn protect_admin(&self, request: &RetireRequest<'_>) -> Result<(), Fault> {
         protect_admin(request, |name| name == self.admin.principal)
     }
@@ -347,7 +365,10 @@ impl Provider for MySqlProvider {
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
         self.protect_admin(request)?;
         let survivor = request.survivor.filter(|survivor| survivor.principal == request.login.principal);
-        self.user_manager().await?.retire(request.login, survivor).await
+        match survivor {
+            Some(_) => self.user_manager().await?.retire(request.login, survivor).await,
+            None => self.lock_user(request.login).await,
+        }
     }
 
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
