@@ -350,6 +350,15 @@ impl IssueToken {
 }
 
 impl State {
+    pub(crate) fn revoke_live_tokens(&mut self, is_affected: impl Fn(&Token) -> bool) {
+        let now = self.now();
+        let affected = self.tokens.values().filter(|token| token.is_live(now) && is_affected(token));
+        let names: Vec<TokenName> = affected.map(|token| token.name.clone()).collect();
+        for name in names {
+            self.tokens.update(&name, |token| token.revoked = Some(now));
+        }
+    }
+
     /// Records a finding if a proof is presented from a second address while the token for the first is still valid.
     fn detect_proof_reuse(&mut self, token: &Token) {
         let (TokenTerms::Exchanged { proof, from, .. }, Some(identity)) = (&token.terms, &token.identity)

@@ -8,7 +8,7 @@ use crate::{
     Actor, State,
     access::{
         scope::ChangeScope,
-        token::{Role, Token},
+        token::{Role, Token, TokenTerms},
     },
     apply::{Apply, check, refuse},
     caps,
@@ -227,6 +227,9 @@ impl Apply for PutIdentity {
             }
             Some(_) => {}
         }
+        if state.level() >= Level::FIFTH {
+            self.revoke_unmatched_tokens(state);
+        }
         state.write_identity(self.clone());
         Ok(CommandEffect::Changed)
     }
@@ -254,9 +257,36 @@ impl Identity {
         }
         Ok(CommandEffect::Changed)
     }
+
+    /// Revokes the tokens of workloads that this declaration no longer describes. Call it before the row is written.
+    fn revoke_unmatched_tokens(&self, state: &mut State) {
+        let old = state.identities.get(&self.name).and_then(|old| old.authentication.clone());
+        if old == self.authentication {
+            return;
+        }
+        let change = self.authentication.as_ref().zip(old.as_ref());
+        state.revoke_live_tokens(|token| {
+            token.is_exchanged()
+                && token.identity.as_ref() == Some(&self.name)
+                && change.is_none_or(|(new, old)| !new.still_matches(old, token))
+        });
+    }
 }
 
 impl WorkloadAuthentication {
+    /// Whether this describes the workload that obtained `token` under `old`. Keys and the audience are ignored,
+    /// because replacing them does not change who the workload is.
+    fn still_matches(&self, old: &Self, token: &Token) -> bool {
+        let proven =
+            if let TokenTerms::Exchanged { claims, .. } = &token.terms { claims } else { &old.claims };
+        self.issuer == old.issuer
+            && self.certificate == old.certificate
+            && self
+                .claims
+                .iter()
+                .all(|(name, value)| old.claims.get(name).or(proven.get(name)) == Some(value))
+    }
+
     fn check(&self) -> Result<(), Refusal> {
         check::max_length("authentication.authorities", &self.authorities, caps::SEALED_BYTES)?;
         if !self.certificate.is_empty() {

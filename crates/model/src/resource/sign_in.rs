@@ -6,7 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Actor, State,
-    access::{scope::ChangeScope, token::Role},
+    access::{
+        scope::ChangeScope,
+        token::{Role, Token},
+    },
     apply::{Apply, check, put_if_changed, refuse},
     caps,
     level::Level,
@@ -87,6 +90,28 @@ impl SignIn {
     pub fn role_for_groups<'a>(&self, groups: impl IntoIterator<Item = &'a str>) -> Option<Role> {
         groups.into_iter().filter_map(|group| self.roles.get(group)).min().copied()
     }
+
+    /// Revokes the sessions of this sign-in, except those to which `successor` still gives their role.
+    fn revoke_sessions(&self, state: &mut State, successor: Option<&Self>) {
+        if state.level() < Level::FIFTH {
+            return;
+        }
+        let successor = successor.filter(|new| {
+            new.issuer == self.issuer
+                && new.client_id == self.client_id
+                && new.groups_claim == self.groups_claim
+        });
+        let keeps_role = |token: &Token| {
+            successor.is_some_and(|new| {
+                new.roles == self.roles
+                    || token.groups().iter().any(|group| new.roles.get(group) == Some(&token.role))
+            })
+        };
+        let issued_by = self.object();
+        state.revoke_live_tokens(|token| {
+            token.is_exchanged() && token.issued_by == issued_by && !keeps_role(token)
+        });
+    }
 }
 
 pub type PutSignIn = SignIn;
@@ -143,6 +168,9 @@ impl Apply for PutSignIn {
         }
         state.check_data_key_usable(self.client_secret.as_ref())?;
         let client_secret = self.client_secret.as_ref().or(self.stored_secret(state)).cloned();
+        if let Some(old) = state.sign_ins.get(&self.name).cloned() {
+            old.revoke_sessions(state, Some(self));
+        }
         Ok(put_if_changed(&mut state.sign_ins, self.name.clone(), Self { client_secret, ..self.clone() }))
     }
 }
@@ -159,10 +187,12 @@ impl Apply for RemoveSignIn {
         vec![ChangeScope::Shared("a way to sign in")]
     }
 
-    /// Tokens already issued stay valid until they expire.
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         match state.sign_ins.remove(&self.name) {
-            Some(_) => Ok(CommandEffect::Changed),
+            Some(removed) => {
+                removed.revoke_sessions(state, None);
+                Ok(CommandEffect::Changed)
+            }
             None => refuse(Code::UnknownSignIn, format!("there is no sign-in `{}`", self.name)),
         }
     }

@@ -80,6 +80,38 @@ fn withdrawing_the_right_revokes_the_tokens_and_refuses_new_ones() {
 }
 
 #[test]
+fn a_token_ends_when_its_claims_no_longer_match_the_identity() {
+    let pod_with = |claim: &str, value: &str| {
+        let mut pod = identity("pod");
+        pod.authentication = Some(WorkloadAuthentication {
+            issuer: "https://issuer.example".into(),
+            audience: "revolve".into(),
+            claims: [("sub".into(), "pod".into()), (claim.into(), value.into())].into(),
+            keys: String::new(),
+            certificate: String::new(),
+            authorities: String::new(),
+        });
+        pod
+    };
+    for (change, stays_live) in [
+        (pod_with("ref", "main"), true),
+        (pod_with("ref", "release"), false),
+        (pod_with("project", "8"), false),
+        (identity("pod"), false),
+    ] {
+        let mut machine = Machine::with_credential(single());
+        machine.ok(RaiseLevel { to: Level::NEWEST });
+        machine.ok(pod_with("project", "7"));
+        machine.ok(edge("pod"));
+        let claims = [("ref".to_owned(), "main".to_owned())].into();
+        let terms = TokenTerms::Exchanged { proof: [1; 32], from: String::new(), claims };
+        machine.ok(IssueToken { terms, ..exchange(&machine, 1) });
+        machine.ok(change);
+        assert_eq!(first_token(&machine).is_live(machine.now), stays_live);
+    }
+}
+
+#[test]
 fn the_token_is_neither_renewed_nor_reported_as_expiring() {
     let mut machine = signed_in();
     machine.wait(Span::minutes(9));

@@ -5,7 +5,8 @@ use crate::{
     access::token::{ProviderAccount, Role, TokenTerms},
     caps,
     command::{
-        ApproveGrant, Command, IssueToken, PutSignIn, RaiseLevel, RecordDeparture, RequestGrant, RevealGrant,
+        ApproveGrant, Command, IssueToken, PutSignIn, RaiseLevel, RecordDeparture, RemoveSignIn,
+        RequestGrant, RevealGrant,
     },
     features::people::person::Person,
     level::Level,
@@ -167,6 +168,33 @@ fn corp() -> PutSignIn {
         keys: String::new(),
         client_secret: None,
         flow: None,
+    }
+}
+
+#[test]
+fn a_session_ends_when_its_sign_in_no_longer_gives_its_role() {
+    let mut wider = corp();
+    wider.roles.insert("security".into(), Role::Approver);
+    let lowered = PutSignIn { roles: [("platform".to_owned(), Role::Auditor)].into(), ..corp() };
+    let changes: [(Command, bool); 4] = [
+        (wider.into(), false),
+        (lowered.into(), true),
+        (PutSignIn { issuer: "https://other.example".into(), ..corp() }.into(), true),
+        (RemoveSignIn { name: name("corp") }.into(), true),
+    ];
+    for (change, ends_session) in changes {
+        let mut machine = machine();
+        machine.ok(corp());
+        for provider in ["corp", "other"] {
+            let session = IssueToken {
+                principal: provider.into(),
+                terms: TokenTerms::SignedIn { account: None, groups: vec!["platform".into()] },
+                ..token(&format!("signed-in.{provider}"), Role::Operator)
+            };
+            machine.ok_by(&format!("sign-in/{provider}"), session);
+        }
+        machine.ok(change);
+        assert_eq!(signed_in(&machine), if ends_session { vec!["other"] } else { vec!["corp", "other"] });
     }
 }
 

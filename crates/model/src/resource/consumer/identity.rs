@@ -5,7 +5,7 @@ use crate::{
     State,
     access::token::Token,
     apply::refuse,
-    name::{ConsumerName, IdentityName, TokenName},
+    name::{ConsumerName, IdentityName},
     refusal::{Code, Refusal},
 };
 
@@ -42,14 +42,7 @@ impl State {
 
     /// Revokes exchanged consumer tokens, so that they stay invalid if the change that withdrew them is undone.
     pub(crate) fn revoke_exchanged_consumer_tokens(&mut self, is_affected: impl Fn(&Token) -> bool) {
-        let now = self.now();
-        let live =
-            self.tokens.values().filter(|token| token.is_exchanged_for_consumer() && token.is_live(now));
-        let names: Vec<TokenName> =
-            live.filter(|token| is_affected(token)).map(|token| token.name.clone()).collect();
-        for name in names {
-            self.tokens.update(&name, |token| token.revoked = Some(now));
-        }
+        self.revoke_live_tokens(|token| token.is_exchanged_for_consumer() && is_affected(token));
     }
 
     /// Detaches a removed identity from its consumers, so that a later identity of that name does not inherit them.
