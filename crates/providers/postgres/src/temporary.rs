@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::try_join;
 use postgres_protocol::escape::escape_literal;
 use provider_sdk::{Fault, TEMPORARY_PREFIX, TemporaryUser, preflight::fail_if_blocking};
+use tokio_postgres::error::SqlState;
 use types::permissions::LeasePermissions;
 use zeroize::Zeroizing;
 
@@ -171,7 +172,7 @@ impl PostgresProvider {
             let statement = format!("{revoke_functions}{revoke}{reassign}DROP OWNED BY {user}");
             grants::execute_with_retry(&session, &statement)
                 .await
-                .map_err(|error| with_database(classify_change_error(&error, name)))?;
+                .map_err(|error| with_database(classify_cleanup_error(&error, name)))?;
         }
         drop_role(&client, name).await?;
         Ok(match (all_objects.is_empty(), has_new_owner) {
@@ -213,6 +214,16 @@ fn classify_change_error(error: &tokio_postgres::Error, name: &str) -> Fault {
         fault.with_advice(&format!(
             "other roles have granted it privileges or depend on its objects: run `DROP OWNED BY {name}` as a superuser"
         ))
+    } else {
+        fault
+    }
+}
+
+/// `DROP OWNED` is denied if the role has privileges on an object that the administrative role cannot manage.
+fn classify_cleanup_error(error: &tokio_postgres::Error, name: &str) -> Fault {
+    let fault = classify_change_error(error, name);
+    if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
+        fault.with_advice(&format!("if other roles have granted privileges to `{name}`, revoke them"))
     } else {
         fault
     }
