@@ -16,7 +16,9 @@ use std::{io, sync::Arc};
 pub use config::{HistoryConfig, HistoryConfigError};
 pub use cursor::HistoryCursor;
 use history::{ChainEntry, SegmentLog};
-use model::{cluster::key::RootKeyId, command::DecodeError, history::ChainKind, table::LoadError};
+use model::{
+    cluster::key::RootKeyId, command::DecodeError, history::ChainKind, table::LoadError, time::Time,
+};
 pub use retention::RetentionPolicy;
 pub use store::Archive;
 pub use verify::{AuditCheck, AuditVerdict};
@@ -49,6 +51,12 @@ pub enum HistoryError {
     OtherRootKey { name: String, id: RootKeyId },
     #[error("replaying the archive up to entry {index} gives another state than the cluster had")]
     Diverged { index: u64 },
+    #[error(
+        "two copies of the cluster have written to the archive, and each may lack revocations of the other: the files \
+         `{latest:013}-*` were written last, and `{other:013}-*` until {other_until}; stop the wrong copy, and move its \
+         files out of `backups/` and `log/`"
+    )]
+    CompetingTimelines { latest: u64, other: u64, other_until: Time },
     #[error("a full backup in the archive cannot be loaded: {0}")]
     Load(#[from] LoadError),
     #[error(transparent)]

@@ -98,7 +98,7 @@ pub struct BackupListing {
 }
 
 impl BackupListing {
-    /// Without a `timeline`, this lists the one that was written last.
+    /// Without a `timeline`, this lists the one that has replaced all others.
     pub fn read(
         archive: Arc<Archive>,
         cluster: String,
@@ -106,8 +106,7 @@ impl BackupListing {
         roots: Vec<Arc<RootKey>>,
     ) -> Result<Self, HistoryError> {
         let mut files = Handle::current().block_on(archive.list_backup_files(&cluster))?;
-        let timeline =
-            timeline.or_else(|| Some(files.iter().max_by_key(|file| (file.at, file.timeline))?.timeline));
+        let timeline = if timeline.is_some() { timeline } else { current_timeline(&files)? };
         files.retain(|file| Some(file.timeline) == timeline);
         Ok(Self { archive, cluster, roots, files })
     }
@@ -246,6 +245,21 @@ impl BackupListing {
             Ok((u64::from_be_bytes(index), command))
         };
         Ok((info, rows.map(decode).collect::<Result<_, _>>()?))
+    }
+}
+
+/// A timeline is the time at which it began. If another one went on after that, only the operator knows which is in use.
+fn current_timeline(files: &[BackupFile]) -> Result<Option<u64>, HistoryError> {
+    let Some(latest) = files.iter().max_by_key(|file| (file.at, file.timeline)) else { return Ok(None) };
+    let competing =
+        files.iter().filter(|file| file.timeline != latest.timeline && file.at.0 > latest.timeline);
+    match competing.max_by_key(|file| file.at) {
+        Some(other) => Err(HistoryError::CompetingTimelines {
+            latest: latest.timeline,
+            other: other.timeline,
+            other_until: other.at,
+        }),
+        None => Ok(Some(latest.timeline)),
     }
 }
 

@@ -140,6 +140,20 @@ async fn a_replay_notices_a_file_of_another_history_and_another_root_key() {
 }
 
 #[tokio::test]
+async fn a_restore_does_not_choose_between_two_copies_of_a_cluster() {
+    let timeline = Timeline::new(6, "test");
+    timeline.store(&[(2, 2), (2, 6)]).await;
+    for last_write in [hour(5), hour(7)] {
+        let restored = BackupFile { timeline: hour(4).0, after: 1, last: 2, at: last_write };
+        let path = timeline.path(2, 6).with_file_name(restored.name());
+        fs::write(&path, "").unwrap();
+        assert!(matches!(timeline.restore().await, Err(HistoryError::CompetingTimelines { .. })));
+        fs::remove_file(path).unwrap();
+    }
+    assert_eq!(timeline.restore().await.unwrap(), (6, None));
+}
+
+#[tokio::test]
 async fn pruning_keeps_what_every_moment_after_the_cutoff_needs() {
     let timeline = Timeline::new(12, "test");
     let files = [(2, 2), (2, 4), (4, 7), (5, 5), (7, 12), (10, 10)];

@@ -225,6 +225,9 @@ pub(super) fn restore_error(error: &RestoreError) -> CommandError {
         RestoreError::Archive(
             HistoryError::Load(_) | HistoryError::NewerCommand(_) | HistoryError::Diverged { .. },
         ) => "use the version of revolve that the cluster ran",
+        RestoreError::Archive(HistoryError::CompetingTimelines { .. }) => {
+            "a name begins with the time of that copy's restore in Unix milliseconds, or with zeros for the original; afterwards, repeat the revocations of the copy that you leave out"
+        }
         RestoreError::Archive(_) => {
             "check the `[history]` section of the configuration, and see `revolve help restore`"
         }
