@@ -68,6 +68,8 @@ impl State {
                 || consumer.enforced.contains(revision)
                 || consumer.instance_enforced.values().any(|receipts| receipts.contains(revision))
                 || self.running_instances(&consumer.name).next().is_some()
+                // A gate has no running instances either, and acknowledges only after its last connection has moved.
+                || (consumer.settings.gate && self.level() >= Level::FIFTH)
                 // It gets its values from a store, so it may be deploying the new one unseen.
                 || (consumer.settings.listen_only && has_stores && self.level() >= Level::FIFTH)
         });

@@ -2,7 +2,7 @@
 
 use super::{Machine, TO_PUBLISH, consumer};
 use crate::{
-    command::{PutConsumer, RaiseLevel, Receipt, RetryRotation},
+    command::{AbortRotation, PutConsumer, RaiseLevel, Receipt, RetryRotation},
     level::Level,
     name::RotationId,
     process::{attempt::Step, rotation::RotationStage},
@@ -49,6 +49,25 @@ fn a_gate_closes_its_connections_at_overlap_max_and_the_rotation_continues() {
         (machine.stage(id), overdue(&machine), replaced(&machine)),
         (RotationStage::Settled, vec![], None)
     );
+}
+
+#[test]
+fn an_abort_waits_for_a_gate_that_has_moved_only_some_connections() {
+    let abort_at = |level| {
+        let (mut machine, id) = draining(level, &[]);
+        machine.ok(AbortRotation { id, reason: "errors".into() });
+        assert_eq!(machine.run(id), [Step::Rollback]);
+        (machine, id)
+    };
+    let (machine, id) = abort_at(Level::FOURTH);
+    assert_eq!(machine.stage(id), RotationStage::Aborted);
+
+    let (mut machine, id) = abort_at(Level::FIFTH);
+    assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Drain, Some(1)));
+    machine.deliver("edge");
+    machine.enforce("edge", 2);
+    machine.run(id);
+    assert_eq!(machine.stage(id), RotationStage::Aborted);
 }
 
 #[test]
