@@ -2,7 +2,7 @@
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use rustls_pki_types::CertificateDer;
 use secrecy::ExposeSecret as _;
 use sha2::{Digest as _, Sha256};
@@ -64,7 +64,19 @@ pub(super) fn extract_proof(
     for name in [AUTHORIZATION, "proxy-authorization", TASK_HEADER].into_iter().chain(password_header) {
         headers.remove(name);
     }
+    if let CallerProof::Token(token) = &proof_and_task.0 {
+        remove_token_copies(headers, token.expose_secret());
+    }
     Ok(proof_and_task)
+}
+
+/// Some SDKs send their key in a second header too, where it would reach the upstream.
+fn remove_token_copies(headers: &mut HeaderMap, token: &str) {
+    let copies = headers.iter().filter(|(_, value)| value.as_bytes() == token.as_bytes());
+    let names: Vec<HeaderName> = copies.map(|(name, _)| name.clone()).collect();
+    for name in names {
+        headers.remove(name);
+    }
 }
 
 fn strip_scheme<'a>(authorization: &'a str, scheme: &str) -> Option<&'a str> {
@@ -108,5 +120,16 @@ mod tests {
             let result = extract_proof(&mut headers, Some("X-Api-Key"), &callers, &[]);
             assert_eq!((result.is_ok(), headers.is_empty()), (is_valid, is_valid), "{name}: {value}");
         }
+    }
+
+    #[test]
+    fn a_token_is_removed_from_every_header() {
+        let mut headers = HeaderMap::new();
+        for (name, value) in [(AUTHORIZATION, "Bearer token"), ("apikey", "token"), ("accept", "*/*")] {
+            headers.insert(name, value.parse().unwrap());
+        }
+        let callers = CallerAuth::Identities { identities: Vec::new() };
+        extract_proof(&mut headers, None, &callers, &[]).unwrap();
+        assert_eq!(headers.keys().map(HeaderName::as_str).collect::<Vec<_>>(), ["accept"]);
     }
 }
