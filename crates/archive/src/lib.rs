@@ -57,6 +57,12 @@ pub enum HistoryError {
          files out of `backups/` and `log/`"
     )]
     CompetingTimelines { latest: u64, other: u64, other_until: Time },
+    #[error(
+        "the archive has changes until {until} that this cluster lacks, as after a rollback of its disks, so revoked \
+         access may work again: restore the cluster from the archive alone, or move `backups/` and `log/` out of the \
+         archive to give up those changes"
+    )]
+    RolledBack { until: Time },
     #[error("a full backup in the archive cannot be loaded: {0}")]
     Load(#[from] LoadError),
     #[error(transparent)]

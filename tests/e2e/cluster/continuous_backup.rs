@@ -159,6 +159,28 @@ async fn an_archive_without_its_log_is_reported_and_filled_again() {
 }
 
 #[tokio::test]
+async fn a_node_whose_disk_was_rolled_back_reports_it_and_leaves_the_archive_intact() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    let roll_back = r#"cp -a earlier "$(sed -n 's/^data = "\(.*\)"/\1/p' node-1.toml)""#;
+    site.node.run("revolve token issue stolen --role admin --out stolen.token");
+    site.lose_disk();
+    site.node.run(&format!("mv lost earlier; {roll_back}"));
+    site.start_restored().await;
+    site.node.run("revolve token revoke stolen --reason leaked --yes");
+    site.node.run_until_success(UP_TO_DATE).await;
+    site.lose_disk();
+    site.node.run(roll_back);
+    site.start_restored().await;
+    site.node
+        .run_until_success("revolve finding list --kind backup-failing | grep -q 'rollback of its disks'")
+        .await;
+    site.lose_disk();
+    site.node.run(RESTORE);
+    site.start_restored().await;
+    site.node.assert_refused("revolve --token-file stolen.token identity list", "revoked");
+}
+
+#[tokio::test]
 async fn an_earlier_moment_returns_declarations_but_no_access_and_no_old_value() {
     let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
     let node = &site.node;

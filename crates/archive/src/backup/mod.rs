@@ -9,7 +9,7 @@ mod replay;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use history::{ArchivedSegment, ChainEntry, History, SegmentLog};
@@ -18,7 +18,7 @@ use names::{BackupFile, FULL_DIR, LOG_DIR};
 pub use replay::{BackupListing, Replay, find_clusters};
 use workers::{
     RootKey,
-    backup::{self, BackupInfo},
+    backup::{self, BackupInfo, BackupReader},
 };
 
 use crate::{Archive, HistoryError, run_blocking, with_log};
@@ -83,6 +83,27 @@ impl Archive {
         let name = BackupFile::full(state.timeline(), full.index, full.at).name();
         let names = self.list_names(&format!("{}/{FULL_DIR}", state.cluster_name())).await?;
         if names.contains(&name) { Ok(()) } else { Err(self.lacks_backup(format!(" named `{name}`"))) }
+    }
+
+    /// The header of the last intact file that leads beyond the uploads that `state` has recorded.
+    pub async fn last_unrecorded_upload(&self, state: &State) -> Result<Option<BackupInfo>, HistoryError> {
+        self.check_mounted(state).await?;
+        let (cluster, timeline) = (state.cluster_name(), state.timeline());
+        let recorded = state.backup_progress().map_or(0, |progress| progress.archived.index);
+        let mut files = self.list_backup_files(&cluster).await?;
+        files.retain(|file| file.timeline == timeline && file.last > recorded);
+        files.sort_by_key(|file| Reverse(file.last));
+        for file in files {
+            let bytes = self.get(&file.path(&cluster)).await?;
+            // The verification of the archive reports damaged files.
+            let header = run_blocking(move || {
+                Ok(BackupReader::from_bytes(bytes).ok().map(|reader| reader.info().clone()))
+            });
+            if let Some(info) = header.await.map_err(|error| self.storage_error(&error))? {
+                return Ok(Some(info));
+            }
+        }
+        Ok(None)
     }
 
     /// Deletes what no restore to `cutoff` or a later moment needs.
@@ -153,6 +174,22 @@ impl Archive {
     fn lacks_backup(&self, qualifier: String) -> HistoryError {
         HistoryError::NoBackup { archive: self.location().to_owned(), qualifier }
     }
+}
+
+/// Fails unless `upload` is part of the past of `state`, which includes the log up to `applied`.
+pub async fn check_upload_is_included(
+    upload: &BackupInfo,
+    state: &State,
+    applied: u64,
+    history: &History,
+) -> Result<(), HistoryError> {
+    // A cluster that was rolled back uses the same indexes again, but its ledger remains different.
+    let head = upload.ledger;
+    let own = with_log(&history.ledger, move |log| log.read_range(head.sequence..=head.sequence)).await?;
+    let is_included = upload.applied <= applied
+        && head.sequence <= state.ledger_head().sequence
+        && own.iter().all(|entry| entry.head() == head);
+    if is_included { Ok(()) } else { Err(HistoryError::RolledBack { until: upload.created_at }) }
 }
 
 async fn unarchived<E: ChainEntry>(log: &Arc<SegmentLog<E>>, state: &State) -> Result<Vec<E>, HistoryError> {

@@ -1,8 +1,14 @@
 //! Connects a running node's log and keys to its archive.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
-use archive::{Archive, HistoryError, backup::BackupListing};
+use archive::{
+    Archive, HistoryError,
+    backup::{BackupListing, check_upload_is_included},
+};
 use cluster::{Cluster, CommittedLog, LoggedCommand};
 use futures::future::BoxFuture;
 use model::{State, time::Time};
@@ -13,12 +19,34 @@ use workers::RootKey;
 use super::BackupArchive;
 
 pub struct NodeArchive {
-    pub cluster: Cluster,
-    pub archive: Arc<Archive>,
-    pub keys: Arc<Keyring>,
+    cluster: Cluster,
+    archive: Arc<Archive>,
+    keys: Arc<Keyring>,
+    continues_archive: AtomicBool,
 }
 
 impl NodeArchive {
+    #[must_use]
+    pub const fn new(cluster: Cluster, archive: Arc<Archive>, keys: Arc<Keyring>) -> Self {
+        Self { cluster, archive, keys, continues_archive: AtomicBool::new(false) }
+    }
+
+    /// After a rollback of the cluster's disks, the archive has the only copy of later changes, and an upload would mix two
+    /// logs. Disks are replaced while a node is stopped, so the check has to pass only once.
+    async fn check_not_rolled_back(&self, state: &State) -> Result<(), HistoryError> {
+        if self.continues_archive.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        if let Some(upload) = self.archive.last_unrecorded_upload(state).await? {
+            // This node may not have applied everything that another leader has uploaded.
+            self.cluster.read().await.map_err(|error| self.failure(&error))?;
+            let log = self.read_log(None).await?;
+            check_upload_is_included(&upload, &log.state, log.applied, &self.cluster.history()).await?;
+        }
+        self.continues_archive.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
     /// The key that wraps the data keys, because a restore needs that one too.
     fn root_key(&self, state: &State) -> Result<Arc<RootKey>, HistoryError> {
         self.keys
@@ -53,11 +81,15 @@ impl BackupArchive for NodeArchive {
         entries: (u64, u64),
         commands: Vec<LoggedCommand>,
     ) -> BoxFuture<'a, Result<u64, HistoryError>> {
-        Box::pin(async move { self.archive.store_log(state, entries, commands, self.root_key(state)?).await })
+        Box::pin(async move {
+            self.check_not_rolled_back(state).await?;
+            self.archive.store_log(state, entries, commands, self.root_key(state)?).await
+        })
     }
 
     fn store_full(&self, state: Arc<State>, applied: u64) -> BoxFuture<'_, Result<(), HistoryError>> {
         Box::pin(async move {
+            self.check_not_rolled_back(&state).await?;
             let root = self.root_key(&state)?;
             self.archive.store_full(state, applied, &self.cluster.history(), root).await
         })

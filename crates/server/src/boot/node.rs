@@ -229,7 +229,7 @@ fn spawn_reconcilers(
         shutdown.clone(),
     ));
     let archive = node.archive.clone().map(|archive| -> Arc<dyn reconcile::backup::BackupArchive> {
-        Arc::new(NodeArchive { cluster: node.cluster.clone(), archive, keys: Arc::clone(&node.keys) })
+        Arc::new(NodeArchive::new(node.cluster.clone(), archive, Arc::clone(&node.keys)))
     });
     let backup = match (node.config.history.backup_window(), archive) {
         (None, _) => BackupSetting::Unset,

@@ -18,6 +18,7 @@ use history::ChainEntry;
 use model::{
     State,
     command::StampedCommand,
+    ledger::{LedgerEntry, LedgerHead},
     name::CredentialName,
     restore::{BackupPoint, ResealRequest, UndoParams, UndoSummary},
     time::Time,
@@ -150,6 +151,13 @@ fn continue_from(archived: &mut Replay, node: SurvivingNode, path: &Path) -> Res
     if node.applied <= archived.index && replay.state.digest() != archived.state.digest() {
         return Ok(false);
     }
+    // A node whose disk was rolled back may have more entries than the archive, and still lack its revocations.
+    let head = archived.state.ledger_head();
+    if replay.state.ledger_head().sequence < head.sequence
+        || has_other_entry(path, head).map_err(unreadable)?
+    {
+        return Err(RestoreError::Forked(path.to_owned(), head.sequence));
+    }
     apply(&mut replay, later)?;
     extend_history(&mut archived.audit, replay.audit, path).map_err(unreadable)?;
     extend_history(&mut archived.ledger, replay.ledger, path).map_err(unreadable)?;
@@ -158,6 +166,20 @@ fn continue_from(archived: &mut Replay, node: SurvivingNode, path: &Path) -> Res
     archived.ledger.retain(|entry| entry.sequence <= heads.1);
     (archived.state, archived.index) = (replay.state, node.last.1);
     Ok(true)
+}
+
+/// Whether the node's ledger has another entry in the place of `head`.
+fn has_other_entry(data: &Path, head: LedgerHead) -> io::Result<bool> {
+    let dir = data.join(LedgerEntry::KIND.as_str());
+    let stored = dir.is_dir().then(|| history::read_dir::<LedgerEntry>(&dir)).transpose()?;
+    for entry in stored.into_iter().flatten() {
+        match entry {
+            Ok(entry) if entry.sequence == head.sequence => return Ok(entry.head() != head),
+            Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(false)
 }
 
 /// Appends what the node's files have between the archive's entries and the replayed ones. A gap becomes a finding later.
