@@ -326,6 +326,8 @@ impl Adoption {
             if let AdminUser::New(login) = &self.admin { Some(login) } else { self.request.admin.as_ref() };
         let (mut targets, mut others) = (Vec::new(), Vec::new());
         for mut resource in self.resources.iter().cloned() {
+            // Another adoption may have taken the name since it was chosen.
+            resource.expected_generation = (self.request.level >= Level::FOURTH).then_some(0);
             if let Some(Message::Target(target)) = &mut resource.kind {
                 admin.map(Login::password).unwrap_or_default().clone_into(&mut target.admin_password);
                 targets.push(resource);

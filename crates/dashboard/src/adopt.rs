@@ -19,7 +19,6 @@ use crate::{
     error::{PageError, PageResult},
     forms::{
         error::FormError,
-        has_generations,
         plan::{apply_resources, render_code, render_plan},
         render::FormState,
         schema::{Control, Field},
@@ -305,11 +304,8 @@ async fn take_over(
         }
         pending.is_server_prepared = true;
     }
-    let expected_generation = has_generations(&request.local_state()).then_some(0);
     let mut changes = Vec::new();
     for batch in pending.adoption.batches().into_iter().skip(pending.applied_batches) {
-        let batch =
-            batch.into_iter().map(|resource| v1::Resource { expected_generation, ..resource }).collect();
         changes.extend(apply_resources(request, batch, false).await?);
         pending.applied_batches += 1;
     }

@@ -60,3 +60,23 @@ async fn someone_else_can_run_the_commands_and_the_default_user_gets_a_warning()
     adopter.node.run("revolve unadopt default --yes");
     assert_eq!(redis.run("ACL DELUSER default_b").await.trim().trim_start_matches(':'), "0");
 }
+
+#[tokio::test]
+async fn an_adoption_does_not_replace_a_target_that_was_declared_meanwhile() {
+    let servers = [Redis::start("administrator").await, Redis::start("administrator").await];
+    for redis in &servers {
+        redis.run(&format!("ACL SETUSER app on >{OLD_PASSWORD} ~* +@all")).await;
+    }
+    let adopter = Adopter::start("administrator").await;
+    let command = |redis: &Redis, name: &str| {
+        Adopter::command(&format!("redis://app@127.0.0.1:{}", redis.port()), &format!("--yes --name {name}"))
+    };
+    let (slow, fast) = (command(&servers[0], "slow"), command(&servers[1], "fast"));
+    // The slow one opens the pipe after it has listed the targets, and waits there for its password.
+    let waiting = slow.replace("app.password", "pipe");
+    adopter.node.assert_refused(
+        &format!("mkfifo -m 600 pipe; ({fast} >&2; cat app.password) >pipe & {waiting}"),
+        "already exists, at generation",
+    );
+    adopter.node.run(&format!("{slow}; revolve credential check slow; revolve credential check fast"));
+}
