@@ -185,6 +185,8 @@ impl Adoption {
         let is_pooled = adoption.request.params.keys().any(|name| name.starts_with("consumer_"));
         let own = if is_pooled { consumers.clone() } else { url.kind.server_address(&server)? };
         adoption.env_argument = url.env_argument(&own, &consumers);
+        adoption.env_argument.push_str(&url.options_for_copies());
+        adoption.setup.warnings.extend(url.stale_variable_warning(login.password()));
         adoption.yaml = adoption.write_yaml(reused, existing, now);
         adoption.resources = parse_resources(&adoption.yaml)?;
         Ok(adoption)

@@ -19,6 +19,8 @@ use crate::env_file::read_variables;
 
 /// Stands in the printed command for the value of an option that is another secret.
 const OTHER_SECRET: &str = "REPLACE-ME";
+/// A shorter password is likely to be a part of an unrelated value.
+const MIN_EMBEDDED_PASSWORD_BYTES: usize = 6;
 
 /// The connection string of an application.
 #[derive(Clone)]
@@ -36,6 +38,8 @@ pub struct LoginUrl {
     parsed: ConnectionString,
     /// The environment variable that holds it, if that is known.
     variable: Option<String>,
+    /// The other variables of its `.env` file, which may repeat the login.
+    other_variables: BTreeMap<String, SecretString>,
 }
 
 /// A text is not a connection string that can be adopted.
@@ -107,7 +111,9 @@ impl LoginUrl {
         if value.contains("${") {
             return Err(LoginUrlError::UnknownReference);
         }
-        let url = Self { variable: Some(name), ..Self::parse_value(&value)? };
+        let others = read_variables(text).into_iter().filter(|(other, _)| *other != name);
+        let other_variables = others.map(|(other, text)| (other, SecretString::from(text))).collect();
+        let url = Self { variable: Some(name), other_variables, ..Self::parse_value(&value)? };
         // Some Redis clients take a lone user for the password, which must then not be shown as a name.
         if url.conventions().default_user.is_some()
             && url.parsed.passwords.is_empty()
@@ -142,6 +148,7 @@ impl LoginUrl {
             text: text.into(),
             parsed,
             variable: None,
+            other_variables: BTreeMap::new(),
         })
     }
 
@@ -160,6 +167,56 @@ impl LoginUrl {
     #[must_use]
     pub fn has_other_secret(&self) -> bool {
         self.parsed.options.iter().any(|(name, _)| is_secret_option(name))
+            || self.copies().values().any(Self::has_other_secret)
+    }
+
+    /// Names the other variables that hold the password, and that the printed command does not set. They may lead to
+    /// this server through a pooler, or to another server.
+    pub(crate) fn stale_variable_warning(&self, password: &str) -> Option<String> {
+        let holds_password = |value: &str| {
+            value == password
+                || (password.len() >= MIN_EMBEDDED_PASSWORD_BYTES && value.contains(password))
+                || ConnectionString::parse(value).is_some_and(|parsed| parsed.password() == Some(password))
+        };
+        let (copies, mut names) = (self.copies(), Vec::new());
+        for (name, value) in &self.other_variables {
+            if !copies.contains_key(name) && holds_password(value.expose_secret()) {
+                names.push(format!("`{name}`"));
+            }
+        }
+        (!names.is_empty()).then(|| {
+            format!(
+                "The password is also in {}, which a rotation does not update. If the application logs in to this \
+                 server that way, add `--env` options for that user name and password to `revolve exec`.",
+                names.join(", ")
+            )
+        })
+    }
+
+    /// The other variables that hold a connection string for the same user and server.
+    fn copies(&self) -> BTreeMap<String, Self> {
+        let mut copies = BTreeMap::new();
+        for (name, value) in &self.other_variables {
+            if !value.expose_secret().contains("${")
+                && let Ok(other) = Self::parse_value(value.expose_secret())
+                && other.provider() == self.provider()
+                && other.user == self.user
+                && other.parsed.hosts.iter().all(|host| self.parsed.hosts.contains(host))
+            {
+                copies.insert(name.clone(), other);
+            }
+        }
+        copies
+    }
+
+    /// The further options of `revolve exec` that keep those variables current, each after a space.
+    pub(crate) fn options_for_copies(&self) -> String {
+        let mut options = String::new();
+        for (name, copy) in self.copies() {
+            options.push_str(" --env ");
+            options.push_str(&shell_quote(&format!("{name}={}", copy.template())));
+        }
+        options
     }
 
     /// The same string with each of its hosts in front, because any of them may be the primary.

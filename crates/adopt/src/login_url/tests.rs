@@ -107,3 +107,17 @@ fn errors_name_the_problem_and_never_quote_the_string() {
         assert!(message.contains(expected) && !message.contains("hunter"), "{text}: {message}");
     }
 }
+
+#[test]
+fn other_variables_with_the_login_are_kept_current_or_named() {
+    let file = "DB=postgres://app:p%40ss@db/shop\nDIRECT=postgres://app:p%40ss@db/jobs\nPW=p@ss\n\
+                POOLED=postgres://app:p%40ss@db:6432/shop\nREPORTS=postgres://reports:other@db/shop\n";
+    let url = LoginUrl::from_env_file(file, Some("DB")).unwrap();
+    assert_eq!(
+        url.options_for_copies(),
+        " --env 'DIRECT=postgres://{{username|url}}:{{password|url}}@db/jobs'"
+    );
+    let warning = url.stale_variable_warning("p@ss").unwrap();
+    assert!(warning.contains("also in `POOLED`, `PW`, which"), "{warning}");
+    assert_eq!(url.stale_variable_warning("unrelated"), None);
+}
