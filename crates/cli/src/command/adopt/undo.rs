@@ -9,7 +9,7 @@ use std::{
 
 use adopt::{UndoPlan, YAML_HEADER};
 use api::v1;
-use document::{Span, kind::Kind};
+use document::{Span, check::IssueWeight, kind::Kind};
 use model::time::Time;
 use provider_sdk::{Login, adoption::ServerTeardown};
 use revolve_client::Client;
@@ -88,6 +88,8 @@ pub async fn run(app: &App, args: &UnadoptArgs) -> CommandResult {
     let teardown = undo.plan.tear_down(superuser.as_ref().unwrap_or(&login), None).await;
     let teardown = teardown.map_err(adopt::AdoptError::Inspection)?;
     undo.print_plan(needs_rotation, &teardown);
+    // A rotation tests the password that it sets.
+    let is_refused = !needs_rotation && undo.warn_of_failed_check().await?;
     let result = json!({
         "credential": name, "username": undo.plan.user, "passwordFile": undo.password_file, "statements": teardown.statements,
     });
@@ -108,7 +110,7 @@ pub async fn run(app: &App, args: &UnadoptArgs) -> CommandResult {
         &result,
         &format!("Revolve no longer manages `{user}`. Its password is in `{file}`.\n"),
     )?;
-    Ok(if is_removed && is_cleaned { ExitKind::Done } else { ExitKind::Attention })
+    Ok(if is_removed && is_cleaned && !is_refused { ExitKind::Done } else { ExitKind::Attention })
 }
 
 fn check_can_be_handed_over(credential: &v1::Credential) -> Result<(), CommandError> {
@@ -207,7 +209,7 @@ impl<'a> UndoRun<'a> {
                 )
             }),
             Some(format!(
-                "Pause its rotations, and save the password of `{user}` in `{}`. It keeps working.",
+                "Pause its rotations, and save the password of `{user}` in `{}`.",
                 self.password_file.display()
             )),
             Some(format!("Remove {}.", removed.join(", "))),
@@ -219,6 +221,21 @@ impl<'a> UndoRun<'a> {
         }
         self.print_statements(teardown);
         self.plan.notes.iter().for_each(|note| self.app.output.print_note(&escape_line(note)));
+    }
+
+    /// Has the cluster test the login that is handed over. Returns whether the check was refused. That does not stop the
+    /// undo, because the password may have been changed at the target on purpose.
+    async fn warn_of_failed_check(&self) -> Result<bool, CommandError> {
+        let kind = v1::ResourceKind::Credential.into();
+        let response = self.client.check(v1::CheckRequest { kind, name: self.args.name.clone() }).await?;
+        let (refused, unanswered) = (IssueWeight::Refused.as_str(), IssueWeight::Unanswered.as_str());
+        for issue in &response.obstacles {
+            if issue.weight == refused || issue.weight == unanswered {
+                let problem = escape_line(&issue.what);
+                self.app.output.print_note(&format!("warning: the saved password may not work: {problem}"));
+            }
+        }
+        Ok(response.obstacles.iter().any(|issue| issue.weight == refused))
     }
 
     fn print_statements(&self, teardown: &ServerTeardown) {
