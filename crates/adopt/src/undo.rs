@@ -81,19 +81,19 @@ impl UndoPlan {
         if is_identity_ours && others.iter().all(|other| other.identity != credential.identity) {
             removals.push((Kind::Identity, name.clone()));
         }
-        let second_user = credential.usernames.get(1).cloned();
+        let untouched = untouched_second_user(credential);
+        notes.extend(untouched.map(|user| format!("`{user}` is not dropped: no rotation has used it.")));
         let unknown = || AdoptError::InvalidResources(format!("there is no target `{}`", credential.target));
         let (message, created) = target.ok_or_else(unknown)?;
         others.retain(|other| other.target == credential.target);
         let reason_to_keep = (others.first().map(|other| format!("credential `{}` uses it", other.name)))
             .or(template)
             .or_else(|| find_reason_to_keep(message, created.is_some(), existing));
-        match &reason_to_keep {
-            Some(reason) => notes.push(format!(
-                "Target `{}` and Revolve's own user there stay, because {reason}.",
-                message.name
-            )),
-            None => removals.push((Kind::Target, message.name.clone())),
+        let target = &message.name;
+        if let Some(reason) = &reason_to_keep {
+            notes.push(format!("Target `{target}` and Revolve's own user there stay, because {reason}."));
+        } else {
+            removals.push((Kind::Target, target.clone()));
         }
         let unused_databases =
             find_unused_databases(credential, message, reason_to_keep.as_ref().map(|_| &others[..]));
@@ -105,8 +105,8 @@ impl UndoPlan {
             schedule,
             target: to_target(message.clone())?,
             adoptable: find_target_kind(&message.provider).ok().and_then(|kind| kind.adoptable()),
-            is_second_user_ours: is_identity_ours,
-            second_user,
+            is_second_user_ours: is_identity_ours && untouched.is_none(),
+            second_user: credential.usernames.get(1).cloned(),
             created_admin: message.params.get("admin_user").filter(|_| has_created_admin).cloned(),
             keeps_admin: reason_to_keep.is_some(),
             unused_databases,
@@ -159,6 +159,14 @@ impl UndoPlan {
     }
 }
 
+/// An adoption from a store creates no user. Until a rotation has used the second one, it may belong to someone else.
+fn untouched_second_user(credential: &v1::Credential) -> Option<&str> {
+    let user = credential.usernames.get(1)?.as_str();
+    let is_used =
+        credential.versions.iter().any(|version| version.username == user && version.verified_ms > 0);
+    (!credential.stores.is_empty() && !is_used).then_some(user)
+}
+
 /// The databases that the admin user no longer logs in to. `others` are the target's other credentials, if it stays.
 fn find_unused_databases(
     credential: &v1::Credential,
@@ -189,4 +197,23 @@ fn find_reason_to_keep(target: &v1::Target, is_created: bool, existing: &[v1::Re
         (other.name != target.name && admin_at(other)? == admin)
             .then(|| format!("target `{}` logs in as that user too", other.name))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_second_user_of_a_stored_login_is_kept_until_a_rotation_has_used_it() {
+        let mut credential = v1::Credential {
+            usernames: vec!["app".to_owned(), "app_b".to_owned()],
+            versions: vec![v1::Version { username: "app_b".to_owned(), ..Default::default() }],
+            ..Default::default()
+        };
+        assert_eq!(untouched_second_user(&credential), None);
+        credential.stores.push(v1::Placement::default());
+        assert_eq!(untouched_second_user(&credential), Some("app_b"));
+        credential.versions[0].verified_ms = 1;
+        assert_eq!(untouched_second_user(&credential), None);
+    }
 }
