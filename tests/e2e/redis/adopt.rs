@@ -54,8 +54,10 @@ async fn someone_else_can_run_the_commands_and_the_default_user_gets_a_warning()
     adopter.adopt_by_hand(&format!("redis://app@127.0.0.1:{port}"), run).await;
     let command =
         format!("revolve adopt redis://127.0.0.1:{port} --owner team --password-file superuser.password");
+    redis.run("ACL SETUSER default >another").await;
     let output = adopter.node.run(&format!("{command} --superuser-password-file superuser.password --yes"));
     assert!(output.contains("disables the user `default`"), "{output}");
+    assert!(output.contains("`default` has several passwords"), "{output}");
     // That user is the superuser, so the undo needs no other password.
     adopter.node.run("revolve unadopt default --yes");
     assert_eq!(redis.run("ACL DELUSER default_b").await.trim().trim_start_matches(':'), "0");

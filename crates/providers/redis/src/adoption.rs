@@ -94,7 +94,8 @@ impl Adoptable for Redis {
         // The administrative user creates the second one, and saves both.
         let manual_statements =
             Some(admin_statement(request, &admin_user).map_or_else(|| statements.clone(), |one| vec![one]));
-        let warnings = warnings(request, &second_user);
+        let mut warnings = warnings(request, &second_user);
+        warnings.extend(shared_user_warning(first));
         Ok(ServerSetup {
             product,
             admin_user,
@@ -166,4 +167,14 @@ fn warnings(request: &SetupRequest<'_>, second_user: &str) -> Vec<String> {
          logs in with only the password then fails, such as `redis-cli -a`, replicas and Sentinel. Give those a user of their own first."
     );
     Vec::from_iter((request.login.principal == "default").then_some(warning))
+}
+
+fn shared_user_warning(user: &AclUser) -> Option<String> {
+    (user.hashes.len() > 1).then(|| {
+        format!(
+            "`{}` has several passwords, and the first rotation removes all of them. Give the clients that \
+             use the others a user of their own first.",
+            user.name
+        )
+    })
 }
