@@ -3,12 +3,14 @@
 //! The checks read pod templates and not pods, because a corrected workload can replace its pods only after the Secret
 //! has been written.
 
-use std::cell::Cell;
+use std::{cell::Cell, collections::BTreeSet};
 
 use agent::{CredentialValue, EnvMapping};
 use revolve_client::proto::Credential;
 
-use super::{reconcile::BindingPass, references::SecretReference, secret::BoundSecret};
+use super::{
+    reconcile::BindingPass, references::SecretReference, secret::BoundSecret, spec::CredentialBinding,
+};
 use crate::error::ReconcileError;
 
 impl BindingPass<'_> {
@@ -24,30 +26,29 @@ impl BindingPass<'_> {
         if credential.strategy != "alternating-users" || !needs_username || secret.is_external {
             return Ok(());
         }
-        let passwords = self.keys_with_only("password", "username", value);
-        let usernames = self.keys_with_only("username", "password", value);
         let name = self.binding.secret_name();
-        let refuse = |problem: String| {
-            let message = format!("the user changes with each rotation, but {problem}");
-            Err(ReconcileError::blocked("UsernameNotRead", message))
-        };
-        let Some(password) = passwords.first() else { return Ok(()) };
-        let Some(username) = usernames.first() else {
-            return refuse(format!(
-                "key `{password}` of Secret `{name}` has only the password; add a key for `username` to `keys`"
-            ));
-        };
-        let users = self.users();
-        for (id, workload) in &self.all_users().workloads {
-            let reads = |key: &String| workload.references.iter().any(|it| it.includes(key));
-            if users.workloads.contains_key(id) && passwords.iter().any(reads) && !usernames.iter().any(reads)
-            {
-                return refuse(format!(
-                    "{id} reads only the password; let it read the user from key `{username}` of Secret `{name}`"
-                ));
+        let readers_of = |field: &str| {
+            let mut readers = BTreeSet::new();
+            for binding in self.bindings_of_credential.iter().map(AsRef::as_ref).chain([self.binding]) {
+                let keys = keys_with(field, binding, value);
+                let users = self.index.users_of(binding.namespace_name(), binding.secret_name());
+                for (id, workload) in &users.workloads {
+                    if keys.iter().any(|key| workload.references.iter().any(|it| it.includes(key))) {
+                        readers.insert(id.clone());
+                    }
+                }
             }
-        }
-        Ok(())
+            readers
+        };
+        let (with_password, with_username) = (readers_of("password"), readers_of("username"));
+        let users = self.users();
+        let mut incomplete = with_password.difference(&with_username);
+        let Some(id) = incomplete.find(|id| users.workloads.contains_key(*id)) else { return Ok(()) };
+        let message = format!(
+            "the user changes with each rotation, but {id} reads only the password; bind `username` to a key of Secret \
+             `{name}`, and let the workload read it"
+        );
+        Err(ReconcileError::blocked("UsernameNotRead", message))
     }
 
     /// Fails if a write would remove a key without which a workload cannot start its pods.
@@ -83,23 +84,15 @@ impl BindingPass<'_> {
         }
         keys
     }
+}
 
-    /// The keys that bindings of this credential fill with `field` and without `other_field`.
-    fn keys_with_only(&self, field: &str, other_field: &str, value: &CredentialValue) -> Vec<String> {
-        let mut keys = Vec::new();
-        let specs = self.siblings.iter().map(|sibling| &sibling.spec).chain([&self.binding.spec]);
-        for spec in specs.filter(|spec| spec.credential == self.binding.spec.credential) {
-            if spec.keys.is_empty() {
-                keys.push(field.to_owned());
-            }
-            for (key, source) in &spec.keys {
-                if uses_field(source, field, value) && !uses_field(source, other_field, value) {
-                    keys.push(key.clone());
-                }
-            }
-        }
-        keys
+/// The keys that `binding` fills with `field`, alone or as part of a URL.
+fn keys_with(field: &str, binding: &CredentialBinding, value: &CredentialValue) -> Vec<String> {
+    if binding.spec.keys.is_empty() {
+        return vec![field.to_owned()];
     }
+    let keys = binding.spec.keys.iter().filter(|(_, source)| uses_field(source, field, value));
+    keys.map(|(key, _)| key.clone()).collect()
 }
 
 fn names_key(references: &[SecretReference], key: &str) -> bool {
@@ -110,7 +103,7 @@ fn uses_field(source: &str, field: &str, value: &CredentialValue) -> bool {
     let is_used = Cell::new(false);
     let mapping = EnvMapping { variable: String::new(), source: source.to_owned() };
     let resolved = mapping.resolve(|name| {
-        is_used.set(is_used.get() || name == field);
+        is_used.set(is_used.get() || name == field || value.urls().iter().any(|(url, _)| *url == name));
         value.lookup(name)
     });
     resolved.is_ok() && is_used.get()

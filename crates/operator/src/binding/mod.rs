@@ -135,11 +135,15 @@ impl BindingController {
             memory = BindingMemory::default();
             memory.uid = binding.uid();
         }
-        let siblings = self.bindings.state_filter(|other| {
-            other.binds_secret(namespace, binding.secret_name())
-                && other.uid() != binding.uid()
-                && !other.is_deleted()
-                && !other.is_dry_run()
+        let is_other =
+            |it: &CredentialBinding| it.uid() != binding.uid() && !it.is_deleted() && !it.is_dry_run();
+        let siblings = self
+            .bindings
+            .state_filter(|other| other.binds_secret(namespace, binding.secret_name()) && is_other(other));
+        let bindings_of_credential = self.bindings.state_filter(|other| {
+            other.namespace_name() == namespace
+                && other.spec.credential == binding.spec.credential
+                && is_other(other)
         });
         let status = memory.status.clone().or_else(|| binding.status.clone()).unwrap_or_default();
         let pass = BindingPass {
@@ -147,6 +151,7 @@ impl BindingController {
             index: &self.index,
             binding,
             siblings,
+            bindings_of_credential,
             memory: &mut memory,
             status,
             has_locked_out_pods: false,

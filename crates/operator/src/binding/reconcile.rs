@@ -47,6 +47,8 @@ pub struct BindingPass<'a> {
     pub binding: &'a CredentialBinding,
     /// The other bindings of the same Secret, except dry runs and those that are being deleted.
     pub siblings: Vec<Arc<CredentialBinding>>,
+    /// Likewise, the other bindings of the same credential in this namespace.
+    pub bindings_of_credential: Vec<Arc<CredentialBinding>>,
     pub memory: &'a mut BindingMemory,
     pub status: BindingStatus,
     /// Whether running pods are known to have a value that does not work.
