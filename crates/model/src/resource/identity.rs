@@ -389,6 +389,9 @@ impl Apply for RemoveIdentity {
         state.write_activity(&self.name, None);
         hooks::announce(state, CoreEvent::IdentityRemoved(&self.name));
         state.detach_consumers_of(&self.name);
+        if state.level() >= Level::FIFTH {
+            state.revoke_live_tokens(|token| token.identity.as_ref() == Some(&self.name));
+        }
         Ok(CommandEffect::Changed)
     }
 }

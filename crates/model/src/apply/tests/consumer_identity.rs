@@ -80,6 +80,17 @@ fn withdrawing_the_right_revokes_the_tokens_and_refuses_new_ones() {
 }
 
 #[test]
+fn a_later_identity_of_the_same_name_inherits_no_token() {
+    let mut machine = signed_in();
+    machine.ok(RaiseLevel { to: Level::FIFTH });
+    let expires = Some(machine.now.plus(Span::hours(1)));
+    machine.ok(IssueToken { identity: Some(name("pod")), expires, ..token("job", Role::Workload) });
+    machine.ok(RemoveIdentity { name: name("pod") });
+    machine.ok(identity("pod"));
+    assert!(!machine.state.tokens().get(&name("job")).unwrap().is_live(machine.now));
+}
+
+#[test]
 fn a_token_ends_when_its_claims_no_longer_match_the_identity() {
     let pod_with = |claim: &str, value: &str| {
         let mut pod = identity("pod");
