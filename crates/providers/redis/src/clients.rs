@@ -34,6 +34,8 @@ pub struct ClientInfo {
     pub idle: Span,
     /// Whether the client is a replica.
     pub is_replica: bool,
+    /// Whether the client is subscribed, or in a blocking command such as `BLPOP`. Its idle time grows meanwhile.
+    is_waiting: bool,
 }
 
 impl ClientInfo {
@@ -46,7 +48,10 @@ impl ClientInfo {
                 "name" => value.clone_into(&mut client.name),
                 "user" => value.clone_into(&mut client.user),
                 "idle" => client.idle = Span::seconds(value.parse().unwrap_or_default()),
-                "flags" => client.is_replica = value.contains('S'),
+                "flags" => {
+                    client.is_replica = value.contains('S');
+                    client.is_waiting = value.contains(['P', 'b']);
+                }
                 _ => {}
             }
         }
@@ -61,10 +66,10 @@ impl ClientInfo {
         self.name.starts_with("sentinel-").then(|| format!("the Sentinel at {} watches", self.host))
     }
 
-    /// Whether the client certainly connected or sent a command after `since`. Redis reports idle time in whole
-    /// seconds.
+    /// Whether the client is waiting for data, or certainly connected or sent a command after `since`. Redis reports
+    /// idle time in whole seconds.
     fn is_active_after(&self, since: Time, now: Time) -> bool {
-        now.0.saturating_sub(self.idle.0.saturating_add(1_000)) > since.0
+        self.is_waiting || now.0.saturating_sub(self.idle.0.saturating_add(1_000)) > since.0
     }
 }
 
@@ -171,6 +176,14 @@ mod tests {
                 .internal_purpose()
                 .is_some()
         );
+    }
+
+    #[test]
+    fn subscribers_and_blocked_clients_are_active() {
+        for flags in ["P", "b"] {
+            let client = ClientInfo::parse(&format!("id=7 idle=60 flags={flags} user=app"));
+            assert!(client.is_active_after(Time(99_000), Time(100_000)), "{flags}");
+        }
     }
 
     #[test]
