@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use harness::{Redis, eventually, port, redis::Sentinel};
+use model::resource::credential::Strategy;
 use provider_conformance::{BoxError, ServerOutage};
 use provider_sdk::{InstallRequest, IssueSeverity, Probe, Requirements, RetireRequest};
 use tokio::{runtime::Handle, sync::Mutex, task::block_in_place};
@@ -192,4 +193,21 @@ async fn replica_that_announces_an_unreachable_address_is_reported_until_declare
     subject.params.insert("endpoints", format!("127.0.0.1:{}", replica.port()));
     let places = connect(&subject).places().await.unwrap();
     assert!(places.len() == 2 && places.iter().all(|place| place.unavailable_reason.is_none()), "{places:?}");
+}
+
+#[tokio::test]
+async fn users_that_differ_at_an_undeclared_replica_block_a_planned_rotation() {
+    let (primary, replica) = tokio::join!(start(), start());
+    replica.replicate_from(&primary).await;
+    let strategy = Strategy::AlternatingUsers { usernames: ["app".into(), "app_b".into()] };
+    let provider = connect(&test_target(&primary, strategy.clone(), &App(&primary)));
+    let current = login("the_old_password");
+    provider.install(&InstallRequest::initial(&current)).await.unwrap();
+    let urgent = Requirements::rotation(&strategy);
+    for change in ["ACL SETUSER app_b resetkeys", "ACL DELUSER app_b"] {
+        replica.run(change).await;
+        let fault = provider.preflight(Requirements { current: Some(&current), ..urgent }).await.unwrap_err();
+        assert!(fault.message.contains(&format!("127.0.0.1:{}", replica.port())), "{fault}");
+        provider.preflight(urgent).await.unwrap();
+    }
 }

@@ -51,7 +51,7 @@ pub struct UserRepair {
     pub rules: Vec<String>,
 }
 
-/// Runs the checks at one server. Its issues are only notices if the server is not required.
+/// Runs the checks at one server. If it is not required, only problems with users that can log in there block a rotation.
 pub async fn run_checks(
     server: &RedisServer,
     settings: &RedisSettings,
@@ -64,14 +64,20 @@ pub async fn run_checks(
     let has_admin_rights = result.issues.is_empty();
     if has_admin_rights {
         result.issues.extend(check_server(session, admin, is_only_declared).await?);
-        if let Some(strategy) = requirements.strategy {
-            let users = check_users(session, strategy, requirements, settings.manages_second_user).await?;
-            result.issues.extend(users.issues);
-            (result.live_users, result.repair) = (users.live_users, users.repair);
-        }
     }
     if !server.is_required {
         result.issues.iter_mut().for_each(|issue| issue.severity = IssueSeverity::Notice);
+    }
+    if let Some(strategy) = requirements.strategy.filter(|_| has_admin_rights) {
+        let mut users = check_users(session, strategy, requirements, settings.manages_second_user).await?;
+        if !server.is_required {
+            // Applications may read at a replica, and a failover makes it the primary.
+            let limit =
+                if users.live_users.is_empty() { IssueSeverity::Notice } else { IssueSeverity::Missing };
+            users.issues.iter_mut().for_each(|issue| issue.severity = issue.severity.min(limit));
+        }
+        result.issues.extend(users.issues);
+        (result.live_users, result.repair) = (users.live_users, users.repair);
     }
     // Overly broad rules are refused at every server.
     for role in requirements.break_glass_roles.iter().filter(|_| has_admin_rights) {
@@ -248,7 +254,7 @@ fn compare_users(
         ),
         Some(second) if comparable_rules(first).eq(comparable_rules(second)) => return None,
         Some(second) => PreflightIssue::refused(format!(
-            "alternating users must have the same rules: `{}` has ({}), `{name}` has ({})",
+            "alternating users must have the same rules: `{}` has ({}), `{name}` has ({}) at {place}",
             first.name,
             first.rules.join(" "),
             second.rules.join(" ")
