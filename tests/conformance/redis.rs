@@ -289,3 +289,15 @@ async fn role_with_access_to_all_keys_is_detected() {
         );
     }
 }
+
+#[tokio::test]
+async fn disabled_user_loses_its_sessions_even_if_the_change_cannot_be_saved() {
+    let server = start().await;
+    server.run("ACL SETUSER app on >the_old_password").await;
+    server.run("ACL SETUSER revolve -config|rewrite").await;
+    let provider = connect(&test_target(&server, overlapping(), &App(&server)));
+    let old = login("the_old_password");
+    let mut session = server.open("app", old.password()).await.unwrap();
+    provider.retire(&RetireRequest { login: &old, survivor: None }).await.unwrap_err();
+    assert!(session.command("SET app:key 1").await.is_err());
+}

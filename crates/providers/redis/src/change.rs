@@ -66,7 +66,12 @@ pub async fn retire_login(server: &RedisServer, request: &RetireRequest<'_>) -> 
     {
         session.set_user(survivor_name, &user.rules_to_add_password(&survivor_hash, None)).await?;
     }
-    session.save_users().await
+    let saved = session.save_users().await;
+    // The step that closes sessions would not be reached, and those of a disabled user keep working.
+    if saved.is_err() && request.survivor.is_none_or(|survivor| survivor.principal != *name) {
+        kill_sessions(server, name).await?;
+    }
+    saved
 }
 
 /// Kills a user's sessions at a server. A retirement that was not persisted there is retried.
