@@ -3,6 +3,8 @@
 use async_trait::async_trait;
 use harness::{MySql, eventually};
 use provider_conformance::{BoxError, ServerOutage};
+use provider_sdk::{InstallRequest, Login, RetireRequest};
+use secrecy::SecretString;
 
 use crate::mariadb::{App, SETUP, TIMEOUT, connect, may, overlapping, test_target};
 
@@ -85,6 +87,21 @@ async fn run_suite_with_replica(primary: &MySql, replica: &MySql, setup: &str) {
     let application = App(replica);
     let mut subject = test_target(primary, overlapping(), &application);
     subject.params.insert("endpoints", format!("127.0.0.1:{}", replica.port()));
+    check_replication_survives_a_missing_account(primary, replica).await;
     may::check_lease_permissions_on_replica(&*connect(&subject), primary, replica).await;
     crate::exam::TestTarget { outage: Some(&Outage(replica)), ..subject }.run_suite().await;
+}
+
+async fn check_replication_survives_a_missing_account(primary: &MySql, replica: &MySql) {
+    primary.run("SET sql_log_bin = 0; CREATE USER unreplicated@'%' ACCOUNT LOCK").await;
+    let provider = connect(&test_target(primary, overlapping(), &App(primary)));
+    let login = Login::new("unreplicated", SecretString::from("the old password"));
+    provider.install(&InstallRequest::initial(&login)).await.unwrap();
+    provider.retire(&RetireRequest { login: &login, survivor: None }).await.unwrap();
+    primary.run("CREATE DATABASE marker").await;
+    eventually("replication to continue", TIMEOUT, async || {
+        replica.run("SELECT COUNT(*) FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = 'marker'").await
+            == "1"
+    })
+    .await;
 }

@@ -26,7 +26,7 @@ const SESSION_CLOSED: [u16; 4] = [1053, 1077, 1317, 1927];
 /// A password validation plugin rejected the password.
 const PASSWORD_POLICY_VIOLATION: u16 = 1819;
 /// `CREATE USER` or `ALTER USER` failed, for any reason.
-const USER_OPERATION_FAILED: u16 = 1396;
+pub const USER_OPERATION_FAILED: u16 = 1396;
 /// Errors for which `SHOW WARNINGS` has details.
 pub const DETAILED_IN_WARNINGS: [u16; 2] = [PASSWORD_POLICY_VIOLATION, USER_OPERATION_FAILED];
 pub const NO_SUCH_SESSION: u16 = 1094;

@@ -1,4 +1,6 @@
 //! Changes MySQL passwords, locks accounts and manages temporary users.
+//!
+//! Rotated accounts are changed with `IF EXISTS`, because a replica that lacks one would otherwise stop replicating.
 
 use mysql_async::Error;
 use provider_sdk::{Fault, InstallRequest, Login, TEMPORARY_PREFIX, TemporaryUser};
@@ -93,10 +95,10 @@ impl UserManager<'_> {
             clear_mark = if account.is_retired { " ATTRIBUTE '{\"revolve\": null}'" } else { "" };
         }
         let statement = Zeroizing::new(format!(
-            "ALTER USER {user} {}{retain} ACCOUNT UNLOCK{expiry_clause}{clear_mark}",
+            "ALTER USER IF EXISTS {user} {}{retain} ACCOUNT UNLOCK{expiry_clause}{clear_mark}",
             *secret
         ));
-        self.execute_with_secret(statement, login).await?;
+        self.alter_user(statement, login).await?;
         Ok(format!("{user} has a new password{format_note}{expiry_note}"))
     }
 
@@ -118,7 +120,7 @@ impl UserManager<'_> {
 
     /// Sets the password of a MySQL account from a hash, which bypasses the password history.
     async fn set_hash(&mut self, user: &str, method: &AuthMethod) -> Result<(), Fault> {
-        self.execute(&format!("ALTER USER {user} {}", identified_with_hash_clause(method))).await
+        self.execute(&format!("ALTER USER IF EXISTS {user} {}", identified_with_hash_clause(method))).await
     }
 
     /// Removes a password and keeps that of `survivor`, or locks the account if there is no survivor. Does so for each
@@ -132,7 +134,7 @@ impl UserManager<'_> {
         for account in declared.iter().chain(others.iter().filter(accepts_login)) {
             notes.push(match survivor {
                 Some(survivor) => self.remove_password(account, login, survivor).await?,
-                None => self.lock_account(account, name).await?,
+                None => self.lock_account(account, login).await?,
             });
         }
         if declared.is_none() {
@@ -155,21 +157,21 @@ impl UserManager<'_> {
                 [_, older] if is_survivors(older) => self.set_hash(&user, older).await?,
                 _ => {
                     let plain = self.plaintext_clause(survivor, Some(account))?;
-                    self.execute_with_secret(
-                        Zeroizing::new(format!("ALTER USER {user} {}", *plain)),
+                    self.alter_user(
+                        Zeroizing::new(format!("ALTER USER IF EXISTS {user} {}", *plain)),
                         survivor,
                     )
                     .await?;
                 }
             }
-            self.execute(&format!("ALTER USER {user} DISCARD OLD PASSWORD")).await?;
+            self.execute(&format!("ALTER USER IF EXISTS {user} DISCARD OLD PASSWORD")).await?;
             return Ok(format!("{user} has one password"));
         }
         let remaining = account.methods_after_removing(login.password(), survivor.password());
         if remaining != account.methods {
             let statement =
-                Zeroizing::new(format!("ALTER USER {user} {}", *identified_via_clause(&remaining)));
-            self.execute_with_secret(statement, login).await?;
+                Zeroizing::new(format!("ALTER USER IF EXISTS {user} {}", *identified_via_clause(&remaining)));
+            self.alter_user(statement, login).await?;
         }
         Ok(format!("{user} no longer has the old password"))
     }
@@ -192,7 +194,8 @@ impl UserManager<'_> {
 
     /// Locks an account and removes its passwords, so unlocking it does not bring them back. Marks the account as
     /// retired by Revolve, so that it gets the next password.
-    async fn lock_account(&mut self, account: &MySqlAccount, name: &str) -> Result<String, Fault> {
+    async fn lock_account(&mut self, account: &MySqlAccount, login: &Login) -> Result<String, Fault> {
+        let name = &login.principal;
         let user = quote_account(name, &account.host);
         let retired_clause = match (self.server_info.dialect, account.methods.first()) {
             (Dialect::MariaDb, _) if self.server_info.accepts_hashes() => {
@@ -207,10 +210,11 @@ impl UserManager<'_> {
             }
             (Dialect::MariaDb | Dialect::MySql, _) => String::new(),
         };
-        self.execute(&format!("ALTER USER {user} {retired_clause} ACCOUNT LOCK")).await?;
+        let statement = format!("ALTER USER IF EXISTS {user} {retired_clause} ACCOUNT LOCK");
+        self.alter_user(Zeroizing::new(statement), login).await?;
         if self.server_info.dialect == Dialect::MySql {
-            self.execute(&format!("ALTER USER {user} DISCARD OLD PASSWORD")).await?;
-            let mark = format!("ALTER USER {user} ATTRIBUTE '{{\"revolve\": \"ended\"}}'");
+            self.execute(&format!("ALTER USER IF EXISTS {user} DISCARD OLD PASSWORD")).await?;
+            let mark = format!("ALTER USER IF EXISTS {user} ATTRIBUTE '{{\"revolve\": \"ended\"}}'");
             match self.session.execute(&mark).await {
                 // MySQL before 8.0.21 has no attributes.
                 Err(error) if errors::server_code(&error) != Some(errors::SYNTAX_ERROR) => {
@@ -404,6 +408,23 @@ impl UserManager<'_> {
 
     async fn execute(&mut self, statement: &str) -> Result<(), Fault> {
         self.session.execute(statement).await.map_err(|error| errors::classify_write_error(&error))
+    }
+
+    /// Runs `ALTER USER IF EXISTS`. MariaDB reports its failures, such as a rejected password, only as warnings.
+    async fn alter_user(&mut self, statement: Zeroizing<String>, login: &Login) -> Result<(), Fault> {
+        self.execute_with_secret(statement, login).await?;
+        let warnings: Vec<(String, u16, String)> = self
+            .session
+            .query("SHOW WARNINGS")
+            .await
+            .map_err(|error| errors::classify_write_error(&error))?;
+        let failure = warnings
+            .iter()
+            .find(|(level, code, _)| level == "Error" || *code == errors::USER_OPERATION_FAILED);
+        let Some((_, _, message)) = failure else { return Ok(()) };
+        let mut fault = errors::with_warnings(Fault::rejected(message.clone()), &warnings);
+        fault.message = provider_sdk::secret::redact(&fault.message, [login.password()]);
+        Err(fault)
     }
 
     /// Sends a statement with a secret. If it fails, reads the warnings, because the error does not always give the
