@@ -113,7 +113,11 @@ async fn disabling_clause(client: &AdminSession, username: &str) -> Result<&'sta
 pub async fn retire(client: &AdminSession, username: &str) -> Result<String, Fault> {
     let (role, clause) = (quote_role(username)?, disabling_clause(client, username).await?);
     let timeout = LOCK_TIMEOUT.as_millis();
-    let statement = format!("SET LOCAL lock_timeout = {timeout}; ALTER ROLE {role} {clause} PASSWORD NULL");
+    // While a commit waits for a synchronous standby that is down, the password still works. Standbys are tested later.
+    let statement = format!(
+        "SET LOCAL lock_timeout = {timeout}; SET LOCAL synchronous_commit = local; \
+         ALTER ROLE {role} {clause} PASSWORD NULL"
+    );
     let result = if clause == "NOLOGIN" {
         format!("`{username}` has no password and may not log in")
     } else {

@@ -188,3 +188,19 @@ async fn verification_waits_until_a_standby_has_replayed_the_password() {
     stage.set_param("standbys", standby.address());
     stage.publish_version(&stage.alternating_rotation(), planned.candidate.as_ref(), 3).await;
 }
+
+#[tokio::test]
+async fn retirement_does_not_wait_for_a_synchronous_standby() {
+    let stage = ProviderFixture::new().await;
+    let version = stage.publish_version(&stage.single_user_rotation(), None, 1).await;
+    let admin = stage.postgres.admin().await;
+    // The checkpointer applies this setting.
+    for statement in
+        ["ALTER SYSTEM SET synchronous_standby_names = 'gone'", "SELECT pg_reload_conf()", "CHECKPOINT"]
+    {
+        admin.batch_execute(statement).await.unwrap();
+    }
+    let run = RotationContext { retiring: vec![version.clone()], ..stage.single_user_rotation() };
+    expect_success(&stage.perform(Step::Retire, &run).await);
+    assert!(!can_log_in(&stage.postgres, &version).await);
+}
