@@ -24,7 +24,7 @@ use crate::task::{OpenedVersion, RotationContext, StepTask};
 
 /// How long the test of a revoked value may delay its retirement.
 const LAST_TEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a place that still accepts a revoked value, such as a lagging replica, may delay its replacement. From then on
+/// How long a place that still accepts an old value, such as a lagging replica, may hold up the other places. From then on
 /// it is retried like one that is down.
 const LAG_PATIENCE: Span = Span::seconds(3);
 /// How long a value is kept while its refusal has no control, and the bounds of the pause between its tests.
@@ -90,7 +90,8 @@ pub(super) async fn prove_refused(
             }
         }
         let is_ended_elsewhere = observations.iter().any(|it| it.found == PlaceStatus::Refused);
-        let may_go_on = is_replacement(rotation)
+        let may_go_on = (is_replacement(rotation)
+            || retry_closes_current_sessions(task, rotation, rules, name))
             && is_ended_elsewhere
             && judge.since_retirement(version.number) >= LAG_PATIENCE;
         for observation in observations {
@@ -124,6 +125,19 @@ pub(super) async fn prove_refused(
     }
     let note = join_notes(notes);
     Ok(if places.is_empty() { done(note) } else { StepOutcome::Observed { note, places } })
+}
+
+/// Whether repeating a retirement at every place would also close the sessions of the value that stays in use.
+fn retry_closes_current_sessions(
+    task: &StepTask,
+    rotation: &RotationContext,
+    rules: KeyRules,
+    user: &str,
+) -> bool {
+    rotation.proof.keeps_evidence
+        && !rules.has_independent_places
+        && !task.target.profile().has_key_ring
+        && rotation.survivor.as_ref().is_some_and(|survivor| survivor.login.principal == user)
 }
 
 /// Tries the retiring versions, and their control.

@@ -4,7 +4,7 @@ use harness::{PgBouncer, Postgres, Proxy, eventually};
 use model::{
     name::GrantId,
     process::attempt::{FailureClass, PlaceStatus, Step, StepOutcome},
-    time::Time,
+    time::{Span, Time},
 };
 use provider_sdk::Login;
 use secrecy::SecretString;
@@ -203,4 +203,25 @@ async fn retirement_does_not_wait_for_a_synchronous_standby() {
     let run = RotationContext { retiring: vec![version.clone()], ..stage.single_user_rotation() };
     expect_success(&stage.perform(Step::Retire, &run).await);
     assert!(!can_log_in(&stage.postgres, &version).await);
+}
+
+#[tokio::test]
+async fn lagging_standby_does_not_close_new_sessions_at_the_primary() {
+    let mut stage = ProviderFixture::new().await;
+    let mut run = stage.single_user_rotation();
+    let old = stage.publish_version(&run, None, 1).await;
+    let standby = stage.postgres.start_standby().await;
+    standby.admin().await.batch_execute("SELECT pg_wal_replay_pause()").await.unwrap();
+    let new = stage.publish_version(&run, Some(&old), 2).await;
+    stage.set_param("standbys", standby.address());
+    let session = stage.session(&new).await;
+    run = RotationContext { retiring: vec![old], survivor: Some(new), waited: Span::minutes(1), ..run };
+    run.proof.keeps_evidence = true;
+
+    let outcome = stage.perform(Step::ProveRefused, &run).await;
+    let StepOutcome::Observed { places, .. } = outcome else { panic!("{outcome:?}") };
+    run.places.insert(1, places.into_iter().map(|place| place.observation).collect());
+    assert_eq!(run.pending_places(1), Some(vec![standby.address().to_string()]));
+    expect_success(&stage.perform(Step::Sever, &run).await);
+    assert!(is_session_alive(&session).await);
 }
