@@ -16,8 +16,8 @@ use model::{
 use provider_sdk::{Fault, KeyRules, Login, Probe, Provider};
 
 use super::{
-    StepTools, done, join_notes, places::to_observation, publish::is_replacement, retry_delay, revived,
-    steady,
+    StepTools, done, join_notes, places::to_observation, proxy, publish::is_replacement, retry_delay,
+    revived, steady,
 };
 use crate::deadline;
 use crate::task::{OpenedVersion, RotationContext, StepTask};
@@ -90,6 +90,12 @@ pub(super) async fn prove_refused(
             }
         }
         let is_ended_elsewhere = observations.iter().any(|it| it.found == PlaceStatus::Refused);
+        if is_ended_elsewhere
+            && let Some(pending) = proxy::find_acceptance(task, rotation, provider, &version.login).await
+            && observations.iter().all(|known| known.place != pending.place)
+        {
+            observations.push(pending);
+        }
         let may_go_on = (is_replacement(rotation)
             || retry_closes_current_sessions(task, rotation, rules, name))
             && is_ended_elsewhere

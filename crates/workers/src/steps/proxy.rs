@@ -1,16 +1,23 @@
-//! Proxies that read passwords from a store instead of the target, as RDS Proxy does. They learn a new login only when it is
-//! published, so it is probed there after the stores have been updated.
+//! Proxies that do not read passwords from the target. One that reads a store, as RDS Proxy does, learns a new login only when
+//! it is published, so it is probed there after the stores have been updated.
 
-use model::process::attempt::{FailureClass, Step};
-use provider_sdk::{Fault, Probe, Provider, rds_host::is_rds_proxy};
+use std::time::Duration;
+
+use model::process::attempt::{FailureClass, PlaceObservation, PlaceStatus, Step};
+use provider_sdk::{Fault, Login, Probe, Provider, rds_host::is_rds_proxy};
 
 use super::{places::probe_for_consumers, rotation::candidate};
-use crate::task::{RotationContext, StepTask};
+use crate::{
+    deadline,
+    task::{RotationContext, StepTask},
+};
 
 /// Failed attempts after which a proxy is no longer expected to accept the login. The waits between them add up to about five
 /// minutes.
 const MAX_PROXY_ATTEMPTS: u32 = 24;
 const PROXY_PARAMS: [&str; 3] = ["consumer_host", "consumer_port", "consumer_tls"];
+/// How long the test of a retired login at a proxy may take. This node may have no route to it.
+const RETIRED_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Whether consumers connect to a proxy that reads one of the credential's stores.
 pub(super) fn reads_store(task: &StepTask, rotation: &RotationContext) -> bool {
@@ -58,4 +65,21 @@ pub(super) async fn verify(
     // `Unreachable` would delay an abort until the attempt's deadline. But `Retryable` soon quarantines a first rotation.
     let class = if rotation.current.is_some() { FailureClass::Retryable } else { FailureClass::Unreachable };
     Err(Fault::new(class, message).with_advice("waiting for the proxy to read the store"))
+}
+
+/// Returns a pending place if a retired login still works at a proxy, as it can at a pooler with its own password list.
+pub(super) async fn find_acceptance(
+    task: &StepTask,
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+    login: &Login,
+) -> Option<PlaceObservation> {
+    let has_proxy = PROXY_PARAMS.iter().any(|name| task.target.params.contains_key(*name));
+    if !has_proxy || reads_store(task, rotation) {
+        return None;
+    }
+    let (place, probe) =
+        deadline::at_most(RETIRED_PROBE_TIMEOUT, provider.probe_for_consumers(login)).await.flatten()?;
+    let note = "it still logs in there: remove it from the pooler or proxy";
+    (probe == Probe::Live).then(|| PlaceObservation::new(place, PlaceStatus::NotReached, note))
 }

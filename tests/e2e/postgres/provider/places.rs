@@ -8,7 +8,7 @@ use harness::{
     port,
 };
 use model::{
-    process::attempt::{FailureClass, Step, StepOutcome},
+    process::attempt::{FailureClass, PlaceStatus, Step, StepOutcome},
     resource::credential::Strategy,
     time::{Span, Time},
 };
@@ -51,6 +51,25 @@ async fn login_refused_by_a_pooler_is_not_published() {
     // A consumer address that Revolve cannot reach says nothing about the login.
     stage.set_param("consumer_port", port::free());
     assert!(matches!(stage.perform(Step::Verify, &run).await, StepOutcome::Observed { .. }));
+}
+
+#[tokio::test]
+async fn retired_login_that_works_at_a_pooler_stays_pending() {
+    let mut stage = ProviderFixture::new().await;
+    let run = stage.alternating_rotation();
+    let old = stage.publish_version(&run, None, 1).await;
+    let new = stage.publish_version(&run, Some(&old), 2).await;
+    let listed = [(old.login.principal.as_str(), old.login.password())];
+    let pooler = PgBouncer::start_with_auth_file(&stage.postgres, &listed).await;
+    stage.set_param("consumer_port", pooler.port());
+    // Leaves a server connection in the pool, which outlives the password.
+    assert!(stage.provider().probe_for_consumers(&old.login).await.unwrap().1.is_accepted());
+    let run = RotationContext { retiring: vec![old], survivor: Some(new), ..run };
+    expect_success(&stage.perform(Step::Retire, &run).await);
+    let outcome = stage.perform(Step::ProveRefused, &run).await;
+    let StepOutcome::Observed { places, .. } = outcome else { panic!("{outcome:?}") };
+    let found: Vec<_> = places.iter().map(|place| place.observation.found).collect();
+    assert_eq!(found, [PlaceStatus::Refused, PlaceStatus::NotReached], "{places:?}");
 }
 
 #[tokio::test]
