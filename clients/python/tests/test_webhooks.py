@@ -88,6 +88,12 @@ def test_the_response_reports_whether_the_handler_succeeded() -> None:
     assert (enforced.status, json.loads(enforced.body)) == (200, {"stage": "enforced"})
 
 
+def test_a_handler_that_is_not_awaited_does_not_acknowledge() -> None:
+    response = Webhooks(SECRET).answer(headers(BODY, SECRET), BODY, lambda _: asyncio.sleep(0))
+    assert response.status == 500
+    assert "answer_async" in response.body
+
+
 def test_the_fastapi_example_accepts_only_signed_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("REVOLVE_WEBHOOK_SECRET", SECRET)
     example = Path(__file__).parents[1] / "examples" / "fastapi_webhooks.py"

@@ -16,7 +16,7 @@ from ._options import Options, StrPath
 from ._revocation_set import RevocationSet, WhenStale
 from ._steps import Backoff, Document, Servers, call
 from ._transport import Transport
-from ._update import Update
+from ._update import Update, call_sync_handler
 from ._watcher import Watcher
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ class Client:
         backoff = Backoff(*HANDLER_BACKOFF)
         while (update := self._transport.run(feed.next())) is not None:
             try:
-                handler(update)
+                call_sync_handler(handler, update)
             except Exception as error:
                 logger.exception("failed to handle revision %d; retrying", update.revision)
                 self._transport.run(feed.failed(error))

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import inspect
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, TypeAlias
@@ -80,6 +81,15 @@ class Snapshot:
 
 
 Update: TypeAlias = Event | Snapshot
+
+
+def call_sync_handler(handler: Callable[[Update], object], update: Update) -> None:
+    """Call `handler`, and fail if its work is still to be awaited, so that the update is not acknowledged."""
+    result = handler(update)
+    if inspect.iscoroutine(result):
+        result.close()
+    if inspect.isawaitable(result):
+        raise TypeError("the handler is asynchronous; use `AsyncClient.handle` or `Webhooks.answer_async`")
 
 
 def parse_timestamp(text: str) -> datetime:

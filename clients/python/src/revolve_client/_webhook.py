@@ -16,7 +16,7 @@ from typing import Protocol
 
 from . import _webhook_keys as keys
 from ._error import RevolveError, describe
-from ._update import Event, Snapshot, Update
+from ._update import Event, Snapshot, Update, call_sync_handler
 
 logger = logging.getLogger("revolve_client")
 
@@ -92,7 +92,7 @@ class Webhooks:
         except RevolveError as error:
             return _unauthorized_response(error)
         try:
-            handler(update)
+            call_sync_handler(handler, update)
         except Exception as error:
             return _failure_response(update, error)
         return _ENFORCED
