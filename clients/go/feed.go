@@ -183,6 +183,8 @@ func (f *feed) backOff(ctx context.Context, err error) error {
 
 func isTransient(err error) bool {
 	failure := asError(err)
+	// Only the cluster can refuse permanently. A proxy may respond with any status while it is being reconfigured.
+	isFromProxy := failure.Code == CodeUnexpectedResponse || failure.Code == fmt.Sprintf("http_%d", failure.Status)
 	return failure.Retryable || failure.Status >= http.StatusInternalServerError ||
-		failure.Code == CodeOutcomeUnknown || failure.Code == CodeUnexpectedResponse
+		failure.Code == CodeOutcomeUnknown || isFromProxy
 }

@@ -1,7 +1,7 @@
 """Following the feed."""
 
 from application import Driver
-from proxy import problem
+from proxy import Response, problem
 
 
 def test_an_event_is_acknowledged_only_after_the_handler_succeeds(app, driver):
@@ -39,6 +39,19 @@ def test_a_lost_acknowledgement_is_sent_again(app, driver):
         return None
 
     app.proxy.handle = drop_one_acknowledgement
+    driver.follow()
+    driver.accept(updates)
+
+
+def test_the_feed_survives_the_error_pages_of_a_proxy(app, driver):
+    updates = app.create_two_events()
+    statuses = {"/v1/feed": [302, 404], "/v1/feed/acknowledgements": [403]}
+
+    def respond_with_each_status_once(request):
+        remaining = statuses.get(request.route)
+        return Response(remaining.pop()) if remaining else app.proxy.forward(request)
+
+    app.proxy.handle = respond_with_each_status_once
     driver.follow()
     driver.accept(updates)
 

@@ -431,7 +431,9 @@ function observeQuery(observe: string | undefined): Record<string, string> {
 }
 
 function isTransientError(error: RevolveError): boolean {
-  return error.retryable || error.status === undefined || error.status >= 500 || error.code === "unexpected_answer";
+  // Only the cluster can refuse permanently. A proxy may respond with any status while it is being reconfigured.
+  const isFromProxy = error.code === "unexpected_answer" || error.code === `http_${error.status}`;
+  return error.retryable || error.status === undefined || error.status >= 500 || isFromProxy;
 }
 
 function parsePlace(text: string): SavedPlace {

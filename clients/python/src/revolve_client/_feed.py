@@ -367,4 +367,6 @@ class Feed:
 
 
 def _is_transient(error: RevolveError) -> bool:
-    return error.retryable or error.status is None or error.status >= 500 or error.code == "unexpected_answer"  # noqa: PLR2004
+    # Only the cluster can refuse permanently. A proxy may respond with any status while it is being reconfigured.
+    is_from_proxy = error.code in {"unexpected_answer", f"http_{error.status}"}
+    return error.retryable or error.status is None or error.status >= 500 or is_from_proxy  # noqa: PLR2004
