@@ -80,7 +80,7 @@ final class Driver {
     private void handle(Update update) throws IOException {
         respond(describe(update));
         if (receive().op().equals("reject")) {
-            throw new IllegalStateException("rejected by the scenario");
+            throw new IllegalStateException("rejected by the scenario\r\non purpose");
         }
     }
 

@@ -22,7 +22,7 @@ def _describe(update: Update) -> dict[str, object]:
 def _handle(update: Update) -> None:
     print(json.dumps(_describe(update)), flush=True)
     if json.loads(sys.stdin.readline() or sys.exit())["op"] == "reject":
-        raise ValueError("rejected by the scenario")
+        raise ValueError("rejected by the scenario\r\non purpose")
 
 
 def _execute(request: dict[str, Any]) -> dict[str, object]:

@@ -24,7 +24,7 @@ function report(update) {
 async function handle(update) {
   report(update);
   if ((await receive()).op === "reject") {
-    throw new Error("rejected by the scenario");
+    throw new Error("rejected by the scenario\r\non purpose");
   }
 }
 

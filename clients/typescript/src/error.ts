@@ -42,8 +42,8 @@ export class RevolveError extends Error {
   }
 }
 
-/** Formats an error, truncated to the length that the cluster accepts. */
+/** Formats an error, with only the length and characters that the cluster accepts. */
 export function describe(error: unknown): string {
-  const bytes = new TextEncoder().encode(String(error)).slice(0, MAX_DETAIL_BYTES);
+  const bytes = new TextEncoder().encode(String(error).replace(/\p{Cc}/gu, " ")).slice(0, MAX_DETAIL_BYTES);
   return new TextDecoder().decode(bytes).replace(/\uFFFD$/, "");
 }

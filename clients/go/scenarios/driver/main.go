@@ -82,7 +82,7 @@ func perform(ctx context.Context, client *revolve.Client, request request) (resp
 func handle(_ context.Context, update revolve.Update) error {
 	send(describe(update))
 	if receive().Op != "accept" {
-		return errors.New("rejected by the scenario")
+		return errors.New("rejected by the scenario\r\non purpose")
 	}
 	return nil
 }

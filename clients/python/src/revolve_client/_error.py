@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 MAX_REASON_BYTES = 1024
 """Maximum length of a failure reason that the cluster accepts."""
 
@@ -40,5 +42,6 @@ class RevolveError(Exception):
 
 
 def describe(error: Exception) -> str:
-    """Format an exception as a failure reason, truncated to the length that the cluster accepts."""
-    return f"{type(error).__name__}: {error}".encode()[:MAX_REASON_BYTES].decode(errors="ignore")
+    """Format an exception as a failure reason, with only the length and characters that the cluster accepts."""
+    reason = re.sub(r"[\x00-\x1f\x7f-\x9f]", " ", f"{type(error).__name__}: {error}")
+    return reason.encode(errors="replace")[:MAX_REASON_BYTES].decode(errors="ignore")
