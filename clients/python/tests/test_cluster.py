@@ -172,6 +172,10 @@ def test_a_revocation_set_applies_revocations_promptly_and_denies_everything_whe
 ) -> None:
     with partner.revocation_set(stale_after=3, acknowledge=True) as revoked:
         assert revoked.wait_until_ready(10)
+        with pytest.MonkeyPatch.context() as forked:
+            forked.setattr("os.getpid", lambda: 0)
+            assert "fork" in str(revoked.health().problem)
+            assert revoked.is_revoked(CREDENTIAL, 1)
         assert not revoked.is_revoked(CREDENTIAL, 1)
         hold = cluster.admin.revoke(CREDENTIAL, version=1, reason_code="hold", reason="test")
         eventually(lambda: revoked.standing(CREDENTIAL, 1) == "held", timeout=2)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import threading
 import time
 from dataclasses import dataclass
@@ -97,6 +98,7 @@ class RevocationSet:
         self._when_stale = when_stale
         self._acknowledge = acknowledge
         self._instance = instance
+        self._pid = os.getpid()
         self._table = RevocationTable()
         self._revision = 0
         self._refreshed_at: float | None = None
@@ -130,6 +132,9 @@ class RevocationSet:
     def health(self) -> Health:
         """Report how fresh the set is, for a readiness probe."""
         age = None if self._refreshed_at is None else time.monotonic() - self._refreshed_at
+        if os.getpid() != self._pid:
+            problem = "the set is not updated after a fork; create it in each worker process"
+            return Health(ready=False, revision=self._revision, age=age, problem=problem)
         return Health(
             ready=age is not None and age <= self._stale_after,
             revision=self._revision,
