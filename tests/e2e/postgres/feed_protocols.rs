@@ -110,6 +110,7 @@ async fn poll_until(cluster: &Cluster, token: &str, last: u64) -> RevisionPairs 
 /// Reads a few server-sent events from each node in turn, until revision `last`.
 async fn read_sse_until(cluster: &Cluster, token: &str, last: u64) -> RevisionPairs {
     let mut seen = RevisionPairs::new();
+    let mut disables_buffering = false;
     eventually("all server-sent events", WITHIN, async || {
         for id in cluster.running() {
             let position = seen.last().map_or(0, |(_, revision)| *revision);
@@ -122,6 +123,7 @@ async fn read_sse_until(cluster: &Cluster, token: &str, last: u64) -> RevisionPa
                 && seen.last().is_none_or(|(_, revision)| *revision < last)
                 && let Ok(Some(line)) = lines.next_line().await
             {
+                disables_buffering |= line == "x-accel-buffering: no";
                 let event =
                     line.strip_prefix("data: ").and_then(|data| serde_json::from_str::<Value>(data).ok());
                 seen.extend(event.filter(|event| event["type"] == "event").as_ref().map(revisions));
@@ -130,6 +132,7 @@ async fn read_sse_until(cluster: &Cluster, token: &str, last: u64) -> RevisionPa
         if seen.last().is_some_and(|(_, revision)| *revision >= last) { Ok(()) } else { Err(seen.len()) }
     })
     .await;
+    assert!(disables_buffering, "a proxy would delay the events");
     seen
 }
 
