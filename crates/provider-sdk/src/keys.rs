@@ -37,6 +37,8 @@ pub struct KeyRules {
     pub has_independent_places: bool,
     /// Restrictions belong to a key instead of its account, so the preflight check must see a key before it is adopted.
     pub has_restrictions_per_key: bool,
+    /// The service creates each value for one key, so equal values are the same key under any account name.
+    pub has_unique_values: bool,
 }
 
 /// A request to create a key.

@@ -4,6 +4,7 @@ use std::{fs, path::Path, process::Command};
 
 use harness::stage::Login;
 use harness::{Child, port, surroundings};
+use revolve_client::v1;
 use serde_json::json;
 
 use super::server::{Curl, run_client, text};
@@ -54,6 +55,15 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
     let works = |login: &Login| write_variable(&login.password);
     let deployment = start_single_node().await;
     deployment.apply(target.resources("orders", &text(&adopted["SecretID"]))).await;
+    let mut resources = target.resources("billing", &text(&adopted["SecretID"]));
+    for resource in &mut resources {
+        if let Some(v1::resource::Kind::Credential(credential)) = &mut resource.kind {
+            credential.name = "billing".into();
+        }
+    }
+    let request = v1::ApplyRequest { resources, ..Default::default() };
+    let refusal = deployment.client.apply(request).await.unwrap_err().to_string();
+    assert!(refusal.contains("holds the same key"), "{refusal}");
     assert_rotates_under_traffic(&deployment, works).await;
     assert_revokes_login(&deployment, works).await;
     assert!(write_variable(&unrelated));

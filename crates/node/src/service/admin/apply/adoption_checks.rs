@@ -8,6 +8,7 @@ use model::{
     sealed::associated,
 };
 use provider_sdk::{Material, target};
+use secrecy::{ExposeSecret as _, SecretString};
 
 use super::{
     PlannedChange,
@@ -95,11 +96,49 @@ pub(super) fn check(
         }));
         let value =
             call.context.keys.open(before, &adopt.sealed, &associated::version(&put.name, adopt.version))?;
+        check_key_not_shared(call, after, put, &adopt.username, &value)?;
         let kind = after.targets().get(&put.target).and_then(|target| target::kind_of(target).ok());
         let weakness = kind.and_then(|kind| kind.weakness(&Material::from_text(value)));
         notes.extend(
             weakness.map(|weakness| format!("the adopted value is weak, because {weakness}: rotate it soon")),
         );
+    }
+    Ok(())
+}
+
+/// Refuses a key that another credential holds, because a rotation of either one would delete it for both. Any target
+/// may lead to the same service.
+fn check_key_not_shared(
+    call: &ApiCall,
+    state: &State,
+    put: &PutCredential,
+    principal: &str,
+    value: &SecretString,
+) -> Result<(), CallError> {
+    let is_unique = state
+        .targets()
+        .get(&put.target)
+        .is_some_and(|target| call.context.tools.key_rules(target).has_unique_values);
+    if !is_unique {
+        return Ok(());
+    }
+    // The key's id may follow an account name. Comparing it first avoids decrypting every version.
+    let id = principal.rsplit('/').next();
+    let others =
+        state.versions().values().filter(|other| other.credential != put.name && other.state.is_live());
+    for other in others.filter(|other| other.principal.rsplit('/').next() == id) {
+        let Some(sealed) = &other.sealed else { continue };
+        let held =
+            call.context.keys.open(state, sealed, &associated::version(&other.credential, other.number))?;
+        if held.expose_secret() == value.expose_secret() {
+            call.record_object("credential", put.name.as_str());
+            let message = format!(
+                "credential `{}`: credential `{}` holds the same key, and would delete it in a rotation: let both \
+                 applications use one credential, or create a second key at the service",
+                put.name, other.credential
+            );
+            return Err(CallError::refused(Code::TakenByAnother, message));
+        }
     }
     Ok(())
 }
