@@ -9,7 +9,7 @@ use provider_sdk::{
     store::{Store, StoreLister, StoredSecret, connect},
 };
 use secrecy::SecretString;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 /// A store that holds the credential, with the secret to access it.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ impl SecretOwnership {
         self.users = users;
     }
 
-    /// Fails if the stored secret is marked as belonging to another credential.
+    /// Fails if the stored secret is marked as belonging to another credential, or its readers would get the wrong user.
     pub fn check(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
         let (fields, credential) = (parse_json_object(stored.data.as_ref()), bundle.credential.as_str());
         if let Some(data) = stored.data.as_ref().filter(|_| bundle.is_in_place() && !self.users.is_empty()) {
@@ -58,8 +58,28 @@ impl SecretOwnership {
                     owner.escape_debug()
                 )))
             }
+            None if !bundle.is_in_place() => self.check_user_is_written(&fields, bundle),
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// Fails if the users alternate, and a key such as `DB_USER` would keep naming one of them.
+    fn check_user_is_written(&self, fields: &Map<String, Value>, bundle: &Bundle) -> Result<(), Fault> {
+        if self.users.len() < 2 {
+            return Ok(());
+        }
+        for (key, value) in fields {
+            let name = key.to_lowercase();
+            let is_user_key = name.contains("user") || name.contains("login");
+            let has_user = self.users.iter().any(|user| value.as_str() == Some(user.as_str()));
+            if is_user_key && has_user && !bundle.owns_key(key) {
+                let key = key.escape_debug();
+                return Err(Fault::rejected(format!(
+                    "the users alternate, and no rotation would write `{key}`: add `{key}: username` to the store's `keys`, or remove that key"
+                )));
+            }
+        }
+        Ok(())
     }
 }
 

@@ -510,6 +510,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_undeclared_key_with_an_alternating_user_is_refused() {
+        let (_service, mut published) = published().await;
+        published.is_written = false;
+        published.stores[0].claims.set_users(vec!["app".into(), "app_b".into()]);
+        published.stores[0].keys.insert("DB_PASSWORD".into(), "password".into());
+        let memory = MemoryStore::default();
+        memory.put(json!({ "DB_NAME": "app", "DB_USER": "app", "DB_PASSWORD": "second-one" }));
+        let report = run_check(&published, &memory, RepairMode::Never).await;
+        assert!(report.summary().contains("add `DB_USER: username`"), "{report:?}");
+        assert_eq!(report.issues[0].severity, IssueSeverity::Refused);
+        published.stores[0].keys.insert("DB_USER".into(), "username".into());
+        assert_eq!(run_check(&published, &memory, RepairMode::Never).await.summary(), "");
+    }
+
+    #[tokio::test]
     async fn a_kept_address_is_a_notice_and_not_outdated() {
         let (_service, mut published) = published().await;
         published.stores[0].keys.insert("URL".into(), "x://{{host}}".into());
