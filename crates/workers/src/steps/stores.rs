@@ -164,7 +164,7 @@ async fn check_store(
     if !drift.may_be_replaced(published, provider.as_ref()).await {
         let description = drift.description;
         return Ok(StoreStatus::Problem(missing_issue(format!(
-            "consumers read {description} there, until the next rotation"
+            "consumers read {description} there, until the next rotation overwrites it"
         ))));
     }
     let (description, version) = (drift.description, published.version.number);
@@ -240,6 +240,8 @@ enum DriftKind {
     /// The login is missing, or one of our declared keys has another value.
     OwnedKeys,
     Login(Login),
+    /// One of our earlier versions. Its user name may be the id of a key.
+    Earlier(Login),
     /// A version that is newer than ours: this node is behind.
     Newer,
 }
@@ -269,11 +271,15 @@ fn find_drift(
             .map(|key| StoreDrift { description: describe(key), kind: DriftKind::OwnedKeys });
     }
     let version = stored_fields.get("version").and_then(Value::as_u64).unwrap_or_default();
-    if text("credential") == bundle.credential.as_str() && version > u64::from(bundle.version) {
+    let is_ours = text("credential") == bundle.credential.as_str();
+    if is_ours && version > u64::from(bundle.version) {
         return Some(StoreDrift { description: format!("version {version}"), kind: DriftKind::Newer });
     }
     let description = format!("another login of `{}`", user.escape_debug());
-    Some(StoreDrift { description, kind: DriftKind::Login(login) })
+    // A secret of strings holds its version as text.
+    let is_earlier = is_ours && text("version").parse::<u64>().unwrap_or(version) < u64::from(bundle.version);
+    let kind = if is_earlier { DriftKind::Earlier(login) } else { DriftKind::Login(login) };
+    Some(StoreDrift { description, kind })
 }
 
 fn find_drift_in_place(bundle: &Bundle, stored: &SecretString) -> Option<StoreDrift> {
@@ -291,15 +297,17 @@ impl StoreDrift {
         let login = match &self.kind {
             DriftKind::Newer => return false,
             DriftKind::OwnedKeys => None,
-            DriftKind::Login(login) => Some(login),
+            DriftKind::Login(login) | DriftKind::Earlier(login) => Some(login),
         };
         if !published.is_written || !matches!(provider.probe(&published.version.login).await, Probe::Live) {
             return false;
         }
         let Some(login) = login else { return true };
+        let is_own_user = matches!(self.kind, DriftKind::Earlier(_))
+            || login.principal == published.version.login.principal
+            || published.users.contains(&login.principal);
         published.former_logins.iter().any(|former| is_same_login(former, login))
-            || (published.users.contains(&login.principal)
-                && matches!(provider.probe(login).await, Probe::Refused(_)))
+            || (is_own_user && matches!(provider.probe(login).await, Probe::Refused(_)))
     }
 }
 
@@ -459,6 +467,7 @@ mod tests {
         for outdated in [
             json!({ "username": "app", "password": "first-one", "sslmode": "on" }),
             json!({ "username": "app", "password": "first-one", "sslmode": "on", "credential": "orders-db", "version": 2 }),
+            json!({ "username": "key1", "password": "first-one", "sslmode": "on", "credential": "orders-db", "version": 1 }),
             json!({ "sslmode": "on" }),
         ] {
             memory.put(outdated);
