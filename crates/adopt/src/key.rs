@@ -13,7 +13,7 @@ use model::{
     time::Time,
 };
 use provider_sdk::{
-    ValueOrigin, is_builtin_kind,
+    UsernameChange, is_builtin_kind,
     params::ParamError,
     target::{StrategyError, TargetKind, find_target_kind},
 };
@@ -90,9 +90,10 @@ impl KeyAdoption {
                 request.key.expose_secret().clone_into(&mut credential.adopt_password);
             }
         }
-        // The two accounts of an issued value can be slots, which applications need not know.
-        let has_two_users = accounts.len() > 1 && kind.capabilities(&target).origin == ValueOrigin::Generated;
-        let changes_username = has_two_users || kind.key_rules(&target).has_id_as_username;
+        let change =
+            kind.key_rules(&target).username_change(kind.capabilities(&target).origin, accounts.len());
+        let has_two_users = change == Some(UsernameChange::AlternatingUsers);
+        let changes_username = change.is_some();
         let schedule = if yaml::has_overlap(&strategy) {
             format!("Revolve rotates the key every {every}, the first time within that period.")
         } else {

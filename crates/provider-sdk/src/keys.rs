@@ -7,7 +7,7 @@ use types::{
     time::{Span, Time},
 };
 
-use crate::{KeyRights, Login};
+use crate::{KeyRights, Login, ValueOrigin};
 
 /// A smaller Unix time is in seconds. This is the year 5138 in seconds, and 1973 in milliseconds.
 const FIRST_UNIX_MS: i64 = 100_000_000_000;
@@ -39,6 +39,25 @@ pub struct KeyRules {
     pub has_restrictions_per_key: bool,
     /// The service creates each value for one key, so equal values are the same key under any account name.
     pub has_unique_values: bool,
+}
+
+impl KeyRules {
+    /// Returns why each rotation of a credential with so many `accounts` changes the user name that applications need.
+    #[must_use]
+    pub fn username_change(&self, origin: ValueOrigin, accounts: usize) -> Option<UsernameChange> {
+        // The two accounts of an issued value can be slots, which applications need not know.
+        if accounts > 1 && origin == ValueOrigin::Generated {
+            return Some(UsernameChange::AlternatingUsers);
+        }
+        self.has_id_as_username.then_some(UsernameChange::KeyId)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UsernameChange {
+    AlternatingUsers,
+    /// Applications can do without it if the key contains its own id.
+    KeyId,
 }
 
 /// A request to create a key.

@@ -31,7 +31,7 @@ pub mod values;
 
 pub use expiring_list::ExpiringList;
 pub use fault::{Effect, Fault, FaultCause};
-pub use keys::{IssueRequest, IssuedKey, KeyInfo, KeyRules, parse_timestamp};
+pub use keys::{IssueRequest, IssuedKey, KeyInfo, KeyRules, UsernameChange, parse_timestamp};
 pub use kinds::{
     bundle,
     docs::{KindDocs, Tested, TestedAgainst},

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use provider_sdk::{
-    Fault, IssueSeverity, Login, Material, PreflightIssue, Probe, Provider, ValueOrigin,
+    Fault, IssueSeverity, Login, Material, PreflightIssue, Probe, Provider, UsernameChange,
     bundle::{Bundle, parse_json_object},
     secret_document::{PasswordSearch, SecretDocument},
     store::find_store_kind,
@@ -186,15 +186,12 @@ fn check_kind(
 ) -> Result<(), Fault> {
     let Ok(kind) = find_store_kind(&placement.store.kind) else { return Ok(()) };
     if kind.holds_only_password(&placement.store) && !has_username_key(published, placement) {
-        // The two accounts of an issued value can be slots, and some keys contain their own id.
-        if published.users.len() > 1
-            && tools.capabilities(&published.target)?.origin == ValueOrigin::Generated
-        {
-            return Err(Fault::rejected(MISSING_USERNAME));
+        let origin = tools.capabilities(&published.target)?.origin;
+        match tools.key_rules(&published.target).username_change(origin, published.users.len()) {
+            Some(UsernameChange::AlternatingUsers) => return Err(Fault::rejected(MISSING_USERNAME)),
+            Some(UsernameChange::KeyId) => notices.push(MISSING_USERNAME.to_owned()),
+            None => {}
         }
-        notices.extend(
-            tools.key_rules(&published.target).has_id_as_username.then(|| MISSING_USERNAME.to_owned()),
-        );
     }
     notices.extend((!kind.can_read_back()).then(|| WRITE_ONLY_NOTICE.to_owned()));
     notices.extend(

@@ -15,9 +15,9 @@ use aws_sdk_sts::{
 };
 use provider_sdk::{
     Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey, KeyInfo,
-    KeyIssuer, KindDocs, Login, LoginActivity, Material, NodeSettings, PreflightIssue, Probe, Provider,
-    Requirements, RetireRequest, RightsComparison, TargetAddress, TemporaryUser, TemporaryUsers, ValueOrigin,
-    Verification,
+    KeyIssuer, KeyRules, KindDocs, Login, LoginActivity, Material, NodeSettings, PreflightIssue, Probe,
+    Provider, Requirements, RetireRequest, RightsComparison, TargetAddress, TemporaryUser, TemporaryUsers,
+    ValueOrigin, Verification,
     params::{KindDescription, ParamError, Params},
     provider,
     target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
@@ -95,6 +95,10 @@ impl TargetKind for AwsIam {
 
     fn capabilities(&self, _: &Target) -> Capabilities {
         Capabilities { origin: ValueOrigin::Issued, distinguishes_sessions: true, expires_users: true }
+    }
+
+    fn key_rules(&self, _: &Target) -> KeyRules {
+        KeyRules { has_id_as_username: true, ..KeyRules::default() }
     }
 
     fn address(&self, _: &Target) -> Result<TargetAddress, ParamError> {
