@@ -5,6 +5,7 @@ use std::{fs, path::Path, process::Command};
 use harness::stage::Login;
 use harness::{Child, port, surroundings};
 use model::resource::credential::Strategy;
+use revolve_client::v1;
 
 use super::server::{Curl, run_client};
 use super::target::{RecipeTarget, assert_revokes_login, assert_rotates_under_traffic, start_single_node};
@@ -51,6 +52,11 @@ async fn passwords_conform_and_are_adopted_rotated_and_revoked() {
     admin.with("--data-binary", "sales total=1").call("POST", "/write?db=shop");
     let strategy = Strategy::AlternatingUsers { usernames: ["orders".into(), r#"o'brien\"; b"#.into()] };
     let deployment = start_single_node().await;
+    let own_user = Strategy::SingleUser { username: "revolve".into() };
+    let resources = target.resources_with_strategy(&own_user, "password-of-revolve");
+    let request = v1::ApplyRequest { resources, dry_run: true, ..Default::default() };
+    let refusal = deployment.client.apply(request).await.unwrap_err().to_string();
+    assert!(refusal.contains("is Revolve's own user"), "{refusal}");
     deployment.apply(target.resources_with_strategy(&strategy, "password-of-orders")).await;
     assert_rotates_under_traffic(&deployment, works).await;
     assert_revokes_login(&deployment, works).await;

@@ -23,7 +23,12 @@ impl RecipeProvider {
             match self.check_account(account, requirements).await {
                 Ok(notices) => issues.extend(notices.into_iter().map(PreflightIssue::notice)),
                 Err(fault) if fault.class == FailureClass::RejectedByTarget => {
-                    issues.push(PreflightIssue::blocking(format!("`{account}`: {fault}")));
+                    let message = format!("`{account}`: {fault}");
+                    issues.push(if self.is_admin_user(account) && !requirements.is_own_login {
+                        PreflightIssue::refused(message)
+                    } else {
+                        PreflightIssue::blocking(message)
+                    });
                 }
                 Err(fault) => return Err(fault),
             }
@@ -35,6 +40,12 @@ impl RecipeProvider {
             tested.map_err(|fault| fault.with_context("a new value could not be tested"))?;
         }
         Ok(issues)
+    }
+
+    /// Whether a new password of this account would replace the one that Revolve signs in with.
+    fn is_admin_user(&self, account: &str) -> bool {
+        let admin_user = self.connection.settings.params.get("admin_user").and_then(Option::as_deref);
+        self.keys.origin == Origin::Generated && admin_user == Some(account)
     }
 
     /// Compares the rights of two alternating accounts.
