@@ -9,7 +9,7 @@ use model::{
     resource::{credential::Strategy, target::Target},
 };
 use provider_sdk::{Fault, IssueSeverity, Login, Password, ValueOrigin, bundle::Bundle, target::kind_of};
-use workers::task::TargetCheck;
+use workers::task::{LoginProbeRequest, TargetCheck};
 
 use super::{
     StoreScan,
@@ -75,7 +75,7 @@ async fn fill_response(
     }
     let check = TargetCheck {
         strategy: Some(strategy.clone()),
-        login: Some(opened.login.clone()),
+        login: Some(identify_login(scan, &opened, &strategy).await?),
         ..opened.check.clone()
     };
     for issue in workers::check(check, Arc::clone(&scan.call.context.tools), TIMEOUT).await? {
@@ -96,6 +96,23 @@ async fn fill_response(
         ..Default::default()
     });
     Ok(())
+}
+
+/// Names an issued key by its id, as an adoption does. The target needs that to show the key's rights.
+async fn identify_login(
+    scan: &StoreScan,
+    opened: &OpenedLogin,
+    strategy: &Strategy,
+) -> Result<Login, LoginError> {
+    let TargetCheck { target, access, .. } = opened.check.clone();
+    if target.is_manual() || kind_of(&target)?.capabilities(&target).origin != ValueOrigin::Issued {
+        return Ok(opened.login.clone());
+    }
+    let request = LoginProbeRequest { target, access, login: opened.login.clone() };
+    let tools = Arc::clone(&scan.call.context.tools);
+    let key =
+        workers::steps::find_adopted_key(request, strategy.clone(), tools, TIMEOUT).await.map_err(problem)?;
+    Ok(Login::new(key.id, opened.login.material.clone()))
 }
 
 /// Prefers `overlapping`, which needs no second user. `single-user` interrupts readers, so it must be requested.
