@@ -154,6 +154,10 @@ impl Store for PlacementStore {
         self.store.access_expiry().await
     }
 
+    async fn deletion_time(&self, path: &str) -> Result<Option<model::time::Time>, Fault> {
+        self.store.deletion_time(path).await
+    }
+
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
         self.store.read(path).await
     }

@@ -101,7 +101,10 @@ async fn retries_create_no_extra_version_and_restore_recovers_external_values() 
     );
     // A deleted secret is recreated, continuing after its last version.
     vault.server.run(&["kv", "delete", "-mount=secret", "prod/a"], "").await.unwrap();
+    assert_eq!(store.deletion_time("prod/a").await.unwrap(), None);
+    vault.server.run(&["write", "secret/metadata/prod/a", "delete_version_after=24h"], "").await.unwrap();
     store.promote("prod/a", &bundle(2)).await.unwrap();
+    assert!(store.deletion_time("prod/a").await.unwrap().is_some());
     assert_eq!(vault.read("prod/a").await, expected_contents(2, &[]));
 }
 

@@ -130,6 +130,11 @@ pub trait Store: Send + Sync {
         Ok(None)
     }
 
+    /// When the store is going to delete the current value by itself.
+    async fn deletion_time(&self, _path: &str) -> Result<Option<Time>, Fault> {
+        Ok(None)
+    }
+
     /// Reads the current value. Returns `None` if the store does not support reading.
     async fn read(&self, _path: &str) -> Result<Option<StoredSecret>, Fault> {
         Ok(None)

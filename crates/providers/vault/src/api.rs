@@ -40,6 +40,7 @@ pub struct LatestSecret {
     /// The secret's JSON object, or `None` if the secret does not exist or its newest version is deleted.
     pub data: Option<SecretString>,
     pub written: Option<Time>,
+    pub deletion_time: Option<Time>,
 }
 
 #[derive(Deserialize)]
@@ -58,6 +59,8 @@ struct KvMetadata {
     version: u64,
     #[serde(default)]
     created_time: String,
+    #[serde(default)]
+    deletion_time: String,
 }
 
 #[derive(Deserialize)]
@@ -141,11 +144,12 @@ impl VaultClient {
             (StatusCode::OK | StatusCode::NOT_FOUND, Ok(DataResponse { data })) => Ok(LatestSecret {
                 version: data.metadata.version,
                 written: parse_timestamp(&data.metadata.created_time),
+                deletion_time: parse_timestamp(&data.metadata.deletion_time),
                 data: data.data.map(|data| SecretString::from(data.to_string())),
             }),
             (StatusCode::NOT_FOUND, Err(_)) => {
                 self.check_mount().await?;
-                Ok(LatestSecret { version: 0, data: None, written: None })
+                Ok(LatestSecret { version: 0, data: None, written: None, deletion_time: None })
             }
             (StatusCode::OK, Err(_)) => Err(self.wrong_engine_fault()),
             _ => Err(self.classify_error(&reply, &self.data_path(path), "\"read\"").await),

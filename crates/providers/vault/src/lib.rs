@@ -25,7 +25,7 @@ use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
 use settings::{DESCRIPTION, VaultAuth, VaultSettings};
 pub use transit::VaultTransit;
-use types::store::Store as DeclaredStore;
+use types::{store::Store as DeclaredStore, time::Time};
 
 /// How many versions Vault keeps by default.
 const DEFAULT_MAX_VERSIONS: usize = 10;
@@ -102,6 +102,11 @@ impl Store for KvStore {
 
     async fn renew_access(&self) -> Result<Option<String>, Fault> {
         self.0.renew_token().await
+    }
+
+    async fn deletion_time(&self, path: &str) -> Result<Option<Time>, Fault> {
+        let latest = self.0.read(path).await?;
+        Ok(latest.data.and(latest.deletion_time))
     }
 
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {

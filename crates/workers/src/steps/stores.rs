@@ -125,6 +125,9 @@ async fn check_store(
     notices.extend(bundle.address_notices(data));
     let expected = bundle.keeping_address_of(data)?;
     store.check(path, &bundle).await?;
+    if let Some(time) = store.deletion_time(path).await? {
+        notices.push(format!("the store deletes this value at {time}: rotate sooner, or turn that off"));
+    }
     if let Some(expiry_warning) = store.renew_access().await? {
         return Ok(StoreStatus::Problem(missing_issue(expiry_warning)));
     }
