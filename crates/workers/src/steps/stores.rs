@@ -138,22 +138,8 @@ async fn check_store(
         return key_ring::repair_store(store.as_ref(), path, &stored, &bundle, repair_mode).await;
     }
     let text = stored.data.clone().unwrap_or_default();
-    let advice = if bundle.is_in_place() {
-        "move it into a key or a connection string of its own, or remove it"
-    } else {
-        "declare it under the store's `keys`, or remove it"
-    };
-    if let Some(key) = find_undeclared_key(&bundle, &bundle.login, &text) {
-        return Ok(StoreStatus::Problem(missing_issue(format!(
-            "`{key}` holds the password in use as well, and no rotation would write it: {advice}"
-        ))));
-    }
-    if let Some(key) =
-        published.former_logins.iter().find_map(|former| find_undeclared_key(&bundle, former, &text))
-    {
-        return Ok(StoreStatus::Problem(missing_issue(format!(
-            "`{key}` still holds the previous password, which stops working when it is retired: {advice}"
-        ))));
+    if let Some(message) = describe_unwritten_copy(published, &bundle, &text) {
+        return Ok(StoreStatus::Problem(missing_issue(message)));
     }
     let drift = if bundle.is_in_place() {
         find_drift_in_place(&bundle, &text)
@@ -207,6 +193,29 @@ fn check_kind(
 fn has_username_key(published: &Publication, placement: &StorePlacement) -> bool {
     let siblings = published.stores.iter().filter(|other| other.store.name == placement.store.name);
     siblings.flat_map(|other| other.keys.values()).any(|source| source.contains("username"))
+}
+
+/// Describes a copy of the current or a previous password that no rotation replaces.
+fn describe_unwritten_copy(
+    published: &Publication,
+    bundle: &Bundle,
+    stored: &SecretString,
+) -> Option<String> {
+    let advice = if bundle.is_in_place() {
+        "move it into a key or a connection string of its own, or remove it"
+    } else {
+        "declare it under the store's `keys`, or remove it"
+    };
+    if let Some(key) = find_undeclared_key(bundle, &bundle.login, stored) {
+        return Some(format!(
+            "`{key}` holds the password in use as well, and no rotation would write it: {advice}"
+        ));
+    }
+    let key =
+        published.former_logins.iter().find_map(|former| find_undeclared_key(bundle, former, stored))?;
+    Some(format!(
+        "`{key}` still holds the previous password, which stops working when it is retired: {advice}"
+    ))
 }
 
 /// Finds a key that Revolve does not write, but that contains a secret of `login`.
