@@ -2,8 +2,8 @@
 
 use std::{fs, path::Path, process::Command};
 
-use harness::stage::Login;
-use harness::{Child, port, surroundings};
+use harness::stage::{Login, WITHIN};
+use harness::{Child, eventually, port, surroundings};
 use model::resource::credential::Strategy;
 use revolve_client::v1;
 
@@ -55,7 +55,10 @@ async fn passwords_conform_and_are_adopted_rotated_and_revoked() {
     let own_user = Strategy::SingleUser { username: "revolve".into() };
     let resources = target.resources_with_strategy(&own_user, "password-of-revolve");
     let request = v1::ApplyRequest { resources, dry_run: true, ..Default::default() };
-    let refusal = deployment.client.apply(request).await.unwrap_err().to_string();
+    let refusal = eventually("the target to be checked", WITHIN, async || {
+        deployment.client.apply(request.clone()).await.err().map(|error| error.to_string())
+    })
+    .await;
     assert!(refusal.contains("is Revolve's own user"), "{refusal}");
     deployment.apply(target.resources_with_strategy(&strategy, "password-of-orders")).await;
     assert_rotates_under_traffic(&deployment, works).await;
