@@ -95,6 +95,10 @@ pub struct Consumer {
     pub(crate) further_failures: Vec<(String, InstanceFailure)>,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
     pub delivery_reports: BTreeMap<CredentialName, DeliveryReports>,
+    /// The revision at which its subscription last grew to cover earlier events. A reader that resumes at or before it may
+    /// have skipped those.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
+    pub widened_at: u64,
 }
 
 impl Row for Consumer {
@@ -247,6 +251,7 @@ impl PutConsumer {
             instance_failures: BTreeMap::new(),
             further_failures: Vec::new(),
             delivery_reports: BTreeMap::new(),
+            widened_at: 0,
         }
     }
 
@@ -463,6 +468,12 @@ impl State {
     pub(crate) fn resubscribe(&self, consumer: &mut Consumer, subscription: Subscription) {
         self.skip_unsubscribed_events(consumer);
         consumer.needs_snapshot = consumer.channel.has_server_cursor();
+        let is_added = |event: &Event| subscription.covers(event) && !consumer.subscription.covers(event);
+        if self.level() >= Level::FIFTH
+            && (self.history_starts_after() > 0 || self.events.values().any(is_added))
+        {
+            consumer.widened_at = self.revision();
+        }
         consumer.subscription = subscription;
     }
 

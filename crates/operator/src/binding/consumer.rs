@@ -400,7 +400,7 @@ async fn outstanding_events(
                 last = Some(event.revision);
                 staged.extend(last.filter(|_| event.is_staged()));
             }
-            Update::Snapshot(snapshot) => last = Some(snapshot.revision),
+            Update::Snapshot(snapshot) => last = Some(snapshot.revision).filter(|last| *last > after),
             Update::CaughtUp { .. } => return Ok((last.map(|last| after + 1..=last), staged)),
         }
     }

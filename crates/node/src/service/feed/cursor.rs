@@ -37,7 +37,10 @@ impl FeedCursor {
     pub(super) fn next_batch(&mut self, state: &State) -> Result<FeedBatch, CallError> {
         let visible = self.view.visible_events(state)?;
         let subscription = visible.subscription();
-        let changed = self.subscription.as_ref().is_some_and(|last| *last != subscription);
+        let changed = match &self.subscription {
+            Some(last) => *last != subscription,
+            None => visible.was_widened_since(self.revision),
+        };
         if self.subscription.is_none() {
             self.previous = visible.last_revision_up_to(state, self.revision);
         }

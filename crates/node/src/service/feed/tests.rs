@@ -305,6 +305,20 @@ async fn a_changed_subscription_triggers_a_snapshot() {
 }
 
 #[tokio::test]
+async fn a_reader_that_was_away_while_its_subscription_grew_gets_a_snapshot() {
+    let node = node().upgraded();
+    hold_and_lift(&node, "second");
+    register(&node, "gate", Subscription { all: true, ..Default::default() });
+    let mut stream = watch(&node, "gate", watch_after(2)).await;
+    assert!(matches!(next(&mut stream).await, Ok(Message::Snapshot(_))));
+    assert!(matches!(next(&mut stream).await, Ok(Message::Heartbeat(_))));
+
+    hold_and_lift(&node, "first");
+    let mut stream = watch(&node, "gate", watch_after(3)).await;
+    assert!(matches!(next(&mut stream).await, Ok(Message::Event(_))));
+}
+
+#[tokio::test]
 async fn a_cursor_from_another_cluster_is_refused() {
     let node = node();
     let mut stream = watch(&node, "gate", watch_after(7)).await;

@@ -98,6 +98,11 @@ impl VisibleEvents<'_> {
         position < state.history_starts_after()
     }
 
+    /// Whether a reader may have reached `cursor` under a narrower subscription.
+    pub(super) const fn was_widened_since(&self, cursor: u64) -> bool {
+        matches!(self, Self::Stream(consumer) if cursor > 0 && cursor <= consumer.widened_at)
+    }
+
     /// Events up to this revision are not part of the stream.
     const fn start_revision(&self) -> u64 {
         match self {
