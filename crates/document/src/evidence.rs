@@ -21,6 +21,8 @@ use crate::{
 };
 use api::v1;
 
+const CERTIFICATE_TEST: &str = "a TLS handshake";
+
 document! {
     /// One test at one place
     struct TestResult shows v1::TestResult {
@@ -52,6 +54,12 @@ string_enum! {
 }
 
 impl TestResult {
+    /// Such a test shows what the issuer and the servers do, and not what clients accept.
+    #[must_use]
+    pub fn is_of_certificate(&self) -> bool {
+        self.tried == CERTIFICATE_TEST
+    }
+
     #[must_use]
     pub fn has_status(&self, status: PlaceStatus) -> bool {
         self.result == status.as_str()
@@ -262,7 +270,7 @@ fn kind_of_test(state: &State, version: &Version) -> &'static str {
         state.credentials().get(&version.credential).and_then(|row| state.targets().get(&row.target));
     match target.map(|target| target.profile()) {
         Some(profile) if profile.has_key_ring => "a token signed with it",
-        Some(profile) if profile.is_certificate => "a TLS handshake",
+        Some(profile) if profile.is_certificate => CERTIFICATE_TEST,
         Some(profile) if profile.is_tested_by_lookup => "a lookup of the value",
         Some(_) | None => "a login",
     }

@@ -169,6 +169,9 @@ fn conclude(
         }
         _ if has_key_ring && status.is_refused() => "the check URLs refuse the revoked key",
         _ if has_key_ring => "no check URL has shown that the key is refused",
+        _ if status.is_refused() && status.tests().any(|test| test.is_of_certificate()) => {
+            "it is no longer valid at its issuer (clients refuse it only once a CRL or OCSP check shows that)"
+        }
         _ if status.is_refused() => "the target refuses the revoked login",
         _ if status.is_refused_so_far() => {
             "it is refused so far (Revolve keeps testing it, because the target applies changes with a delay)"
@@ -208,6 +211,15 @@ fn conclude(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_revoked_certificate_is_not_called_refused() {
+        let tests = vec![v1::TestResult { tried: "a TLS handshake".into(), ..Default::default() }];
+        let evidence = vec![v1::Evidence { refused_ms: 1, tests, ..Default::default() }];
+        let status = RevocationStatus::from(&v1::GetRevocationResponse { evidence, ..Default::default() });
+        let (sentence, _) = conclude("shop", &status, &Default::default(), &Default::default());
+        assert!(sentence.contains("no longer valid at its issuer"), "{sentence}");
+    }
 
     #[test]
     fn a_repeated_revocation_does_not_claim_a_new_test() {

@@ -248,6 +248,8 @@ fn describe_proof(rotation: &v1::Rotation, credential: &v1::Credential, details:
             .all(|test| test.has_status(PlaceStatus::RefusedSoFar) || test.has_status(PlaceStatus::Refused));
     if is_refused && is_key_rotation(rotation) {
         format!("and the check URLs refuse version {old}.")
+    } else if is_refused && of_old().any(|test| test.is_of_certificate()) {
+        format!("and version {old} is no longer valid at its issuer.")
     } else if is_refused {
         // A gate's fixed password is meant to outlive rotations.
         let gate = tests.iter().find(|test| test.subject.starts_with(PasswordEvidence::SUBJECT));
