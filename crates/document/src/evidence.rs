@@ -21,7 +21,8 @@ use crate::{
 };
 use api::v1;
 
-const CERTIFICATE_TEST: &str = "a TLS handshake";
+const ISSUER_TEST: &str = "asking for its revocation";
+const HANDSHAKE_TEST: &str = "a TLS handshake";
 
 document! {
     /// One test at one place
@@ -57,7 +58,7 @@ impl TestResult {
     /// Such a test shows what the issuer and the servers do, and not what clients accept.
     #[must_use]
     pub fn is_of_certificate(&self) -> bool {
-        self.tried == CERTIFICATE_TEST
+        self.tried == ISSUER_TEST || self.tried == HANDSHAKE_TEST
     }
 
     #[must_use]
@@ -137,7 +138,7 @@ pub fn at_place(state: &State, version: &Version, observation: &PlaceObservation
     let at = test.at.or(if *found == PlaceStatus::Works { version.verified } else { version.refused });
     let was_revived = version.evidence.as_ref().is_some_and(|evidence| evidence.revived.is_some());
     let tried = match test.control {
-        Some(RefusalControl::IssuerStatement) => "asking for its revocation",
+        Some(RefusalControl::IssuerStatement) => ISSUER_TEST,
         _ if was_revived => "asking whether it is enabled",
         Some(
             RefusalControl::AcceptsCurrent
@@ -270,7 +271,7 @@ fn kind_of_test(state: &State, version: &Version) -> &'static str {
         state.credentials().get(&version.credential).and_then(|row| state.targets().get(&row.target));
     match target.map(|target| target.profile()) {
         Some(profile) if profile.has_key_ring => "a token signed with it",
-        Some(profile) if profile.is_certificate => CERTIFICATE_TEST,
+        Some(profile) if profile.is_certificate => HANDSHAKE_TEST,
         Some(profile) if profile.is_tested_by_lookup => "a lookup of the value",
         Some(_) | None => "a login",
     }
