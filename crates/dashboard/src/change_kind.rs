@@ -52,7 +52,7 @@ changes! {
     Check = "check", "Run checks", Check, None,
         "Revolve checks that it has the access that a rotation needs.";
     Abort = "abort", "Roll back", ControlRotation, REASON,
-        "Revolve ends the rotation, and removes the new secret from the target.";
+        "Revolve undoes the rotation, and removes the new secret from the target. If applications may be using it, they first get time to switch back.";
     Retry = "retry", "Retry", ControlRotation, None,
         "The rotation continues at the step where it stopped. Fix the cause first, or it will stop again.";
     Confirm = "confirm", "Confirm", ControlRotation, Some("What you verified (never the secret)"),

@@ -230,6 +230,14 @@ async fn report_abort(app: &App, client: &Client, id: &str, before: v1::Rotation
     let has_returned = rotation.stage == "aborted" || rotation.to_version < rotation.from_version;
     if has_returned {
         app.output.print_note(&format!("rotation `{id}` rolls back to the previous version"));
+        // Only a key ring has phases, and it has no overlap.
+        if rotation.stage == "drain" && rotation.phase == 0 {
+            let aborted = format!("{}@{}", rotation.credential, rotation.from_version);
+            app.output.print_note(&format!(
+                "`{aborted}` keeps working while applications switch back, which can take the full overlap; to revoke \
+                 it now, run `revolve revoke {aborted} --reason-code superseded`"
+            ));
+        }
     } else if ["rollback", "quarantined"].contains(&rotation.stage.as_str()) {
         let failure = escape_line(&rotation.failure);
         app.output.print_note(&format!("rotation `{id}` has not rolled back yet: {failure}; see `{resume}`"));

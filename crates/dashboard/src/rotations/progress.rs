@@ -207,6 +207,8 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
             }
         } @else if rotation.stage == RotationStage::Drain && rotation.drain_until.is_none() {
             p { "The old version is revoked when it is no longer in use." }
+        } @else if rotation.stage == RotationStage::Drain && rotation.is_reverted() {
+            p { "The previous version is published again. Applications that read it from a store may get the full overlap to switch back." }
         } @else if rotation.stage == RotationStage::Drain && state.required_consumers_of(rotation).next().is_none() {
             p { "The new version is published. No required consumer can confirm the switch, so the full overlap applies." }
         } @else if state.awaits_first_use(rotation) {
@@ -226,7 +228,7 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
             p { "Nothing has changed yet, because " (render_message(&instance.describe_obstacle())) }
         }
         @if let Some(aborted) = rotation.from.filter(|_| rotation.is_reverted()) {
-            p { "The rotation is being rolled back. Version " (aborted) " is revoked when its users have switched back." }
+            p { "The rotation is being rolled back. Version " (aborted) " is revoked after its users have had time to switch back." }
         }
         @if let Some(wait_deadline) = wait_deadline { p { "The deadline is " (render_time(wait_deadline.0, request.now)) "." } }
     }
