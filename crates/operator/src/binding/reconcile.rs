@@ -150,7 +150,9 @@ impl<'a> BindingPass<'a> {
         if is_previous_valid && !secret.is_right() {
             self.check_username_is_read(&bound.credential, value, &secret)?;
         }
-        if !is_old_login_dead && !value.has_no_current_key() {
+        // Nor must the removal of a revoked key from a ring, even if it is not the current one.
+        let may_drop_ring_key = value.has_no_current_key() || has_events && value.ring().is_some();
+        if !is_old_login_dead && !may_drop_ring_key {
             self.check_removed_keys(&secret)?;
         }
         let is_withheld = lacks_key(self.binding, value);
