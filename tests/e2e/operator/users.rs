@@ -54,6 +54,7 @@ pub async fn a_dry_run_predicts_that_only_users_of_bound_keys_restart(world: &Wo
 }
 
 async fn a_removed_key_counts_until_its_last_pod_is_gone(app: &App<'_>) {
+    app.wait_for_acknowledgements().await;
     let keys = json!({ "username": null, "password": null, "url": "url" });
     app.patch_as("kubectl", "credentialbindings/db", &json!({ "spec": { "keys": keys } }));
     app.wait_for_binding("Stalled KeyInUse: Deployment/orders still reads key `password`").await;

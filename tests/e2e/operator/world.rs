@@ -292,6 +292,17 @@ impl App<'_> {
         own.map(|it| format!("{} {}: {}", it.severity, it.kind, it.text)).collect()
     }
 
+    /// Waits until the operator has acknowledged every event for the binding `db`.
+    pub async fn wait_for_acknowledgements(&self) {
+        wait_for("the acknowledgements", async || {
+            let name = format!("kubernetes.{}.db", self.name);
+            let request = proto::GetResourceRequest { kind: proto::ResourceKind::Consumer.into(), name };
+            let consumer = self.world.admin.resource(request).await.unwrap().resource.unwrap().kind;
+            matches!(consumer, Some(proto::resource::Kind::Consumer(it)) if it.outstanding == 0)
+        })
+        .await;
+    }
+
     /// Waits for a single finding that contains all the parts.
     pub async fn wait_for_finding(&self, parts: &[&str]) {
         wait_for(format!("a finding with {parts:?}"), async || {
