@@ -56,6 +56,8 @@ fn a_rotation_waits_for_the_archive_and_a_revocation_does_not() {
 #[test]
 fn an_earlier_revocation_does_not_stand_for_a_lost_value() {
     let mut machine = at_level_5(overlapping());
+    // A lost password would end with its user, but an issued key has a name of its own.
+    machine.state.versions.update(&(name("orders-db"), 1), |version| version.principal = "key-1".into());
     let before = backup(&mut machine);
     let revocation = revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise);
     machine.ok(revocation.clone());

@@ -73,10 +73,11 @@ fn only_a_listed_identity_may_declare_tasks_and_it_gets_no_login() {
 
 #[test]
 fn a_proof_that_also_matches_the_workload_cannot_declare_tasks() {
-    let (mut machine, _, queue) = with_declarer();
+    let (mut machine, ..) = with_declarer();
     machine.ok(PutIdentity { authentication: report_with(&[]).authentication, ..identity("queue") });
     let both = workload(&mut machine, "both", "queue", &[("sub", "report")]);
     machine.refused_by(&both, Code::OutsideTask, declare("nightly"));
+    let queue = workload(&mut machine, "only-queue", "queue", &[("sub", "queue")]);
     machine.ok_by(&queue, declare("nightly"));
 }
 
