@@ -17,12 +17,13 @@ use crate::{
     caps,
     evidence::{KeyRights, VersionEvidence},
     features::hooks::{self, CoreEvent},
+    feed::event::{EventKind, EventSubject, ReasonCode},
     level::Level,
     name::{CredentialName, IdentityName, RotationId, StoreName, TargetName},
     outcome::CommandOutcome,
     process::attempt::PlaceholderKey,
     refusal::{Code, Refusal},
-    resource::{key_ring::KeyRingPolicy, target::Target},
+    resource::{key_ring::KeyRingPolicy, schedule::RotationPolicy, target::Target},
     sealed::Ciphertext,
     stored,
     table::Row,
@@ -228,6 +229,8 @@ impl Apply for PutCredential {
         state.index.add_credential(&credential);
         let effect = put_if_changed(&mut state.credentials, self.name.clone(), credential);
         hooks::announce(state, CoreEvent::CredentialWritten(self));
+        // A consumer whose selector starts to match gets a snapshot instead.
+        state.announce_adoption(self);
         state.reevaluate_selectors(&self.name);
         hooks::announce(state, CoreEvent::CredentialDeclared { put: self, controls_changed });
         state.check_ring_wait_of(&self.name);
@@ -372,6 +375,28 @@ impl State {
                 ),
             ),
             None => Ok(()),
+        }
+    }
+
+    /// Consumers reject a version that the feed has not mentioned. From feature level 5 on, those whose subscription already
+    /// covers a new credential are told of its adopted value.
+    fn announce_adoption(&mut self, command: &PutCredential) {
+        if let Some(adopt) = &command.adopt
+            && self.level() >= Level::FIFTH
+            && self
+                .consumers
+                .values()
+                .any(|it| it.subscription.covers_credential(&command.name, &command.target))
+        {
+            let subject = EventSubject::Version { credential: command.name.clone(), version: adopt.version };
+            let ack_within = RotationPolicy::default().ack_within;
+            self.append_event(
+                EventKind::CredentialRotated,
+                subject,
+                ReasonCode::Unspecified,
+                None,
+                ack_within,
+            );
         }
     }
 

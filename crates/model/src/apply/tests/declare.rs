@@ -1,6 +1,8 @@
 //! Validation of resource declarations.
 
-use super::machine::{START, adopt, alternating, credential, identity, overlapping, single, target};
+use super::machine::{
+    START, adopt, alternating, consumer, credential, identity, overlapping, single, target,
+};
 use super::{Machine, name};
 use crate::{
     State, caps,
@@ -8,6 +10,7 @@ use crate::{
         AdoptedSecret, PutCredential, PutIdentity, PutStore, PutTarget, RaiseLevel, RemoveIdentity,
         RemoveStore, RemoveTarget, StampedCommand,
     },
+    feed::event::EventKind,
     level::Level,
     outcome::CommandEffect,
     refusal::Code,
@@ -195,6 +198,19 @@ fn a_value_is_adopted_once_for_a_new_credential_and_one_of_its_users() {
     machine.ok(put(good.clone()));
     assert_eq!(machine.credential().current, Some(1));
     machine.refused(Code::AlreadyExists, put(good));
+}
+
+#[test]
+fn consumers_that_cover_a_new_credential_learn_of_its_adopted_value() {
+    let events_at = |level| {
+        let mut machine = Machine::with_target();
+        machine.ok(RaiseLevel { to: level });
+        machine.ok(consumer("edge", false));
+        machine.ok(PutCredential { adopt: Some(adopt(&single())), ..credential("orders-db", single()) });
+        Vec::from_iter(machine.state.events().values().map(|event| event.kind))
+    };
+    assert_eq!(events_at(Level::FOURTH), []);
+    assert_eq!(events_at(Level::FIFTH), [EventKind::CredentialRotated]);
 }
 
 #[test]
