@@ -24,7 +24,7 @@ use crate::task::{OpenedVersion, RotationContext, StepTask};
 
 /// How long the test of a revoked value may delay its retirement.
 const LAST_TEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a place that still accepts an old value, such as a lagging replica, may hold up the other places. From then on
+/// How long a place that still accepts a revoked value, such as a lagging replica, may delay its replacement. From then on
 /// it is retried like one that is down.
 const LAG_PATIENCE: Span = Span::seconds(3);
 /// How long a value is kept while its refusal has no control, and the bounds of the pause between its tests.
@@ -90,16 +90,18 @@ pub(super) async fn prove_refused(
             }
         }
         let is_ended_elsewhere = observations.iter().any(|it| it.found == PlaceStatus::Refused);
-        if is_ended_elsewhere
-            && let Some(pending) = proxy::find_acceptance(task, rotation, provider, &version.login).await
-            && observations.iter().all(|known| known.place != pending.place)
-        {
-            observations.push(pending);
+        if is_ended_elsewhere {
+            match proxy::find_acceptance(task, rotation, provider, &version.login).await {
+                Ok(Some(new)) if observations.iter().all(|it| it.place != new.place) => {
+                    observations.push(new)
+                }
+                Ok(_) => {}
+                Err(note) => notes.push(note),
+            }
         }
-        let may_go_on = (is_replacement(rotation)
-            || retry_closes_current_sessions(task, rotation, rules, name))
-            && is_ended_elsewhere
-            && judge.since_retirement(version.number) >= LAG_PATIENCE;
+        let may_go_on = is_ended_elsewhere
+            && (retry_closes_current_sessions(task, rotation, rules, name)
+                || is_replacement(rotation) && judge.since_retirement(version.number) >= LAG_PATIENCE);
         for observation in observations {
             let mut observation = keep_pending_if_missed(rotation, rules, version.number, observation);
             if may_go_on && observation.found == PlaceStatus::Works && observation.test.repeat_after.is_none()

@@ -68,18 +68,26 @@ pub(super) async fn verify(
 }
 
 /// Returns a pending place if a retired login still works at a proxy, as it can at a pooler with its own password list.
+/// The error is a note that names a proxy which could not be tried.
 pub(super) async fn find_acceptance(
     task: &StepTask,
     rotation: &RotationContext,
     provider: &dyn Provider,
     login: &Login,
-) -> Option<PlaceObservation> {
+) -> Result<Option<PlaceObservation>, String> {
     let has_proxy = PROXY_PARAMS.iter().any(|name| task.target.params.contains_key(*name));
     if !has_proxy || reads_store(task, rotation) {
-        return None;
+        return Ok(None);
     }
-    let (place, probe) =
-        deadline::at_most(RETIRED_PROBE_TIMEOUT, provider.probe_for_consumers(login)).await.flatten()?;
-    let note = "it still logs in there: remove it from the pooler or proxy";
-    (probe == Probe::Live).then(|| PlaceObservation::new(place, PlaceStatus::NotReached, note))
+    let tested = deadline::at_most(RETIRED_PROBE_TIMEOUT, provider.probe_for_consumers(login)).await;
+    match tested.ok_or("the address where consumers connect did not respond to the test in time")? {
+        Some((place, Probe::Live)) => {
+            let note = "it still logs in there: remove it from the pooler or proxy";
+            Ok(Some(PlaceObservation::new(place, PlaceStatus::NotReached, note)))
+        }
+        Some((place, Probe::Unknown(Fault { message: reason, .. }) | Probe::Untestable(reason))) => {
+            Err(format!("{place}, where consumers connect, could not be tried: {reason}"))
+        }
+        Some((_, Probe::Admitted(_) | Probe::Refused(_))) | None => Ok(None),
+    }
 }

@@ -4,7 +4,7 @@ use harness::{PgBouncer, Postgres, Proxy, eventually};
 use model::{
     name::GrantId,
     process::attempt::{FailureClass, PlaceStatus, Step, StepOutcome},
-    time::{Span, Time},
+    time::Time,
 };
 use provider_sdk::Login;
 use secrecy::SecretString;
@@ -215,7 +215,7 @@ async fn lagging_standby_does_not_close_new_sessions_at_the_primary() {
     let new = stage.publish_version(&run, Some(&old), 2).await;
     stage.set_param("standbys", standby.address());
     let session = stage.session(&new).await;
-    run = RotationContext { retiring: vec![old], survivor: Some(new), waited: Span::minutes(1), ..run };
+    run = RotationContext { retiring: vec![old], survivor: Some(new), ..run };
     run.proof.keeps_evidence = true;
 
     let outcome = stage.perform(Step::ProveRefused, &run).await;
