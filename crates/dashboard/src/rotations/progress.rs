@@ -208,7 +208,7 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
         } @else if rotation.stage == RotationStage::Drain && rotation.drain_until.is_none() {
             p { "The old version is revoked when it is no longer in use." }
         } @else if rotation.stage == RotationStage::Drain && rotation.is_reverted() {
-            p { "The previous version is published again. Applications that read it from a store may get the full overlap to switch back." }
+            p { "The previous version is published again. Gates and the readers of a store may get the full overlap to switch back." }
         } @else if rotation.stage == RotationStage::Drain && state.required_consumers_of(rotation).next().is_none() {
             p { "The new version is published. No required consumer can confirm the switch, so the full overlap applies." }
         } @else if state.awaits_first_use(rotation) {

@@ -3,7 +3,7 @@
 use super::{
     Machine,
     instances::Rollout,
-    machine::{alternating, credential, revoke, schedule},
+    machine::{alternating, consumer, credential, revoke, schedule},
     name,
 };
 use crate::{
@@ -84,13 +84,16 @@ fn a_version_that_no_consumer_has_taken_ends_at_once() {
     assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Aborted);
 }
 
-/// A credential with a store and without consumers, whose rotation was aborted after the publication.
-fn reverted_in_a_store(level: Level) -> Rollout {
+/// A credential with a store, whose rotation was aborted after the publication.
+fn reverted_in_a_store(level: Level, required: &[&str]) -> Rollout {
     let mut machine = Machine::alternating();
     machine.ok(RaiseLevel { to: level });
     machine.ok(PutStore { name: name("files"), kind: "file".into(), params: [].into(), access: None });
     let stores = vec![SecretPlacement { store: name("files"), path: "db".into(), keys: Default::default() }];
     machine.ok(PutCredential { stores, ..credential("orders-db", alternating()) });
+    for name in required {
+        machine.ok(consumer(name, true));
+    }
     let id = machine.trigger();
     machine.run(id);
     machine.ok(AbortRotation { id, reason: "errors".into() });
@@ -100,10 +103,10 @@ fn reverted_in_a_store(level: Level) -> Rollout {
 
 #[test]
 fn the_readers_of_a_store_get_a_full_overlap_to_switch_back() {
-    let Rollout { machine, id } = &mut reverted_in_a_store(Level::FOURTH);
+    let Rollout { machine, id } = &mut reverted_in_a_store(Level::FOURTH, &[]);
     assert_eq!(machine.stage(*id), RotationStage::Aborted);
 
-    let Rollout { machine, id } = &mut reverted_in_a_store(Level::FIFTH);
+    let Rollout { machine, id } = &mut reverted_in_a_store(Level::FIFTH, &[]);
     assert_eq!((machine.credential().current, machine.version_state(2)), (Some(1), VersionState::Tainted));
     machine.wait(Span::hours(1));
     machine.run(*id);
@@ -114,8 +117,18 @@ fn the_readers_of_a_store_get_a_full_overlap_to_switch_back() {
 }
 
 #[test]
+fn a_consumer_that_is_not_connected_may_have_read_the_store() {
+    let Rollout { machine, id } = &mut reverted_in_a_store(Level::FIFTH, &["deployment"]);
+    assert_eq!((machine.credential().current, machine.version_state(2)), (Some(1), VersionState::Tainted));
+    machine.deliver("deployment");
+    machine.enforce("deployment", 2);
+    machine.run(*id);
+    assert_eq!(machine.stage(*id), RotationStage::Aborted);
+}
+
+#[test]
 fn the_next_rotation_takes_over_the_overlap_of_an_abort() {
-    let Rollout { machine, id } = &mut reverted_in_a_store(Level::FIFTH);
+    let Rollout { machine, id } = &mut reverted_in_a_store(Level::FIFTH, &[]);
     let next = machine.trigger();
     machine.run(next);
     let aborted = machine.rotation(*id);

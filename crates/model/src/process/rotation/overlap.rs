@@ -4,8 +4,8 @@
 //! - It ends early once every required consumer has acknowledged. From feature level 3 on, the target is first watched
 //!   for use of the old version. A version that was seen in use must then stay idle for the quiet period.
 //! - From level 2 on, it normally runs its full length if there is no required consumer. The next rotation may take
-//!   over such an overlap, and then retires the old version first. From level 5 on, this also holds for an abort if the
-//!   credential has stores.
+//!   over such an overlap, and then retires the old version first. From level 5 on, this also holds for an abort while
+//!   a gate or a store's reader may use the aborted version unseen.
 //! - If it expires with a consumer missing or the old version in use, the policy decides: retire, hold or abort.
 //! - The rotation is held instead of retiring if the rollout has halted or the first use of the new version is awaited,
 //!   and instead of aborting if it was already aborted or the old version cannot be served.
@@ -186,7 +186,7 @@ impl State {
             && rotation.ring.is_none()
             && !self.has_served_certificate(&credential.name)
             && if rotation.is_reverted() {
-                self.has_unknown_store_readers(credential)
+                self.may_use_aborted_version(credential, rotation)
             } else {
                 self.required_consumers_of(rotation).next().is_none()
             }

@@ -45,18 +45,38 @@ impl State {
             && self.version_in_use(rotation).is_some()
             && (!credential.stores.is_empty()
                 || self.has_served_certificate(&credential.name)
+                || rotation.published_revision.is_some() && self.has_unseen_users(credential, |_| false)
                 || !self.consumers_that_may_have_switched(rotation).is_empty())
     }
 
-    /// Whether applications may have read the aborted version from a store, and no required consumer speaks for them.
-    /// From feature level 5 on, they get as long to switch back as they had to switch.
-    pub(super) fn has_unknown_store_readers(&self, credential: &Credential) -> bool {
-        self.level() >= Level::FIFTH
-            && !credential.stores.is_empty()
-            && !self.consumers.values().any(|consumer| {
-                consumer.required
-                    && consumer.subscription.covers_credential(&credential.name, &credential.target)
+    /// Whether an application that the abort does not wait for may still use the aborted version. From feature level 5 on,
+    /// it gets as long to switch back as it had to switch.
+    pub(super) fn may_use_aborted_version(&self, credential: &Credential, rotation: &Rotation) -> bool {
+        self.has_unseen_users(credential, |consumer| {
+            rotation.reverting.as_ref().is_some_and(|awaited| awaited.contains(&consumer.name))
+                || rotation
+                    .published_revision
+                    .is_some_and(|it| it <= consumer.since || consumer.has_settled(it))
+        })
+    }
+
+    /// Gates and the readers of a store can use a version without having acknowledged it. The required consumers, if
+    /// there are any, speak for those readers.
+    fn has_unseen_users(
+        &self,
+        credential: &Credential,
+        is_accounted_for: impl Fn(&Consumer) -> bool,
+    ) -> bool {
+        let has_stores = !credential.stores.is_empty();
+        let consumers = || {
+            self.consumers.values().filter(|consumer| {
+                consumer.subscription.covers_credential(&credential.name, &credential.target)
             })
+        };
+        self.level() >= Level::FIFTH
+            && (has_stores && !consumers().any(|consumer| consumer.required)
+                || consumers()
+                    .any(|it| (it.settings.gate || it.required && has_stores) && !is_accounted_for(it)))
     }
 
     fn consumers_that_may_have_switched(&self, rotation: &Rotation) -> BTreeSet<ConsumerName> {

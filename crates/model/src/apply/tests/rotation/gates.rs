@@ -71,6 +71,26 @@ fn an_abort_waits_for_a_gate_that_has_moved_only_some_connections() {
 }
 
 #[test]
+fn an_optional_gate_gets_at_most_the_overlap_to_switch_back() {
+    for acknowledges in [true, false] {
+        let (mut machine, id) = draining(Level::FIFTH, &["app"]);
+        let settings = ConsumerSettings { gate: true, ..Default::default() };
+        machine.ok(PutConsumer { settings, ..consumer("edge", false) });
+        machine.ok(AbortRotation { id, reason: "errors".into() });
+        machine.run(id);
+        assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Drain, Some(1)));
+        if acknowledges {
+            machine.deliver("edge");
+            machine.enforce("edge", 2);
+        } else {
+            machine.wait(OVERLAP_MAX);
+        }
+        machine.run(id);
+        assert_eq!(machine.stage(id), RotationStage::Aborted);
+    }
+}
+
+#[test]
 fn a_silent_gate_extends_each_overlap_once() {
     let (mut machine, id) = draining(Level::FOURTH, &[]);
     for _ in 0..2 {
