@@ -244,6 +244,12 @@ async fn login_is_retired_on_undeclared_replicas() {
         places.into_iter().find(|(place, _)| *place == replica_address).unwrap().1
     };
     assert!(at_replica().await.is_lagging());
+    // The stopped replica stands in for a proxy with its own password list.
+    let mut proxied = test_target(&primary, overlapping(), &application);
+    proxied.params.insert("consumer_port", replica.port().to_string());
+    let proxied = connect(&proxied);
+    assert_eq!(proxied.probe_for_consumers(&old).await, Some((replica_address.clone(), Probe::Live)));
+    assert_eq!(proxied.probe_for_consumers(&new).await, None);
     replica.run("START SLAVE SQL_THREAD").await;
     eventually("the new password at the replica", TIMEOUT, async || at_replica().await == Probe::Live).await;
     let retirement = RetireRequest { login: &old, survivor: Some(&new) };

@@ -35,8 +35,8 @@ use preflight::ConnectionSecurity;
 use provider_sdk::{
     AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KindDocs, Login,
     LoginActivity, Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements,
-    RetireRequest, RightsByName, RightsComparison, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers,
-    Topology, ValueOrigin, Verification,
+    RetireRequest, RightsByName, RightsComparison, TargetAddress, TemporaryUser, TemporaryUsers, Topology,
+    ValueOrigin, Verification,
     adoption::Adoptable,
     clients::SamplingGoal,
     network::Endpoint,
@@ -390,26 +390,6 @@ impl Provider for MySqlProvider {
 
     fn inspector(&self) -> &dyn Inspector {
         self
-    }
-}
-
-#[async_trait]
-impl Topology for MySqlProvider {
-    async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
-        self.list_places().await
-    }
-
-    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
-        self.probe_each_place(login).await
-    }
-
-    async fn sever_at(
-        &self,
-        request: &RetireRequest<'_>,
-        places: &[String],
-    ) -> Result<ClosedSessions, Fault> {
-        self.protect_admin(request)?;
-        self.terminate_sessions_at_places(&request.login.principal, places).await
     }
 }
 

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::future::join_all;
 use provider_sdk::{
-    ClosedSessions, Fault, Login, LoginActivity, PlaceKind, Probe, TEMPORARY_PREFIX, TargetPlace,
-    clients::SamplingGoal, network::Endpoint,
+    ClosedSessions, Fault, Login, LoginActivity, PlaceKind, Probe, RetireRequest, TEMPORARY_PREFIX,
+    TargetPlace, Topology,
+    clients::SamplingGoal,
+    network::{Endpoint, is_loopback},
 };
 use tokio::time::sleep;
 use types::{observation::FailureClass, time::Time};
@@ -18,6 +21,46 @@ use crate::{
 /// How often to poll replicas for a new password within one attempt.
 const MAX_REPLICA_POLLS: u32 = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[async_trait]
+impl Topology for MySqlProvider {
+    async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
+        self.list_places().await
+    }
+
+    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
+        self.probe_each_place(login).await
+    }
+
+    async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
+        let network = &self.connector.settings().network;
+        let proxy = network.separate_consumer_endpoint()?;
+        let is_local = is_loopback(&proxy.host);
+        let probe = if is_local && !is_loopback(&self.primary().host) {
+            Probe::Untestable("the address is local to each consumer's host".into())
+        } else if !is_local && network.is_private() && !network.tls.is_enabled() {
+            Probe::Untestable("the password would be sent to another host without TLS".into())
+        } else {
+            self.connector.probe(proxy, login).await
+        };
+        // A proxy with its own password list, such as ProxySQL, learns a rotated password only after it is published,
+        // so its refusal must not stop a rotation.
+        let is_rotated = !login.principal.starts_with(TEMPORARY_PREFIX);
+        if is_rotated && matches!(probe, Probe::Refused(_)) {
+            return None;
+        }
+        Some((proxy.to_string(), probe))
+    }
+
+    async fn sever_at(
+        &self,
+        request: &RetireRequest<'_>,
+        places: &[String],
+    ) -> Result<ClosedSessions, Fault> {
+        self.protect_admin(request)?;
+        self.terminate_sessions_at_places(&request.login.principal, places).await
+    }
+}
 
 impl MySqlProvider {
     /// Opens a session at the primary. In a cluster, every member accepts writes, so another one from `endpoints` is
