@@ -133,6 +133,7 @@ async fn missing_permissions_get_one_fix_and_admin_roles_are_refused() {
         Requirements { break_glass_roles: &["operators".to_owned()], ..Requirements::rotation(&strategy) };
     let missing = provider.check(requirements).await.unwrap();
     assert_eq!(missing.len(), 1, "{missing:?}");
+    assert!(missing[0].message.contains("`include`"), "{missing:?}");
     server.run(missing[0].fix.as_ref().unwrap()).await;
     let refused = provider.check(requirements).await.unwrap();
     assert_eq!(
@@ -300,4 +301,17 @@ async fn disabled_user_loses_its_sessions_even_if_the_change_cannot_be_saved() {
     let mut session = server.open("app", old.password()).await.unwrap();
     provider.retire(&RetireRequest { login: &old, survivor: None }).await.unwrap_err();
     assert!(session.command("SET app:key 1").await.is_err());
+}
+
+#[tokio::test]
+async fn server_with_an_acl_file_needs_no_right_to_rewrite_its_configuration() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("users.acl");
+    std::fs::write(&file, "user default on >superuser ~* &* +@all\n").unwrap();
+    let server = Redis::start_with("superuser", |_| format!("aclfile {}\n", file.display())).await;
+    create_users(&server).await;
+    server.run("ACL SETUSER revolve -config|rewrite").await;
+    let provider = connect(&test_target(&server, overlapping(), &App(&server)));
+    assert_eq!(provider.check(Requirements::rotation(&overlapping())).await.unwrap(), []);
+    provider.install(&InstallRequest::initial(&login("the_new_password"))).await.unwrap();
 }

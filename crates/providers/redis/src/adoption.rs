@@ -14,7 +14,7 @@ use crate::{
     Redis,
     change::format_server_count,
     errors,
-    session::RedisConnector,
+    session::{REWRITE_WARNING, RedisConnector, RedisSession},
     settings::RedisSettings,
     user::{AclUser, hash_password},
 };
@@ -96,6 +96,7 @@ impl Adoptable for Redis {
             Some(admin_statement(request, &admin_user).map_or_else(|| statements.clone(), |one| vec![one]));
         let mut warnings = warnings(request, &second_user);
         warnings.extend(shared_user_warning(first));
+        warnings.extend(rewrite_warning(&sessions).await);
         Ok(ServerSetup {
             product,
             admin_user,
@@ -144,6 +145,7 @@ fn describe_unseen_server(request: &SetupRequest<'_>) -> Result<ServerSetup, Fau
         "Revolve cannot list the users yet. Check with `ACL GETUSER {admin_user}` \
          that this name is free, and run the command at each server."
     ));
+    warnings.push(format!("{REWRITE_WARNING}."));
     Ok(ServerSetup {
         product: "Redis or Valkey".to_owned(),
         statements: vec![format!("ACL SETUSER {admin_user} on >… {ADMIN_RULES}")],
@@ -167,6 +169,15 @@ fn warnings(request: &SetupRequest<'_>, second_user: &str) -> Vec<String> {
          logs in with only the password then fails, such as `redis-cli -a`, replicas and Sentinel. Give those a user of their own first."
     );
     Vec::from_iter((request.login.principal == "default").then_some(warning))
+}
+
+async fn rewrite_warning(sessions: &[&RedisSession]) -> Option<String> {
+    for session in sessions {
+        if session.may_rewrite_config().await {
+            return Some(format!("{REWRITE_WARNING}."));
+        }
+    }
+    None
 }
 
 fn shared_user_warning(user: &AclUser) -> Option<String> {

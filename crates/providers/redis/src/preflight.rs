@@ -9,6 +9,7 @@ use types::strategy::Strategy;
 use crate::clients;
 use crate::errors;
 use crate::servers::RedisServer;
+use crate::session::REWRITE_WARNING;
 use crate::session::RedisSession;
 use crate::session::UserPersistence;
 use crate::settings::RedisSettings;
@@ -25,7 +26,8 @@ const REQUIRED_COMMANDS: [(&[&str], &str); 6] = [
 ];
 /// Commands that are needed only if the server has them.
 const REQUIRED_IF_AVAILABLE: [(&[&str], &str); 2] =
-    [(&["config", "get", "aclfile"], "+config|get"), (&["config", "rewrite"], "+config|rewrite")];
+    [(&["config", "get", "aclfile"], "+config|get"), (&["config", "rewrite"], REWRITE_RULE)];
+const REWRITE_RULE: &str = "+config|rewrite";
 /// Commands that can create logins.
 const LOGIN_CREATING_COMMANDS: [&[&str]; 2] =
     [&["acl", "setuser", "x"], &["config", "set", "requirepass", "x"]];
@@ -117,11 +119,14 @@ async fn check_admin(session: &RedisSession, admin: &str) -> Result<Vec<Prefligh
             Err(error) => return Err(errors::classify_read_error(&error).with_context(place)),
         }
     }
+    let needs_rewrite = missing_rules.contains(&REWRITE_RULE) && session.may_rewrite_config().await;
+    missing_rules.retain(|rule| needs_rewrite || *rule != REWRITE_RULE);
     if missing_rules.is_empty() {
         return Ok(Vec::new());
     }
     let rules = missing_rules.join(" ");
-    let message = format!("`{admin}` lacks {rules} at {place}");
+    let warning = if needs_rewrite { format!(". {REWRITE_WARNING}") } else { String::new() };
+    let message = format!("`{admin}` lacks {rules} at {place}{warning}");
     Ok(vec![PreflightIssue::missing(message, format!("ACL SETUSER {admin} {rules}"))])
 }
 

@@ -22,6 +22,11 @@ use crate::topology::parse_info;
 use crate::topology::parse_sentinel_entry;
 use crate::user::AclUser;
 
+/// `CONFIG REWRITE` copies every user into the main file, and Redis rejects a user that is defined twice. No command
+/// reports included files, so only the operator can rule this out.
+pub const REWRITE_WARNING: &str = "Without an `aclfile`, Revolve saves users with `CONFIG REWRITE`. If an `include` \
+    file defines users, move them to an `aclfile` first, or Redis will fail at its next start";
+
 /// Opens connections to the servers of one target.
 pub struct RedisConnector {
     settings: RedisSettings,
@@ -268,6 +273,11 @@ impl RedisSession {
             self.query::<String>(&["INFO", "server"]).await?;
         }
         Ok(if self.info.has_config_file { UserPersistence::ConfigFile } else { UserPersistence::MemoryOnly })
+    }
+
+    /// Whether saving the users rewrites the configuration file. Assumes so if that cannot be read.
+    pub async fn may_rewrite_config(&self) -> bool {
+        matches!(self.user_persistence().await, Ok(UserPersistence::ConfigFile) | Err(_))
     }
 
     /// Persists the users so that they survive a restart.
