@@ -98,6 +98,8 @@ pub enum AdoptError {
     InvalidResources(String),
     #[error("the server refuses the login of `{user}`: {reason}")]
     LoginRefused { user: String, reason: String },
+    #[error("`{variable}` has the same login at `{address}`, where a rotation may break it")]
+    UndeclaredAddress { variable: String, address: String, replicas_param: &'static str },
     #[error("failed to inspect the server: {0}")]
     Inspection(Fault),
     #[error("failed to prepare the server: {0}")]
@@ -181,11 +183,8 @@ impl Adoption {
             resources: Vec::new(),
         };
         let reused = adoption.plan_setup(&targets).await.map_err(AdoptError::Inspection)?;
-        let consumers = url.kind.address(reused.unwrap_or(&server))?;
         let is_pooled = adoption.request.params.keys().any(|name| name.starts_with("consumer_"));
-        let own = if is_pooled { consumers.clone() } else { url.kind.server_address(&server)? };
-        adoption.env_argument = url.env_argument(&own, &consumers);
-        adoption.env_argument.push_str(&url.options_for_copies());
+        adoption.env_argument = url.env_arguments(&server, reused.unwrap_or(&server), is_pooled)?;
         adoption.setup.warnings.extend(url.stale_variable_warning(login.password()));
         adoption.yaml = adoption.write_yaml(reused, existing, now);
         adoption.resources = parse_resources(&adoption.yaml)?;

@@ -5,6 +5,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use model::resource::target::Target;
 use provider_sdk::{
     TargetAddress,
     adoption::{Adoptable, UrlConventions, find_adoptable},
@@ -15,7 +16,7 @@ use provider_sdk::{
 use secrecy::{ExposeSecret as _, SecretString};
 use text::placeholder::{percent_encode, quote_ado, quote_libpq};
 
-use crate::env_file::read_variables;
+use crate::{AdoptError, env_file::read_variables};
 
 /// Stands in the printed command for the value of an option that is another secret.
 const OTHER_SECRET: &str = "REPLACE-ME";
@@ -170,8 +171,7 @@ impl LoginUrl {
             || self.copies().values().any(Self::has_other_secret)
     }
 
-    /// Names the other variables that hold the password, and that the printed command does not set. They may lead to
-    /// this server through a pooler, or to another server.
+    /// Names the other variables that hold the password, and that the printed command does not set.
     pub(crate) fn stale_variable_warning(&self, password: &str) -> Option<String> {
         let holds_password = |value: &str| {
             value == password
@@ -193,7 +193,7 @@ impl LoginUrl {
         })
     }
 
-    /// The other variables that hold a connection string for the same user and server.
+    /// The other variables that hold a connection string for the same user, with the same server or password.
     fn copies(&self) -> BTreeMap<String, Self> {
         let mut copies = BTreeMap::new();
         for (name, value) in &self.other_variables {
@@ -201,7 +201,8 @@ impl LoginUrl {
                 && let Ok(other) = Self::parse_value(value.expose_secret())
                 && other.provider() == self.provider()
                 && other.user == self.user
-                && other.parsed.hosts.iter().all(|host| self.parsed.hosts.contains(host))
+                && (other.parsed.hosts.iter().all(|host| self.parsed.hosts.contains(host))
+                    || (self.password.is_some() && other.parsed.password() == self.parsed.password()))
             {
                 copies.insert(name.clone(), other);
             }
@@ -209,14 +210,48 @@ impl LoginUrl {
         copies
     }
 
-    /// The further options of `revolve exec` that keep those variables current, each after a space.
-    pub(crate) fn options_for_copies(&self) -> String {
-        let mut options = String::new();
-        for (name, copy) in self.copies() {
+    /// What follows `revolve exec --env` to keep this variable and its copies current. `server` describes this string,
+    /// and `target` is the credential's. If `is_pooled`, the user has named another address for the application.
+    ///
+    /// A copy must lead to an address that the target declares. Any other may be a pooler, which needs the new login, or
+    /// an unrelated server, which needs the old one.
+    pub(crate) fn env_arguments(
+        &self,
+        server: &Target,
+        target: &Target,
+        is_pooled: bool,
+    ) -> Result<String, AdoptError> {
+        let mut without_port = target.clone();
+        without_port.params.remove("port");
+        let default_port = self.kind.server_address(&without_port)?.port;
+        let locate = |host: &str| host_and_port(&parse_host(host), default_port);
+        let (primary, consumers) = (self.kind.server_address(target)?, self.kind.address(target)?);
+        let pooler = host_and_port(&consumers, default_port);
+        let replicas_param = self.conventions().other_hosts_param;
+        let replicas = target.params.get(replicas_param).into_iter().flat_map(|hosts| hosts.split(','));
+        let mut servers = vec![host_and_port(&primary, default_port)];
+        servers.extend(replicas.map(|host| host_and_port(&parse_host(host), primary.port)));
+        servers.extend(self.parsed.hosts.iter().map(|host| locate(host.as_str())));
+
+        let (mut options, mut has_pooled_copy) = (String::new(), false);
+        for (variable, copy) in self.copies() {
+            for host in copy.parsed.hosts.iter().filter(|host| !servers.contains(&locate(host.as_str()))) {
+                if locate(host.as_str()) != pooler {
+                    return Err(AdoptError::UndeclaredAddress {
+                        variable,
+                        address: host.clone(),
+                        replicas_param,
+                    });
+                }
+                has_pooled_copy = true;
+            }
             options.push_str(" --env ");
-            options.push_str(&shell_quote(&format!("{name}={}", copy.template())));
+            options.push_str(&shell_quote(&format!("{variable}={}", copy.template())));
         }
-        options
+        // An application that has both addresses needs the direct one too, for example for migrations.
+        let direct = self.kind.server_address(server)?;
+        let own = if is_pooled && !has_pooled_copy { &consumers } else { &direct };
+        Ok(format!("{}{options}", self.env_argument(own, &consumers)))
     }
 
     /// The same string with each of its hosts in front, because any of them may be the primary.
@@ -315,6 +350,12 @@ impl LoginUrl {
         from_options
             .or_else(|| self.conventions().schemes.iter().find(|(name, _)| *name == self.parsed.scheme)?.1)
     }
+}
+
+/// Returns an address in a form that can be compared.
+fn host_and_port(address: &TargetAddress, default_port: Option<u16>) -> (String, Option<u16>) {
+    let host = address.host.as_deref().unwrap_or_default().to_ascii_lowercase();
+    (if host == "localhost" { "127.0.0.1".to_owned() } else { host }, address.port.or(default_port))
 }
 
 fn is_secret_option(name: &str) -> bool {

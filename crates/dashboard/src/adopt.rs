@@ -234,7 +234,7 @@ async fn inspect(request: &PageRequest, entered: &FormState) -> Result<Adoption,
 impl From<AdoptError> for FormError {
     fn from(error: AdoptError) -> Self {
         let input = match &error {
-            AdoptError::AlreadyManaged { .. } => "url",
+            AdoptError::AlreadyManaged { .. } | AdoptError::UndeclaredAddress { .. } => "url",
             AdoptError::NameTaken(_) | AdoptError::InvalidName(_) => "name",
             AdoptError::LoginRefused { .. } => "password",
             AdoptError::AccountCount | AdoptError::InvalidAccounts(_) => "accounts",

@@ -108,16 +108,40 @@ fn errors_name_the_problem_and_never_quote_the_string() {
     }
 }
 
+fn env_arguments(url: &LoginUrl, param: Option<(&str, &str)>) -> Result<String, AdoptError> {
+    let params = BTreeMap::from_iter(param.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    let server = crate::describe_server(url, &params, "revolve")?;
+    url.env_arguments(&server, &server, params.contains_key("consumer_port"))
+}
+
 #[test]
 fn other_variables_with_the_login_are_kept_current_or_named() {
-    let file = "DB=postgres://app:p%40ss@db/shop\nDIRECT=postgres://app:p%40ss@db/jobs\nPW=p@ss\n\
-                POOLED=postgres://app:p%40ss@db:6432/shop\nREPORTS=postgres://reports:other@db/shop\n";
+    let file = "DB=postgres://app:p%40ss@db/shop\nJOBS=postgres://app:p%40ss@db:5432/jobs\nPW=p@ss\n\
+                TEST=postgres://app:other@test/shop\nREPORTS=postgres://reports:other@db/shop\n";
     let url = LoginUrl::from_env_file(file, Some("DB")).unwrap();
     assert_eq!(
-        url.options_for_copies(),
-        " --env 'DIRECT=postgres://{{username|url}}:{{password|url}}@db/jobs'"
+        env_arguments(&url, None).unwrap(),
+        "DB=url --env 'JOBS=postgres://{{username|url}}:{{password|url}}@db:5432/jobs'"
     );
     let warning = url.stale_variable_warning("p@ss").unwrap();
-    assert!(warning.contains("also in `POOLED`, `PW`, which"), "{warning}");
+    assert!(warning.contains("also in `PW`, which"), "{warning}");
     assert_eq!(url.stale_variable_warning("unrelated"), None);
+}
+
+#[test]
+fn the_same_login_at_another_address_is_refused_until_the_target_declares_it() {
+    let file = "DB=postgres://app:p%40ss@db/shop\nOTHER=postgres://app:p%40ss@db:6432/shop\n";
+    let url = LoginUrl::from_env_file(file, Some("DB")).unwrap();
+    let message = env_arguments(&url, None).unwrap_err().to_string();
+    assert!(message.contains("`OTHER` has the same login at `db:6432`"), "{message}");
+
+    let start = "postgres://{{username|url}}:{{password|url}}@db";
+    assert_eq!(
+        env_arguments(&url, Some(("consumer_port", "6432"))).unwrap(),
+        format!("'DB={start}/shop' --env 'OTHER={start}:6432/shop'")
+    );
+    assert_eq!(
+        env_arguments(&url, Some(("standbys", "db:6432"))).unwrap(),
+        format!("DB=url --env 'OTHER={start}:6432/shop'")
+    );
 }

@@ -288,6 +288,14 @@ impl From<AdoptError> for CommandError {
             AdoptError::LoginRefused { .. } => {
                 Self::refused(message, "check the URL and the password that the application uses now")
             }
+            AdoptError::UndeclaredAddress { replicas_param, .. } => Self::refused(
+                message,
+                format!(
+                    "adopt the variable that names the primary, and declare a pooler with `--param consumer_host=HOST \
+                     --param consumer_port=PORT` or a replica with `--param {replicas_param}=HOST:PORT`; if it is an \
+                     unrelated server, adopt a copy of the file without that variable"
+                ),
+            ),
             AdoptError::Inspection(_) => Self::failed(
                 message,
                 "nothing was changed; `revolve help adopt.md` explains the superuser and the TLS options",
