@@ -1,5 +1,7 @@
 //! A store as one credential sees it: adds the declared keys and refuses secrets that belong to another credential.
 
+mod readers;
+
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use async_trait::async_trait;
@@ -9,7 +11,9 @@ use provider_sdk::{
     store::{Store, StoreLister, StoredSecret, connect},
 };
 use secrecy::SecretString;
-use serde_json::{Map, Value};
+use serde_json::Value;
+
+pub(crate) use self::readers::ReaderLogin;
 
 /// A store that holds the credential, with the secret to access it.
 #[derive(Clone, Debug)]
@@ -24,6 +28,15 @@ pub struct StorePlacement {
     pub claims: SecretOwnership,
 }
 
+impl StorePlacement {
+    /// Returns a copy whose store also refuses a write that would break these readers.
+    pub(crate) fn protecting(&self, readers: ReaderLogin) -> Self {
+        let mut placement = self.clone();
+        placement.claims.readers = Some(readers);
+        placement
+    }
+}
+
 type HasSecret = dyn Fn(&str, &str) -> bool + Send + Sync;
 
 /// Decides whether the named credential owns the secret at a path. An unknown name counts as an owner.
@@ -31,11 +44,13 @@ type HasSecret = dyn Fn(&str, &str) -> bool + Send + Sync;
 pub struct SecretOwnership {
     has_secret: Arc<HasSecret>,
     users: Vec<String>,
+    /// Set only before the target changes. Afterwards, a refusal would keep the new value from every reader.
+    readers: Option<ReaderLogin>,
 }
 
 impl SecretOwnership {
     pub fn new(has_secret: impl Fn(&str, &str) -> bool + Send + Sync + 'static) -> Self {
-        Self { has_secret: Arc::new(has_secret), users: Vec::new() }
+        Self { has_secret: Arc::new(has_secret), users: Vec::new(), readers: None }
     }
 
     /// Names the credential's users. A secret that keeps its shape has no other mark of its owner.
@@ -58,28 +73,10 @@ impl SecretOwnership {
                     owner.escape_debug()
                 )))
             }
-            None if !bundle.is_in_place() => self.check_user_is_written(&fields, bundle),
-            Some(_) | None => Ok(()),
-        }
-    }
-
-    /// Fails if the users alternate, and a key such as `DB_USER` would keep naming one of them.
-    fn check_user_is_written(&self, fields: &Map<String, Value>, bundle: &Bundle) -> Result<(), Fault> {
-        if self.users.len() < 2 {
-            return Ok(());
-        }
-        for (key, value) in fields {
-            let name = key.to_lowercase();
-            let is_user_key = name.contains("user") || name.contains("login");
-            let has_user = self.users.iter().any(|user| value.as_str() == Some(user.as_str()));
-            if is_user_key && has_user && !bundle.owns_key(key) {
-                let key = key.escape_debug();
-                return Err(Fault::rejected(format!(
-                    "the users alternate, and no rotation would write `{key}`: add `{key}: username` to the store's `keys`, or remove that key"
-                )));
+            Some(_) | None => {
+                self.readers.as_ref().map_or(Ok(()), |readers| readers.check(&self.users, stored, bundle))
             }
         }
-        Ok(())
     }
 }
 

@@ -137,7 +137,10 @@ pub(super) async fn issue(
     let last_key = make_room(rotation, account, rules, provider).await.map_err(without_effect)?;
     let sample = bundle(task, rotation, reserved)?;
     for placement in &rotation.placements {
-        let checked = async { tools.store(placement).await?.check(&placement.path, &sample).await };
+        let checked = async {
+            let store = publish::open_protected_store(task, rotation, placement, tools).await?;
+            store.check(&placement.path, &sample).await
+        };
         publish::prepare_store(task, rotation, placement, checked).await?;
     }
     let key = format!("{}-{}", rotation.credential, reserved.number);

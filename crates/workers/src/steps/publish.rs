@@ -6,7 +6,10 @@ use model::{
     process::attempt::{FailureClass, Step, StepOutcome},
     resource::credential::SecretPlacement,
 };
-use provider_sdk::{Fault, Provider, store::find_store_kind};
+use provider_sdk::{
+    Fault, Provider,
+    store::{Store, find_store_kind},
+};
 
 use super::{
     StepTools, done, places, proxy,
@@ -15,7 +18,7 @@ use super::{
 use crate::{
     crash::crash_point,
     deadline,
-    placement::StorePlacement,
+    placement::{ReaderLogin, StorePlacement},
     task::{RotationContext, StepTask},
 };
 
@@ -70,6 +73,18 @@ pub(super) async fn publish(
         return Ok(done(format!("{store_note}; {proxy_note}")));
     }
     Ok(done(store_note))
+}
+
+/// Opens a store for [`prepare_store`], so that it refuses a write that would break the readers of the secret.
+pub(super) async fn open_protected_store(
+    task: &StepTask,
+    rotation: &RotationContext,
+    placement: &StorePlacement,
+    tools: &dyn StepTools,
+) -> Result<Box<dyn Store>, Fault> {
+    let current = rotation.current.as_ref().map(|version| &version.login);
+    let readers = ReaderLogin::new(tools.key_rules(&task.target).has_id_as_username, current);
+    tools.store(&placement.protecting(readers)).await
 }
 
 /// Calls a store before the target changes. One that fails or rejects the value holds up a rotation, and is retried.

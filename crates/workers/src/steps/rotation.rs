@@ -114,7 +114,10 @@ async fn install(
     preflight(rotation, &version.login, provider).await.map_err(without_effect)?;
     let bundle = bundle(task, rotation, version)?;
     for placement in &rotation.placements {
-        let staged = async { tools.store(placement).await?.stage(&placement.path, &bundle).await };
+        let staged = async {
+            let store = publish::open_protected_store(task, rotation, placement, tools).await?;
+            store.stage(&placement.path, &bundle).await
+        };
         publish::prepare_store(task, rotation, placement, staged).await?;
     }
     crash_point!("install.staged");

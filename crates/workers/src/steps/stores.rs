@@ -13,7 +13,12 @@ use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::{Map, Value};
 
 use super::{StepTools, key_ring};
-use crate::{deadline::respond_within, placement::StorePlacement, task::Publication, thread_pool};
+use crate::{
+    deadline::respond_within,
+    placement::{ReaderLogin, StorePlacement},
+    task::Publication,
+    thread_pool,
+};
 
 /// A secret of this length is never part of another value by coincidence.
 const LONG_SECRET_BYTES: usize = 32;
@@ -64,13 +69,16 @@ pub async fn check_stores(
     let report = thread_pool::run(secrets, async move {
         let mut report = StoreCheckReport::default();
         for placement in &published.stores {
-            let mut notices = Vec::new();
+            let (mut notices, mut refusal) = (Vec::new(), None);
             let status = respond_within(
                 per_store,
-                check_store(&published, placement, &*tools, repair_mode, &mut notices),
+                check_store(&published, placement, &*tools, repair_mode, &mut notices, &mut refusal),
             )
             .await;
             let location = format!("store `{}`, secret `{}`", placement.store.name, placement.path);
+            report
+                .issues
+                .extend(refusal.map(|message| PreflightIssue::refused(format!("{location}: {message}"))));
             match status.flatten() {
                 Ok(StoreStatus::InSync) => {}
                 Ok(StoreStatus::Repaired(description)) => {
@@ -105,12 +113,14 @@ pub(super) fn missing_issue(message: impl Into<String>) -> PreflightIssue {
     PreflightIssue { severity: IssueSeverity::Missing, message: message.into(), fix: None }
 }
 
+/// Sets `refusal` to a problem that stops the next rotation, but not a repair.
 async fn check_store(
     published: &Publication,
     placement: &StorePlacement,
     tools: &dyn StepTools,
     repair_mode: RepairMode,
     notices: &mut Vec<String>,
+    refusal: &mut Option<String>,
 ) -> Result<StoreStatus, Fault> {
     let (store, path) = (tools.store(placement).await?, placement.path.as_str());
     let bundle = published.bundle(placement)?;
@@ -125,6 +135,17 @@ async fn check_store(
     notices.extend(bundle.address_notices(data));
     let expected = bundle.keeping_address_of(data)?;
     store.check(path, &bundle).await?;
+    let readers =
+        ReaderLogin::new(tools.key_rules(&published.target).has_id_as_username, Some(&bundle.login));
+    if let Some(stored) = &stored
+        && let Err(fault) = readers.check(&published.users, stored, &bundle)
+    {
+        // A repair would be the first write to this secret, and break its readers as a rotation would.
+        if !parse_json_object(data).contains_key("credential") {
+            return Ok(StoreStatus::Problem(PreflightIssue::refused(fault.message)));
+        }
+        *refusal = Some(fault.message);
+    }
     if let Some(time) = store.deletion_time(path).await? {
         notices.push(format!("the store deletes this value at {time}: rotate sooner, or turn that off"));
     }
@@ -326,251 +347,4 @@ fn is_same_login(one: &Login, other: &Login) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::{collections::BTreeMap, sync::Mutex};
-
-    use async_trait::async_trait;
-    use model::resource::target::{SecretPolicy, Target};
-    use provider_sdk::{
-        Capabilities, NodeSettings, Password,
-        store::{Store, StoredSecret},
-    };
-    use serde_json::json;
-    use tokio::net::TcpListener;
-
-    use super::*;
-    use crate::{RealTools, placement::SecretOwnership, task::OpenedVersion};
-
-    const TIMEOUT: Duration = Duration::from_secs(20);
-
-    /// An in-memory store with one secret. Targets are real.
-    #[derive(Clone, Default)]
-    struct MemoryStore(Arc<Mutex<(u32, Value)>>);
-
-    impl MemoryStore {
-        fn put(&self, value: Value) {
-            let mut stored = self.0.lock().unwrap();
-            *stored = (stored.0 + 1, value);
-        }
-
-        fn get(&self, key: &str) -> Value {
-            self.0.lock().unwrap().1[key].clone()
-        }
-    }
-
-    #[async_trait]
-    impl Store for MemoryStore {
-        async fn stage(&self, _: &str, _: &Bundle) -> Result<(), Fault> {
-            unreachable!("a check never stages a secret")
-        }
-
-        async fn promote(&self, _: &str, _: &Bundle) -> Result<(), Fault> {
-            unreachable!("a check never promotes a secret")
-        }
-
-        async fn restore(&self, _: &str, _: &Bundle, _: Option<&Bundle>) -> Result<(), Fault> {
-            unreachable!("a check never restores a secret")
-        }
-
-        async fn read(&self, _: &str) -> Result<Option<StoredSecret>, Fault> {
-            let (revision, value) = self.0.lock().unwrap().clone();
-            Ok(Some(StoredSecret { data: Some(value.to_string().into()), revision: revision.to_string() }))
-        }
-
-        async fn replace(&self, _: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
-            assert_eq!(stored.revision, self.0.lock().unwrap().0.to_string());
-            let text = bundle.to_json_merged(stored.data.as_ref());
-            self.put(serde_json::from_str(text.expose_secret()).unwrap());
-            Ok(())
-        }
-    }
-
-    #[async_trait]
-    impl StepTools for MemoryStore {
-        fn provider(&self, target: &Target, access: Option<&Material>) -> Result<Box<dyn Provider>, Fault> {
-            provider_sdk::target::connect(target, access, &NodeSettings::default())
-        }
-
-        fn capabilities(&self, target: &Target) -> Result<Capabilities, Fault> {
-            RealTools::default().capabilities(target)
-        }
-
-        async fn store(&self, _: &StorePlacement) -> Result<Box<dyn Store>, Fault> {
-            Ok(Box::new(self.clone()))
-        }
-
-        fn generate_password(&self, policy: &SecretPolicy) -> Password {
-            Password::generate(policy)
-        }
-
-        fn random_suffix(&self) -> String {
-            unreachable!("a check never creates a user")
-        }
-
-        fn random_fraction(&self) -> f64 {
-            0.5
-        }
-    }
-
-    fn login(user: &str, password: &str) -> Login {
-        Login::new(user, SecretString::from(password))
-    }
-
-    /// Version 2 of `orders-db` for `app`, published at a service that accepts it.
-    async fn published() -> (provider_demo::DemoService, Publication) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let admin = login("admin", "administrator");
-        let service = provider_demo::DemoService::start(listener, &admin).unwrap();
-        service.add_password(&login("app", "second-one"));
-        let port = service.address().port().to_string();
-        let target = Target {
-            name: "orders".parse().unwrap(),
-            provider: "demo".into(),
-            params: [("host".into(), "127.0.0.1".into()), ("port".into(), port)].into(),
-            admin: None,
-            secrets: SecretPolicy::default(),
-            break_glass_roles: Vec::new(),
-            network: None,
-            profile: None,
-            without_approver: None,
-        };
-        let store = model::resource::store::Store {
-            name: "vault".parse().unwrap(),
-            kind: "vault-kv".into(),
-            params: BTreeMap::new(),
-            access: None,
-        };
-        let placement = StorePlacement {
-            store,
-            access: None,
-            path: "prod/app".into(),
-            keys: BTreeMap::new(),
-            claims: SecretOwnership::default(),
-        };
-        let published = Publication {
-            ring: None,
-            credential: "orders-db".parse().unwrap(),
-            target,
-            access: Some(admin.material),
-            version: OpenedVersion { number: 2, login: login("app", "second-one") },
-            is_written: true,
-            users: vec!["app".into()],
-            former_logins: Vec::new(),
-            stores: vec![placement],
-        };
-        (service, published)
-    }
-
-    async fn run_check(
-        published: &Publication,
-        memory: &MemoryStore,
-        repair_mode: RepairMode,
-    ) -> StoreCheckReport {
-        check_stores(published.clone(), Arc::new(memory.clone()), TIMEOUT, repair_mode).await
-    }
-
-    #[tokio::test]
-    async fn a_refused_login_is_replaced_and_other_keys_are_kept() {
-        let (_service, published) = published().await;
-        let memory = MemoryStore::default();
-        for outdated in [
-            json!({ "username": "app", "password": "first-one", "sslmode": "on" }),
-            json!({ "username": "app", "password": "first-one", "sslmode": "on", "credential": "orders-db", "version": 2 }),
-            json!({ "username": "key1", "password": "first-one", "sslmode": "on", "credential": "orders-db", "version": 1 }),
-            json!({ "sslmode": "on" }),
-        ] {
-            memory.put(outdated);
-            let report = run_check(&published, &memory, RepairMode::Never).await;
-            assert!(
-                report.summary().contains("store `vault`, secret `prod/app`: consumers read"),
-                "{report:?}"
-            );
-            assert_ne!(memory.get("password"), "second-one");
-            let report = run_check(&published, &memory, RepairMode::WhereSafe).await;
-            assert!(report.issues.is_empty() && report.repaired.len() == 1, "{report:?}");
-            assert_eq!((memory.get("password"), memory.get("sslmode")), ("second-one".into(), "on".into()));
-            assert_eq!(
-                run_check(&published, &memory, RepairMode::WhereSafe).await,
-                StoreCheckReport::default()
-            );
-        }
-    }
-
-    #[tokio::test]
-    async fn a_login_that_may_work_is_reported_and_not_replaced() {
-        let (service, mut published) = published().await;
-        let memory = MemoryStore::default();
-        service.add_password(&login("app", "by-hand-1"));
-        for foreign in [
-            json!({ "username": "app", "password": "by-hand-1" }),
-            json!({ "username": "other", "password": "unknown" }),
-            json!({ "username": "app", "password": "third-one", "credential": "orders-db", "version": 3 }),
-        ] {
-            memory.put(foreign.clone());
-            let report = run_check(&published, &memory, RepairMode::WhereSafe).await;
-            assert!(report.issues.len() == 1 && report.repaired.is_empty(), "{report:?}");
-            assert_eq!(memory.get("password"), foreign["password"]);
-        }
-        // The previous version still works, but is replaced because it is about to be retired.
-        published.former_logins = vec![login("app", "by-hand-1")];
-        memory.put(json!({ "username": "app", "password": "by-hand-1" }));
-        assert_eq!(run_check(&published, &memory, RepairMode::WhereSafe).await.repaired.len(), 1);
-        // Nothing is replaced if the published login does not work.
-        published.version.login = login("app", "refused-one");
-        assert_eq!(run_check(&published, &memory, RepairMode::WhereSafe).await.issues.len(), 1);
-        memory.put(json!({ "username": "x", "password": "y", "credential": "another" }));
-        let report = run_check(&published, &memory, RepairMode::WhereSafe).await;
-        assert!(
-            report.issues[0].severity == IssueSeverity::Refused
-                && report.issues[0].message.contains("`another`"),
-            "{report:?}"
-        );
-    }
-
-    #[tokio::test]
-    async fn an_undeclared_key_with_an_alternating_user_is_refused() {
-        let (_service, mut published) = published().await;
-        published.is_written = false;
-        published.stores[0].claims.set_users(vec!["app".into(), "app_b".into()]);
-        published.stores[0].keys.insert("DB_PASSWORD".into(), "password".into());
-        let memory = MemoryStore::default();
-        memory.put(json!({ "DB_NAME": "app", "DB_USER": "app", "DB_PASSWORD": "second-one" }));
-        let report = run_check(&published, &memory, RepairMode::Never).await;
-        assert!(report.summary().contains("add `DB_USER: username`"), "{report:?}");
-        assert_eq!(report.issues[0].severity, IssueSeverity::Refused);
-        published.stores[0].keys.insert("DB_USER".into(), "username".into());
-        assert_eq!(run_check(&published, &memory, RepairMode::Never).await.summary(), "");
-    }
-
-    #[tokio::test]
-    async fn a_kept_address_is_a_notice_and_not_outdated() {
-        let (_service, mut published) = published().await;
-        published.stores[0].keys.insert("URL".into(), "x://{{host}}".into());
-        let memory = MemoryStore::default();
-        memory.put(json!({
-            "username": "app", "password": "second-one", "host": "pool", "URL": "x://pool",
-            "credential": "orders-db", "version": 2, "revolve_keeps": "host",
-        }));
-        let report = run_check(&published, &memory, RepairMode::WhereSafe).await;
-        assert!(report.summary().is_empty() && report.repaired.is_empty(), "{report:?}");
-        assert!(
-            report.issues[0].message.contains("keep its `host` `pool` (the target has `127.0.0.1`)"),
-            "{report:?}"
-        );
-    }
-
-    #[tokio::test]
-    async fn an_undeclared_key_with_the_password_is_reported_until_it_is_declared() {
-        let (_service, mut published) = published().await;
-        published.is_written = false;
-        let memory = MemoryStore::default();
-        memory.put(json!({ "URL": "x://app:second-one@db", "SSL": "on" }));
-        let report = run_check(&published, &memory, RepairMode::Never).await;
-        assert!(report.summary().contains("`URL` holds the password in use"), "{report:?}");
-        published.stores[0].keys.insert("URL".into(), "x://{{username}}:{{password|url}}@db".into());
-        assert_eq!(run_check(&published, &memory, RepairMode::Never).await, StoreCheckReport::default());
-        published.stores[0].keys.insert("USER".into(), "user".into());
-        let report = run_check(&published, &memory, RepairMode::Never).await;
-        assert!(report.summary().contains("key `USER`: there is no field `user`"), "{report:?}");
-    }
-}
+mod tests;

@@ -1,0 +1,78 @@
+//! Checks that the applications which read a secret would still find a whole login in it after a rotation.
+
+use provider_sdk::{Fault, Login, bundle::Bundle, store::StoredSecret};
+use secrecy::ExposeSecret as _;
+use serde_json::{Map, Value};
+
+/// A shorter id, such as a row number, may equal an unrelated value.
+const MIN_DISTINCTIVE_ID_BYTES: usize = 8;
+
+/// What the readers of a secret log in with before a rotation.
+#[derive(Clone, Debug)]
+pub(crate) enum ReaderLogin {
+    /// One of the credential's users.
+    User,
+    /// The id of a key, which each rotation changes. It is unknown before the first version.
+    KeyId(Option<String>),
+}
+
+impl ReaderLogin {
+    pub(crate) fn new(has_id_as_username: bool, current: Option<&Login>) -> Self {
+        if !has_id_as_username {
+            return Self::User;
+        }
+        Self::KeyId(current.filter(|login| !login.material.is_empty()).map(|login| login.principal.clone()))
+    }
+
+    /// Fails if writing `bundle` would change the format of the secret, or leave an outdated user name or key id in it.
+    pub(crate) fn check(
+        &self,
+        users: &[String],
+        stored: &StoredSecret,
+        bundle: &Bundle,
+    ) -> Result<(), Fault> {
+        let text = stored.data.as_ref().map_or("", |data| data.expose_secret());
+        let fields = match serde_json::from_str::<Map<String, Value>>(text) {
+            Ok(fields) => fields,
+            Err(_) if bundle.is_in_place() || text.trim().is_empty() => return Ok(()),
+            Err(_) => {
+                return Err(Fault::rejected(
+                    "the secret is not a JSON object, and a rotation would write one: keep its format with \
+                     `keys: {value: in-place}` or, if the store has it, `format: value`; or set the secret to `{}`",
+                ));
+            }
+        };
+        for (key, value) in &fields {
+            if !bundle.owns_key(key) && self.is_in_key(key, value.as_str().unwrap_or_default(), users, bundle)
+            {
+                let key = key.escape_debug();
+                let instead =
+                    if bundle.is_in_place() { " and replace `in-place` with `password`" } else { "" };
+                return Err(Fault::rejected(format!(
+                    "each rotation changes the user name or key id, and none would write `{key}`: \
+                     add `{key}: username` to the store's `keys`{instead}, or remove that key"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether this key holds a user name or key id that changes.
+    fn is_in_key(&self, key: &str, value: &str, users: &[String], bundle: &Bundle) -> bool {
+        let name = key.to_lowercase();
+        match self {
+            // A rewrite in place finds the user by itself.
+            Self::User if users.len() < 2 || bundle.is_in_place() => false,
+            Self::User => {
+                (name.contains("user") || name.contains("login")) && users.iter().any(|user| user == value)
+            }
+            Self::KeyId(Some(id)) => id == value && id.len() >= MIN_DISTINCTIVE_ID_BYTES,
+            // Only the names show that a key such as `S3_KEY_ID` belongs to the declared `S3_SECRET`.
+            Self::KeyId(None) => {
+                name.ends_with("key_id")
+                    && bundle.templates.keys().any(|other| other.split('_').next() == key.split('_').next())
+                    && !bundle.templates.values().any(|source| source.contains("username"))
+            }
+        }
+    }
+}
