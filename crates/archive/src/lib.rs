@@ -59,7 +59,7 @@ pub enum HistoryError {
     CompetingTimelines { latest: u64, other: u64, other_until: Time },
     #[error(
         "the archive has changes until {until} that this cluster lacks, as after a rollback of its disks, so revoked \
-         access may work again: restore the cluster from the archive alone, or move `backups/` and `log/` out of the \
+         access could work again: restore the cluster from the archive alone, or move `backups/` and `log/` out of the \
          archive to give up those changes"
     )]
     RolledBack { until: Time },

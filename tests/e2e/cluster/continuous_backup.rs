@@ -159,7 +159,7 @@ async fn an_archive_without_its_log_is_reported_and_filled_again() {
 }
 
 #[tokio::test]
-async fn a_node_whose_disk_was_rolled_back_reports_it_and_leaves_the_archive_intact() {
+async fn a_node_whose_disk_was_rolled_back_refuses_to_run_and_leaves_the_archive_intact() {
     let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
     let roll_back = r#"cp -a earlier "$(sed -n 's/^data = "\(.*\)"/\1/p' node-1.toml)""#;
     site.node.run("revolve token issue stolen --role admin --out stolen.token");
@@ -170,10 +170,14 @@ async fn a_node_whose_disk_was_rolled_back_reports_it_and_leaves_the_archive_int
     site.node.run_until_success(UP_TO_DATE).await;
     site.lose_disk();
     site.node.run(roll_back);
-    site.start_restored().await;
-    site.node
-        .run_until_success("revolve finding list --kind backup-failing | grep -q 'rollback of its disks'")
-        .await;
+    site.node.assert_refused("timeout 60 revolve server --config node-1.toml", "rollback of its disks");
+
+    // Without its archive the node starts, and it stops when the archive is back.
+    site.node.run("mv archive unmounted");
+    site.server = Some(site.node.spawn("node", "revolve server --config node-1.toml 2>refusal.log"));
+    site.node.run_until_success("revolve token list").await;
+    site.node.run("mv unmounted archive");
+    site.node.run_until_success("grep -qa 'refuses to run.*rollback of its disks' refusal.log").await;
     site.lose_disk();
     site.node.run(RESTORE);
     site.start_restored().await;

@@ -11,39 +11,65 @@ use archive::{
 };
 use cluster::{Cluster, CommittedLog, LoggedCommand};
 use futures::future::BoxFuture;
-use model::{State, time::Time};
+use model::{State, command::Tick, name::NodeId, time::Time};
 use node::keys::Keyring;
-use tokio::task::spawn_blocking;
-use workers::RootKey;
+use tokio::{sync::watch, task::spawn_blocking};
+use workers::{RootKey, backup::BackupInfo};
 
 use super::BackupArchive;
 
 pub struct NodeArchive {
+    node: NodeId,
     cluster: Cluster,
     archive: Arc<Archive>,
     keys: Arc<Keyring>,
+    /// Set to the reason why the node must stop.
+    stop_reason: watch::Sender<Option<String>>,
     continues_archive: AtomicBool,
 }
 
 impl NodeArchive {
     #[must_use]
-    pub const fn new(cluster: Cluster, archive: Arc<Archive>, keys: Arc<Keyring>) -> Self {
-        Self { cluster, archive, keys, continues_archive: AtomicBool::new(false) }
+    pub const fn new(
+        node: NodeId,
+        cluster: Cluster,
+        archive: Arc<Archive>,
+        keys: Arc<Keyring>,
+        stop_reason: watch::Sender<Option<String>>,
+    ) -> Self {
+        Self { node, cluster, archive, keys, stop_reason, continues_archive: AtomicBool::new(false) }
     }
 
-    /// After a rollback of the cluster's disks, the archive has the only copy of later changes, and an upload would mix two
-    /// logs. Disks are replaced while a node is stopped, so the check has to pass only once.
-    async fn check_not_rolled_back(&self, state: &State) -> Result<(), HistoryError> {
-        if self.continues_archive.load(Ordering::Relaxed) {
+    /// After a rollback of the cluster's disks, the archive has the only copy of later changes. The node must then stop,
+    /// because it would accept revoked tokens, and an upload would mix two logs.
+    pub async fn check_not_rolled_back(&self, state: &State) -> Result<(), HistoryError> {
+        let Some(upload) = self.archive.last_unrecorded_upload(state).await? else { return Ok(()) };
+        if self.check_includes(&upload).await.is_ok() {
             return Ok(());
         }
-        if let Some(upload) = self.archive.last_unrecorded_upload(state).await? {
-            // This node may not have applied everything that another leader has uploaded.
-            self.cluster.read().await.map_err(|error| self.failure(&error))?;
-            let log = self.read_log(None).await?;
-            check_upload_is_included(&upload, &log.state, log.applied, &self.cluster.history()).await?;
+        // A leader that has just restarted may not have applied its whole log. Any new entry commits the earlier ones.
+        let proposed = self.cluster.propose(self.node.to_string().into(), Tick {}.into()).await;
+        drop(proposed.map_err(|error| self.failure(&error))?);
+        let checked = self.check_includes(&upload).await;
+        if let Err(error @ HistoryError::RolledBack { .. }) = &checked {
+            self.stop_reason.send_replace(Some(error.to_string()));
         }
-        self.continues_archive.store(true, Ordering::Relaxed);
+        checked
+    }
+
+    async fn check_includes(&self, upload: &BackupInfo) -> Result<(), HistoryError> {
+        // This node may not have applied everything that another leader has uploaded.
+        self.cluster.read().await.map_err(|error| self.failure(&error))?;
+        let log = self.read_log(None).await?;
+        check_upload_is_included(upload, &log.state, log.applied, &self.cluster.history()).await
+    }
+
+    /// Disks are replaced while a node is stopped, so the check has to pass only once.
+    async fn check_before_upload(&self, state: &State) -> Result<(), HistoryError> {
+        if !self.continues_archive.load(Ordering::Relaxed) {
+            self.check_not_rolled_back(state).await?;
+            self.continues_archive.store(true, Ordering::Relaxed);
+        }
         Ok(())
     }
 
@@ -82,14 +108,14 @@ impl BackupArchive for NodeArchive {
         commands: Vec<LoggedCommand>,
     ) -> BoxFuture<'a, Result<u64, HistoryError>> {
         Box::pin(async move {
-            self.check_not_rolled_back(state).await?;
+            self.check_before_upload(state).await?;
             self.archive.store_log(state, entries, commands, self.root_key(state)?).await
         })
     }
 
     fn store_full(&self, state: Arc<State>, applied: u64) -> BoxFuture<'_, Result<(), HistoryError>> {
         Box::pin(async move {
-            self.check_not_rolled_back(&state).await?;
+            self.check_before_upload(&state).await?;
             let root = self.root_key(&state)?;
             self.archive.store_full(state, applied, &self.cluster.history(), root).await
         })

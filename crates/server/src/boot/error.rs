@@ -23,7 +23,8 @@ pub enum ServerError {
     RootKey(#[from] RootKeyError),
     #[error(transparent)]
     Certificates(#[from] PkiError),
-    /// This node's root keys cannot decrypt the cluster's secrets, or its build lacks a kind that the cluster uses.
+    /// This node's root keys cannot decrypt the cluster's secrets, its build lacks a kind that the cluster uses, or the
+    /// cluster's disks were rolled back.
     #[error("this node refuses to run: {0}")]
     UnusableState(String),
     #[error(transparent)]

@@ -20,7 +20,7 @@ use node::{
 use provider_sdk::http::guard::AddressGuard;
 use reconcile::{
     NewestTimeZones, NodeExecutor,
-    backup::{BackupSetting, NodeArchive},
+    backup::{BackupArchive, BackupSetting, HistoryError, NodeArchive},
     runtime::TokioRuntime,
 };
 use tokio::{
@@ -47,6 +47,8 @@ use crate::{grpc, health};
 const BACKLOG: u32 = 1_024;
 /// How long calls and steps in progress get to finish when the node stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a start waits for the archive, and for the quorum with which to compare it.
+const ROLLBACK_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const ANNOUNCE_RETRY: Duration = Duration::from_millis(200);
 
 /// Reads the node's current root key, ignoring the next one.
@@ -60,8 +62,8 @@ pub struct Server {
     node: Arc<NodeContext>,
     shutdown: CancellationToken,
     tasks: TaskTracker,
-    /// Set to the reason why the node must stop if its root keys cannot decrypt the cluster's secrets.
-    key_failure: watch::Receiver<Option<String>>,
+    /// Set to the reason why the node must stop if it cannot use the cluster's state.
+    stop_reason: watch::Receiver<Option<String>>,
     client_port: JoinHandle<Result<(), ServerError>>,
 }
 
@@ -110,10 +112,11 @@ impl Server {
 
         let (id, networks) = (NodeId(config.node), Arc::default());
         let node = Arc::new(NodeContext { node: id, config, cluster, keys, client_tls, networks, archive });
+        let (stop_reason_sender, stop_reason) = watch::channel(None);
+        let backup = prepare_backup(&node, stop_reason_sender.clone()).await?;
         let tasks = TaskTracker::new();
-        spawn_reconcilers(&node, bootstrap_token.flatten(), &tasks, &shutdown);
-        let (key_failure_sender, key_failure) = watch::channel(None);
-        tasks.spawn(key_watch::run(Arc::clone(&node), key_failure_sender, shutdown.clone()));
+        spawn_reconcilers(&node, bootstrap_token.flatten(), backup, &tasks, &shutdown);
+        tasks.spawn(key_watch::run(Arc::clone(&node), stop_reason_sender, shutdown.clone()));
         tasks.spawn(root_key_reload::run(Arc::clone(&node), key_files, shutdown.clone()));
         tasks.spawn(offline_certificates::record_when_used(Arc::clone(&node), shutdown.clone()));
         tasks.spawn(announce_node(Arc::clone(&node), shutdown.clone()));
@@ -129,7 +132,7 @@ impl Server {
         let serving = grpc::serve(router, listener, context, DRAIN_TIMEOUT, shutdown.clone());
         let client_port = tokio::spawn(async { serving.await.map_err(ServerError::Serve) });
         tasks.close();
-        Ok(Self { node, shutdown, tasks, key_failure, client_port })
+        Ok(Self { node, shutdown, tasks, stop_reason, client_port })
     }
 
     #[must_use]
@@ -157,7 +160,7 @@ impl Server {
     pub async fn wait_for_shutdown(&mut self) -> Result<(), ServerError> {
         tokio::select! {
             () = self.shutdown.cancelled() => Ok(()),
-            Ok(reason) = self.key_failure.wait_for(Option::is_some) => Err(ServerError::UnusableState(reason.clone().unwrap_or_default())),
+            Ok(reason) = self.stop_reason.wait_for(Option::is_some) => Err(ServerError::UnusableState(reason.clone().unwrap_or_default())),
             reason = slim_build::wait_for_omitted_kind(&self.node.cluster) => Err(ServerError::UnusableState(reason)),
             reason = self.node.cluster.wait_for_fatal_error() => Err(ServerError::Fatal(reason)),
             result = &mut self.client_port => result.unwrap_or_else(|panic| Err(ServerError::Fatal(panic.to_string()))),
@@ -195,9 +198,40 @@ fn cluster_settings(
     Ok(settings)
 }
 
+/// Fails if the archive shows that the cluster's disks were rolled back. An archive that is unavailable must not keep the
+/// node from starting, so the leader checks again before its first upload.
+async fn prepare_backup(
+    node: &NodeContext,
+    stop_reason: watch::Sender<Option<String>>,
+) -> Result<BackupSetting, ServerError> {
+    let Some(window) = node.config.history.backup_window() else { return Ok(BackupSetting::Unset) };
+    let Some(archive) = node.archive.clone() else { return Ok(BackupSetting::Off(None)) };
+    let archive =
+        NodeArchive::new(node.node, node.cluster.clone(), archive, Arc::clone(&node.keys), stop_reason);
+    if window.0 == 0 {
+        let archive: Arc<dyn BackupArchive> = Arc::new(archive);
+        return Ok(BackupSetting::Off(Some(archive)));
+    }
+    let state = node.cluster.local_state();
+    let checked = timeout(ROLLBACK_CHECK_TIMEOUT, archive.check_not_rolled_back(&state)).await;
+    match checked {
+        Ok(Ok(())) => {}
+        Ok(Err(error @ HistoryError::RolledBack { .. })) => {
+            node.cluster.stop().await;
+            return Err(ServerError::UnusableState(error.to_string()));
+        }
+        Ok(Err(error)) => {
+            tracing::warn!(%error, "failed to compare the state with the archive; starting anyway")
+        }
+        Err(_) => tracing::warn!("timed out comparing the state with the archive; starting anyway"),
+    }
+    Ok(BackupSetting::On { archive: Arc::new(archive), window })
+}
+
 fn spawn_reconcilers(
     node: &NodeContext,
     bootstrap_token: Option<BootstrapToken>,
+    backup: BackupSetting,
     tasks: &TaskTracker,
     shutdown: &CancellationToken,
 ) {
@@ -228,14 +262,6 @@ fn spawn_reconcilers(
         retention,
         shutdown.clone(),
     ));
-    let archive = node.archive.clone().map(|archive| -> Arc<dyn reconcile::backup::BackupArchive> {
-        Arc::new(NodeArchive::new(node.cluster.clone(), archive, Arc::clone(&node.keys)))
-    });
-    let backup = match (node.config.history.backup_window(), archive) {
-        (None, _) => BackupSetting::Unset,
-        (Some(window), Some(archive)) if window.0 > 0 => BackupSetting::On { archive, window },
-        (Some(_), archive) => BackupSetting::Off(archive),
-    };
     tasks.spawn(reconcile::backup::run(context.clone(), backup, shutdown.clone()));
     tasks.spawn(reconcile::login_checks::run(context.clone(), shutdown.clone()));
     tasks.spawn(reconcile::notifications::run(context.clone(), shutdown.clone()));
