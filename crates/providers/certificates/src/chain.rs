@@ -1,6 +1,6 @@
 //! Parses and validates a certificate with its chain and private key.
 
-use std::net::IpAddr;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use aws_lc_rs::{
     encoding::AsDer as _,
@@ -138,6 +138,17 @@ impl CertificateChain {
     pub fn expires(&self) -> Time {
         to_time(parse_checked(self.leaf()).validity().not_after)
     }
+
+    /// When the certificate or one of its CAs expires. Of several copies of a CA, the one that expires last counts. A CA
+    /// that had expired before the certificate was issued is not on the path that clients use.
+    pub fn usable_until(&self) -> Time {
+        let mut expiries: BTreeMap<Vec<u8>, Time> = BTreeMap::new();
+        for ca in self.0[1..].iter().map(parse_checked) {
+            let latest = expiries.entry(ca.subject().as_raw().to_vec()).or_default();
+            *latest = to_time(ca.validity().not_after).max(*latest);
+        }
+        expiries.into_values().filter(|expiry| *expiry > self.starts()).fold(self.expires(), Ord::min)
+    }
 }
 
 /// Reads the first private key of a PEM text, in the format PKCS #8, PKCS #1 or SEC 1.
@@ -212,6 +223,26 @@ mod tests {
     fn import(text: &str) -> Result<Material, CertificateError> {
         let key = parse_private_key(text)?;
         CertificateChain::from_pem(text)?.to_material(&key, &["shop.test".into(), "::1".into()])
+    }
+
+    #[test]
+    fn a_chain_is_usable_until_a_ca_that_it_needs_expires() {
+        let key = KeyPair::generate().unwrap();
+        // All of these certificates have the same subject.
+        let ending_in = |year: &i32| certificate(&key, "ca.test", [1990, *year]);
+        let leaf = certificate(&key, "shop.test", [2000, 2010]);
+        for (copies, year) in [
+            (vec![], 2010),
+            (vec![2020], 2010),
+            (vec![2005], 2005),
+            (vec![2008, 2005], 2008),
+            (vec![1999], 2010),
+        ] {
+            let issuers: String = copies.iter().map(ending_in).collect();
+            let chain = CertificateChain::from_pem(&format!("{leaf}{issuers}")).unwrap();
+            let expected = CertificateChain::from_pem(&ending_in(&year)).unwrap().expires();
+            assert_eq!(chain.usable_until(), expected, "{copies:?}");
+        }
     }
 
     #[test]

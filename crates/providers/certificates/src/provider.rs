@@ -114,6 +114,11 @@ impl Provider for CertificateProvider {
             issues.push(PreflightIssue::notice(format!(
                 "clients refuse the current certificate, because {error}"
             )));
+        } else if chain.usable_until() < chain.expires() {
+            issues.push(PreflightIssue::notice(format!(
+                "a CA of the current certificate expires at {}, before the certificate does: renew that CA",
+                chain.usable_until()
+            )));
         }
         for (address, probe) in self.probe_everywhere(current).await {
             if let Probe::Refused(reason) | Probe::Unknown(Fault { message: reason, .. }) = probe {
@@ -141,7 +146,7 @@ impl Provider for CertificateProvider {
     async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
         let chain = CertificateChain::from_login(login)?;
         chain.check_validity().map_err(Fault::permanent)?;
-        Ok(format!("certificate {} is valid until {}", chain.serial(), chain.expires()).into())
+        Ok(format!("certificate {} is valid until {}", chain.serial(), chain.usable_until()).into())
     }
 
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
@@ -214,7 +219,7 @@ impl KeyIssuer for CertificateProvider {
                 "clients would refuse the new certificate for `{names}`, because {error}"
             ))
         })?;
-        Ok(IssuedKey { login: Login::new(chain.serial(), material), expires: Some(chain.expires()) })
+        Ok(IssuedKey { login: Login::new(chain.serial(), material), expires: Some(chain.usable_until()) })
     }
 
     /// The certificate of an interrupted order needs no cleanup, because its private key was never stored.
@@ -224,7 +229,7 @@ impl KeyIssuer for CertificateProvider {
 
     async fn identify_key(&self, _: &str, login: &Login) -> Result<Option<KeyInfo>, Fault> {
         let chain = CertificateChain::from_login(login)?;
-        let expires = chain.expires();
+        let expires = chain.usable_until();
         let suggested = self.issuer.suggested_renewal(&chain).await?.filter(|time| *time < expires);
         let renew_at = suggested.unwrap_or_else(|| KeyTimes::default_renewal(chain.starts(), expires));
         Ok(Some(KeyInfo { expires: Some(expires), renew_at: Some(renew_at), ..chain.serial().into() }))
