@@ -215,10 +215,16 @@ async fn client_certificate_is_presented_when_redis_requires_one() {
 #[tokio::test]
 async fn every_password_in_use_stays_until_the_overlap_ends() {
     let server = start().await;
-    server.run("ACL SETUSER app on >the_password_in_use >another_password").await;
+    server.run("ACL SETUSER app on nopass").await;
     let application = App(&server);
     let provider = connect(&test_target(&server, overlapping(), &application));
     let [used, other, new] = ["the_password_in_use", "another_password", "the_new_password"].map(login);
+    let strategy = overlapping();
+    let requirements = Requirements { current: Some(&used), ..Requirements::rotation(&strategy) };
+    let fault = provider.preflight(requirements).await.unwrap_err();
+    assert!(fault.message.contains("needs no password"), "{fault}");
+    server.run("ACL SETUSER app >the_password_in_use >another_password").await;
+    provider.preflight(requirements).await.unwrap();
     provider
         .install(&InstallRequest { current: Some(&used), ..InstallRequest::initial(&new) })
         .await

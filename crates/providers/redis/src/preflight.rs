@@ -224,10 +224,9 @@ async fn check_users(
         users.extend(user);
     }
     for user in users.iter().filter(|user| user.is_enabled && user.accepts_any_password) {
-        issues.push(PreflightIssue::notice(format!(
-            "`{}` accepts any password until it is rotated",
-            user.name
-        )));
+        let keeps_current =
+            matches!(strategy, Strategy::Overlapping { .. }) && requirements.current.is_some();
+        issues.push(passwordless_user_issue(&user.name, &session.place, keeps_current));
     }
     let live_users = users
         .into_iter()
@@ -235,6 +234,18 @@ async fn check_users(
         .map(|user| user.name)
         .collect();
     Ok(PreflightResult { issues, live_users, repair })
+}
+
+/// A user's first password ends `nopass` at once, so clients that send no password get no overlap.
+fn passwordless_user_issue(name: &str, place: &str, keeps_current: bool) -> PreflightIssue {
+    if !keeps_current {
+        return PreflightIssue::notice(format!("`{name}` accepts any password until it is rotated"));
+    }
+    let message = format!(
+        "`{name}` needs no password at {place}, and a rotation would lock out clients that send none: give them \
+         the current password, and then set it at the server"
+    );
+    PreflightIssue::missing(message, format!("ACL SETUSER {name} >…"))
 }
 
 fn missing_user_issue(name: &str, place: &str) -> PreflightIssue {
