@@ -195,6 +195,12 @@ async fn password_rejected_by_policy_changes_nothing_and_is_not_leaked() {
     assert!(refused.len() == 1 && refused[0].message.contains("simple_password_check"), "{issues:?}");
 
     provider.preflight(Requirements::rotation(&alternating())).await.unwrap();
+    let incomplete = Strategy::AlternatingUsers { usernames: ["app_a".into(), "absent".into()] };
+    let mut managed = test_target(&server, incomplete.clone(), &application);
+    managed.params.insert("manage_second_user", "true".into());
+    let fault = connect(&managed).preflight(Requirements::rotation(&incomplete)).await.unwrap_err();
+    assert!(fault.message.contains("the server validates passwords"), "{fault}");
+
     let weak = login("app_a", "OnlyLettersAnd1Digit");
     let fault = provider.install(&InstallRequest::initial(&weak)).await.unwrap_err();
     assert!(

@@ -113,7 +113,10 @@ pub fn with_warnings(fault: Fault, warnings: &[(String, u16, String)]) -> Fault 
     }
     let fault = Fault { message: details.join("; "), ..fault };
     match warnings.iter().any(|(_, code, _)| *code == PASSWORD_POLICY_VIOLATION) {
-        true => fault.with_advice("`secrets` of the target sets the length and the characters of passwords"),
+        true => fault.with_advice(
+            "`secrets` of the target sets the length and the characters of passwords; a retry sends the same \
+             password, so after changing `secrets`, abort the rotation and start a new one",
+        ),
         false => fault,
     }
 }

@@ -20,6 +20,8 @@ use crate::{
 
 const FIRST_USER_BLOCKER: &str = "`manage_second_user` never changes the first user";
 const IN_USE_BLOCKER: &str = "`manage_second_user` does not restrict a user that may be in use";
+const VALIDATION_BLOCKER: &str =
+    "the server validates passwords, so create it with `IDENTIFIED BY` and a password instead";
 const NO_RIGHT_BLOCKER: &str = "the administrative user lacks the right to fix this";
 
 /// The result of a comparison.
@@ -101,6 +103,7 @@ pub async fn compare(
                 &original,
                 quote_account(copy, host),
                 existing.methods.iter().find(|method| method.is_known()),
+                admin.server_info.validation_plugins.is_some().then_some(VALIDATION_BLOCKER),
             )
         };
         diff.compare(&original, &copy);
@@ -134,7 +137,7 @@ pub async fn copy_own_account(
     let dialect = own.server_info.dialect;
     let mut diff =
         DifferenceCollector { dialect, admin: own.grant_set(), is_in_use: false, differences: Vec::new() };
-    let copy = diff.add_missing_account(&original, quote_account(name, host), method.as_ref());
+    let copy = diff.add_missing_account(&original, quote_account(name, host), method.as_ref(), None);
     diff.compare(&original, &copy);
     // The name may belong to someone else, and then the statements must stop before they grant anything.
     let statements = diff.differences.into_iter().map(|difference| difference.statement);
@@ -218,6 +221,7 @@ impl DifferenceCollector {
         original: &AccountProfile,
         account: String,
         template: Option<&AuthMethod>,
+        blocker: Option<&'static str>,
     ) -> AccountProfile {
         let options = match self.dialect {
             Dialect::MariaDb => {
@@ -234,7 +238,7 @@ impl DifferenceCollector {
             }
         };
         let message = format!("there is no user {account} to alternate with {}", original.account);
-        self.add(message, format!("CREATE USER IF NOT EXISTS {account} {options}"), None);
+        self.add(message, format!("CREATE USER IF NOT EXISTS {account} {options}"), blocker);
         AccountProfile {
             account,
             grants: GrantSet::default(),
