@@ -2,9 +2,10 @@
 
 use std::{path::Path, process::Command};
 
-use harness::stage::Login;
+use harness::stage::{CREDENTIAL, Login};
 use harness::{Child, port, surroundings};
 use model::resource::credential::Strategy;
+use revolve_client::v1;
 
 use super::server::{Curl, run_checked, run_client};
 use super::target::{RecipeTarget, assert_revokes_login, assert_rotates_under_traffic, start_single_node};
@@ -57,6 +58,9 @@ async fn passwords_conform_and_are_adopted_rotated_and_revoked() {
     let deployment = start_single_node().await;
     deployment.apply(target.resources_with_strategy(&strategy, "password-of-orders")).await;
     assert_rotates_under_traffic(&deployment, works).await;
+    let request = v1::CheckRequest { kind: v1::ResourceKind::Credential.into(), name: CREDENTIAL.into() };
+    let issues = deployment.client.check(request).await.unwrap().obstacles;
+    assert!(issues.iter().any(|issue| issue.what.contains("a former password of `orders`")), "{issues:?}");
     assert_revokes_login(&deployment, works).await;
 }
 

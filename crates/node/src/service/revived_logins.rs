@@ -7,6 +7,7 @@ use model::{
     command::RecordRevivedLogins,
     evidence::EndedLogin,
     name::{CredentialName, TargetName},
+    resource::credential::Credential,
 };
 use provider_sdk::ValueOrigin;
 
@@ -45,10 +46,7 @@ pub(crate) async fn check_ended_logins(
     if !(is_database || is_turn) {
         return Ok(());
     }
-    let can_be_shown = |login: &EndedLogin| {
-        let version = state.versions().get(&(login.credential.clone(), login.version));
-        is_database || has_keys || version.is_some_and(|version| version.listed_as().is_some())
-    };
+    let can_be_shown = |login: &EndedLogin| is_database || has_keys || was_shown_as_disabled(&state, login);
     let mut credentials: Vec<_> = run_blocking(|| {
         let selected =
             state.credentials_at(name).into_iter().filter_map(|name| state.credentials().get(name));
@@ -79,6 +77,31 @@ pub(crate) async fn check_ended_logins(
     let revived =
         workers::steps::find_revived(check, credentials, Arc::clone(&context.tools), timeout).await?;
     report(context, &context.consensus.local(), revived.unwrap_or_default()).await
+}
+
+/// Describes the retired users of a credential that [`check_ended_logins`] has to skip.
+pub(crate) fn describe_unwatched_users(
+    context: &ServiceContext,
+    state: &State,
+    credential: &Credential,
+) -> Vec<String> {
+    if state.targets().get(&credential.target).is_none_or(|target| context.tools.lists_sessions(target)) {
+        return Vec::new();
+    }
+    let (users, mut ended) = (credential.strategy.usernames(), state.ended_logins_of(credential));
+    ended.retain(|login| users.contains(&login.principal.as_str()) && !was_shown_as_disabled(state, login));
+    let describe = |login: &EndedLogin| {
+        format!(
+            "Revolve cannot see whether a former password of `{}` works again: after a restore of `{}`, run `revolve rotate {}`",
+            login.principal, credential.target, credential.name
+        )
+    };
+    ended.iter().map(describe).collect()
+}
+
+fn was_shown_as_disabled(state: &State, login: &EndedLogin) -> bool {
+    let version = state.versions().get(&(login.credential.clone(), login.version));
+    version.is_some_and(|version| version.listed_as().is_some())
 }
 
 async fn report(

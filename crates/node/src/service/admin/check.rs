@@ -32,7 +32,7 @@ use crate::{
     service::{
         access_expiry::check_access_expiry,
         call::ApiCall,
-        revived_logins::{RevivalScope, check_ended_logins},
+        revived_logins::{RevivalScope, check_ended_logins, describe_unwatched_users},
     },
     task::{self, shared_access::shared_admin_issues},
 };
@@ -128,7 +128,10 @@ async fn survey(
         accounts.and(ended).err().map(|error| format!("its sessions and rights are not watched: {error}"));
     let expiry = expiry
         .unwrap_or_else(|error| vec![format!("the expiry of Revolve's own access is not known: {error}")]);
-    unwatched.into_iter().chain(expiry).map(PreflightIssue::notice).collect()
+    let users = credential
+        .into_iter()
+        .flat_map(|credential| describe_unwatched_users(&call.context, state, credential));
+    unwatched.into_iter().chain(users).chain(expiry).map(PreflightIssue::notice).collect()
 }
 
 /// Finds issues that prevent a target from granting leases their permissions, and roles that are too broad for
