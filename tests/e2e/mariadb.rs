@@ -115,7 +115,8 @@ async fn adopt_and_rotate(server: &MySql) {
          CREATE USER app_b@'%' IDENTIFIED BY 'another-team'"
     );
     server.run(&setup).await;
-    let work = "SET GLOBAL event_scheduler = ON; GRANT EVENT ON shop.* TO app@'127.0.0.1'; CREATE TABLE shop.ticks (id int); \
+    // A running event is a session of its definer, which a rotation waits for. So the scheduler starts afterwards.
+    let work = "SET GLOBAL event_scheduler = OFF; GRANT EVENT ON shop.* TO app@'127.0.0.1'; CREATE TABLE shop.ticks (id int); \
         CREATE DEFINER = app@'127.0.0.1' VIEW shop.all_ticks AS SELECT id FROM shop.ticks; \
         CREATE DEFINER = app@'127.0.0.1' EVENT shop.tick ON SCHEDULE EVERY 1 SECOND DO INSERT INTO shop.ticks VALUES (1)";
     server.run(work).await;
@@ -133,7 +134,7 @@ async fn adopt_and_rotate(server: &MySql) {
     assert!(server.open("app_b", "another-team").await.is_ok(), "another team's user was changed");
 
     // The event and the view run as a user that has been retired.
-    server.run("DELETE FROM shop.ticks").await;
+    server.run("SET GLOBAL event_scheduler = ON").await;
     let mut client = server.open(&current.0, &current.1).await.unwrap();
     eventually("the event to run", WITHIN, async || {
         client.query("SELECT count(*) > 0 FROM shop.all_ticks").await.unwrap().trim() == "1"
