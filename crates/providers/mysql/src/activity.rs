@@ -89,24 +89,25 @@ pub async fn recent_clients(
     elapsed_secs: u64,
     goal: SamplingGoal,
 ) -> Result<SessionsByAddress, Fault> {
-    const OPEN: &str = "SELECT ID, USER, HOST, COMMAND = 'Sleep', CAST(TIME AS SIGNED) FROM information_schema.PROCESSLIST \
+    const OPEN: &str = "SELECT ID, USER, HOST, COMMAND, CAST(TIME AS SIGNED) FROM information_schema.PROCESSLIST \
         WHERE USER = ?";
     let mut sampler = SessionSampler::start(goal);
     let initial_counts = connection_counts(session, username).await?;
     let mut initial_max_id = None;
     let mut seen = BTreeMap::<String, BTreeSet<u64>>::new();
     loop {
-        let open: Vec<(u64, String, String, bool, i64)> = session
+        let open: Vec<(u64, String, String, String, i64)> = session
             .query_with_params(OPEN, (username,))
             .await
             .map_err(|error| errors::classify_read_error(&error))?;
         let max_id =
             *initial_max_id.get_or_insert_with(|| open.iter().map(|row| row.0).max().unwrap_or_default());
-        for (id, user, client, is_idle, seconds) in open {
-            let is_recent =
-                !is_idle || id > max_id || u64::try_from(seconds).is_ok_and(|idle| idle < elapsed_secs);
+        for (id, user, client, command, seconds) in open {
+            let is_recent = command != "Sleep"
+                || id > max_id
+                || u64::try_from(seconds).is_ok_and(|idle| idle < elapsed_secs);
             if user == username && is_recent {
-                seen.entry(strip_port(&client).to_owned()).or_default().insert(id);
+                seen.entry(session_origin(&client, &command).to_owned()).or_default().insert(id);
             }
         }
         if !sampler.next_look(!seen.is_empty()).await {
@@ -135,6 +136,23 @@ async fn connection_counts(session: &mut MySqlSession, username: &str) -> Result
     }
 }
 
+/// The server lists a running event under its definer's account, whose host part can look like a client's address.
+fn session_origin<'a>(client: &'a str, command: &str) -> &'a str {
+    if command == "Connect" && !client.contains(':') { "the event scheduler" } else { strip_port(client) }
+}
+
 pub fn strip_port(client: &str) -> &str {
     client.rsplit_once(':').map_or(client, |(host, _)| host)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_running_event_is_not_reported_as_a_client() {
+        assert_eq!(session_origin("127.0.0.1", "Connect"), "the event scheduler");
+        assert_eq!(session_origin("127.0.0.1:4000", "Connect"), "127.0.0.1");
+        assert_eq!(session_origin("localhost", "Query"), "localhost");
+    }
 }
