@@ -97,7 +97,9 @@ async fn each_application_keeps_its_own_database_and_a_shared_target_outlives_an
     assert!(given.starts_with(&expected), "{given}");
 
     postgres.admin().await.batch_execute("ALTER ROLE app PASSWORD 'changed-by-hand'").await.unwrap();
+    node.try_run("revolve leak revoke app.password --by-policy --yes").unwrap_err();
     let printed = node.try_run("revolve unadopt shop --yes").unwrap_err();
+    assert!(printed.contains("this password has leaked"), "{printed}");
     assert!(printed.contains("may not work: the password of `app` does not log in"), "{printed}");
     assert!(
         printed.contains("DROP ROLE IF EXISTS \"app_b\";") && !printed.contains("EXISTS \"revolve"),

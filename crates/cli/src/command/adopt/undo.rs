@@ -90,6 +90,7 @@ pub async fn run(app: &App, args: &UnadoptArgs) -> CommandResult {
     undo.print_plan(needs_rotation, &teardown);
     // A rotation tests the password that it sets.
     let is_refused = !needs_rotation && undo.warn_of_failed_check().await?;
+    let is_leaked = !needs_rotation && undo.warn_of_leak(credential.current_version).await?;
     let result = json!({
         "credential": name, "username": undo.plan.user, "passwordFile": undo.password_file, "statements": teardown.statements,
     });
@@ -110,7 +111,11 @@ pub async fn run(app: &App, args: &UnadoptArgs) -> CommandResult {
         &result,
         &format!("Revolve no longer manages `{user}`. Its password is in `{file}`.\n"),
     )?;
-    Ok(if is_removed && is_cleaned && !is_refused { ExitKind::Done } else { ExitKind::Attention })
+    Ok(if is_removed && is_cleaned && !is_refused && !is_leaked {
+        ExitKind::Done
+    } else {
+        ExitKind::Attention
+    })
 }
 
 fn check_can_be_handed_over(credential: &v1::Credential) -> Result<(), CommandError> {
@@ -236,6 +241,29 @@ impl<'a> UndoRun<'a> {
             }
         }
         Ok(response.obstacles.iter().any(|issue| issue.weight == refused))
+    }
+
+    /// Returns whether the version that is handed over has leaked. Revolve cannot revoke it afterwards.
+    async fn warn_of_leak(&self, version: u32) -> Result<bool, CommandError> {
+        let is_handed_over =
+            |secret: &v1::LeakedSecret| secret.name == self.args.name && secret.version == version;
+        let mut request = v1::ListLeaksRequest::default();
+        loop {
+            let page = self.client.list_leaks(request.clone()).await?;
+            let mut unresolved = page.leaks.iter().filter(|leak| leak.state != "closed");
+            if let Some(leak) = unresolved.find(|leak| leak.secret.as_ref().is_some_and(is_handed_over)) {
+                self.app.output.print_note(&format!(
+                    "warning: this password has leaked ({}), and Revolve cannot revoke it afterwards: rotate it first, \
+                     or change it yourself",
+                    leak.id
+                ));
+                return Ok(true);
+            }
+            if page.next_page_token.is_empty() {
+                return Ok(false);
+            }
+            request.page_token = page.next_page_token;
+        }
     }
 
     fn print_statements(&self, teardown: &ServerTeardown) {
