@@ -121,7 +121,7 @@ pub async fn run_credential(app: &App, verb: CredentialCommand) -> CommandResult
             confirm(&app.output, yes, &question, &name)?;
             let request = ReleaseCredentialRequest { name: name.clone(), reason };
             app.client()?.release_credential(request).await?;
-            app.output.print_note(&format!("credential `{name}` is released: its login works as before"));
+            app.output.print_note(&format!("credential `{name}` is released: its login was not changed"));
             Ok(ExitKind::Done)
         }
     }
