@@ -79,6 +79,15 @@ impl S3Bucket {
         Ok(bytes)
     }
 
+    pub(crate) async fn contains(&self, name: &str) -> io::Result<bool> {
+        let path = self.path(name);
+        match self.client.head(&path).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            Err(error) => Err(root_cause(error)),
+        }
+    }
+
     pub(crate) async fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         let listing = self.client.list_with_delimiter(Some(&self.path(dir))).await.map_err(root_cause)?;
         let paths =

@@ -120,6 +120,17 @@ impl Archive {
         bytes.map_err(|error| self.storage_error(&error))
     }
 
+    pub(crate) async fn contains(&self, name: &str) -> Result<bool, HistoryError> {
+        let exists = match &self.storage {
+            Storage::S3(bucket) => bucket.contains(name).await,
+            Storage::Directory(root) => {
+                let path = root.join(name);
+                run_blocking(move || path.try_exists()).await
+            }
+        };
+        exists.map_err(|error| self.storage_error(&error))
+    }
+
     /// The names of the files and directories in `dir`, which need not exist unless it is the archive itself.
     pub(crate) async fn list_names(&self, dir: &str) -> Result<Vec<String>, HistoryError> {
         let names = match &self.storage {

@@ -67,10 +67,6 @@ impl BackupArchive for SimArchive {
         Box::pin(async move { self.send(|| self.checker.on_state_archived(applied, &state)).await })
     }
 
-    fn check_full<'a>(&'a self, _: &'a State) -> BoxFuture<'a, Result<(), HistoryError>> {
-        Box::pin(self.send(|| {}))
-    }
-
     fn verify_and_prune(&self, _: Arc<State>, _: Time) -> BoxFuture<'_, Result<(), HistoryError>> {
         Box::pin(self.send(|| {}))
     }

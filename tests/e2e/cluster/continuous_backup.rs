@@ -151,6 +151,15 @@ async fn an_archive_without_its_log_is_reported_and_filled_again() {
     site.start_restored().await;
     site.node.run_until_success("revolve finding list --kind history-lost | grep -q 'began again'").await;
     site.node.run_until_success("revolve cluster snapshot drill --config node-1.toml").await;
+
+    // A running leader notices the loss with its next upload.
+    for lost in ["log", "backups"] {
+        site.node.run_until_success(UP_TO_DATE).await;
+        site.node.run(&format!("mv archive/*/{lost} lost-{lost}"));
+        site.node.run(&SingleNode::apply("Identity", lost, IDENTITY));
+        site.node.run_until_success(UP_TO_DATE).await;
+        site.node.run_until_success("revolve cluster snapshot drill --config node-1.toml").await;
+    }
     site.lose_disk();
     site.node.run(RESTORE);
     site.start_restored().await;

@@ -85,6 +85,17 @@ impl Archive {
         if names.contains(&name) { Ok(()) } else { Err(self.lacks_backup(format!(" named `{name}`"))) }
     }
 
+    /// Fails if the log file with these entries is the last upload that `state` has recorded, and a restore would miss it.
+    pub async fn check_last_log(&self, state: &State, (after, last): (u64, u64)) -> Result<(), HistoryError> {
+        let Some(progress) = state.backup_progress() else { return Ok(()) };
+        if progress.archived.index != last || progress.full.is_none_or(|full| full.index >= last) {
+            return Ok(());
+        }
+        let file = BackupFile { timeline: state.timeline(), after, last, at: progress.archived.at };
+        let exists = self.contains(&file.path(&state.cluster_name())).await?;
+        if exists { Ok(()) } else { Err(HistoryError::LogMissing { after }) }
+    }
+
     /// The header of the last intact file that leads beyond the uploads that `state` has recorded.
     pub async fn last_unrecorded_upload(&self, state: &State) -> Result<Option<BackupInfo>, HistoryError> {
         self.check_mounted(state).await?;

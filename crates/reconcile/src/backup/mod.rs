@@ -28,8 +28,6 @@ const SLOW_UPLOAD: Duration = Duration::from_secs(10);
 const SLOW_FULL_UPLOAD: Duration = Duration::from_secs(60);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 const MAX_UPKEEP_RETRY_DELAY: Duration = Duration::from_secs(600);
-/// How often the leader makes sure that the log which it writes still has its full backup.
-const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A full backup is taken at least this often, and when the log since the last one would take long to replay.
 const FULL_INTERVAL: Span = Span::days(1);
 const MAX_LOG_FILES: u64 = 8_192;
@@ -42,7 +40,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 pub trait BackupArchive: Send + Sync + 'static {
     fn read_log(&self, after: Option<u64>) -> BoxFuture<'_, Result<CommittedLog, HistoryError>>;
 
-    /// Stores the commands between two entries, and returns their size. `state` includes the last one.
+    /// Stores the commands between two entries, and returns their size. `state` includes the last one. Fails if the full
+    /// backup or the log file that they continue is gone.
     fn store_log<'a>(
         &'a self,
         state: &'a State,
@@ -51,9 +50,6 @@ pub trait BackupArchive: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<u64, HistoryError>>;
 
     fn store_full(&self, state: Arc<State>, applied: u64) -> BoxFuture<'_, Result<(), HistoryError>>;
-
-    /// Fails if the full backup that `state` names is gone.
-    fn check_full<'a>(&'a self, state: &'a State) -> BoxFuture<'a, Result<(), HistoryError>>;
 
     /// Checks that the archive can restore what `state` says, and deletes what only moments before `cutoff` need.
     fn verify_and_prune(&self, state: Arc<State>, cutoff: Time) -> BoxFuture<'_, Result<(), HistoryError>>;
@@ -76,8 +72,7 @@ pub async fn run(context: ReconcileContext, setting: BackupSetting, shutdown: Ca
     let work = async {
         match &setting {
             BackupSetting::On { archive, window } => {
-                let writer =
-                    LogWriter { context: &context, archive: &**archive, full_checked: None, reported: None };
+                let writer = LogWriter { context: &context, archive: &**archive, reported: None };
                 tokio::join!(biased; writer.run(&shutdown), keep_up(&context, &**archive, *window));
             }
             BackupSetting::Unset | BackupSetting::Off(_) => follow_setting(&context, &setting).await,
@@ -119,8 +114,7 @@ async fn store_end(archive: &dyn BackupArchive, after: u64) -> Result<(), Histor
 struct LogWriter<'a> {
     context: &'a ReconcileContext,
     archive: &'a dyn BackupArchive,
-    /// The uptimes at which the full backup was last seen, and a failure was last recorded.
-    full_checked: Option<Duration>,
+    /// The uptime at which a failure was last recorded.
     reported: Option<Duration>,
 }
 
@@ -134,7 +128,6 @@ impl LogWriter<'_> {
             let state = consensus.local();
             let mut max_wait = POLL_INTERVAL;
             if !is_leader || state.level() < Level::FIFTH || state.active_data_key().is_none() {
-                self.full_checked = None;
                 runtime.sleep(POLL_INTERVAL / 10).await;
             } else if state.backup_progress().is_none() {
                 record(self.context, BackupStep::Started).await;
@@ -166,7 +159,7 @@ impl LogWriter<'_> {
 
     /// Archives what is new, and returns what to record.
     async fn upload(&mut self, known: &State) -> Result<Option<BackupStep>, HistoryError> {
-        let (archive, runtime) = (self.archive, &self.context.runtime);
+        let archive = self.archive;
         let Some(progress) = known.backup_progress() else { return Ok(None) };
         let after = progress.full.map(|_| progress.archived.index);
         let CommittedLog { state, applied, commands } = archive.read_log(after).await?;
@@ -180,19 +173,9 @@ impl LogWriter<'_> {
         if commands.iter().all(is_own_report) && progress.problem.is_none() {
             return Ok(None);
         }
-        let must_check = self.full_checked.is_none_or(|at| runtime.uptime() >= at + FULL_CHECK_INTERVAL);
-        let upload = async {
-            if must_check {
-                archive.check_full(&state).await?;
-            }
-            archive.store_log(&state, (after, applied), commands).await
-        };
+        let upload = archive.store_log(&state, (after, applied), commands);
         match self.report_if_slow(SLOW_UPLOAD, upload).await {
-            Ok(bytes) => {
-                self.full_checked =
-                    if must_check { Some(self.context.runtime.uptime()) } else { self.full_checked };
-                Ok(Some(BackupStep::LogStored { point, bytes }))
-            }
+            Ok(bytes) => Ok(Some(BackupStep::LogStored { point, bytes })),
             Err(error) if error.is_damage() => Ok(Some(BackupStep::Damaged(error.to_string()))),
             Err(error) => Err(error),
         }

@@ -13,7 +13,10 @@ use cluster::{Cluster, CommittedLog, LoggedCommand};
 use futures::future::BoxFuture;
 use model::{State, command::Tick, name::NodeId, time::Time};
 use node::keys::Keyring;
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::{
+    sync::{Mutex, watch},
+    task::spawn_blocking,
+};
 use workers::{RootKey, backup::BackupInfo};
 
 use super::BackupArchive;
@@ -26,18 +29,28 @@ pub struct NodeArchive {
     /// Set to the reason why the node must stop.
     stop_reason: watch::Sender<Option<String>>,
     continues_archive: AtomicBool,
+    /// The entries of the last log file that this node has stored.
+    last_log: Mutex<Option<(u64, u64)>>,
 }
 
 impl NodeArchive {
     #[must_use]
-    pub const fn new(
+    pub fn new(
         node: NodeId,
         cluster: Cluster,
         archive: Arc<Archive>,
         keys: Arc<Keyring>,
         stop_reason: watch::Sender<Option<String>>,
     ) -> Self {
-        Self { node, cluster, archive, keys, stop_reason, continues_archive: AtomicBool::new(false) }
+        Self {
+            node,
+            cluster,
+            archive,
+            keys,
+            stop_reason,
+            continues_archive: AtomicBool::new(false),
+            last_log: Mutex::new(None),
+        }
     }
 
     /// After a rollback of the cluster's disks, the archive has the only copy of later changes. The node must then stop,
@@ -109,7 +122,14 @@ impl BackupArchive for NodeArchive {
     ) -> BoxFuture<'a, Result<u64, HistoryError>> {
         Box::pin(async move {
             self.check_before_upload(state).await?;
-            self.archive.store_log(state, entries, commands, self.root_key(state)?).await
+            self.archive.check_full_backup(state).await?;
+            let mut last_log = self.last_log.lock().await;
+            if let Some(previous) = *last_log {
+                self.archive.check_last_log(state, previous).await?;
+            }
+            let bytes = self.archive.store_log(state, entries, commands, self.root_key(state)?).await?;
+            *last_log = Some(entries);
+            Ok(bytes)
         })
     }
 
@@ -119,10 +139,6 @@ impl BackupArchive for NodeArchive {
             let root = self.root_key(&state)?;
             self.archive.store_full(state, applied, &self.cluster.history(), root).await
         })
-    }
-
-    fn check_full<'a>(&'a self, state: &'a State) -> BoxFuture<'a, Result<(), HistoryError>> {
-        Box::pin(self.archive.check_full_backup(state))
     }
 
     fn verify_and_prune(&self, state: Arc<State>, cutoff: Time) -> BoxFuture<'_, Result<(), HistoryError>> {
