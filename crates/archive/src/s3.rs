@@ -15,6 +15,8 @@ use provider_sdk::http::OutboundHttpClient;
 use crate::HistoryConfig;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// A restore sends thousands of requests, and must get past a service that throttles some of them.
+const MAX_RETRIES: usize = 5;
 /// An object is fetched in parts, because the HTTP client limits the size of a response.
 const PART_BYTES: u64 = 2 * 1024 * 1024;
 /// A larger object is uploaded in parts, so that each request stays within its timeout.
@@ -37,7 +39,7 @@ impl S3Bucket {
         let mut builder = AmazonS3Builder::from_env()
             .with_bucket_name(bucket)
             .with_http_connector(NodeHttp { http, allows_metadata })
-            .with_retry(RetryConfig { max_retries: 2, ..RetryConfig::default() });
+            .with_retry(RetryConfig { max_retries: MAX_RETRIES, ..RetryConfig::default() });
         if let Some(endpoint) = &config.s3_endpoint {
             builder = builder.with_endpoint(endpoint);
         }
