@@ -296,7 +296,10 @@ pub fn obstacles(users: &SecretUsers) -> Vec<String> {
         let start_failure =
             || Some(format!("a new pod fails: {}", waiting.iter().find_map(|pod| pod.failure.as_ref())?));
         let reason = summary.map_or(Some(UNKNOWN_CONTROLLER.to_owned()), |summary| {
-            summary.hold_reason.clone().or_else(|| summary.replica_failure.clone()).or_else(start_failure)
+            // A restart uses the newest template, whose pods may never become ready.
+            let unfinished = summary.is_updating.then(|| "its rollout has not finished".to_owned());
+            let held = summary.hold_reason.clone().or_else(|| summary.replica_failure.clone());
+            held.or_else(start_failure).or(unfinished)
         });
         reason
             .filter(|_| !restarting.is_empty())

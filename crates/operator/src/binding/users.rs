@@ -90,6 +90,8 @@ pub struct WorkloadSummary {
     pub hold_reason: Option<String>,
     /// Why its controller cannot create pods at the moment.
     pub replica_failure: Option<String>,
+    /// Whether some of its pods still have an earlier template.
+    pub is_updating: bool,
     pub progress_deadline: Option<Duration>,
     /// The controller that owns it, or else the last other tool that changed it.
     pub other_writer: Option<String>,
@@ -278,10 +280,21 @@ fn summarize_workload(
         hold_reason: holds.into_iter().find_map(|(applies, reason)| applies.then(|| reason.to_owned())),
         replica_failure: true_condition(status, "ReplicaFailure")
             .map(|it| format!("it cannot create pods: {}", it["message"].as_str().unwrap_or_default())),
+        is_updating: is_updating(kind, status),
         progress_deadline: spec["progressDeadlineSeconds"].as_u64().map(Duration::from_secs),
         other_writer: other_writer(workload),
         restart_at: parse_time(&spec["restartAt"]),
         has_template: spec["workloadRef"].is_null(),
+    }
+}
+
+fn is_updating(kind: &str, status: &Value) -> bool {
+    let count = |field: &str| status[field].as_u64().unwrap_or_default();
+    match kind {
+        "Deployment" | "StatefulSet" => count("updatedReplicas") < count("replicas"),
+        "DaemonSet" => count("updatedNumberScheduled") < count("currentNumberScheduled"),
+        // Argo Rollouts can restart the pods of every template in place.
+        _ => false,
     }
 }
 

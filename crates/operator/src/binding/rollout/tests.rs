@@ -1,7 +1,7 @@
 use super::*;
 use crate::binding::{
     references::{ReadMode, SecretReference},
-    users::SecretUser,
+    users::{ANY_SECRET, SecretUser, summarize},
 };
 
 /// Seconds after the Secret changed.
@@ -268,4 +268,20 @@ fn a_contested_workload_loses_one_pod_at_a_time_and_never_its_only_one() {
     let single = users(owned(1), &[pod(-9)]);
     assert_plan(&rollout, &single, "`Grafana/main` keeps undoing the restart", false);
     assert!(rollout.plan(&single).pods_to_evict.is_empty());
+}
+
+#[test]
+fn an_unfinished_rollout_is_an_obstacle_even_if_no_pod_reports_a_failure() {
+    for (updated, expected) in [(1, 1), (2, 0)] {
+        let deployment = serde_json::json!({
+            "apiVersion": "apps/v1",
+            "kind": "Deployment",
+            "metadata": {"name": "app"},
+            "status": {"replicas": 2, "updatedReplicas": updated},
+        });
+        let deployment: kube::api::DynamicObject = serde_json::from_value(deployment).unwrap();
+        let mut users = users(workload("Deployment"), &[pod(-9)]);
+        users.add(summarize("Deployment", &deployment).remove(ANY_SECRET).unwrap());
+        assert_eq!(obstacles(&users).len(), expected);
+    }
 }
