@@ -26,6 +26,17 @@ impl BindingPass<'_> {
         if credential.strategy != "alternating-users" || !needs_username || secret.is_external {
             return Ok(());
         }
+        for (key, source) in &self.binding.spec.keys {
+            let lacks_username =
+                uses_field(source, "password", value) && !uses_field(source, "username", value);
+            if lacks_username && credential.usernames.iter().any(|user| has_fixed_user(source, user)) {
+                let message = format!(
+                    "the user changes with each rotation, but key `{key}` has a fixed user name; replace it with \
+                     `{{{{username}}}}`"
+                );
+                return Err(ReconcileError::blocked("UsernameNotRead", message));
+            }
+        }
         let name = self.binding.secret_name();
         let readers_of = |field: &str| {
             let mut readers = BTreeSet::new();
@@ -33,7 +44,7 @@ impl BindingPass<'_> {
                 let keys = keys_with(field, binding, value);
                 let users = self.index.users_of(binding.namespace_name(), binding.secret_name());
                 for (id, workload) in &users.workloads {
-                    if keys.iter().any(|key| workload.references.iter().any(|it| it.includes(key))) {
+                    if keys.iter().any(|key| workload.references.iter().any(|it| it.delivers(key))) {
                         readers.insert(id.clone());
                     }
                 }
@@ -46,7 +57,7 @@ impl BindingPass<'_> {
         let Some(id) = incomplete.find(|id| users.workloads.contains_key(*id)) else { return Ok(()) };
         let message = format!(
             "the user changes with each rotation, but {id} reads only the password; bind `username` to a key of Secret \
-             `{name}`, and let the workload read it"
+             `{name}`, and let the workload read it without overriding it in `env`"
         );
         Err(ReconcileError::blocked("UsernameNotRead", message))
     }
@@ -107,4 +118,28 @@ fn uses_field(source: &str, field: &str, value: &CredentialValue) -> bool {
         value.lookup(name)
     });
     resolved.is_ok() && is_used.get()
+}
+
+/// Whether a URL or connection string logs in as `user`. The name alone proves nothing, because a database often has
+/// the name of its user.
+fn has_fixed_user(template: &str, user: &str) -> bool {
+    let (template, user) = (template.to_lowercase(), user.to_lowercase());
+    let before_password = [user.as_str(), ":{{password"].concat();
+    let compact = template.replace([' ', '"', '\''], "");
+    compact.contains(&before_password)
+        || ["user", "username", "userid", "uid"]
+            .iter()
+            .any(|name| compact.contains(&format!("{name}={user}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::has_fixed_user;
+
+    #[test]
+    fn a_fixed_user_is_recognized_but_a_database_of_the_same_name_is_not() {
+        assert!(has_fixed_user("postgres://orders:{{ password }}@db/shop", "orders"));
+        assert!(has_fixed_user("Server=db;User Id=orders;Password={{password}}", "orders"));
+        assert!(!has_fixed_user("postgres://orders:{{port}}/orders?password={{password}}", "orders"));
+    }
 }

@@ -31,6 +31,8 @@ const CONTAINER_LISTS: [(&str, &str); 3] = [
 pub struct SecretReference {
     /// `None` stands for all keys.
     pub keys: Option<BTreeSet<String>>,
+    /// The keys of an `envFrom` whose variables the container's `env` sets too, which takes precedence.
+    pub overridden_keys: BTreeSet<String>,
     pub mode: ReadMode,
     /// When the container last started.
     pub started: Option<Timestamp>,
@@ -54,6 +56,11 @@ impl SecretReference {
     pub fn includes(&self, key: &str) -> bool {
         self.keys.as_ref().is_none_or(|keys| keys.contains(key))
     }
+
+    /// Whether the application gets the Secret's value of `key`.
+    pub fn delivers(&self, key: &str) -> bool {
+        self.includes(key) && !self.overridden_keys.contains(key)
+    }
 }
 
 /// Returns the references of a pod or a pod template, by the name of the Secret.
@@ -71,7 +78,11 @@ pub fn references_of(pod: &Value) -> BTreeMap<&str, Vec<SecretReference>> {
             let has_restarted = status["restartCount"].as_u64().is_some_and(|count| count > 0);
             let runs_once = list == "initContainers" && container["restartPolicy"] != "Always";
             for (secret, keys, mode) in variables(container).chain(mounts(spec, container, runs_once)) {
-                found.entry(secret).or_default().push(SecretReference { keys, mode, started, has_restarted });
+                let is_env_from = mode == ReadMode::Variable && keys.is_none();
+                let overridden_keys =
+                    if is_env_from { keys_set_by_env(container, secret) } else { BTreeSet::new() };
+                let reference = SecretReference { keys, overridden_keys, mode, started, has_restarted };
+                found.entry(secret).or_default().push(reference);
             }
         }
     }
@@ -87,6 +98,15 @@ fn variables(container: &Value) -> impl Iterator<Item = NamedReference<'_>> {
         let keys = selector["key"].as_str().map(|key| [key.to_owned()].into());
         Some((selector["name"].as_str()?, keys, ReadMode::Variable))
     })
+}
+
+fn keys_set_by_env(container: &Value, secret: &str) -> BTreeSet<String> {
+    let source = items(&container["envFrom"]).find(|source| source["secretRef"]["name"] == secret);
+    let prefix = source.and_then(|source| source["prefix"].as_str()).unwrap_or_default();
+    // `$(NAME)` can expand to the Secret's value.
+    let fixed =
+        items(&container["env"]).filter(|it| it["value"].as_str().is_none_or(|text| !text.contains("$(")));
+    fixed.filter_map(|it| Some(it["name"].as_str()?.strip_prefix(prefix)?.to_owned())).collect()
 }
 
 fn mounts<'a>(spec: &'a Value, container: &'a Value, runs_once: bool) -> Vec<NamedReference<'a>> {
@@ -175,6 +195,20 @@ mod tests {
             r#"b UpdatedFile Some(["ca.crt", "password"])"#,
         ];
         assert_eq!(describe(&spec), expected);
+    }
+
+    #[test]
+    fn a_variable_overrides_the_same_key_of_env_from() {
+        let pod = json!({"spec": {"containers": [{
+            "envFrom": [{"prefix": "DB_", "secretRef": {"name": "db"}}],
+            "env": [
+                {"name": "DB_USER", "value": "app_a"},
+                {"name": "PASSWORD", "value": "other"},
+                {"name": "DB_URL", "value": "$(DB_URL)?sslmode=require"},
+            ],
+        }]}});
+        let references = references_of(&pod).remove("db").unwrap();
+        assert_eq!(["USER", "PASSWORD", "URL"].map(|key| references[0].delivers(key)), [false, true, true]);
     }
 
     #[test]
