@@ -220,6 +220,18 @@ async fn every_password_in_use_stays_until_the_overlap_ends() {
     let provider = connect(&test_target(&server, overlapping(), &application));
     let [used, other, new] = ["the_password_in_use", "another_password", "the_new_password"].map(login);
     let strategy = overlapping();
+    let adopted =
+        Requirements { current: Some(&used), candidate: Some(&new), ..Requirements::rotation(&strategy) };
+    let fault = provider.preflight(adopted).await.unwrap_err();
+    assert!(fault.message.contains("`app` has other passwords"), "{fault}");
+    // A repeated install, a later rotation and the replacement of a revoked password go ahead.
+    provider.preflight(Requirements { candidate: Some(&other), ..adopted }).await.unwrap();
+    provider
+        .preflight(Requirements { verified_age: Some(model::time::Span::days(1)), ..adopted })
+        .await
+        .unwrap();
+    provider.preflight(Requirements { current: None, ..adopted }).await.unwrap();
+    let strategy = overlapping();
     let requirements = Requirements { current: Some(&used), ..Requirements::rotation(&strategy) };
     let fault = provider.preflight(requirements).await.unwrap_err();
     assert!(fault.message.contains("needs no password"), "{fault}");

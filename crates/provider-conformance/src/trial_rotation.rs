@@ -428,6 +428,8 @@ impl<'a> TrialRotation<'a> {
                 now: now(),
                 versions: self.evidence.clone(),
                 recorded_rights: self.rights.clone(),
+                // The values are verified, and with this age no provider skips a test because of that.
+                verified_age: Some(Span::days(3650)),
                 ..ProofContext::default()
             },
         }

@@ -16,6 +16,8 @@ pub struct Requirements<'a> {
     pub break_glass_roles: &'a [String],
     /// The value in use, if there is one.
     pub current: Option<&'a Login>,
+    /// The generated value that is about to be installed. An earlier attempt may have installed it already.
+    pub candidate: Option<&'a Login>,
     /// How long each value must stay valid: until the next one has replaced it.
     pub lifetime: Option<Span>,
     /// The credential is the administrative login itself.

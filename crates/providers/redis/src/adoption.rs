@@ -183,8 +183,8 @@ async fn rewrite_warning(sessions: &[&RedisSession]) -> Option<String> {
 fn shared_user_warning(user: &AclUser) -> Option<String> {
     (user.hashes.len() > 1).then(|| {
         format!(
-            "`{}` has several passwords, and the first rotation removes all of them. Give the clients that \
-             use the others a user of their own first.",
+            "`{}` has several passwords, so it cannot be rotated yet. Give the clients that use the others \
+             a user of their own, and remove those passwords.",
             user.name
         )
     })

@@ -13,7 +13,7 @@ use crate::session::REWRITE_WARNING;
 use crate::session::RedisSession;
 use crate::session::UserPersistence;
 use crate::settings::RedisSettings;
-use crate::user::AclUser;
+use crate::user::{AclUser, hash_password};
 
 /// Commands that every change needs, each with the ACL rule that allows it.
 const REQUIRED_COMMANDS: [(&[&str], &str); 6] = [
@@ -228,6 +228,7 @@ async fn check_users(
             matches!(strategy, Strategy::Overlapping { .. }) && requirements.current.is_some();
         issues.push(passwordless_user_issue(&user.name, &session.place, keeps_current));
     }
+    issues.extend(users.iter().filter_map(|user| check_other_passwords(user, requirements, &session.place)));
     let live_users = users
         .into_iter()
         .filter(|user| user.is_enabled && !user.accepts_any_password)
@@ -246,6 +247,28 @@ fn passwordless_user_issue(name: &str, place: &str, keeps_current: bool) -> Pref
          the current password, and then set it at the server"
     );
     PreflightIssue::missing(message, format!("ACL SETUSER {name} >…"))
+}
+
+/// Blocks the rotation of an adopted password while its user has others, which would end with it although their clients
+/// get no new one. Later rotations remove such passwords, so that adding one cannot stop them.
+fn check_other_passwords(
+    user: &AclUser,
+    requirements: &Requirements<'_>,
+    place: &str,
+) -> Option<PreflightIssue> {
+    let adopted = requirements.current.filter(|_| requirements.verified_age.is_none())?;
+    let known = [adopted, requirements.candidate?].map(|login| hash_password(login.password()));
+    let name = &user.name;
+    let is_shared = adopted.principal == *name
+        && user.accepts_hash(&known[0])
+        && user.hashes.iter().any(|hash| !known.contains(hash));
+    is_shared.then(|| {
+        let message = format!(
+            "`{name}` has other passwords at {place}, which the rotation would remove: give their clients a user \
+             of their own, and then remove each one"
+        );
+        PreflightIssue::missing(message, format!("ACL SETUSER {name} <OTHER-PASSWORD"))
+    })
 }
 
 fn missing_user_issue(name: &str, place: &str) -> PreflightIssue {

@@ -88,6 +88,8 @@ pub(super) struct SentRequirements {
     started_ago: Option<Span>,
     #[serde(skip_serializing_if = "Option::is_none")]
     verified_age: Option<Span>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    candidate: Option<SentLogin>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -201,6 +203,7 @@ impl From<Requirements<'_>> for SentRequirements {
             inherited,
             started_ago,
             verified_age,
+            candidate,
         } = requirements;
         let (strategy, roles) = (strategy.cloned(), break_glass_roles.to_vec());
         Self {
@@ -212,6 +215,7 @@ impl From<Requirements<'_>> for SentRequirements {
             inherited: inherited.cloned(),
             started_ago: Some(started_ago).filter(|ago| *ago > Span(0)),
             verified_age,
+            candidate: candidate.map(SentLogin::from),
         }
     }
 }
@@ -229,11 +233,12 @@ impl Argument for SentRequirements {
             inherited: self.inherited.as_ref(),
             started_ago: self.started_ago.unwrap_or_default(),
             verified_age: self.verified_age,
+            candidate: self.candidate.as_ref().map(SentLogin::view),
         }
     }
 
     fn secrets(&self) -> Vec<&Material> {
-        self.current.iter().flat_map(SentLogin::secrets).collect()
+        self.current.iter().chain(&self.candidate).flat_map(SentLogin::secrets).collect()
     }
 }
 

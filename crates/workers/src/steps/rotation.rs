@@ -129,7 +129,7 @@ async fn install(
 
 /// A problem of the second user does not hold up the replacement of a revoked value for the first.
 async fn preflight(rotation: &RotationContext, login: &Login, provider: &dyn Provider) -> Result<(), Fault> {
-    let requirements = preflight_requirements(rotation);
+    let requirements = Requirements { candidate: Some(login), ..preflight_requirements(rotation) };
     let is_first_of_two = matches!(rotation.strategy.usernames()[..], [first, _] if first == login.principal);
     match provider.preflight(requirements).await {
         Err(fault)
