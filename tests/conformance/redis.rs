@@ -220,6 +220,11 @@ async fn every_password_in_use_stays_until_the_overlap_ends() {
     let provider = connect(&test_target(&server, overlapping(), &application));
     let [used, other, new] = ["the_password_in_use", "another_password", "the_new_password"].map(login);
     let strategy = overlapping();
+    let requirements = Requirements { current: Some(&used), ..Requirements::rotation(&strategy) };
+    let fault = provider.preflight(requirements).await.unwrap_err();
+    assert!(fault.message.contains("needs no password"), "{fault}");
+    server.run("ACL SETUSER app >the_password_in_use >another_password").await;
+    provider.preflight(requirements).await.unwrap();
     let adopted =
         Requirements { current: Some(&used), candidate: Some(&new), ..Requirements::rotation(&strategy) };
     let fault = provider.preflight(adopted).await.unwrap_err();
@@ -231,12 +236,6 @@ async fn every_password_in_use_stays_until_the_overlap_ends() {
         .await
         .unwrap();
     provider.preflight(Requirements { current: None, ..adopted }).await.unwrap();
-    let strategy = overlapping();
-    let requirements = Requirements { current: Some(&used), ..Requirements::rotation(&strategy) };
-    let fault = provider.preflight(requirements).await.unwrap_err();
-    assert!(fault.message.contains("needs no password"), "{fault}");
-    server.run("ACL SETUSER app >the_password_in_use >another_password").await;
-    provider.preflight(requirements).await.unwrap();
     provider
         .install(&InstallRequest { current: Some(&used), ..InstallRequest::initial(&new) })
         .await
