@@ -67,6 +67,8 @@ async fn a_short_lived_certificate_is_renewed_although_an_address_is_down() {
     wait_for_output(node, "revolve secret get shop -o json | jq '.version > 2'", "true").await;
     wait_for_output(node, "revolve finding list -o json", &format!("{address}: the TLS handshake failed"))
         .await;
+    wait_for_output(node, "revolve secret get shop -o json | jq '.version > 3'", "true").await;
+    wait_for_one_pending_version(node).await;
 }
 
 #[tokio::test]
@@ -97,6 +99,7 @@ async fn fifty_renewals_outlast_a_dead_server_and_an_issuer_that_fails_every_thi
     }
     traffic.assert_no_failure();
     assert!(orders.log().matches("Connection refused").count() >= 25, "{}", orders.log());
+    wait_for_one_pending_version(node).await;
 }
 
 #[tokio::test]
@@ -150,6 +153,12 @@ async fn changed_names_are_announced_and_a_changed_subject_or_usage_stops_the_re
     change_role("client_flag=false").await;
     node.assert_refused("revolve rotate shop", "`usages` loses `client`");
     assert_eq!(save_current(node, "kept"), serial);
+}
+
+/// Of the expired certificates, only the latest waits for an address that is down.
+async fn wait_for_one_pending_version(node: &SingleNode) {
+    let filter = r#"[.status.versions[] | select(.state == "revoked")] | length == 1"#;
+    wait_for_output(node, &format!("revolve credential get shop -o json | jq '{filter}'"), "true").await;
 }
 
 async fn start_pki(node: &SingleNode) -> Openbao {

@@ -37,10 +37,8 @@ pub(super) async fn watch(rotation: &RotationContext, provider: &dyn Provider) -
     if !behind.is_empty() {
         let by = behind.join("; ");
         for version in &rotation.retiring {
-            match provider.verify(&version.login).await {
-                Ok(_) => return Ok(StepOutcome::InUse { by, retry_after: caps::WATCH_INTERVAL }),
-                Err(expired) if expired.class == FailureClass::Permanent => {}
-                Err(fault) => return Err(fault),
+            if !has_expired(version, provider).await? {
+                return Ok(StepOutcome::InUse { by, retry_after: caps::WATCH_INTERVAL });
             }
         }
         // Waiting longer protects nothing, and would hold up the next renewal for the other addresses.
@@ -88,6 +86,12 @@ pub(super) async fn prove_refused(
             at_issuer.observation.test.control = Some(RefusalControl::IssuerStatement);
         }
         places.push(at_issuer);
+        // Otherwise an address that stays down would add a pending certificate with every renewal. The latest one
+        // still reports that address.
+        let has_later = rotation.retiring.iter().any(|other| other.number > version.number);
+        if has_later && has_expired(version, provider).await? {
+            probes.retain(|(_, probe)| !matches!(probe, Probe::Unknown(_)));
+        }
         for (_, probe) in probes.iter_mut().filter(|(_, probe)| probe.is_accepted()) {
             *probe = Probe::Unknown(Fault::retryable("it still serves the old certificate"));
         }
@@ -98,6 +102,14 @@ pub(super) async fn prove_refused(
     }
     let notes = places.iter().map(|place| format!("{}: {}", place.observation.place, place.observation.note));
     Ok(StepOutcome::Observed { note: join_notes(notes.collect()), places })
+}
+
+async fn has_expired(version: &OpenedVersion, provider: &dyn Provider) -> Result<bool, Fault> {
+    match provider.verify(&version.login).await {
+        Ok(_) => Ok(false),
+        Err(fault) if fault.class == FailureClass::Permanent => Ok(true),
+        Err(fault) => Err(fault),
+    }
 }
 
 /// A refusal of the issuer is recorded instead of failing the step, which would hold up the next certificate.

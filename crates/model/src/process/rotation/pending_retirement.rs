@@ -109,6 +109,12 @@ impl State {
         // The result of a proof that is in flight would say nothing about these versions.
         if self.keeps_evidence() && !numbers.is_empty() {
             follow_up.progress.cancel_attempt();
+            // A version cannot be pruned while an open rotation lists it.
+            let name = &follow_up.credential;
+            follow_up.retiring.retain(|number| {
+                let version = self.versions.get(&(name.clone(), *number));
+                !(version.is_some_and(Version::is_destroyed) && self.has_expired(name, *number))
+            });
         }
         follow_up.retiring.extend(numbers);
         self.write_rotation(follow_up);
