@@ -96,8 +96,13 @@ impl Archive {
         if exists { Ok(()) } else { Err(HistoryError::LogMissing { after }) }
     }
 
-    /// The header of the last intact file that leads beyond the uploads that `state` has recorded.
-    pub async fn last_unrecorded_upload(&self, state: &State) -> Result<Option<BackupInfo>, HistoryError> {
+    /// The header of the last intact file that leads beyond the uploads that `state` has recorded, and whether `root`
+    /// authenticates it.
+    pub async fn last_unrecorded_upload(
+        &self,
+        state: &State,
+        root: &Arc<RootKey>,
+    ) -> Result<Option<(BackupInfo, bool)>, HistoryError> {
         self.check_mounted(state).await?;
         let (cluster, timeline) = (state.cluster_name(), state.timeline());
         let recorded = state.backup_progress().map_or(0, |progress| progress.archived.index);
@@ -105,10 +110,15 @@ impl Archive {
         files.retain(|file| file.timeline == timeline && file.last > recorded);
         files.sort_by_key(|file| Reverse(file.last));
         for file in files {
-            let bytes = self.get(&file.path(&cluster)).await?;
-            // The verification of the archive reports damaged files.
+            let (bytes, root) = (self.get(&file.path(&cluster)).await?, Arc::clone(root));
             let header = run_blocking(move || {
-                Ok(BackupReader::from_bytes(bytes).ok().map(|reader| reader.info().clone()))
+                // The verification of the archive reports damaged files.
+                let Ok(reader) = BackupReader::from_bytes(bytes) else { return Ok(None) };
+                let info = reader.info().clone();
+                Ok(Some((
+                    info,
+                    reader.chunks(&root).is_ok_and(|mut chunks| matches!(chunks.next(), Some(Ok(_)))),
+                )))
             });
             if let Some(info) = header.await.map_err(|error| self.storage_error(&error))? {
                 return Ok(Some(info));

@@ -56,7 +56,10 @@ impl NodeArchive {
     /// After a rollback of the cluster's disks, the archive has the only copy of later changes. The node must then stop,
     /// because it would accept revoked tokens, and an upload would mix two logs.
     pub async fn check_not_rolled_back(&self, state: &State) -> Result<(), HistoryError> {
-        let Some(upload) = self.archive.last_unrecorded_upload(state).await? else { return Ok(()) };
+        let root = self.root_key(state)?;
+        let Some((upload, is_authentic)) = self.archive.last_unrecorded_upload(state, &root).await? else {
+            return Ok(());
+        };
         if self.check_includes(&upload).await.is_ok() {
             return Ok(());
         }
@@ -64,7 +67,8 @@ impl NodeArchive {
         let proposed = self.cluster.propose(self.node.to_string().into(), Tick {}.into()).await;
         drop(proposed.map_err(|error| self.failure(&error))?);
         let checked = self.check_includes(&upload).await;
-        if let Err(error @ HistoryError::RolledBack { .. }) = &checked {
+        // Write access to the archive must not be enough to stop the cluster.
+        if is_authentic && let Err(error @ HistoryError::RolledBack { .. }) = &checked {
             self.stop_reason.send_replace(Some(error.to_string()));
         }
         checked

@@ -20,7 +20,7 @@ use node::{
 use provider_sdk::http::guard::AddressGuard;
 use reconcile::{
     NewestTimeZones, NodeExecutor,
-    backup::{BackupArchive, BackupSetting, HistoryError, NodeArchive},
+    backup::{BackupArchive, BackupSetting, NodeArchive},
     runtime::TokioRuntime,
 };
 use tokio::{
@@ -206,17 +206,23 @@ async fn prepare_backup(
 ) -> Result<BackupSetting, ServerError> {
     let Some(window) = node.config.history.backup_window() else { return Ok(BackupSetting::Unset) };
     let Some(archive) = node.archive.clone() else { return Ok(BackupSetting::Off(None)) };
-    let archive =
-        NodeArchive::new(node.node, node.cluster.clone(), archive, Arc::clone(&node.keys), stop_reason);
+    let archive = NodeArchive::new(
+        node.node,
+        node.cluster.clone(),
+        archive,
+        Arc::clone(&node.keys),
+        stop_reason.clone(),
+    );
     if window.0 == 0 {
         let archive: Arc<dyn BackupArchive> = Arc::new(archive);
         return Ok(BackupSetting::Off(Some(archive)));
     }
     let state = node.cluster.local_state();
     let checked = timeout(ROLLBACK_CHECK_TIMEOUT, archive.check_not_rolled_back(&state)).await;
+    let must_stop = stop_reason.borrow().is_some();
     match checked {
         Ok(Ok(())) => {}
-        Ok(Err(error @ HistoryError::RolledBack { .. })) => {
+        Ok(Err(error)) if must_stop => {
             node.cluster.stop().await;
             return Err(ServerError::UnusableState(error.to_string()));
         }
