@@ -472,7 +472,9 @@ impl Apply for RevokeToken {
         let is_admin = |token: &Token| token.role == Role::Admin && token.is_live(now);
         let has_other_admin =
             state.tokens.values().any(|other| other.name != self.name && other.is_non_expiring_admin(now));
-        if is_admin(token) && !has_other_admin {
+        // A session expires within a day, so keeping it would not prevent a lockout.
+        let is_session = state.level() >= Level::FIFTH && token.is_exchanged();
+        if is_admin(token) && !has_other_admin && !is_session {
             let message = format!("`{}` is the last admin token that does not expire", self.name);
             return refuse(Code::LastAdmin, message);
         }

@@ -6,7 +6,7 @@ use crate::{
     caps,
     command::{
         ApproveGrant, Command, IssueToken, PutSignIn, RaiseLevel, RecordDeparture, RemoveSignIn,
-        RequestGrant, RevealGrant,
+        RequestGrant, RevealGrant, RevokeToken,
     },
     features::people::person::Person,
     level::Level,
@@ -196,6 +196,14 @@ fn a_session_ends_when_its_sign_in_no_longer_gives_its_role() {
         machine.ok(change);
         assert_eq!(signed_in(&machine), if ends_session { vec!["other"] } else { vec!["corp", "other"] });
     }
+}
+
+#[test]
+fn an_admins_session_can_be_revoked_without_a_permanent_admin_token() {
+    let mut machine = machine();
+    machine.ok_by("sign-in/corp", token("signed-in.1", Role::Admin));
+    machine.ok(RevokeToken { name: name("signed-in.1"), reason: "stolen".into() });
+    assert!(signed_in(&machine).is_empty());
 }
 
 #[test]
