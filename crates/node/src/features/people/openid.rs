@@ -9,7 +9,9 @@ use jsonwebtoken::dangerous::insecure_decode_claims;
 use model::{
     State,
     access::token::{SIGN_IN_TOKEN_PREFIX, TokenTerms},
+    command::RevokeToken,
     level::Level,
+    name::TokenName,
     refusal::Code,
     resource::sign_in::{SignIn, SignInFlow},
 };
@@ -67,10 +69,44 @@ pub async fn sign_in_with(
         verify_jwt(context, proof, trusted).await?;
         let claims = insecure_decode_claims(proof).map_err(|_| invalid_proof("it is not a JWT"))?;
         let state = context.shared_read.read().await?.state;
+        for session in outdated_sessions(&state, config, &claims)? {
+            let actor = format!("sign-in/{}", config.name);
+            revoke_session(context, actor, session, "the person's groups no longer give this role").await?;
+        }
         let spec = person_token_spec(&state, config, &claims, describe_subject(proof))?;
         issue_token(context, format!("sign-in/{}", config.name), spec).await
     };
     signed_in.await.map_err(|error| audit_refusal(context, config, error))
+}
+
+/// Returns the person's sessions of this sign-in whose role none of their current groups gives.
+fn outdated_sessions(state: &State, config: &SignIn, claims: &Value) -> Result<Vec<TokenName>, CallError> {
+    let address = claims::read_address(config, claims)?;
+    let principal = claims::read_account(config, claims, address)
+        .map_or_else(|| address.to_owned(), |account| state.principal_of(&account));
+    // Many providers omit the claim when a person has lost their last group.
+    let groups = claims::read_groups(config, claims, &principal).unwrap_or_default();
+    let issued_by = format!("sign-in/{}", config.name);
+    Ok(state
+        .tokens()
+        .values()
+        .filter(|token| {
+            token.issued_by == issued_by && token.principal == principal && token.is_live(state.now())
+        })
+        .filter(|token| !groups.iter().any(|group| config.roles.get(*group) == Some(&token.role)))
+        .map(|token| token.name.clone())
+        .collect())
+}
+
+async fn revoke_session(
+    context: &ServiceContext,
+    actor: String,
+    name: TokenName,
+    reason: &str,
+) -> Result<(), CallError> {
+    let command = RevokeToken { name, reason: reason.to_owned() };
+    let outcome = context.consensus.propose(actor.into(), command.into()).await?;
+    outcome.map(drop).map_err(CallError::RefusedByModel)
 }
 
 fn audit_refusal(context: &ServiceContext, config: &SignIn, error: CallError) -> CallError {

@@ -76,6 +76,24 @@ async fn groups_map_to_roles_and_the_first_role_wins() {
 }
 
 #[tokio::test]
+async fn a_session_is_outdated_when_the_person_has_lost_its_role() {
+    let node = TestNode::start_upgraded();
+    let person = |subject: &str, groups: Value| json!({ "sub": subject, "email": MAIL, "groups": groups });
+    sign_in_with_claims(&node, &corp(), person("1", json!(["platform"]))).await.unwrap();
+    let other = SignIn { name: "other".parse().unwrap(), ..corp() };
+    for (config, claims, expected) in [
+        (corp(), person("1", json!(["staff"])), 1),
+        (corp(), person("1", Value::Null), 1),
+        (corp(), person("1", json!(["platform", MAIL])), 0),
+        (corp(), person("2", json!(["staff"])), 0),
+        (other, person("1", json!(["staff"])), 0),
+    ] {
+        let outdated = outdated_sessions(&node.context.consensus.local(), &config, &claims).unwrap();
+        assert_eq!(outdated.len(), expected, "{claims}");
+    }
+}
+
+#[tokio::test]
 async fn a_refusal_names_its_cause() {
     let node = TestNode::start_upgraded();
     for (claims, expected) in [
