@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use axum::{
     extract::{Request, State as Context},
-    http::{Method, StatusCode, header},
+    http::{HeaderMap, Method, StatusCode, header},
     middleware::Next,
     response::{IntoResponse as _, Redirect, Response},
 };
 use maud::{Markup, html};
 use model::{access::token::Role, resource::sign_in::SignInFlow};
-use node::{auth::authenticator::AUTHENTICATED, error::CallError};
+use node::{auth::authenticator::AUTHENTICATED, error::CallError, features::people::openid};
 
 use crate::{
     DashboardContext,
     components::render_message,
     document::render_bare_page,
-    error::PageResult,
+    error::{PageError, PageResult},
     live, notice,
     redirects::{SIGN_IN_PATH, safe_redirect_target, sign_in_url},
     request::{
@@ -50,9 +50,7 @@ pub(super) async fn require_sign_in(
         // The request comes from a page of an earlier release that is still open. Tell its script to reload the page.
         return [("hx-refresh", "true")].into_response();
     }
-    let token = find_cookie(&headers, &cookie_name(&context, SESSION_COOKIE))
-        .or_else(|| find_cookie(&headers, SESSION_COOKIE))
-        .unwrap_or_default();
+    let token = session_token(&context, &headers);
     let is_refresh = headers.contains_key(DIGEST_HEADER);
     let Ok(caller) = authenticate_token(&context, token).await else {
         if is_post {
@@ -125,7 +123,19 @@ pub(super) async fn sign_out(
     request: Request,
 ) -> PageResult {
     check_origin(&request)?;
-    let mut response = Redirect::to(SIGN_IN_PATH).into_response();
+    let token = session_token(&context, request.headers()).to_owned();
+    let revoked = match authenticate_token(&context, &token).await {
+        Ok(caller) if caller.scope.is_none() => openid::sign_out(&context, caller.token).await,
+        Ok(_) | Err(CallError::Refused(_)) => Ok(()),
+        Err(error) => Err(error),
+    };
+    let mut response = match revoked {
+        Ok(()) => Redirect::to(SIGN_IN_PATH).into_response(),
+        Err(error) => {
+            let message = format!("this browser is signed out, but revoking its session failed: {error}");
+            PageError::new(StatusCode::SERVICE_UNAVAILABLE, message).into_response()
+        }
+    };
     for cookie in clear_session_cookies(&context) {
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
@@ -144,6 +154,12 @@ pub(super) fn same_site_redirect(next: &str) -> Response {
         response.headers_mut().insert("refresh", value);
     }
     response
+}
+
+fn session_token<'a>(context: &DashboardContext, headers: &'a HeaderMap) -> &'a str {
+    find_cookie(headers, &cookie_name(context, SESSION_COOKIE))
+        .or_else(|| find_cookie(headers, SESSION_COOKIE))
+        .unwrap_or_default()
 }
 
 fn render_sign_in_form(context: &DashboardContext, status: StatusCode, next: &str, alert: &str) -> Response {

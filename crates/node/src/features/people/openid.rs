@@ -79,6 +79,22 @@ pub async fn sign_in_with(
     signed_in.await.map_err(|error| audit_refusal(context, config, error))
 }
 
+/// Revokes the authenticated caller's token if it comes from a sign-in. Any other token stays valid, because its holder
+/// could not replace it.
+pub async fn sign_out(context: &ServiceContext, name: TokenName) -> Result<(), CallError> {
+    let principal = context
+        .consensus
+        .local()
+        .tokens()
+        .get(&name)
+        .filter(|token| matches!(token.terms, TokenTerms::SignedIn { .. }))
+        .map(|token| token.principal.clone());
+    let Some(principal) = principal else {
+        return Ok(());
+    };
+    revoke_session(context, principal, name, "signed out").await
+}
+
 /// Returns the person's sessions of this sign-in whose role none of their current groups gives.
 fn outdated_sessions(state: &State, config: &SignIn, claims: &Value) -> Result<Vec<TokenName>, CallError> {
     let address = claims::read_address(config, claims)?;

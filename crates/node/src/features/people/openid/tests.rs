@@ -94,6 +94,22 @@ async fn a_session_is_outdated_when_the_person_has_lost_its_role() {
 }
 
 #[tokio::test]
+async fn signing_out_revokes_a_session_but_no_other_token() {
+    let node = TestNode::start_upgraded();
+    node.issue_token("static", Role::Operator, None, None);
+    sign_in_with_claims(&node, &corp(), json!({ "sub": "1", "email": MAIL, "groups": "staff" }))
+        .await
+        .unwrap();
+    let state = node.context.consensus.local();
+    for token in state.tokens().values() {
+        sign_out(&node.context, token.name.clone()).await.unwrap();
+    }
+    for token in node.context.consensus.local().tokens().values() {
+        assert_eq!(token.revoked.is_some(), token.principal == MAIL, "{}", token.name);
+    }
+}
+
+#[tokio::test]
 async fn a_refusal_names_its_cause() {
     let node = TestNode::start_upgraded();
     for (claims, expected) in [
