@@ -54,6 +54,11 @@ fn code_challenge(verifier: &str) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(verifier))
 }
 
+/// Each attempt has its own cookie, so that sign-ins in several tabs do not overwrite each other.
+fn state_cookie_name(context: &DashboardContext, state: &str) -> String {
+    cookie_name(context, &format!("{STATE_COOKIE}-{state:.8}"))
+}
+
 /// Redirects the user to the provider.
 pub(super) async fn start_sign_in(
     Context(context): Context<Arc<DashboardContext>>,
@@ -72,12 +77,13 @@ pub(super) async fn start_sign_in(
     let mut random = [0; 32];
     aws_lc_rs::rand::fill(&mut random).expect("the system random number generator is available");
     let verifier = BASE64_URL_SAFE_NO_PAD.encode(random);
+    let state = code_challenge(&format!("state {verifier}"));
     let params = serde_urlencoded::to_string([
         ("response_type", "code"),
         ("client_id", &sign_in.client_id),
         ("redirect_uri", &format!("{own_address}{CALLBACK_PATH}")),
         ("scope", document::sign_in::scope_for(&sign_in.scope, &provider.scopes_supported)),
-        ("state", &code_challenge(&format!("state {verifier}"))),
+        ("state", &state),
         ("code_challenge", &code_challenge(&verifier)),
         ("code_challenge_method", "S256"),
     ])
@@ -90,7 +96,7 @@ pub(super) async fn start_sign_in(
     // The callback is a cross-site navigation, so this cookie must be `SameSite=Lax` to be sent with it.
     let cookie = build_cookie(
         &context,
-        &cookie_name(&context, STATE_COOKIE),
+        &state_cookie_name(&context, &state),
         &cookie_value,
         CALLBACK_PATH,
         "Lax",
@@ -113,7 +119,7 @@ pub(super) async fn handle_callback(
             "this sign-in was not started here or has expired: sign in again".to_owned(),
         )
     };
-    let saved = find_cookie(&parts.headers, &cookie_name(&context, STATE_COOKIE))
+    let saved = find_cookie(&parts.headers, &state_cookie_name(&context, &param("state")))
         .ok_or_else(invalid_state)?
         .to_owned();
     let mut fields = saved.splitn(3, '|');

@@ -255,6 +255,14 @@ async fn sign_in_with_a_browser(cluster: &harness::Cluster) {
         400,
         "for another sign-in"
     );
+    let altered = format!("{back}x");
+    assert_eq!(get_with_headers(cluster, 1, &altered, &cookie(&head)).await.0, 400, "with an altered state");
+    let second_tab = get_with_headers(cluster, 1, "/ui/sign-in/corp", &cookie(&head)).await.1;
+    assert_ne!(
+        cookie(&second_tab).split('=').next(),
+        cookie(&head).split('=').next(),
+        "each tab has its own cookie"
+    );
     let (code, head, page) = get_with_headers(cluster, 1, &back, &cookie(&head)).await;
     assert_eq!(code, 200, "{page}");
     let (code, _, page) = get_with_headers(cluster, 1, "/ui/cluster", &cookie(&head)).await;
