@@ -226,6 +226,7 @@ async fn users_sign_in_with_oidc_and_get_their_groups_role() {
     let signed_in = run(&["login"]).await;
     let message = String::from_utf8_lossy(&signed_in.stderr).into_owned();
     assert!(signed_in.status.success() && message.contains("WDJB-MJHT"), "{message}");
+    assert!(message.contains("REVOLVE_ADDR is set and overrides the context"), "{message}");
     let records = run(&["audit", "list", "-o", "json"]).await;
     let records = String::from_utf8(records.stdout).unwrap();
     assert!(records.contains("auditor for ann@corp.example"), "{records}");

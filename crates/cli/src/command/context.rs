@@ -99,11 +99,7 @@ pub fn run(app: &App, verb: ContextCommand) -> CommandResult {
             existing_context_file(&name)?;
             contexts::set_current_context(&name)?;
             app.output.print_note(&format!("context `{name}` is in use"));
-            for variable in ["REVOLVE_ADDR", "REVOLVE_TOKEN", "REVOLVE_TOKEN_FILE", "REVOLVE_CONTEXT"] {
-                if crate::environment::env_variable(variable).is_some() {
-                    app.output.print_note(&format!("{variable} is set and overrides the context"));
-                }
-            }
+            warn_about_overrides(app);
         }
         ContextCommand::Remove { name, yes } => {
             let path = existing_context_file(&name)?;
@@ -116,6 +112,15 @@ pub fn run(app: &App, verb: ContextCommand) -> CommandResult {
         }
     }
     Ok(ExitKind::Done)
+}
+
+/// Names the environment variables that take precedence over the current context.
+pub(super) fn warn_about_overrides(app: &App) {
+    for variable in ["REVOLVE_ADDR", "REVOLVE_TOKEN", "REVOLVE_TOKEN_FILE", "REVOLVE_CONTEXT"] {
+        if crate::environment::env_variable(variable).is_some() {
+            app.output.print_note(&format!("{variable} is set and overrides the context"));
+        }
+    }
 }
 
 fn existing_context_file(name: &str) -> Result<std::path::PathBuf, CommandError> {

@@ -13,7 +13,7 @@ use workers::{
     openid::{DeviceCode, OpenIdClient, OpenIdError},
 };
 
-use super::non_empty;
+use super::{context::warn_about_overrides, non_empty};
 use crate::{
     app::App,
     contexts,
@@ -64,6 +64,7 @@ pub async fn run(app: &App, args: LoginArgs) -> CommandResult {
     )?;
     contexts::set_current_context(&args.context_name)?;
     app.output.print_note(&format!("signed in; context `{}` is in use", args.context_name));
+    warn_about_overrides(app);
     Ok(ExitKind::Done)
 }
 
