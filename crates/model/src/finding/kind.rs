@@ -154,7 +154,7 @@ kinds! {
     EnvironmentsMixed = "environments-mixed", Warning, "consumers read logins of several environments",
         "Consumer spans several environments",
         "A breach in one environment reaches another.";
-    BreakglassUsed = "breakglass-used", Notice, "people used break-glass",
+    BreakglassUsed = "breakglass-used", Notice, "break-glass events were recorded",
         "Emergency access activity",
         "A person has or had emergency access.";
     TokenUnending = "token-unending", Warning, "tokens never end",
