@@ -154,6 +154,16 @@ async fn a_restore_does_not_choose_between_two_copies_of_a_cluster() {
 }
 
 #[tokio::test]
+async fn only_the_root_key_authenticates_an_upload_that_the_cluster_lacks() {
+    let timeline = Timeline::new(5, "test");
+    timeline.store(&[(2, 2), (2, 5)]).await;
+    for (root, expected) in [(&timeline.root, true), (&Arc::new(RootKey::generate()), false)] {
+        let found = timeline.archive.last_unrecorded_upload(timeline.state(2), root).await.unwrap();
+        assert_eq!(found.map(|(upload, is_authentic)| (upload.applied, is_authentic)), Some((5, expected)));
+    }
+}
+
+#[tokio::test]
 async fn pruning_keeps_what_every_moment_after_the_cutoff_needs() {
     let timeline = Timeline::new(12, "test");
     let files = [(2, 2), (2, 4), (4, 7), (5, 5), (7, 12), (10, 10)];
