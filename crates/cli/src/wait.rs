@@ -57,7 +57,10 @@ pub async fn poll_until<T>(
             reporter.finish();
             return Err(CommandError::Local {
                 exit: ExitKind::TimedOut,
-                message: format!("still running after {timeout}: {}", status.trim_start()),
+                message: match status.trim_start() {
+                    "" => format!("still running after {timeout}"),
+                    status => format!("still running after {timeout}: {status}"),
+                },
                 next: resume.to_owned(),
             });
         }
