@@ -42,6 +42,11 @@ pub(crate) enum CoreEvent<'a> {
         has_loss: bool,
     },
     IdentityRemoved(&'a IdentityName),
+    /// The identity's new `authentication` may exclude a workload that has already authenticated.
+    AuthenticationNarrowed {
+        identity: &'a IdentityName,
+        actor: &'a str,
+    },
     TargetRemoved(&'a TargetName),
     /// The row is written, and its consumers are not yet updated.
     CredentialWritten(&'a PutCredential),
@@ -99,6 +104,7 @@ pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
             state.prune_usage_sums(identity);
             state.remove_callers_of(identity);
         }
+        CoreEvent::AuthenticationNarrowed { identity, actor } => state.end_gate_sessions_of(identity, actor),
         CoreEvent::TargetRemoved(target) => state.remove_accounts(target),
         CoreEvent::CredentialWritten(put) => state.inherit_reads(put),
         CoreEvent::CredentialDeclared { put, controls_changed } => {

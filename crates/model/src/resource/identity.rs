@@ -229,6 +229,9 @@ impl Apply for PutIdentity {
         }
         if state.level() >= Level::FIFTH {
             self.revoke_unmatched_tokens(state);
+            if self.narrows_authentication(state) {
+                hooks::announce(state, CoreEvent::AuthenticationNarrowed { identity: &self.name, actor });
+            }
         }
         state.write_identity(self.clone());
         Ok(CommandEffect::Changed)
@@ -271,9 +274,33 @@ impl Identity {
                 && change.is_none_or(|(new, old)| !new.still_matches(old, token))
         });
     }
+
+    /// Whether this declaration may exclude a workload that the stored one describes.
+    fn narrows_authentication(&self, state: &State) -> bool {
+        let old = state.identities.get(&self.name).and_then(|old| old.authentication.as_ref());
+        old.is_some_and(|old| self.authentication.as_ref().is_none_or(|new| !new.covers(old)))
+    }
 }
 
 impl WorkloadAuthentication {
+    /// Whether this describes every workload that `old` does, and trusts each of its authorities.
+    fn covers(&self, old: &Self) -> bool {
+        self.issuer == old.issuer
+            && self.certificate == old.certificate
+            && self.claims.iter().all(|(name, value)| old.claims.get(name) == Some(value))
+            && self.authorities.is_empty() == old.authorities.is_empty()
+            && self.authority_bodies().is_superset(&old.authority_bodies())
+    }
+
+    /// The base64 text of each certificate in `authorities`, without line breaks.
+    fn authority_bodies(&self) -> BTreeSet<String> {
+        let blocks = self.authorities.split("-----BEGIN CERTIFICATE-----").skip(1);
+        blocks
+            .filter_map(|block| block.split_once("-----"))
+            .map(|(body, _)| body.split_whitespace().collect::<String>())
+            .collect()
+    }
+
     /// Whether this describes the workload that obtained `token` under `old`. Keys and the audience are ignored,
     /// because replacing them does not change who the workload is.
     fn still_matches(&self, old: &Self, token: &Token) -> bool {

@@ -24,7 +24,10 @@ use crate::{
     outcome::CommandEffect,
     process::grant::GrantEnd,
     refusal::Code,
-    resource::consumer::{ConsumerSettings, Subscription},
+    resource::{
+        consumer::{ConsumerSettings, Subscription},
+        identity::WorkloadAuthentication,
+    },
     table::group::PutRow as _,
     time::{Span, Time},
     timing::Timing,
@@ -105,6 +108,39 @@ fn leases_and_sessions_end_when_a_consumer_stops_being_a_gate() {
     machine.refused(Code::NotLeased, issue("direct"));
     machine.ok(gate("gate-1"));
     assert!(end_reason(&machine, "chat", admitted).is_some());
+}
+
+#[test]
+fn leases_and_sessions_end_when_authentication_is_narrowed() {
+    let pem = |body: &str| format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
+    let report_with = |certificate: &str, authorities: String| PutIdentity {
+        authentication: Some(WorkloadAuthentication {
+            issuer: String::new(),
+            audience: String::new(),
+            claims: [].into(),
+            keys: String::new(),
+            certificate: certificate.into(),
+            authorities,
+        }),
+        ..identity("report")
+    };
+    for (change, stays_open) in [
+        (report_with("spiffe://corp/report", [pem("BBBB"), pem("AA\nAA")].concat()), true),
+        (report_with("spiffe://corp/report", pem("BBBB")), false),
+        (report_with("spiffe://corp/other", pem("AAAA")), false),
+        (identity("report"), false),
+    ] {
+        let mut machine = with_gates(machine());
+        machine.ok(report_with("spiffe://corp/report", pem("AAAA")));
+        machine.ok(gated_template(&["gate-1"]));
+        let id = issue_lease(&mut machine, issue_through("gate-1", "nightly"));
+        let admitted = enter_gate(&mut machine, "report", "chat");
+        machine.ok(change);
+        let readmitted = enter_gate(&mut machine, "report", "chat");
+        assert_eq!(lease(&machine, id).ended.is_none(), stays_open);
+        assert_eq!(end_reason(&machine, "chat", admitted).is_none(), stays_open);
+        assert_eq!(end_reason(&machine, "chat", readmitted), None);
+    }
 }
 
 #[test]

@@ -189,6 +189,20 @@ impl State {
         self.remove_callers(callers);
     }
 
+    /// Makes the identity's callers authenticate again. A gate checks a proof only when a session starts, and then
+    /// admits new requests into that session and renews its lease.
+    pub(crate) fn end_gate_sessions_of(&mut self, identity: &IdentityName, actor: &str) {
+        let end = GrantEnd::Ended { by: actor.to_owned() };
+        let leases: Vec<GrantId> = self
+            .open_leases()
+            .filter(|(id, lease)| lease.identity == *identity && self.gate_of(*id).is_some())
+            .map(|(id, _)| id)
+            .collect();
+        self.end_leases(leases, &end);
+        let callers = self.open_callers_of(identity);
+        self.end_callers(&callers, &end);
+    }
+
     /// Ends all leases and sessions that went through a consumer that is no longer a gate.
     pub(crate) fn close_gate(&mut self, gate: &ConsumerName, actor: &str) {
         let leases = self.open_leases().map(|(id, _)| id).filter(|id| self.gate_of(*id) == Some(gate));
