@@ -189,8 +189,8 @@ impl GateSignals {
                 () = &mut draining => {}
                 _ = self.interrupt.recv() => {}
                 _ = self.hangup.recv() => {
+                    tracing::info!("reloading the token and the certificates; other changes need a restart");
                     gate.reload();
-                    tracing::info!("reloaded the token and the certificates; other changes need a restart");
                     continue;
                 }
             }
