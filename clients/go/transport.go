@@ -21,11 +21,26 @@ const maxResponseBytes = 64 << 20
 
 // send makes one attempt at one node.
 func (c *Client) send(ctx context.Context, server string, request Request, result any) error {
+	token, err := c.options.currentToken()
+	if err != nil {
+		return err
+	}
+	err = c.sendWithToken(ctx, server, token, request, result)
+	if asError(err).Status == http.StatusUnauthorized {
+		// A long poll can outlast its token, which is revoked once it has been replaced.
+		if current, readErr := c.options.currentToken(); readErr == nil && current != token {
+			return c.sendWithToken(ctx, server, current, request, result)
+		}
+	}
+	return err
+}
+
+func (c *Client) sendWithToken(ctx context.Context, server, token string, request Request, result any) error {
 	attempt, cancel := context.WithTimeout(ctx, cmp.Or(request.Timeout, c.options.Timeout))
 	defer cancel()
 	var wasConnected atomic.Bool
 	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { wasConnected.Store(true) }}
-	message, err := c.newHTTPRequest(httptrace.WithClientTrace(attempt, trace), server, request)
+	message, err := c.newHTTPRequest(httptrace.WithClientTrace(attempt, trace), server, token, request)
 	if err != nil {
 		return err
 	}
@@ -54,14 +69,10 @@ func (c *Client) send(ctx context.Context, server string, request Request, resul
 	}
 }
 
-func (c *Client) newHTTPRequest(ctx context.Context, server string, request Request) (*http.Request, error) {
+func (c *Client) newHTTPRequest(ctx context.Context, server, token string, request Request) (*http.Request, error) {
 	// Any other path would become part of the host name.
 	if !strings.HasPrefix(request.Path, "/") {
 		return nil, invalidOptions("use a path such as `/v1/cluster`", "the path does not start with `/`")
-	}
-	token, err := c.options.currentToken()
-	if err != nil {
-		return nil, err
 	}
 	header := http.Header{}
 	if token != "" {
@@ -76,6 +87,7 @@ func (c *Client) newHTTPRequest(ctx context.Context, server string, request Requ
 		body = []byte(form.Encode())
 	} else if request.Body != nil {
 		header.Set("Content-Type", "application/json")
+		var err error
 		if body, err = json.Marshal(request.Body); err != nil {
 			return nil, fmt.Errorf("failed to encode the request: %w", err)
 		}

@@ -8,7 +8,14 @@ from contextlib import ExitStack
 from servers import TIMEOUT_S, eventually, free_ports, run
 
 
-def test_following_keeps_the_token_valid(app, driver):
+def test_following_keeps_the_token_valid_and_survives_its_replacement(app, driver):
+    def replace_token_during_poll(request):
+        if request.route == "/v1/feed":
+            app.proxy.handle = app.proxy.forward
+            app.issue_token(role="consumer", consumer=app.name)
+            app.cluster.post(f"tokens/{name}/revoke", reason="replaced")
+        return app.proxy.forward(request)
+
     def expiry():
         return next(token["expires"] for token in app.cluster.get("tokens")["items"] if token["name"] == name)
 
@@ -16,7 +23,10 @@ def test_following_keeps_the_token_valid(app, driver):
     original = expiry()
     driver.follow()
     eventually(lambda: expiry() > original)
-    driver.accept(app.create_two_events())
+    app.proxy.handle = replace_token_during_poll
+    # The first events may arrive through a poll that is already open.
+    for _ in range(2):
+        driver.accept(app.create_two_events())
 
 
 def test_following_outlives_the_first_certificate(driver, tmp_path):

@@ -97,9 +97,20 @@ export class Transport {
 
   /** Sends one request to one server. Returns the response body or an error, and throws if `signal` is aborted. */
   async send(request: Request): Promise<Document | RevolveError> {
+    const sent = await this.#authorization();
+    const result = await this.#sendWith(sent, request);
+    if (!(result instanceof RevolveError && result.status === 401)) {
+      return result;
+    }
+    // A long poll can outlast its token, which is revoked once it has been replaced.
+    const current = await this.#authorization();
+    return current === sent ? result : this.#sendWith(current, request);
+  }
+
+  async #sendWith(authorization: string, request: Request): Promise<Document | RevolveError> {
     const server = this.servers[this.#index] ?? "";
     const query = new URLSearchParams(request.query).toString();
-    const headers = new Headers({ ...request.headers, authorization: await this.#authorization() });
+    const headers = new Headers({ ...request.headers, authorization });
     const init: RequestInit = { method: request.method, headers, redirect: "manual" };
     if (request.body !== undefined) {
       headers.set("content-type", "application/json");

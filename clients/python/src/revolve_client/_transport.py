@@ -48,6 +48,8 @@ class Transport:
         self.run(_maintain_access(request, self._options))
         try:
             response = self._http.request(**_arguments(request, self._options))
+            if _used_replaced_token(response, self._options):
+                response = self._http.request(**_arguments(request, self._options))
         except httpx.HTTPError as error:
             return _convert_error(error, request, self._options, self._tls)
         return Response(response.status_code, response.content, response.headers.get("retry-after", ""))
@@ -84,6 +86,8 @@ class AsyncTransport:
         await self.run(_maintain_access(request, self._options))
         try:
             response = await self._http.request(**_arguments(request, self._options))
+            if _used_replaced_token(response, self._options):
+                response = await self._http.request(**_arguments(request, self._options))
         except httpx.HTTPError as error:
             return _convert_error(error, request, self._options, self._tls)
         return Response(response.status_code, response.content, response.headers.get("retry-after", ""))
@@ -93,6 +97,12 @@ def _maintain_access(request: Request, options: Options) -> Steps[None]:
     """Renew the client certificate before a poll of the feed, which every long-running mode makes."""
     if options.certificate is not None and request.path == "/v1/feed":
         yield from options.certificate.renew_if_due(request.server)
+
+
+def _used_replaced_token(response: httpx.Response, options: Options) -> bool:
+    # A long poll can outlast its token, which is revoked once it has been replaced.
+    sent: str | None = response.request.headers.get("authorization")
+    return response.status_code == httpx.codes.UNAUTHORIZED and sent != options.authorization().get("authorization")
 
 
 def _connection(options: Options, tls: ssl.SSLContext) -> dict[str, Any]:

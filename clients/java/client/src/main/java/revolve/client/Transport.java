@@ -191,6 +191,10 @@ final class Transport {
         } finally {
             pending.cancel(true);
         }
+        // A long poll can outlast its token, which is revoked once it has been replaced.
+        if (response.statusCode() == 401 && !Objects.equals(bearer, currentToken())) {
+            return send(node, request, type);
+        }
         if (response.statusCode() / 100 != 2) {
             throw parseProblem(node, response);
         }
