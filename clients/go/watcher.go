@@ -8,14 +8,13 @@ import (
 	"os"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 )
 
 const maxAcknowledgedRanges = 1024
 
-// watcherCount keeps the default instance names of one process distinct.
-var watcherCount atomic.Int64
+// openInstances maps the instance names that this process uses to their watchers.
+var openInstances sync.Map
 
 // WatchOptions configures [Client.Watch].
 type WatchOptions struct {
@@ -57,7 +56,7 @@ func (c *Client) Watch(ctx context.Context, options WatchOptions) (*Watcher, err
 		if err != nil {
 			return nil, invalidOptions("set REVOLVE_INSTANCE", "failed to read the host name: %v", err)
 		}
-		instance = fmt.Sprintf("%s-%d-%d", host, os.Getpid(), watcherCount.Add(1))
+		instance = fmt.Sprintf("%s-%d", host, os.Getpid())
 	}
 	feed, err := c.newFeed(instance)
 	if err != nil {
@@ -71,11 +70,14 @@ func (c *Client) Watch(ctx context.Context, options WatchOptions) (*Watcher, err
 	for _, credential := range options.Credentials {
 		w.logins[credential] = newLogin(Secret{}, fmt.Errorf("credential `%s` has not been read yet", credential))
 	}
+	w.claimInstance(instance)
 	if err := w.poll(ctx, 0); err != nil {
+		openInstances.Delete(feed.instance)
 		return nil, err
 	}
 	// A suspended consumer must be able to start, because only its acknowledgement ends the suspension.
 	if err := w.readOutdated(ctx); err != nil && ErrorCode(err) != "consumer_suspended" {
+		openInstances.Delete(feed.instance)
 		return nil, err
 	}
 	feed.header.Set("Revolve-Instance-Credentials", strings.Join(options.Credentials, ","))
@@ -88,7 +90,22 @@ func (c *Client) Watch(ctx context.Context, options WatchOptions) (*Watcher, err
 func (w *Watcher) Close() error {
 	w.stop()
 	<-w.done
+	if owner, _ := openInstances.Load(w.feed.instance); owner != w {
+		return nil
+	}
+	defer openInstances.CompareAndDelete(w.feed.instance, w)
 	return w.feed.client.Leave(context.Background(), w.feed.instance)
+}
+
+// claimInstance numbers a name that this process already uses. Watchers with one name would acknowledge for each other.
+func (w *Watcher) claimInstance(base string) {
+	for number := 2; ; number++ {
+		if _, isTaken := openInstances.LoadOrStore(w.feed.instance, w); !isTaken {
+			w.feed.header.Set("Revolve-Instance", w.feed.instance)
+			return
+		}
+		w.feed.instance = fmt.Sprintf("%s:%d", base, number)
+	}
 }
 
 func (w *Watcher) run(ctx context.Context) {

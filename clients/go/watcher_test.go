@@ -62,6 +62,18 @@ func TestAFailedLoginCheckDoesNotQuoteThePassword(t *testing.T) {
 	expect(t, err.Error(), "failed to log in with version 2 of `db`: [redacted], [redacted]")
 }
 
+func TestOpenWatchersDoNotShareAnInstanceName(t *testing.T) {
+	_, other := watchScriptedNode(t)
+	options := WatchOptions{Credentials: []string{"db"}, Instance: "pod"}
+	expect(t, must(other.feed.client.Watch(t.Context(), options)).Close(), nil)
+	for _, name := range []string{"pod", "pod:2"} {
+		watcher := must(other.feed.client.Watch(t.Context(), options))
+		t.Cleanup(func() { expect(t, watcher.Close(), nil) })
+		expect(t, watcher.feed.instance, name)
+		expect(t, watcher.feed.header.Get("Revolve-Instance"), name)
+	}
+}
+
 func TestAWatcherRepairsAGapWithASnapshot(t *testing.T) {
 	node, watcher := watchScriptedNode(t)
 	node.latest.Store(&Event{Revision: 5, PreviousRevision: 4, Version: 3})

@@ -21,6 +21,7 @@ class Node:
 
     def __init__(self) -> None:
         self.refuses_reads, self.reads, self.polls, self.acknowledged = False, 0, 0, 0
+        self.instances: set[str] = set()
         self.publish(0, "rotated", 1)
 
     def publish(self, revision: int, kind: str, version: int) -> None:
@@ -35,6 +36,7 @@ class Node:
                 return httpx.Response(500 if self.refuses_reads else 200, json=event)
             case "feed":
                 self.polls += 1
+                self.instances.add(request.headers["revolve-instance"])
             case "acknowledgements":
                 self.acknowledged = json.loads(request.content)["ranges"][-1]["last"]
         return httpx.Response(200, json=event | {"events": [event], "versions": [event], "upTo": event["revision"]})
@@ -85,6 +87,14 @@ def test_a_snapshot_repairs_a_gap(node: Node, watcher: Watcher) -> None:
     node.publish(5, "rotated", 3)
     eventually(lambda: node.acknowledged == 5)
     assert watcher.secret("db").version == 3
+
+
+def test_open_watchers_do_not_share_an_instance_name(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("REVOLVE_INSTANCE", "pod")
+    with Client("https://node.invalid", token="token") as client:
+        client.watch("db").close()
+        with client.watch("db"), client.watch("db"):
+            eventually(lambda: node.instances == {"pod", "pod:2"})
 
 
 def test_misuse_is_explained(watcher: Watcher) -> None:

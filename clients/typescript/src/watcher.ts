@@ -6,6 +6,7 @@ import type { Update } from "./update.js";
 
 const NO_SECRET = "no_secret";
 const MAX_RECEIPT_RANGES = 1_024;
+const openInstances = new Map<string, Watcher>();
 
 /** The options of `Client.watch`. */
 export interface WatchOptions {
@@ -40,7 +41,7 @@ export interface LoginRef {
  */
 export class Watcher {
   readonly #client: Client;
-  readonly #instance: string;
+  #instance: string;
   readonly #onError: (error: unknown) => void;
   readonly #logins = new Map<string, Secret | undefined>();
   /** The credentials to read again, each with the revision that changed it. */
@@ -83,6 +84,7 @@ export class Watcher {
       });
       watcher.#logins.set(credential, secret);
     }
+    watcher.#claimInstance();
     watcher.#following = watcher.#followUntilClosed(transport);
     return watcher;
   }
@@ -124,7 +126,18 @@ export class Watcher {
   async close(): Promise<void> {
     this.#stop.abort();
     await this.#following;
-    await this.#client.leave(this.#instance);
+    if (openInstances.get(this.#instance) === this) {
+      await this.#client.leave(this.#instance).finally(() => openInstances.delete(this.#instance));
+    }
+  }
+
+  /** Watchers with one name would acknowledge for each other, so further ones in this process get a number. */
+  #claimInstance(): void {
+    const base = this.#instance;
+    for (let number = 2; openInstances.has(this.#instance); number++) {
+      this.#instance = `${base}:${number}`;
+    }
+    openInstances.set(this.#instance, this);
   }
 
   async #followUntilClosed(transport: Transport): Promise<void> {

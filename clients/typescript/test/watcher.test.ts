@@ -13,6 +13,7 @@ const until = (condition: () => boolean) => eventually(async () => condition() |
 /** Watches a node that serves only the latest event. */
 async function watch(context: TestContext) {
   const node = { latest: event({ revision: 0 }), refusesReads: false, polls: 0, errors: 0, acknowledged: 0 };
+  const instances: string[] = [];
   const fetch = async (url: string, init: RequestInit) => {
     const { latest } = node;
     if (url.endsWith("/secret")) {
@@ -21,13 +22,15 @@ async function watch(context: TestContext) {
     if (url.endsWith("/acknowledgements")) {
       node.acknowledged = JSON.parse(String(init.body)).ranges.at(-1).last;
     }
+    instances.push(new Headers(init.headers).get("revolve-instance") ?? "");
     node.polls += Number(url.includes("/feed?"));
     return Response.json({ ...latest, events: [latest], versions: [], upTo: latest.revision, at: new Date() });
   };
-  const watcher = await new Client({ ...OPTIONS, fetch }).watch(["orders-db"], { onError: () => node.errors++ });
+  const options = { instance: "pod", onError: () => node.errors++ };
+  const watcher = await new Client({ ...OPTIONS, fetch }).watch(["orders-db"], options);
   context.after(() => watcher.close());
   await until(() => node.polls > 0);
-  return { node, watcher };
+  return { node, watcher, instance: instances.find(Boolean) };
 }
 
 test("a revocation applies during a drain, even if reads fail", async (context) => {
@@ -62,6 +65,13 @@ test("neither a gap nor a failed connection blocks the acknowledgement", async (
   node.latest = event({ previousRevision: 4, revision: 5, version: 3 });
   await until(() => node.acknowledged === 5);
   assert.equal(watcher.secret("orders-db").version, 3);
+});
+
+test("open watchers do not share an instance name", async (context) => {
+  const first = await watch(context);
+  assert.deepEqual([first.instance, (await watch(context)).instance], ["pod", "pod:2"]);
+  await first.watcher.close();
+  assert.equal((await watch(context)).instance, "pod");
 });
 
 test("an invalid Retry-After is ignored, and a long one is capped and fails the call", async () => {

@@ -31,6 +31,8 @@ MAX_RECEIPT_RANGES = 1024
 
 LoginCheck = Callable[[Secret], Awaitable[object]]
 
+_open_instances: dict[str, Watcher] = {}
+
 
 @dataclass(eq=False)
 class LoginRef:
@@ -87,7 +89,7 @@ class Watcher:
             raise _invalid("an instance name has at most 253 visible ASCII characters", "use a name such as `pod-1`")
         if not credentials:
             raise _invalid("there is no credential to watch", "pass its name to `watch`")
-        self._options, self._instance = options, instance
+        self._options = options
         self._calls = Calls(Servers(options.addresses))
         with closing(Transport(options)) as transport:
             self._logins = {credential: self._read_first(transport, credential) for credential in credentials}
@@ -101,6 +103,7 @@ class Watcher:
         # An event loop lets `close` interrupt a request, which could otherwise register the instance after it has left.
         self._transport = AsyncTransport(options)
         self._loop = asyncio.SelectorEventLoop()
+        self._instance = self._claim_instance(instance)
         self._task = self._loop.create_task(self._follow_forever())
         self._thread = threading.Thread(target=self._run, name="revolve-watcher", daemon=True)
         self._thread.start()
@@ -137,14 +140,25 @@ class Watcher:
             self._loop.call_soon_threadsafe(self._task.cancel)
             self._thread.join(1)
         self._loop.close()
-        with closing(Transport(self._options)) as transport:
-            transport.run(self._calls.leave(self._instance))
+        try:
+            with closing(Transport(self._options)) as transport:
+                transport.run(self._calls.leave(self._instance))
+        finally:
+            _open_instances.pop(self._instance, None)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_exception: object) -> None:
         self.close()
+
+    def _claim_instance(self, base: str) -> str:
+        # Watchers with one name would acknowledge for each other, so further ones in this process get a number.
+        name, number = base, 1
+        while _open_instances.setdefault(name, self) is not self:
+            number += 1
+            name = f"{base}:{number}"
+        return name
 
     def _read_first(self, transport: Transport, credential: str) -> Secret | None:
         try:

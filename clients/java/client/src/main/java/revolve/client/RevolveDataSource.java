@@ -15,7 +15,8 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
-import java.util.concurrent.atomic.AtomicInteger;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.regex.Pattern;
 import revolve.client.Messages.Event;
 import revolve.client.Messages.Snapshot;
@@ -28,7 +29,7 @@ public class RevolveDataSource extends HikariDataSource {
     private static final Pattern LOGIN_IN_URL = Pattern.compile("(?i)[?&;](user(name)?|password)=|//[^/?;]*@");
     private static final Map<String, String> SUBPROTOCOLS = Map.of("postgres", "postgresql", "mysql", "mysql");
     private static final Duration EVICTION_INTERVAL = Duration.ofSeconds(10);
-    private static final AtomicInteger POOL_COUNT = new AtomicInteger();
+    private static final Set<String> OPEN_INSTANCES = ConcurrentHashMap.newKeySet();
 
     private final RevolveClient client;
     private final String credential;
@@ -46,7 +47,7 @@ public class RevolveDataSource extends HikariDataSource {
     /**
      * Reads the credential and starts following it. The pool connects at its first use.
      *
-     * @param instance a name that is unique among the consumer's instances, or null for HOST-PID-CREDENTIAL-NUMBER
+     * @param instance a name that is unique among the consumer's instances, or null for HOST-PID-CREDENTIAL
      * @param config the pool's settings; without a JDBC URL, the pool connects to the credential's target
      */
     @SuppressWarnings("this-escape") // The class is not final only so that Spring can proxy it.
@@ -54,13 +55,16 @@ public class RevolveDataSource extends HikariDataSource {
         checkConfig(config);
         this.client = client;
         this.credential = RevolveClient.checkName(credential);
-        this.instance = instance == null ? defaultInstance(credential) : instance;
-        feed = new Feed(
-                client.transport,
-                new FollowOptions(this.instance, null),
-                Map.of("revolve-instance-credentials", credential));
-        // Registering first keeps a rotation from ending the login between the read and the first poll.
-        startRevision = feed.register();
+        this.instance = claimInstance(instance == null ? defaultInstance(credential) : instance);
+        try {
+            var options = new FollowOptions(this.instance, null);
+            feed = new Feed(client.transport, options, Map.of("revolve-instance-credentials", credential));
+            // Registering first keeps a rotation from ending the login between the read and the first poll.
+            startRevision = feed.register();
+        } catch (RuntimeException error) {
+            OPEN_INSTANCES.remove(this.instance);
+            throw error;
+        }
         try {
             var login = client.secret(credential);
             config.copyStateTo(this);
@@ -200,6 +204,7 @@ public class RevolveDataSource extends HikariDataSource {
         } catch (RevolveException error) {
             Transport.LOG.log(Level.WARNING, "failed to deregister `{0}`: {1}", instance, error.getMessage());
         }
+        OPEN_INSTANCES.remove(instance);
     }
 
     static void checkConfig(HikariConfig config) {
@@ -228,11 +233,19 @@ public class RevolveDataSource extends HikariDataSource {
                 + URLEncoder.encode(target.getOrDefault("dbname", ""), UTF_8);
     }
 
-    /** Two pools with one name would acknowledge for each other. */
+    /** Two pools with one name would acknowledge for each other, so further ones in this process get a number. */
+    static String claimInstance(String base) {
+        var name = base;
+        for (int number = 2; !OPEN_INSTANCES.add(name); number++) {
+            name = base + ":" + number;
+        }
+        return name;
+    }
+
     private static String defaultInstance(String credential) {
         try {
             var host = InetAddress.getLocalHost().getHostName();
-            return host + "-" + ProcessHandle.current().pid() + "-" + credential + "-" + POOL_COUNT.incrementAndGet();
+            return host + "-" + ProcessHandle.current().pid() + "-" + credential;
         } catch (UnknownHostException error) {
             throw RevolveException.invalidOptions("failed to resolve this host's name", "set an instance name");
         }

@@ -66,6 +66,12 @@ class RevolveClientTest {
     }
 
     @Test
+    void openPoolsDoNotShareAnInstanceName() {
+        assertEquals("pod", RevolveDataSource.claimInstance("pod"));
+        assertEquals("pod:2", RevolveDataSource.claimInstance("pod"));
+    }
+
+    @Test
     void aDamagedPositionIsAnError() throws IOException {
         try (var node = listen()) {
             var client = new RevolveClient(options().addr("http://127.0.0.1:" + node.getLocalPort()));
