@@ -83,7 +83,7 @@ pub struct DeliveryError {
 #[serde(default)]
 struct ResponseBody {
     stage: String,
-    detail: String,
+    detail: Option<String>,
 }
 
 impl DeliveryError {
@@ -209,12 +209,11 @@ pub fn delay_in_outage(outage: Duration, random: f64) -> Duration {
 /// Anything but a known stage counts as delivered.
 fn parse_receipt(body: &[u8]) -> Receipt {
     let response: ResponseBody = serde_json::from_slice(body).unwrap_or_default();
+    let detail = response.detail.unwrap_or_default();
     match response.stage.as_str() {
         "enforced" => Receipt::Enforced,
-        "failed" if response.detail.trim().is_empty() => {
-            Receipt::Failed { detail: "it does not say why".into() }
-        }
-        "failed" => Receipt::Failed { detail: sanitize_text(&response.detail) },
+        "failed" if detail.trim().is_empty() => Receipt::Failed { detail: "it does not say why".into() },
+        "failed" => Receipt::Failed { detail: sanitize_text(&detail) },
         _ => Receipt::Received,
     }
 }
@@ -303,6 +302,7 @@ mod tests {
             (r#"{"stage": "received"}"#, Receipt::Received),
             (r#"{"stage": 7}"#, Receipt::Received),
             (r#"{"stage": "enforced", "node": 3}"#, Receipt::Enforced),
+            (r#"{"stage": "enforced", "detail": null}"#, Receipt::Enforced),
             (r#"{"stage": "failed", "detail": "cache\u0000 is\nread-only"}"#, failed("cache is read-only")),
             (r#"{"stage": "failed"}"#, failed("it does not say why")),
         ] {
