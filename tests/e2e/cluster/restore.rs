@@ -222,7 +222,7 @@ impl RestoreEnv {
             subscription: Some(subscription),
             ..v1::Consumer::default()
         };
-        self.apply(vec![harness::stage::identity().into(), target.into(), consumer.into()]).await;
+        self.apply(vec![harness::stage::identity().into(), target.into()]).await;
         let all = (0..2 * self.each).map(|number| async move {
             self.service.add_password(&Login::new(user(number), SecretString::from(password(number))));
             let request =
@@ -238,6 +238,8 @@ impl RestoreEnv {
             }
         });
         stream::iter(all).buffer_unordered(CONCURRENCY).collect::<Vec<()>>().await;
+        // Declared last, so that the feed has no events for the adoptions.
+        self.apply(vec![consumer.into()]).await;
     }
 
     async fn apply(&self, resources: Vec<v1::Resource>) {

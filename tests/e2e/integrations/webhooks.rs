@@ -41,6 +41,7 @@ async fn a_partner_gets_all_events_in_order_despite_leader_and_receiver_failures
     fixture.register("busy", &busy.url()).await;
     fixture.register("silent", &format!("http://{}/", silent.local_addr().unwrap())).await;
 
+    let first_hold_event = format!("event-{}", fixture.revision().await + 1);
     let first = fixture.hold_and_lift().await;
     for round in 0..12 {
         if round == 5 {
@@ -59,7 +60,7 @@ async fn a_partner_gets_all_events_in_order_despite_leader_and_receiver_failures
         if text.contains("failed: HTTP 503") { Ok(()) } else { Err(text) }
     })
     .await;
-    assert!(busy.requests().iter().all(|request| request.id() == "event-1"));
+    assert!(busy.requests().iter().all(|request| request.id() == first_hold_event));
 
     let before = partner.count();
     let after = (last - 2).to_string();

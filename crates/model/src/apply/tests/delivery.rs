@@ -193,10 +193,11 @@ fn a_failed_switch_without_an_overlap_is_critical_at_once() {
 
 /// Publishes new versions of `orders-db` and `other`, in this order.
 fn two_rotations(subscription: Subscription) -> (Machine, RotationId) {
-    let mut machine = reporting(alternating());
+    let mut machine = Machine::alternating();
     let users = Strategy::AlternatingUsers { usernames: ["other_a".into(), "other_b".into()] };
     machine.ok(PutCredential { adopt: Some(adopt(&users)), ..credential("other", users) });
     machine.ok(schedule("other", "other"));
+    let mut machine = with_reporting_consumer(machine);
     machine.ok(PutConsumer { subscription, ..consumer("edge", true) });
     machine.ok(ReportInstance { consumer: name("edge"), instance: "a".into(), credentials: Vec::new() });
     let id = machine.trigger();
