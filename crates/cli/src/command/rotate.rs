@@ -2,7 +2,7 @@
 
 use api::v1::{self, GetRotationRequest, TriggerScheduleRequest, resource::Kind as Message};
 use document::{
-    Rotation, Span,
+    Rotation, Span, TestResult,
     kind::{Kind, ResourceMessage as _},
     wording,
 };
@@ -251,11 +251,7 @@ fn describe_proof(rotation: &v1::Rotation, credential: &v1::Credential, details:
     } else if is_refused && of_old().any(|test| test.is_of_certificate()) {
         format!("and version {old} is no longer valid at its issuer.")
     } else if is_refused {
-        // A gate's fixed password is meant to outlive rotations.
-        let gate = tests.iter().find(|test| test.subject.starts_with(PasswordEvidence::SUBJECT));
-        let gate =
-            gate.map(|test| format!(" Its value still works as the {} at {}.", test.subject, test.place));
-        format!("and the target refuses version {old}.{}", gate.unwrap_or_default())
+        format!("and the target refuses version {old}.{}", describe_fixed_passwords(&tests))
     } else if is_refused_so_far {
         format!(
             "and version {old} is refused so far. Revolve tests it until the target's delay has passed; {details}."
@@ -265,6 +261,19 @@ fn describe_proof(rotation: &v1::Rotation, credential: &v1::Credential, details:
     } else {
         format!("but no test could show that version {old} is refused; {details}.")
     }
+}
+
+/// Names the listeners that still accept the old value. A gate's fixed password is meant to outlive rotations.
+fn describe_fixed_passwords(tests: &[TestResult]) -> String {
+    let listeners: Vec<String> = tests
+        .iter()
+        .filter(|test| test.subject.starts_with(PasswordEvidence::SUBJECT))
+        .map(|test| format!("the {} at {}", test.subject, test.place))
+        .collect();
+    if listeners.is_empty() {
+        return String::new();
+    }
+    format!(" Its value still works as {}.", listeners.join(" and "))
 }
 
 /// The old version is in use, and no delivered one ever was.
@@ -330,5 +339,32 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
                 ExitKind::Attention,
             )
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{TestResult, describe_fixed_passwords, v1};
+
+    #[test]
+    fn every_listener_that_accepts_the_old_value_is_named() {
+        let tests = [
+            ("db@1", "pg"),
+            ("fixed password of listener a", "gate eu"),
+            ("fixed password of listener b", "gate us"),
+        ]
+        .map(|(subject, place)| {
+            TestResult::from(&v1::TestResult {
+                subject: subject.into(),
+                place: place.into(),
+                ..Default::default()
+            })
+        });
+        assert_eq!(describe_fixed_passwords(&[]), "");
+        assert_eq!(
+            describe_fixed_passwords(&tests),
+            " Its value still works as the fixed password of listener a at gate eu and the fixed password of listener b \
+             at gate us."
+        );
     }
 }
