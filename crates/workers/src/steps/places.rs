@@ -206,10 +206,10 @@ pub(super) async fn liveness_at_reachable_places(login: &Login, provider: &dyn P
 pub(super) fn sever_outcome(
     retiring: &[OpenedVersion],
     closed: &ClosedSessions,
-    hidden_sessions_note: Option<String>,
+    hidden_session_notes: Vec<String>,
 ) -> StepOutcome {
     let mut notes = vec![describe_closed_sessions(closed)];
-    notes.extend(hidden_sessions_note);
+    notes.extend(hidden_session_notes);
     let missed = |version: &OpenedVersion| {
         let number = version.number;
         let not_reached = |(place, reason): &(String, String)| {

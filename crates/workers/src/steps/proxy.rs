@@ -75,8 +75,7 @@ pub(super) async fn find_acceptance(
     provider: &dyn Provider,
     login: &Login,
 ) -> Result<Option<PlaceObservation>, String> {
-    let has_proxy = PROXY_PARAMS.iter().any(|name| task.target.params.contains_key(*name));
-    if !has_proxy || reads_store(task, rotation) {
+    if !may_have_proxy(task) || reads_store(task, rotation) {
         return Ok(None);
     }
     let tested = deadline::at_most(RETIRED_PROBE_TIMEOUT, provider.probe_for_consumers(login)).await;
@@ -90,4 +89,15 @@ pub(super) async fn find_acceptance(
         }
         Some((_, Probe::Admitted(_) | Probe::Refused(_))) | None => Ok(None),
     }
+}
+
+/// A pooler checks a client's password only when it connects. An idle client has no session at the server to close, and
+/// shares the pool again once its user has a new password.
+pub(super) fn describe_unseen_clients(task: &StepTask) -> Option<String> {
+    let note = "if consumers connect through a pooler, its open connections may still work: after a leak, restart it";
+    may_have_proxy(task).then(|| note.to_owned())
+}
+
+fn may_have_proxy(task: &StepTask) -> bool {
+    PROXY_PARAMS.iter().any(|name| task.target.params.contains_key(*name))
 }

@@ -13,7 +13,7 @@ use provider_sdk::{
 
 use super::{
     StepTools, certificate, done, inherited, join_notes, keys, no_such_step, placeholder, places, proof,
-    publish, retry_delay, rollback, steady, wait_for_delay, watch,
+    proxy, publish, retry_delay, rollback, steady, wait_for_delay, watch,
 };
 use crate::{
     crash::crash_point,
@@ -296,7 +296,9 @@ async fn sever(
         total.count += closed.count;
         total.missed.extend(closed.missed);
     }
-    Ok(places::sever_outcome(&rotation.retiring, &total, provider.inspector().hidden_sessions().await?))
+    let hidden = provider.inspector().hidden_sessions().await?;
+    let notes = hidden.into_iter().chain(proxy::describe_unseen_clients(task)).collect();
+    Ok(places::sever_outcome(&rotation.retiring, &total, notes))
 }
 
 /// Returns the requirements that a rotation checks before it changes anything.

@@ -70,6 +70,8 @@ async fn retired_login_that_works_at_a_pooler_stays_pending() {
     let StepOutcome::Observed { places, .. } = outcome else { panic!("{outcome:?}") };
     let found: Vec<_> = places.iter().map(|place| place.observation.found).collect();
     assert_eq!(found, [PlaceStatus::Refused, PlaceStatus::NotReached], "{places:?}");
+    let closed = stage.perform(Step::Sever, &run).await;
+    assert!(expect_success(&closed).contains("its open connections may still work"), "{closed:?}");
 }
 
 #[tokio::test]
