@@ -5,7 +5,8 @@ account: The name of the role or policy that the tokens get.
 rights:
   - A token whose policy has `acl = "write"`.
 notes:
-  - Tokens with this role or policy and exactly this `description` count as the credential's, as does an adopted one. Others are left alone.
+  - Tokens with exactly this `description` that list this role or policy last count as the credential's, as does an adopted one.
+  - If one target rotates by role and another by policy, give them different descriptions.
   - New tokens get this role or policy, and inherit the others, the identities and the locality. Namespaces and partitions are not covered.
   - New tokens do not expire. Consul does not report when a token was last used.
   - >-
@@ -59,7 +60,8 @@ list:
         role: "{{ link if params.account_type == 'role' else none }}"
         policy: "{{ link if params.account_type == 'policy' else none }}"
   items: body if link and body else []
-  where: item.Description == params.description
+  # Another credential's token may have inherited this role or policy. `issue` puts the account last, and Consul keeps the order.
+  where: item.Description == params.description and (item['Roles' if params.account_type == 'role' else 'Policies'] | last).ID == link
   id: item.AccessorID
 
 describe:

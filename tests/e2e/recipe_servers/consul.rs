@@ -24,6 +24,9 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
     let unusual = json!({ "Roles": [{ "Name": "orders" }], "ServiceIdentities": [{ "ServiceName": "shop" }], "Local": true });
     let (adopted, unrelated) =
         (text(&put("/v1/acl/token", unusual)["SecretID"]), create_token("Roles", "orders"));
+    put("/v1/acl/role", json!({ "Name": "billing" }));
+    let with_inherited_role = json!({ "Description": "Rotated by Revolve", "Roles": [{ "Name": "orders" }, { "Name": "billing" }] });
+    let billing_token = text(&put("/v1/acl/token", with_inherited_role)["SecretID"]);
     let target = RecipeTarget {
         recipe: "consul-acl-token",
         params: [("url", consul.url.clone())].into(),
@@ -40,6 +43,7 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
     assert_rotates(&deployment, works).await;
     assert_revokes(&deployment, works).await;
     assert!(works(&unrelated));
+    assert!(works(&billing_token), "another credential's token should be left alone");
     let token = consul.with_token(&deployment.secret().await.password).call("GET", "/v1/acl/token/self");
     assert_eq!(
         (&token["ServiceIdentities"], &token["Local"]),
