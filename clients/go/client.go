@@ -31,6 +31,8 @@ type Client struct {
 	certificate *clientCertificate
 	// preferred is the index of the address that is tried first.
 	preferred atomic.Int64
+	// lastToken is used while the token file is being replaced.
+	lastToken atomic.Pointer[string]
 }
 
 // Request is a call of the HTTP API, which each node describes at /openapi.json.

@@ -68,7 +68,7 @@ func TestUnsafeOptionsAreRefused(t *testing.T) {
 
 func TestATokenFileFromWindowsIsRead(t *testing.T) {
 	for _, content := range []string{"ab\r\n", "\ufeffab\r\n", "\xff\xfea\x00b\x00\r\x00\n\x00"} {
-		expect(t, must(Options{TokenFile: writeFile(t, []byte(content))}.currentToken()), "ab")
+		expect(t, must(Options{TokenFile: writeFile(t, []byte(content))}.readToken("")), "ab")
 	}
 	for _, content := range []string{"\ufeff", "\xff\xfe", "\xff\xfea\x00b"} {
 		_, err := NewClient(Options{TokenFile: writeFile(t, []byte(content))})

@@ -69,19 +69,19 @@ func (o Options) resolve() (Options, error) {
 		}
 		o.Addresses = append(o.Addresses, address)
 	}
-	_, err := o.currentToken()
+	_, err := o.readToken("")
 	return o, err
 }
 
-// currentToken returns "" if the client has no token.
-func (o Options) currentToken() (string, error) {
+// readToken returns "" if the client has no token, and last while the token file is missing or empty.
+func (o Options) readToken(last string) (string, error) {
 	token := o.Token
 	if token == "" {
 		if o.TokenFile == "" {
 			return "", nil
 		}
 		var err error
-		if token, err = readTokenFile(o.TokenFile); err != nil {
+		if token, err = readTokenFile(o.TokenFile, last); err != nil {
 			return "", err
 		}
 	}
@@ -134,15 +134,15 @@ func isLoopback(host string) bool {
 	return host == "localhost" || net.ParseIP(host).IsLoopback()
 }
 
-func readTokenFile(path string) (string, error) {
+func readTokenFile(path, last string) (string, error) {
 	if info, err := os.Stat(path); err == nil && runtime.GOOS != "windows" && info.Mode().Perm()&0o007 != 0 {
 		return "", invalidOptions("chmod 600 "+path, "`%s` holds a secret, and every user of this host can access it", path)
 	}
 	content, err := os.ReadFile(path)
-	if err != nil {
+	if err != nil && (last == "" || !os.IsNotExist(err)) {
 		return "", invalidOptions("check REVOLVE_TOKEN_FILE", "failed to read the token file: %v", err)
 	}
-	return decodeText(content), nil
+	return cmp.Or(strings.TrimSpace(decodeText(content)), last), nil
 }
 
 // decodeText honours the byte order marks that Windows editors (UTF-8) and PowerShell (UTF-16LE) write.

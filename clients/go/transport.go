@@ -21,18 +21,26 @@ const maxResponseBytes = 64 << 20
 
 // send makes one attempt at one node.
 func (c *Client) send(ctx context.Context, server string, request Request, result any) error {
-	token, err := c.options.currentToken()
+	token, err := c.currentToken()
 	if err != nil {
 		return err
 	}
 	err = c.sendWithToken(ctx, server, token, request, result)
 	if asError(err).Status == http.StatusUnauthorized {
 		// A long poll can outlast its token, which is revoked once it has been replaced.
-		if current, readErr := c.options.currentToken(); readErr == nil && current != token {
+		if current, readErr := c.currentToken(); readErr == nil && current != token {
 			return c.sendWithToken(ctx, server, current, request, result)
 		}
 	}
 	return err
+}
+
+func (c *Client) currentToken() (string, error) {
+	token, err := c.options.readToken(*cmp.Or(c.lastToken.Load(), new(string)))
+	if err == nil {
+		c.lastToken.Store(&token)
+	}
+	return token, err
 }
 
 func (c *Client) sendWithToken(ctx context.Context, server, token string, request Request, result any) error {

@@ -26,6 +26,10 @@ def test_read_returns_the_login_and_rereads_the_token(app, driver):
     for encoding in ("utf-8", "utf-8-sig", "utf-16"):
         app.token_file.write_bytes(f"{token}\r\n".encode(encoding))
         assert driver.read() == login, encoding
+    app.token_file.write_text("")
+    assert driver.read() == login
+    app.token_file.unlink()
+    assert driver.read() == login
 
 
 def test_a_call_fails_over_to_any_node(app, driver):

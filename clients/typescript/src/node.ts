@@ -80,7 +80,22 @@ function resolveToken({ token, tokenFile }: ConnectOptions): TokenSource {
   if (token === undefined && !path) {
     throw invalid("no token is configured", "set REVOLVE_TOKEN_FILE or REVOLVE_TOKEN");
   }
-  return token ?? (() => readSecret(path ?? ""));
+  return token ?? tokenFromFile(path ?? "");
+}
+
+/** The file may be missing or empty while its token is being replaced. The last token is used meanwhile. */
+function tokenFromFile(path: string): TokenSource {
+  let last = "";
+  return async () => {
+    try {
+      last = (await readSecret(path)).trim() || last;
+    } catch (error) {
+      if (!last || (error as { code?: string }).code !== "ENOENT") {
+        throw error;
+      }
+    }
+    return last;
+  };
 }
 
 async function readSecret(path: string): Promise<string> {

@@ -19,13 +19,30 @@ StrPath: TypeAlias = "str | os.PathLike[str]"
 DEFAULT_ADDRESS = "http://127.0.0.1:7800"
 
 
+@dataclass
+class TokenFile:
+    """A file that may be missing or empty while its token is being replaced."""
+
+    path: Path
+    last: str = field(default="", repr=False)
+
+    def read(self) -> str:
+        """Return the token that the file holds, or else the last one that it held."""
+        try:
+            self.last = _read_secret(self.path) or self.last
+        except OSError as error:
+            if not (self.last and isinstance(error, FileNotFoundError)):
+                raise _invalid(f"failed to read the token file: {error}", "check REVOLVE_TOKEN_FILE") from error
+        return self.last
+
+
 @dataclass(frozen=True, kw_only=True)
 class Options:
     """Validated client options."""
 
     addresses: tuple[str, ...]
     token: str | None = field(repr=False)
-    token_file: Path | None
+    token_file: TokenFile | None
     cacert: Path | None
     client_cert: Path | None
     client_key: Path | None
@@ -52,7 +69,7 @@ class Options:
         options = cls(
             addresses=tuple(_validate_address(address.strip()) for address in addresses),
             token=token,
-            token_file=_path(token_file),
+            token_file=None if token_file is None else TokenFile(Path(token_file)),
             cacert=_path(cacert or _getenv("REVOLVE_CACERT")),
             client_cert=cert_file,
             client_key=key_file,
@@ -65,7 +82,7 @@ class Options:
         """Return the authorization header. The token file is read on every call, so that it can be replaced."""
         token = self.token
         if token is None and self.token_file is not None:
-            token = _read_secret(self.token_file)
+            token = self.token_file.read()
         if token is None:
             return {}
         if not (token.isascii() and token.isprintable() and token.strip()):
@@ -117,16 +134,13 @@ def is_loopback(host: str) -> bool:
 
 
 def _read_secret(path: Path) -> str:
-    try:
-        if os.name == "posix" and path.stat().st_mode & 0o007:
-            message = f"`{path}` holds a secret, and every user of this host can access it"
-            raise _invalid(message, f"chmod 600 {path}")
-        content = path.read_bytes()
-        # Windows editors and PowerShell write a byte order mark.
-        encoding = "utf-16" if content.startswith(b"\xff\xfe") else "utf-8-sig"
-        return content.decode(encoding, errors="replace").strip()
-    except OSError as error:
-        raise _invalid(f"failed to read the token file: {error}", "check REVOLVE_TOKEN_FILE") from error
+    if os.name == "posix" and path.stat().st_mode & 0o007:
+        message = f"`{path}` holds a secret, and every user of this host can access it"
+        raise _invalid(message, f"chmod 600 {path}")
+    content = path.read_bytes()
+    # Windows editors and PowerShell write a byte order mark.
+    encoding = "utf-16" if content.startswith(b"\xff\xfe") else "utf-8-sig"
+    return content.decode(encoding, errors="replace").strip()
 
 
 def _invalid(message: str, remedy: str) -> RevolveError:

@@ -12,6 +12,7 @@ import java.net.http.HttpResponse;
 import java.net.http.HttpResponse.BodyHandlers;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
+import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
 import java.nio.file.attribute.PosixFilePermissions;
 import java.time.Duration;
@@ -50,6 +51,7 @@ final class Transport {
     final CertificateRenewal certificate;
     private final String token;
     private final Path tokenFile;
+    private volatile String lastToken = "";
     private final Duration timeout;
     private final HttpClients clients;
     private final AtomicInteger preferred = new AtomicInteger();
@@ -249,6 +251,7 @@ final class Transport {
         return text;
     }
 
+    /** The file may be missing or empty while its token is being replaced. The last token is used meanwhile. */
     private String readTokenFile() {
         try {
             if (tokenFile.getFileSystem().supportedFileAttributeViews().contains("posix")
@@ -260,10 +263,16 @@ final class Transport {
             var bytes = Files.readAllBytes(tokenFile);
             boolean isUtf16 = bytes.length >= 2 && bytes[0] == (byte) 0xff && bytes[1] == (byte) 0xfe;
             var text = new String(bytes, isUtf16 ? StandardCharsets.UTF_16LE : StandardCharsets.UTF_8);
-            return text.replaceFirst("^\\uFEFF", "");
+            text = text.replaceFirst("^\\uFEFF", "");
+            if (!text.isBlank()) {
+                lastToken = text;
+            }
         } catch (IOException error) {
-            throw RevolveException.invalidOptions("failed to read the token: " + error, "check REVOLVE_TOKEN_FILE");
+            if (lastToken.isEmpty() || !(error instanceof NoSuchFileException)) {
+                throw RevolveException.invalidOptions("failed to read the token: " + error, "check REVOLVE_TOKEN_FILE");
+            }
         }
+        return lastToken;
     }
 
     /** The address may hold a password, so the message does not quote it. */
