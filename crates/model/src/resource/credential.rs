@@ -379,7 +379,7 @@ impl State {
     }
 
     /// Consumers reject a version that the feed has not mentioned. From feature level 5 on, those whose subscription already
-    /// covers a new credential are told of its adopted value.
+    /// covers a new credential get an event for its adopted value.
     fn announce_adoption(&mut self, command: &PutCredential) {
         if let Some(adopt) = &command.adopt
             && self.level() >= Level::FIFTH
