@@ -2,6 +2,9 @@
 //! fuzzer in `fuzz/`, which runs for hours, but it catches regressions that the fuzzer would find in its first seconds. The
 //! crate also sets the number of cases for all randomized tests.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::path::PathBuf;
+
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use proptest::test_runner::{Config, RngAlgorithm, RngSeed, TestRng, TestRunner};
@@ -13,6 +16,9 @@ pub const INPUTS: u32 = 5_000;
 const THOROUGH: &str = "REVOLVE_TEST_THOROUGH";
 /// The factor by which a thorough run multiplies the number of cases.
 const THOROUGH_FACTOR: u32 = 30;
+
+/// Names a directory in which the valid inputs are saved, as a first corpus for the fuzzer.
+const CORPUS: &str = "REVOLVE_TEST_CORPUS";
 
 /// The upper bound on mutations per input.
 const MAX_MUTATIONS: usize = 6;
@@ -41,7 +47,12 @@ pub fn property_config(few: u32) -> Config {
 ///
 /// Panics if the target panics, and reports the smallest failing input.
 pub fn survives(inputs: u32, seeds: Vec<Vec<u8>>, target: impl Fn(&[u8])) {
+    run_target(std::any::type_name_of_val(&target), inputs, seeds, target);
+}
+
+fn run_target(function: &str, inputs: u32, seeds: Vec<Vec<u8>>, target: impl Fn(&[u8])) {
     for seed in &seeds {
+        save_seed(function, seed).expect("the corpus directory is writable");
         target(seed);
     }
     let config = Config { cases: cases(inputs), failure_persistence: None, ..Config::default() };
@@ -62,7 +73,15 @@ pub fn survives(inputs: u32, seeds: Vec<Vec<u8>>, target: impl Fn(&[u8])) {
 /// See [`survives`].
 pub fn survives_text(inputs: u32, seeds: &[&str], target: impl Fn(&str)) {
     let seeds = seeds.iter().map(|seed| seed.as_bytes().to_vec()).collect();
-    survives(inputs, seeds, |input| target(&String::from_utf8_lossy(input)));
+    run_target(std::any::type_name_of_val(&target), inputs, seeds, |input| target(&String::from_utf8_lossy(input)));
+}
+
+fn save_seed(function: &str, seed: &[u8]) -> std::io::Result<()> {
+    let Some(mut directory) = std::env::var_os(CORPUS).map(PathBuf::from) else { return Ok(()) };
+    directory.extend(function.trim_end_matches("::{{closure}}").rsplit("::").next());
+    std::fs::create_dir_all(&directory)?;
+    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(seed);
+    std::fs::write(directory.join(format!("{hash:016x}")), seed)
 }
 
 fn input(seeds: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {

@@ -1,4 +1,4 @@
-//! Fuzz entry points for documents and scalars. The tests below and the target in `fuzz/` run them.
+//! Fuzz entry points for documents and scalars. Only the tests below run them.
 
 use document::{Date, Span};
 
