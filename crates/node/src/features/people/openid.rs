@@ -100,7 +100,7 @@ fn outdated_sessions(state: &State, config: &SignIn, claims: &Value) -> Result<V
     let address = claims::read_address(config, claims)?;
     let principal = claims::read_account(config, claims, address)
         .map_or_else(|| address.to_owned(), |account| state.principal_of(&account));
-    // Many providers omit the claim when a person has lost their last group.
+    // Many providers omit the claim when a person has lost their last group, so unknown groups count as none.
     let groups = claims::read_groups(config, claims, &principal).unwrap_or_default();
     let issued_by = format!("sign-in/{}", config.name);
     Ok(state
