@@ -277,19 +277,37 @@ impl Identity {
 
     /// Whether this declaration may exclude a workload that the stored one describes.
     fn narrows_authentication(&self, state: &State) -> bool {
-        let old = state.identities.get(&self.name).and_then(|old| old.authentication.as_ref());
-        old.is_some_and(|old| self.authentication.as_ref().is_none_or(|new| !new.covers(old)))
+        let Some(stored) = state.identities.get(&self.name) else { return false };
+        let Some(old) = &stored.authentication else { return false };
+        self.key_url() != stored.key_url() || self.authentication.as_ref().is_none_or(|new| !new.covers(old))
+    }
+
+    fn key_url(&self) -> &str {
+        self.keys_from.as_ref().map_or("", |source| &source.url)
     }
 }
 
 impl WorkloadAuthentication {
-    /// Whether this describes every workload that `old` does, and trusts each of its authorities.
+    /// Whether this describes every workload that `old` does, and trusts each of its keys and authorities.
     fn covers(&self, old: &Self) -> bool {
         self.issuer == old.issuer
+            && self.audience == old.audience
+            && self.has_keys_of(old)
             && self.certificate == old.certificate
             && self.claims.iter().all(|(name, value)| old.claims.get(name) == Some(value))
             && self.authorities.is_empty() == old.authorities.is_empty()
             && self.authority_bodies().is_superset(&old.authority_bodies())
+    }
+
+    fn has_keys_of(&self, old: &Self) -> bool {
+        #[derive(Deserialize)]
+        struct KeySet {
+            keys: Vec<serde_json::Value>,
+        }
+        match [self, old].map(|it| serde_json::from_str::<KeySet>(&it.keys)) {
+            [Ok(new), Ok(old)] => old.keys.iter().all(|key| new.keys.contains(key)),
+            _ => self.keys == old.keys,
+        }
     }
 
     /// The base64 text of each certificate in `authorities`, without line breaks.

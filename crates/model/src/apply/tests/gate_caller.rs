@@ -26,7 +26,7 @@ use crate::{
     refusal::Code,
     resource::{
         consumer::{ConsumerSettings, Subscription},
-        identity::WorkloadAuthentication,
+        identity::{KeySource, WorkloadAuthentication},
     },
     table::group::PutRow as _,
     time::{Span, Time},
@@ -124,14 +124,37 @@ fn leases_and_sessions_end_when_authentication_is_narrowed() {
         }),
         ..identity("report")
     };
-    for (change, stays_open) in [
-        (report_with("spiffe://corp/report", [pem("BBBB"), pem("AA\nAA")].concat()), true),
-        (report_with("spiffe://corp/report", pem("BBBB")), false),
-        (report_with("spiffe://corp/other", pem("AAAA")), false),
-        (identity("report"), false),
+    let with_issuer = |audience: &str, keys: &str| PutIdentity {
+        authentication: Some(WorkloadAuthentication {
+            issuer: "https://issuer.test".into(),
+            audience: audience.into(),
+            claims: [("sub".into(), "report".into())].into(),
+            keys: keys.into(),
+            certificate: String::new(),
+            authorities: String::new(),
+        }),
+        ..identity("report")
+    };
+    let keys_from = |url: &str| PutIdentity {
+        keys_from: Some(Box::new(KeySource { url: url.into(), ..KeySource::default() })),
+        ..with_issuer("revolve", "")
+    };
+    let one_key = r#"{"keys":[{"kid":"a"}]}"#;
+    let (by_ca, by_key) =
+        (&report_with("spiffe://corp/report", pem("AAAA")), &with_issuer("revolve", one_key));
+    for (first, change, stays_open) in [
+        (by_ca, report_with("spiffe://corp/report", [pem("BBBB"), pem("AA\nAA")].concat()), true),
+        (by_ca, report_with("spiffe://corp/report", pem("BBBB")), false),
+        (by_ca, report_with("spiffe://corp/other", pem("AAAA")), false),
+        (by_ca, identity("report"), false),
+        (by_key, with_issuer("revolve", r#"{"keys": [{"kid": "b"}, {"kid": "a"}]}"#), true),
+        (by_key, with_issuer("revolve", r#"{"keys":[{"kid":"b"}]}"#), false),
+        (by_key, with_issuer("revolve", ""), false),
+        (by_key, with_issuer("other", one_key), false),
+        (&keys_from("https://issuer.test/a"), keys_from("https://issuer.test/b"), false),
     ] {
         let mut machine = with_gates(machine());
-        machine.ok(report_with("spiffe://corp/report", pem("AAAA")));
+        machine.ok(first.clone());
         machine.ok(gated_template(&["gate-1"]));
         let id = issue_lease(&mut machine, issue_through("gate-1", "nightly"));
         let admitted = enter_gate(&mut machine, "report", "chat");
