@@ -3,7 +3,8 @@
 use futures::future::join_all;
 use harness::{Postgres, surroundings::other_postgres};
 use model::resource::permissions::LeasePermissions;
-use provider_sdk::IssueSeverity;
+use provider_sdk::{IssueSeverity, Login, RetireRequest};
+use secrecy::SecretString;
 
 use super::shop::{Shop, TEMPLATE, assert_denied, lease_permissions, query_number};
 
@@ -34,6 +35,24 @@ async fn concurrent_leases_on_one_table_are_created_and_removed() {
     }))
     .await;
     assert_eq!(shop.all_rights().await, before);
+}
+
+#[tokio::test]
+async fn a_renamed_login_does_not_count_as_retired() {
+    let shop = Shop::open(Postgres::start().await).await;
+    let may = lease_permissions(&["shop.orders"], &[]);
+    shop.apply_fixes(&may).await;
+    let (name, _session) = shop.lease(&may).await;
+    let (provider, login) = (shop.provider(), Login::new(name.as_str(), SecretString::from("unused")));
+    let request = RetireRequest { login: &login, survivor: None };
+    shop.run(&format!("ALTER ROLE {name} RENAME TO kept")).await;
+    let (fault, fix) =
+        (provider.retire(&request).await.unwrap_err(), format!(r#"ALTER ROLE "kept" RENAME TO "{name}""#));
+    assert!(fault.message.contains(&fix), "{fault}");
+    shop.run(&fix).await;
+    assert!(provider.retire(&request).await.unwrap().contains("may not log in"));
+    provider.temporary_users().remove_user(&name, TEMPLATE).await.unwrap();
+    assert!(provider.retire(&request).await.unwrap().contains("there is no role"));
 }
 
 async fn check_tables_and_columns(shop: &Shop) {

@@ -35,7 +35,17 @@ impl RoleLabel {
         Ok(rows.first().and_then(|row| serde_json::from_str(row.get::<_, Option<&str>>(0)?).ok()))
     }
 
-    pub fn to_sql_literal(self) -> String {
-        escape_literal(&serde_json::to_string(&self).expect("a label serializes to JSON"))
+    /// Returns the present name of the role that was created as `name`, if someone has renamed it.
+    pub async fn find_renamed(client: &AdminSession, name: &str) -> Result<Option<String>, Fault> {
+        const QUERY: &str =
+            "SELECT rolname::text FROM pg_roles WHERE strpos(shobj_description(oid, 'pg_authid'), $1) > 0";
+        let field = format!("\"created_as\":{}", serde_json::Value::from(name));
+        Ok(query(client, QUERY, &[&field]).await?.first().map(|row| row.get(0)))
+    }
+
+    pub fn to_sql_literal(self, name: &str) -> String {
+        let mut label = serde_json::to_value(self).expect("a label serializes to JSON");
+        label["created_as"] = name.into();
+        escape_literal(&label.to_string())
     }
 }

@@ -17,6 +17,7 @@ use zeroize::Zeroizing;
 use crate::admin_session::AdminSession;
 use crate::check_role_name;
 use crate::errors;
+use crate::label::RoleLabel;
 use crate::settings::PasswordForm;
 use crate::verifier;
 
@@ -131,7 +132,13 @@ pub async fn retire(client: &AdminSession, username: &str) -> Result<String, Fau
                 return Ok(format!("{result}; {terminated} sessions that kept it locked were terminated"));
             }
             Err(error) if errors::is_unknown_role(&error) => {
-                return Ok(format!("there is no role `{username}`"));
+                let Some(renamed) = RoleLabel::find_renamed(client, username).await? else {
+                    return Ok(format!("there is no role `{username}`"));
+                };
+                return Err(Fault::rejected(format!(
+                    "`{username}` was renamed, and its password may still work: run `ALTER ROLE {} RENAME TO {role}`",
+                    escape_identifier(&renamed)
+                )));
             }
             Err(error) if errors::is_lock_timeout(&error) => {
                 terminated += terminate_lock_holders(client, username).await?

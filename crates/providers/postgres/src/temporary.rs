@@ -103,7 +103,7 @@ impl PostgresProvider {
         let (verb, comment) = if exists {
             ("ALTER", String::new())
         } else {
-            ("CREATE", format!("COMMENT ON ROLE {user} IS {}; ", label.to_sql_literal()))
+            ("CREATE", format!("COMMENT ON ROLE {user} IS {}; ", label.to_sql_literal(name)))
         };
         Ok(Zeroizing::new(format!(
             "{verb} ROLE {user} LOGIN PASSWORD {password} VALID UNTIL {until} CONNECTION LIMIT {CONNECTION_LIMIT}; {comment}",
