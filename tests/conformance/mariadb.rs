@@ -104,6 +104,33 @@ async fn mariadb_passes_the_conformance_suite() {
 }
 
 #[tokio::test]
+async fn an_adopted_password_is_not_rotated_while_its_user_has_another() {
+    let server = MySql::mariadb(&[]).await;
+    server.run(SETUP).await;
+    server
+        .run(
+            "CREATE USER two@'%' IDENTIFIED VIA mysql_native_password USING PASSWORD('in use') \
+             OR mysql_native_password USING PASSWORD('prepared') OR unix_socket; GRANT SELECT ON shop.* TO two@'%'",
+        )
+        .await;
+    check_other_password_blocks(&server).await;
+}
+
+/// The user `two` has the passwords `in use` and `prepared`.
+pub async fn check_other_password_blocks(server: &MySql) {
+    let (application, strategy) = (App(server), Strategy::Overlapping { username: "two".into() });
+    let provider = connect(&test_target(server, strategy.clone(), &application));
+    let [used, other, new] = ["in use", "prepared", "the new one"].map(|password| login("two", password));
+    let adopted =
+        Requirements { current: Some(&used), candidate: Some(&new), ..Requirements::rotation(&strategy) };
+    let fault = provider.preflight(adopted).await.unwrap_err();
+    assert!(fault.message.contains("has other passwords"), "{fault}");
+    // A repeated install and the replacement of a revoked password go ahead.
+    provider.preflight(Requirements { candidate: Some(&other), ..adopted }).await.unwrap();
+    provider.preflight(Requirements { current: None, ..adopted }).await.unwrap();
+}
+
+#[tokio::test]
 async fn missing_privileges_are_reported_with_the_grants_that_fix_them() {
     let server = MySql::mariadb(&[]).await;
     server.run(SETUP).await;

@@ -6,7 +6,9 @@ use provider_sdk::{
     InstallRequest, IssueSeverity, Login, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
 };
 
-use crate::mariadb::{App, alternating, connect, login, may, overlapping, second_user, test_target};
+use crate::mariadb::{
+    App, alternating, check_other_password_blocks, connect, login, may, overlapping, second_user, test_target,
+};
 
 /// Creates the accounts that the conformance suite uses.
 pub const SETUP: &str = "CREATE USER revolve@'%' IDENTIFIED BY 'administrator'; \
@@ -74,6 +76,7 @@ async fn current_password_is_kept_even_if_it_is_the_secondary(server: &MySql) {
              ALTER USER two@'%' IDENTIFIED BY 'prepared' RETAIN CURRENT PASSWORD",
         )
         .await;
+    check_other_password_blocks(server).await;
     let application = App(server);
     let provider = connect(&test_target(server, overlapping(), &application));
     let (current, new) = (login("two", "in use"), login("two", "the new one"));

@@ -35,6 +35,15 @@ impl<'a> Requirements<'a> {
     pub fn rotation(strategy: &'a Strategy) -> Self {
         Self { strategy: Some(strategy), ..Self::default() }
     }
+
+    /// The adopted password of `user` and its successor, if that is about to be installed. Any other password of the user
+    /// must block this rotation, because it would end although its clients get no new one. Later rotations remove such
+    /// passwords, so that adding one cannot stop them.
+    #[must_use]
+    pub fn adopted_and_new_password(&self, user: &str) -> Option<[&'a str; 2]> {
+        let adopted = self.current.filter(|login| self.verified_age.is_none() && login.principal == user)?;
+        Some([adopted.password(), self.candidate?.password()])
+    }
 }
 
 /// A problem that a preflight check found. The serialized names are those that released workers send.

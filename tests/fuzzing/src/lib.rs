@@ -73,7 +73,9 @@ fn run_target(function: &str, inputs: u32, seeds: Vec<Vec<u8>>, target: impl Fn(
 /// See [`survives`].
 pub fn survives_text(inputs: u32, seeds: &[&str], target: impl Fn(&str)) {
     let seeds = seeds.iter().map(|seed| seed.as_bytes().to_vec()).collect();
-    run_target(std::any::type_name_of_val(&target), inputs, seeds, |input| target(&String::from_utf8_lossy(input)));
+    run_target(std::any::type_name_of_val(&target), inputs, seeds, |input| {
+        target(&String::from_utf8_lossy(input))
+    });
 }
 
 fn save_seed(function: &str, seed: &[u8]) -> std::io::Result<()> {

@@ -113,7 +113,9 @@ pub async fn follow_rotation(
                 format!("nothing has changed yet, and `revolve rotation retry {id}` forces the rotation");
             PollStatus::Pending(format!("  waiting for {}; {advice}", escape_line(&awaited)))
         } else if awaited.is_empty() && rotation.stage == "drain" && rotation.switch_unconfirmed {
-            PollStatus::Pending("  the new login has not been seen in use yet; the old login keeps working".to_owned())
+            PollStatus::Pending(
+                "  the new login has not been seen in use yet; the old login keeps working".to_owned(),
+            )
         } else if awaited.is_empty() {
             PollStatus::Pending(String::new())
         } else if let Some(phase) = document.describe_phase() {

@@ -246,11 +246,10 @@ impl MySqlProvider {
             issues.extend(admin.check_replication_user(name));
             if let Some(account) = account {
                 let rotated_together = others.iter().filter(|other| account.rotates_with(other, current));
-                issues.extend(
-                    std::iter::once(&account)
-                        .chain(rotated_together)
-                        .filter_map(|account| preflight::check_overlap(name, account, server_info, overlaps)),
-                );
+                for account in std::iter::once(&account).chain(rotated_together) {
+                    issues.extend(preflight::check_overlap(name, account, server_info, overlaps));
+                    issues.extend(preflight::check_other_passwords(name, account, &requirements));
+                }
                 issues.extend(preflight::check_lockout(name, &account, server_info, strategy));
                 issues.extend(preflight::check_password_lifetime(
                     name,

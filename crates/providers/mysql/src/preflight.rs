@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use provider_sdk::{Fault, PreflightIssue};
+use provider_sdk::{Fault, PreflightIssue, Requirements};
 use types::{strategy::Strategy, time::Span};
 
 use crate::{
@@ -240,6 +240,27 @@ pub fn check_overlap(
         PreflightIssue::refused(format!(
             "most clients try only one of several passwords with the plugin `{}`, which {} uses: use alternating-users",
             account.plugin(),
+            quote_account(name, &account.host)
+        ))
+    })
+}
+
+/// Blocks the rotation of an adopted password while its account has others.
+pub fn check_other_passwords(
+    name: &str,
+    account: &MySqlAccount,
+    requirements: &Requirements<'_>,
+) -> Option<PreflightIssue> {
+    let known = requirements.adopted_and_new_password(name)?;
+    let mut passwords = account.methods.iter().filter(|method| !method.is_passwordless());
+    let is_shared = !account.is_locked
+        && account.methods.len() > 1
+        && account.accepts(known[0]) == Some(true)
+        && passwords.any(|method| known.iter().all(|password| method.accepts(password) != Some(true)));
+    is_shared.then(|| {
+        PreflightIssue::refused(format!(
+            "{} has other passwords, which the rotation would remove: give their clients a user of their own, and \
+             then remove them with `ALTER USER`",
             quote_account(name, &account.host)
         ))
     })

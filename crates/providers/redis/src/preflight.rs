@@ -249,19 +249,15 @@ fn passwordless_user_issue(name: &str, place: &str, keeps_current: bool) -> Pref
     PreflightIssue::missing(message, format!("ACL SETUSER {name} >…"))
 }
 
-/// Blocks the rotation of an adopted password while its user has others, which would end with it although their clients
-/// get no new one. Later rotations remove such passwords, so that adding one cannot stop them.
+/// Blocks the rotation of an adopted password while its user has others.
 fn check_other_passwords(
     user: &AclUser,
     requirements: &Requirements<'_>,
     place: &str,
 ) -> Option<PreflightIssue> {
-    let adopted = requirements.current.filter(|_| requirements.verified_age.is_none())?;
-    let known = [adopted, requirements.candidate?].map(|login| hash_password(login.password()));
     let name = &user.name;
-    let is_shared = adopted.principal == *name
-        && user.accepts_hash(&known[0])
-        && user.hashes.iter().any(|hash| !known.contains(hash));
+    let known = requirements.adopted_and_new_password(name)?.map(hash_password);
+    let is_shared = user.accepts_hash(&known[0]) && user.hashes.iter().any(|hash| !known.contains(hash));
     is_shared.then(|| {
         let message = format!(
             "`{name}` has other passwords at {place}, which the rotation would remove: give their clients a user \
