@@ -8,12 +8,13 @@ use provider_sdk::{Effect, Fault, Material, secret::redact_secrets};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
+/// Uses half of the cores, so that Raft and the API keep the rest. Its threads have normal priority, because revocations
+/// and renewals must not wait for other programs on a busy host.
 static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
     let cores = available_parallelism().map_or(1, NonZero::get);
     Builder::new_multi_thread()
         .worker_threads((cores / 2).max(1))
         .thread_name("targets")
-        .on_thread_start(lower_priority)
         .enable_all()
         .build()
         .expect("a process that runs can start threads")
@@ -36,14 +37,6 @@ pub async fn run<T: Send + 'static>(
 fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message").to_owned()
-}
-
-/// Lets Raft and API calls go first when processors are scarce. Only Linux has a nice value for each thread.
-fn lower_priority() {
-    #[cfg(target_os = "linux")]
-    if let Err(error) = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 10) {
-        tracing::debug!(%error, "failed to lower the priority of the target thread pool");
-    }
 }
 
 #[cfg(test)]
