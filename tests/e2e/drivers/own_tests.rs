@@ -11,7 +11,8 @@ const DATABASE: &str = "postgres";
 /// The role of the direct run. It is also the gate's fixed user name, so that both runs use the same settings.
 const USER: &str = "app";
 const MIN_ROTATIONS: usize = 3;
-const RUN_WITHIN: Duration = Duration::from_mins(9);
+/// The two runs share this time. On a busy host, one after the other would exceed the time limit of a test.
+const RUN_WITHIN: Duration = Duration::from_mins(18);
 
 struct Driver {
     name: &'static str,
@@ -62,13 +63,7 @@ mod suite_psycopg {
 }
 
 async fn compare(driver: &Driver) {
-    let (direct, output) = {
-        let env = start_env().await;
-        run(&env, driver, env.postgres.address()).await
-    };
-    assert!(direct.len() >= driver.min_passed, "only {} tests pass directly:\n{output}", direct.len());
-
-    let env = start_env().await;
+    let (direct_env, env) = (start_env().await, start_env().await);
     let listener = format!(
         "listeners:\n  - {{name: tests, listen: '127.0.0.1:0', credential: {CREDENTIAL}, postgres: {{}},
              password: {{username: {USER}, file: old.password}}}}\n"
@@ -81,10 +76,15 @@ async fn compare(driver: &Driver) {
             rotations += 1;
         }
     };
-    let (through_gate, output) = tokio::select! {
-        result = run(&env, driver, gate.address("tests")) => result,
-        never = rotate => never,
-    };
+    let run_through_gate = Box::pin(async {
+        tokio::select! {
+            result = run(&env, driver, gate.address("tests")) => result,
+            never = rotate => never,
+        }
+    });
+    let ((direct, direct_output), (through_gate, output)) =
+        tokio::join!(run(&direct_env, driver, direct_env.postgres.address()), run_through_gate);
+    assert!(direct.len() >= driver.min_passed, "only {} tests pass directly:\n{direct_output}", direct.len());
 
     let counts =
         format!("{} passed directly, {} during {rotations} rotations", direct.len(), through_gate.len());
