@@ -350,6 +350,25 @@ async fn accounts_with_the_same_name_rotate_together_and_keep_their_plugin() {
     assert_eq!(plugins, "%\ted25519\n10.%\ted25519\n10.1.%\tmysql_native_password");
 }
 
+mod suite_topologies {
+    use super::{App, MySql, Probe, SETUP, connect, login, overlapping, test_target};
+
+    /// About four of the server's random challenges end with a zero byte.
+    #[tokio::test]
+    async fn a_working_ed25519_password_is_never_reported_as_refused() {
+        let server = MySql::mariadb(&["--plugin-load-add=auth_ed25519"]).await;
+        server.run(SETUP).await;
+        server.run("ALTER USER app@'%' IDENTIFIED VIA ed25519 USING PASSWORD('right') ACCOUNT UNLOCK").await;
+        let application = App(&server);
+        let provider = connect(&test_target(&server, overlapping(), &application));
+        for _ in 0..1_000 {
+            assert_eq!(provider.probe(&login("app", "right")).await, Probe::Live);
+        }
+        println!("{}", server.run("SHOW GLOBAL STATUS LIKE 'Aborted_connects'").await);
+        assert!(matches!(provider.probe(&login("app", "wrong")).await, Probe::Refused(_)));
+    }
+}
+
 /// On Amazon RDS, no user may kill other users' sessions directly. A stored procedure does it instead.
 #[tokio::test]
 async fn sessions_are_closed_with_the_amazon_rds_procedure() {

@@ -76,6 +76,10 @@ impl AuthMethod {
         [NATIVE, ED25519, PARSEC, CACHING_SHA2, SHA256].contains(&self.plugin.as_str())
     }
 
+    pub fn has_binary_challenge(&self) -> bool {
+        [ED25519, PARSEC].contains(&self.plugin.as_str())
+    }
+
     /// Whether the method can authenticate any client.
     pub fn is_usable(&self) -> bool {
         self.plugin != NATIVE || self.stored.starts_with('*')

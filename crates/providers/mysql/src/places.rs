@@ -22,6 +22,9 @@ use crate::{
 const MAX_REPLICA_POLLS: u32 = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How often a login is repeated after a refusal that may have happened by chance.
+const MAX_REPEATED_LOGINS: usize = 3;
+
 #[async_trait]
 impl Topology for MySqlProvider {
     async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
@@ -127,7 +130,13 @@ impl MySqlProvider {
     /// Attempts a login at one server. If the server requests a plugin that the client does not support, compares the
     /// password with the stored hashes instead. MySQL also requests such plugins for unknown user names.
     async fn try_login(&self, server: &Endpoint, login: &Login) -> Probe {
-        let probe = self.connector.probe(server, login).await;
+        let mut probe = self.connector.probe(server, login).await;
+        for _ in 0..MAX_REPEATED_LOGINS {
+            if !matches!(probe, Probe::Refused(_)) || !self.may_be_refused_by_chance(server, login).await {
+                break;
+            }
+            probe = self.connector.probe(server, login).await;
+        }
         if !matches!(probe, Probe::Untestable(_)) {
             return probe;
         }
@@ -136,11 +145,28 @@ impl MySqlProvider {
             .map_or_else(Probe::Unknown, |reported| reported.unwrap_or(probe))
     }
 
-    async fn probe_by_stored_hash(&self, server: &Endpoint, login: &Login) -> Result<Option<Probe>, Fault> {
+    /// The client library drops a final zero byte from the server's challenge, so one in 256 logins with the right
+    /// password fails if the challenge is binary. Other refusals are not repeated, because they count towards a lockout.
+    async fn may_be_refused_by_chance(&self, server: &Endpoint, login: &Login) -> bool {
+        // The refusal that was observed stands if the account cannot be read.
+        let Ok(Some(account)) = self.read_declared_account(server, login).await else { return false };
+        let mut methods = account.methods.iter().filter(|method| method.has_binary_challenge());
+        !account.is_locked && methods.any(|method| method.accepts(login.password()) == Some(true))
+    }
+
+    async fn read_declared_account(
+        &self,
+        server: &Endpoint,
+        login: &Login,
+    ) -> Result<Option<MySqlAccount>, Fault> {
         let mut session = self.connector.open_admin_session(server, &self.admin).await?;
         let dialect = accounts::read_server_info(&mut session).await?.dialect;
         let user_accounts = accounts::read_accounts(&mut session, dialect, &login.principal).await?;
-        let Some(account) = accounts::split_declared(user_accounts, self.user_host()).0 else {
+        Ok(accounts::split_declared(user_accounts, self.user_host()).0)
+    }
+
+    async fn probe_by_stored_hash(&self, server: &Endpoint, login: &Login) -> Result<Option<Probe>, Fault> {
+        let Some(account) = self.read_declared_account(server, login).await? else {
             return Ok(Some(Probe::Refused("there is no such account".into())));
         };
         let is_comparable = account.is_locked || account.accepts(login.password()).is_some();
