@@ -190,12 +190,14 @@ impl<'a> InputDecoder<'a> {
     /// Returns false if there are more readings than `limit`.
     fn visit_readings(&mut self, text: &str, limit: usize, line_of: LineOf<'_>) -> ControlFlow<(), bool> {
         let readings = unescape::all_readings(text, limit);
-        for reading in &readings {
-            self.visit_text(reading, &|position| {
+        let is_complete = readings.len() <= limit;
+        for reading in readings {
+            self.visit_text(&reading, &|position| {
                 line_of(position + text.len().saturating_sub(reading.len()))
             })?;
+            unescape::erase(reading);
         }
-        ControlFlow::Continue(readings.len() <= limit)
+        ControlFlow::Continue(is_complete)
     }
 
     fn report_gap(&mut self, gap: SearchGap, line: usize) -> SearchFlow {
@@ -268,8 +270,10 @@ impl<'a> InputDecoder<'a> {
         // PostgreSQL and many languages put an `x` or `0x` in front.
         let digits = run.strip_prefix(b"x").or(run.strip_prefix(b"0x")).unwrap_or(run);
         if digits.len() >= MIN_HEX_BYTES && digits.iter().all(u8::is_ascii_hexdigit) {
-            bytes.resize(digits.len() / 2, 0);
-            if hex::decode_to_slice(digits, bytes).is_ok() {
+            if let (pairs, []) = digits.as_chunks() {
+                let value = |digit: u8| (digit & 15) + 9 * u8::from(digit > b'9');
+                bytes.clear();
+                bytes.extend(pairs.iter().map(|[high, low]| value(*high) << 4 | value(*low)));
                 return self.decode_bytes(bytes, &|position| line_of(2 * position));
             }
         } else if run.len() < MIN_HEX_BYTES || run.iter().any(u8::is_ascii_uppercase) {
@@ -338,6 +342,9 @@ impl<'a> InputDecoder<'a> {
         }
         let mut start = 0;
         for chunk in bytes.utf8_chunks() {
+            if bytes.len() - start < MIN_RUN_BYTES {
+                break;
+            }
             for text in chunk.valid().split(|c| u8::try_from(c).is_ok_and(is_binary_byte)) {
                 if text.len() >= MIN_RUN_BYTES && self.depth < MAX_DEPTH {
                     self.decode_nested(text, &|position| line_of(start + position))?;

@@ -68,6 +68,10 @@ pub(crate) struct ShapeIndex {
     shapes: Vec<Vec<ValueShape>>,
     /// For each set of classes, the length of the longest shape that has at least these.
     longest: Vec<usize>,
+    /// For each set of classes, the length of the shortest shape that has no others.
+    shortest: Vec<usize>,
+    /// The classes of each byte, or zero if no shape has them.
+    possible_classes: [u16; 256],
 }
 
 impl ShapeIndex {
@@ -79,14 +83,19 @@ impl ShapeIndex {
         shapes.iter_mut().for_each(|shapes| shapes.sort_unstable());
         let mut longest: Vec<_> =
             shapes.iter().map(|it| it.last().map_or(0, |shape| shape.length as usize)).collect();
+        let mut shortest: Vec<_> =
+            shapes.iter().map(|it| it.first().map_or(usize::MAX, |shape| shape.length as usize)).collect();
         for bit in 0..CLASS_SETS.ilog2() {
             for classes in 0..CLASS_SETS {
                 longest[classes] = longest[classes].max(longest[classes | 1 << bit]);
+                shortest[classes] = shortest[classes].min(shortest[classes & !(1 << bit)]);
             }
         }
         let mut kinds = [0; 256];
         kinds.iter_mut().zip(0..=u8::MAX).for_each(|(kind, byte)| *kind = kind_of(byte));
-        Self { kinds, shapes, longest }
+        let classes = kinds.map(|kind| CLASSES_OF_KIND[usize::from(kind)]);
+        let possible_classes = classes.map(|it| if longest[usize::from(it)] > 0 { it } else { 0 });
+        Self { kinds, shapes, longest, shortest, possible_classes }
     }
 
     pub(crate) fn longest_length(&self) -> usize {
@@ -94,21 +103,38 @@ impl ShapeIndex {
     }
 
     /// Takes time in proportion to the text and the matches, however many shapes there are.
-    ///
-    /// A piece that ends at some position gains classes as its start moves back, in the order in which their kinds were
-    /// last seen. That order is all that the search has to remember.
     pub(crate) fn search(
         &self,
         text: &[u8],
         inside_words: bool,
         mut found: impl FnMut(ShapeMatch) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        if self.longest_length() == 0 {
-            return ControlFlow::Continue(());
+        let mut start = 0;
+        while start < text.len() {
+            let run = text[start..].iter().map(|byte| self.possible_classes[usize::from(*byte)]);
+            let (length, classes) = run
+                .take_while(|it| *it != 0)
+                .fold((0, 0), |(length, classes), it| (length + 1, classes | it));
+            if length >= self.shortest[usize::from(classes)] {
+                self.search_run(text, start..start + length, inside_words, &mut found)?;
+            }
+            start += length + 1;
         }
-        let (mut recent, mut seen_until) = (RecentKinds::new(), [0; 16]);
+        ControlFlow::Continue(())
+    }
+
+    /// A piece that ends at some position gains classes as its start moves back, in the order in which their kinds were
+    /// last seen. That order is all that the search has to remember.
+    fn search_run(
+        &self,
+        text: &[u8],
+        run: Range<usize>,
+        inside_words: bool,
+        mut found: impl FnMut(ShapeMatch) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        let (mut recent, mut seen_until) = (RecentKinds::new(), [run.start; 16]);
         let (mut digits, mut number_until) = (0, 0);
-        for (position, byte) in text.iter().enumerate() {
+        for (position, byte) in run.clone().zip(&text[run.clone()]) {
             let (kind, end) = (self.kinds[usize::from(*byte)], position + 1);
             recent.move_to_front(kind);
             seen_until[usize::from(kind & 15)] = end;
@@ -123,7 +149,7 @@ impl ShapeIndex {
             for rank in 0..CLASSES_OF_KIND.len() {
                 classes |= CLASSES_OF_KIND[recent.get(rank)];
                 let (shortest, set) = (length_to_reach(rank), usize::from(classes));
-                if shortest > self.longest[set].min(end) {
+                if shortest > self.longest[set].min(end - run.start) {
                     break;
                 }
                 let shapes = &self.shapes[set];

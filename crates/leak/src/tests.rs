@@ -186,11 +186,12 @@ fn a_value_with_a_known_shape_is_found_wherever_it_is() {
 fn the_search_for_shapes_equals_trying_every_piece() {
     use rand::prelude::*;
     let mut random = StdRng::seed_from_u64(1);
-    for _ in 0..200 {
+    for longest in [8, 40].repeat(200) {
         let text: String =
             (0..60).map(|_| *b"00000aagAG -=(\"!\n".choose(&mut random).unwrap() as char).collect();
-        let shapes =
-            [0; 4].map(|_| ValueShape::of(&text[random.random_range(0..20)..random.random_range(26..=60)]));
+        let shapes = [0; 4].map(|_| {
+            ValueShape::of(&text[random.random_range(0..=60 - longest)..][..random.random_range(6..=longest)])
+        });
         let mut found = std::collections::BTreeSet::new();
         let flow = shape::ShapeIndex::new(&shapes).search(text.as_bytes(), true, |piece| {
             found.insert((piece.range.start, piece.range.end));

@@ -6,7 +6,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use provider_sdk::findable::PREFIX;
 use text::escapes::{append_unescaped, hex_bytes};
-use zeroize::Zeroizing;
+use zeroize::{Zeroize as _, Zeroizing};
 
 use crate::search::TOKEN_PREFIX;
 
@@ -27,7 +27,9 @@ pub(crate) fn all_readings(text: &str, limit: usize) -> Vec<SecretText> {
     for next in 0.. {
         for reading in found {
             let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(reading.as_str());
-            if !hashes.iter().zip(&readings).any(|(known, other)| *known == hash && *other == reading) {
+            if hashes.iter().zip(&readings).any(|(known, other)| *known == hash && *other == reading) {
+                erase(reading);
+            } else {
                 hashes.push(hash);
                 readings.push(reading);
             }
@@ -38,6 +40,11 @@ pub(crate) fn all_readings(text: &str, limit: usize) -> Vec<SecretText> {
         }
     }
     readings
+}
+
+/// Does what dropping the text does, but with generic code, which is optimised with this crate in a debug build.
+pub(crate) fn erase(mut text: SecretText) {
+    std::mem::take(&mut *text).into_bytes().zeroize();
 }
 
 /// The result of each decoder that changes the text.

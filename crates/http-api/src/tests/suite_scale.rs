@@ -1,6 +1,6 @@
 //! Checks a large scanner report and a large log against a large cluster, without the network and Raft.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use api::v1::{self, admin_service_server::AdminService as _};
 use model::{
@@ -16,6 +16,13 @@ use rand::prelude::*;
 use serde_json::json;
 
 const COUNT: usize = 100_000;
+
+/// The time that this process has run. Unlike the clock, it leaves out the tests that run beside it.
+fn processor_time() -> Duration {
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
+    let user_and_system = stat.rsplit_once(')').unwrap().1.split_whitespace().skip(11).take(2);
+    user_and_system.map(|ticks| Duration::from_millis(10) * ticks.parse::<u32>().unwrap()).sum()
+}
 
 fn credential(number: usize) -> String {
     format!("login-{number}")
@@ -131,7 +138,7 @@ async fn a_report_of_100_000_findings_is_checked_against_100_000_credentials_wit
     let node = upgraded_node_with_credentials(password);
     let input = gitleaks_report();
 
-    let started = Instant::now();
+    let started = processor_time();
     let (report, matches) = check(&node, &input).await;
     assert_eq!(matches.len(), COUNT);
     let scrubber = report.scrubber(matches.iter().map(|(index, _)| *index));
@@ -140,7 +147,7 @@ async fn a_report_of_100_000_findings_is_checked_against_100_000_credentials_wit
         assert_eq!(secret.name, credential(number));
         assert!(scrubber.location(*index).contains(&format!("services/{number}/")));
     }
-    let elapsed = started.elapsed();
+    let elapsed = processor_time().saturating_sub(started);
     assert!(elapsed < Duration::from_secs(60), "the check took {elapsed:?}");
 }
 
@@ -150,12 +157,13 @@ async fn a_log_of_250_mib_is_checked_against_100_000_credentials_within_a_minute
     let node = upgraded_node_with_credentials(mixed_password);
     let mut times = Vec::new();
     for mib in [25, 250] {
-        let (input, started) = (request_log(mib << 20), Instant::now());
+        let (input, started) = (request_log(mib << 20), processor_time());
         let (report, matches) = check(&node, &input).await;
-        times.push(started.elapsed());
+        let elapsed = processor_time().saturating_sub(started);
+        times.push(elapsed);
         let [(index, secret)] = &matches[..] else { panic!("{matches:?}") };
         assert_eq!((&secret.name, report.scrubber([*index]).warnings()), (&credential(7), Vec::new()));
-        println!("{mib} MiB: {} lookups in {:?}", report.digests().len(), started.elapsed());
+        println!("{mib} MiB: {} lookups in {elapsed:?}", report.digests().len());
     }
     assert!(times[1] < Duration::from_secs(60) && times[1] < 15 * times[0], "{times:?}");
 }
