@@ -1,7 +1,7 @@
 //! Rolling restarts: a consumer's instances take turns to switch to a new version, so that some stay available.
 //!
 //! - Turns apply only while the old version still works. Otherwise every instance switches at once, except to a version
-//!   that an abort has withdrawn.
+//!   that an abort has withdrawn, or that was revoked during its rollout.
 //! - One instance in [`caps::INSTANCES_PER_TURN`] may hold a turn, and at least one may. The turn ends when the instance
 //!   reports that it enforces the event.
 //! - The rollout halts if an instance fails on the new version, exceeds [`caps::TURN_TIMEOUT`], or is declared but not
@@ -10,7 +10,7 @@
 //! - An unknown instance that enforces the event without a turn has just started. It replaces one failed or stuck
 //!   instance, which ends that halt.
 //!
-//! Halts exist from feature level 4 on, and the rules about earlier versions and missing instances from level 5 on.
+//! Halts exist from feature level 4 on, and the rules about other versions and missing instances from level 5 on.
 
 use serde::{Deserialize, Serialize};
 
@@ -120,7 +120,7 @@ impl State {
     /// Whether an instance of a consumer may switch to the event's version now.
     #[must_use]
     pub fn switch_permission(&self, consumer: &Consumer, instance: &str, revision: u64) -> SwitchPermission {
-        if self.is_version_withdrawn(revision) {
+        if self.is_version_withdrawn(revision) || self.is_revoked_during_rollout(revision) {
             return SwitchPermission::Later;
         }
         let is_for_event = |turn: &Turn| turn.revision == revision;
@@ -204,7 +204,7 @@ impl State {
         consumer.retain_failures(|name, failure| {
             is_rolling_out(&failure.revision)
                 || self.is_still_rotating(failure.revision)
-                || self.announces_current_version(failure.revision) && is_running(name)
+                || self.version_in_event(failure.revision).is_some() && is_running(name)
         });
         // The replacement of a revoked value has no rollout, but an instance that fails on it must halt the next one.
         if let (Receipt::Failed { detail }, Some(&(_, revision))) = (&ack.receipt, ack.ranges.last())
@@ -245,9 +245,11 @@ impl State {
         }
         if ack.receipt == Receipt::Enforced {
             consumer.turns.retain(|name, turn| name != instance || !is_acknowledged(turn.revision));
+            let newest = ack.ranges.last().map(|(_, last)| last);
+            let replacement = newest.filter(|revision| self.announces_current_version(**revision));
             consumer.retain_failures(|name, failure| {
                 let is_past = is_acknowledged(failure.revision)
-                    || rolling_out.iter().any(|it| self.precedes(failure, *it));
+                    || rolling_out.iter().chain(replacement).any(|it| self.precedes(failure, *it));
                 name != instance || !is_past
             });
         }
@@ -373,6 +375,17 @@ impl State {
         // Below level 4, instances may still switch to such a version.
         self.level() >= Level::FOURTH
             && (is_rolling_back || stored.current.is_some_and(|current| current < *version))
+    }
+
+    /// Whether the event announces a version that has ended while an older one works. Its replacement needs a new turn.
+    fn is_revoked_during_rollout(&self, revision: u64) -> bool {
+        self.events.get(&revision).is_some_and(|event| event.kind == EventKind::CredentialRotated)
+            && self.version_in_event(revision).is_some_and(|(credential, number)| {
+                credential.strategy.has_overlap()
+                    && !self.has_key_ring(credential)
+                    && !self.is_live(&credential.name, number)
+                    && self.versions_replaced_by(revision).any(|old| old.number < number)
+            })
     }
 
     /// Whether the previous version still works while the event's version is rolled out.

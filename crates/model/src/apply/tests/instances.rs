@@ -65,12 +65,25 @@ impl Rollout {
         self.machine.ok(RemoveInstance { consumer: name("edge"), instance: instance.into() });
     }
 
+    /// Revokes a version, and delivers its replacement.
+    fn revoke(&mut self, version: u32) {
+        let subject = RevocationSubject::Version(name("orders-db"), version);
+        self.machine.ok(revoke(subject, ReasonCode::KeyCompromise));
+        self.id = self.machine.credential().rotation.unwrap();
+        self.machine.run(self.id);
+        self.machine.deliver("edge");
+    }
+
     fn send_receipt(&mut self, instance: &str, receipt: Receipt) {
+        self.send_receipt_from(1, instance, receipt);
+    }
+
+    fn send_receipt_from(&mut self, first: u64, instance: &str, receipt: Receipt) {
         let answer = ConsumerAck {
             basis: Default::default(),
             consumer: name("edge"),
             receipt,
-            ranges: vec![(1, self.revision())],
+            ranges: vec![(first, self.revision())],
         };
         self.machine
             .ok_by("edge", AcknowledgeEvents { acks: vec![answer], instances: vec![instance.into()] });
@@ -244,6 +257,37 @@ fn a_failed_instance_also_halts_the_rollout_of_the_next_version() {
     assert!(!rollout.may_switch("b") && rollout.halted().len() == 1);
     rollout.enforce("a");
     assert!(rollout.may_switch("b"));
+}
+
+#[test]
+fn revoking_the_new_version_gives_no_waiting_instance_a_turn() {
+    let mut rollout = Rollout::start(2, &["a", "b"]);
+    let revision = rollout.revision();
+    assert!(rollout.may_switch("a"));
+    rollout.revoke(2);
+    assert!(!rollout.gets_turn("b", revision));
+    rollout.revoke(1);
+    assert!(rollout.gets_turn("b", revision));
+}
+
+#[test]
+fn a_failure_outlasts_the_replacements_of_revoked_values_until_the_instance_works() {
+    for recovers in [false, true] {
+        let mut rollout = Rollout::start(2, &["a", "b"]);
+        rollout.enforce("a");
+        rollout.enforce("b");
+        rollout.machine.run(rollout.id);
+        rollout.revoke(2);
+        rollout.fail("a");
+        rollout.revoke(3);
+        rollout.enforce("b");
+        if recovers {
+            rollout.send_receipt_from(rollout.revision(), "a", Receipt::Enforced);
+        }
+        rollout.id = rollout.machine.trigger();
+        rollout.machine.run(rollout.id);
+        assert_eq!(rollout.may_switch("b"), recovers);
+    }
 }
 
 #[test]

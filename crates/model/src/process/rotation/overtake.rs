@@ -72,7 +72,7 @@ impl State {
         }
     }
 
-    fn is_live(&self, name: &CredentialName, number: u32) -> bool {
+    pub(crate) fn is_live(&self, name: &CredentialName, number: u32) -> bool {
         self.versions.get(&(name.clone(), number)).is_some_and(|version| version.state.is_live())
     }
 
