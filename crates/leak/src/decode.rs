@@ -32,7 +32,7 @@ const MAX_READINGS: usize = 2048;
 const MAX_ESCAPE_GROWTH: usize = 12;
 /// How many layers of escapes are removed from base64.
 const MAX_ESCAPE_DEPTH: usize = 4;
-const MIN_RUN_BYTES: usize = 8;
+pub(crate) const MIN_RUN_BYTES: usize = 8;
 const MIN_HEX_BYTES: usize = 16;
 /// Other characters may be glued to the start of a run, which puts a header this far into the decoded bytes.
 const MAX_HEADER_OFFSET: usize = 64;

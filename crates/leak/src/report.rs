@@ -24,7 +24,8 @@ pub struct Report {
     findings: Vec<Finding>,
     text_names: Vec<SecretText>,
     format: Option<ReportFormat>,
-    has_short_values: bool,
+    /// The lengths of the values that are too short for some searches.
+    short_lengths: BTreeSet<usize>,
     input_bytes: usize,
 }
 
@@ -42,7 +43,12 @@ impl Report {
             findings: Vec::new(),
             text_names: Vec::new(),
             format: None,
-            has_short_values: known.shapes.iter().any(|shape| (shape.length as usize) < MIN_SHAPE_BYTES),
+            short_lengths: known
+                .shapes
+                .iter()
+                .map(|it| it.length as usize)
+                .filter(|it| *it < decode::MIN_RUN_BYTES)
+                .collect(),
             input_bytes: 0,
         }
     }
@@ -171,7 +177,11 @@ impl Report {
                 "at this size, fixed passwords of gates and erased values are found only between usual delimiters",
             ),
             (
-                self.has_short_values,
+                self.short_lengths.iter().any(|length| *length >= MIN_SHAPE_BYTES),
+                "the cluster has a value of fewer than 8 bytes, which may be missed in hexadecimal digits and base64",
+            ),
+            (
+                self.short_lengths.iter().any(|length| *length < MIN_SHAPE_BYTES),
                 "the cluster has a value of fewer than 6 bytes, which is found only alone",
             ),
         ];

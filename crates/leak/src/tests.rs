@@ -180,6 +180,8 @@ fn a_value_with_a_known_shape_is_found_wherever_it_is() {
     }
     let report = search("x1 \"a;b c\" 9", &["a"]).unwrap();
     assert!(report.limits()[0].contains("found only alone"));
+    let report = search(hex::encode("hunter2"), &["hunter2"]).unwrap();
+    assert!(report.limits()[0].contains("may be missed in hexadecimal digits"));
 }
 
 #[test]
