@@ -83,9 +83,18 @@ async fn retire_candidate(
     }
     let may_be_ignored = rotation.waited < rules.usable_after
         && !is_known_to_target(rotation, candidate, rules, provider).await?;
+    let closes_sessions = can_distinguish_sessions(task, tools, candidate, current)?;
+    // If only a login showed the install, a retry after the retirement finds nothing to undo, and closes no session.
+    // A failure here must not delay the retirement. The second call reports it if it lasts.
+    let closed_early = match closes_sessions && rotation.install != InstallProgress::Installed {
+        true => provider.sever(&request).await.map_or(0, |closed| closed.count),
+        false => 0,
+    };
     let mut notes = vec![provider.retire(&request).await?];
-    if can_distinguish_sessions(task, tools, candidate, current)? {
-        notes.push(describe_closed_sessions(&provider.sever(&request).await?));
+    if closes_sessions {
+        let mut closed = provider.sever(&request).await?;
+        closed.count += closed_early;
+        notes.push(describe_closed_sessions(&closed));
     }
     if let Some(waiting) =
         wait_for_delay(rotation, rules.usable_after, "know the aborted value, and delete it")
