@@ -157,6 +157,16 @@ fn describe(report: &sim::SimReport, violation: &sim::Violation) -> String {
 mod suite_scale {
     use super::*;
 
+    /// A rotation takes over the overlap of an abort, a follow-up starts outside a window, a rollback is interrupted
+    /// before it closes sessions, and a host comes back just before publication.
+    #[test]
+    #[ignore = "`cargo xtask test scale` runs it"]
+    fn invariants_hold_in_rare_situations() {
+        for seed in [88, sim::EXTENDED_FROM + 50, sim::EXTENDED_FROM + 144, sim::MISHAPS_FROM + 82] {
+            assert_seeds_pass(seed..seed + 1);
+        }
+    }
+
     #[test]
     #[ignore = "`cargo xtask test scale` runs it"]
     fn invariants_hold_for_many_seeds() {

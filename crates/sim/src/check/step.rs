@@ -221,7 +221,10 @@ fn check_version_end(before: &State, version: &Version, command: &Command) -> In
             return rotation.to == Some(version.number);
         }
         let has_expired = version.times.expires.is_some_and(|expires| expires <= before.now());
-        let successor = rotation.to.and_then(|to| before.versions().get(&(rotation.credential.clone(), to)));
+        // A rotation that took over an overlap ends its old version first, whose successor is the current one.
+        let current = before.credentials().get(&rotation.credential).and_then(|it| it.current);
+        let successor = rotation.to.or(current.filter(|current| *current != version.number));
+        let successor = successor.and_then(|it| before.versions().get(&(rotation.credential.clone(), it)));
         rotation.retiring.contains(&version.number)
             && (has_expired
                 || successor.is_some_and(|row| row.verified.is_some() && row.state == VersionState::Active))

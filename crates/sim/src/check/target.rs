@@ -8,6 +8,7 @@ use model::{
 
 use super::{CheckerHistory, Invariant, InvariantResult, ensure, violated, waiting};
 use crate::{
+    mishaps::HOSTS,
     secrets::{Secret, login, unseal},
     target_state::{TargetContents, TargetRequest},
 };
@@ -68,7 +69,10 @@ fn is_allowed_in_step(step: Step, request: &TargetRequest) -> bool {
                     | Step::Retire
             )
         }
-        TargetRequest::Install { .. } => matches!(step, Step::Install | Step::Rollback),
+        // `Publish` adds the key at a host that has come back since `Install`.
+        TargetRequest::Install { user, .. } => {
+            matches!(step, Step::Install | Step::Rollback) || step == Step::Publish && user.ends_with(HOSTS)
+        }
         TargetRequest::Retire { .. } | TargetRequest::Disable { .. } => {
             matches!(step, Step::Retire | Step::Rollback)
         }

@@ -75,7 +75,9 @@ fn check_rotation(
     state: &State,
 ) -> InvariantResult {
     let (id, waits_for_job) = (new.id, new.job_wait_until.is_some());
-    if old.is_none() && matches!(new.cause, RotationCause::Due { .. }) {
+    // A follow-up has the cause of the rotation whose retirements it completes.
+    let is_follow_up = state.credentials().get(&new.credential).is_some_and(|it| it.owed == Some(id));
+    if old.is_none() && !is_follow_up && matches!(new.cause, RotationCause::Due { .. }) {
         let blocker = start_blocker(state, &new.credential);
         ensure(blocker.is_none(), Invariant::StartsWhenAllowed, || {
             format!("{id} starts at {} although {blocker:?}", state.now())
