@@ -286,6 +286,8 @@ pub struct TargetCheck {
     pub strategy: Option<Strategy>,
     /// A login that has to work.
     pub login: Option<Login>,
+    /// If `login` was adopted, the newest value of its credential. It stands for the candidate of the first rotation.
+    pub candidate: Option<Login>,
     /// The credential is the administrative login itself.
     pub is_own_login: bool,
     /// How long each of its values has to work.
@@ -309,6 +311,7 @@ pub struct TemplateAccess {
 impl TargetCheck {
     /// The secrets to redact from messages.
     pub(crate) fn secrets(&self) -> Vec<Material> {
-        self.access.iter().chain(self.login.iter().map(|login| &login.material)).cloned().collect()
+        let logins = self.login.iter().chain(&self.candidate);
+        self.access.iter().chain(logins.map(|login| &login.material)).cloned().collect()
     }
 }

@@ -280,6 +280,7 @@ pub fn build_check(
             access,
             strategy: None,
             login: None,
+            candidate: None,
             lifetime: None,
             is_own_login: false,
             recorded: None,
@@ -289,14 +290,23 @@ pub fn build_check(
     };
     // The break-glass roles are checked with the target itself.
     target.break_glass_roles.clear();
-    let current = credential.current.map(|current| open_version(state, secrets, &credential.name, current));
-    let login = current.transpose()?.flatten().map(|opened| opened.login);
+    let open_login = |number: Option<u32>| {
+        let opened = number.map(|number| open_version(state, secrets, &credential.name, number));
+        opened.transpose().map(|opened| opened.flatten().map(|opened| opened.login))
+    };
+    let login = open_login(credential.current)?;
+    let current =
+        credential.current.and_then(|number| state.versions().get(&(credential.name.clone(), number)));
+    let next = credential.rotation.and_then(|id| state.rotations().get(&id)?.to);
+    let adopted = current.filter(|version| version.verified.is_none());
+    let candidate = open_login(adopted.map(|version| next.unwrap_or(version.number)))?;
     let lifetime = required_lifetime(state, &credential.name);
     Ok(TargetCheck {
         target,
         access,
         strategy: Some(credential.strategy.clone()),
         login,
+        candidate,
         lifetime,
         is_own_login: credential.is_admin_of_own_target(),
         recorded: stored_principals_for_check(state, credential),

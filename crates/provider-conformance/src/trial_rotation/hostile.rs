@@ -165,6 +165,7 @@ impl TrialRotation<'_> {
             access: suite.access.clone(),
             strategy: None,
             login: None,
+            candidate: None,
             is_own_login: false,
             lifetime: None,
             recorded: None,

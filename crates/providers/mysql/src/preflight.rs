@@ -258,7 +258,7 @@ pub fn check_other_passwords(
         && account.accepts(known[0]) == Some(true)
         && passwords.any(|method| known.iter().all(|password| method.accepts(password) != Some(true)));
     is_shared.then(|| {
-        PreflightIssue::refused(format!(
+        PreflightIssue::blocking(format!(
             "{} has other passwords, which the rotation would remove: give their clients a user of their own, and \
              then remove them with `ALTER USER`",
             quote_account(name, &account.host)

@@ -141,6 +141,7 @@ async fn run_checks(check: &TargetCheck, tools: &dyn StepTools) -> Result<Vec<Pr
         strategy: check.strategy.as_ref(),
         break_glass_roles: &check.target.break_glass_roles,
         current: check.login.as_ref(),
+        candidate: check.candidate.as_ref(),
         lifetime: check.lifetime,
         ..Requirements::default()
     };

@@ -358,6 +358,7 @@ fn preflight_check_for(
         access,
         strategy,
         login,
+        candidate: None,
         lifetime,
         is_own_login,
         recorded,
