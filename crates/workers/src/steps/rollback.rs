@@ -85,7 +85,7 @@ async fn retire_candidate(
         && !is_known_to_target(rotation, candidate, rules, provider).await?;
     let closes_sessions = can_distinguish_sessions(task, tools, candidate, current)?;
     // If only a login showed the install, a retry after the retirement finds nothing to undo, and closes no session.
-    // A failure here must not delay the retirement. The second call reports it if it lasts.
+    // A failure here must not prevent the retirement. The second call reports it if it lasts.
     let closed_early = match closes_sessions && rotation.install != InstallProgress::Installed {
         true => provider.sever(&request).await.map_or(0, |closed| closed.count),
         false => 0,
