@@ -189,7 +189,7 @@ impl State {
     }
 
     /// Whether an event concerns a running instance, which may follow only some of its consumer's credentials.
-    fn follows_event(&self, consumer: &Consumer, instance: &str, revision: u64) -> bool {
+    pub(super) fn follows_event(&self, consumer: &Consumer, instance: &str, revision: u64) -> bool {
         let subject = self.events.get(&revision).map(|event| &event.about);
         let Some(EventSubject::Version { credential, .. }) = subject else { return true };
         let running = self.instances.get(&(consumer.name.clone(), instance.to_owned()));

@@ -5,6 +5,7 @@ pub mod delivery;
 pub mod event;
 pub mod failure;
 pub mod instance;
+mod interruption;
 pub mod lock;
 pub mod ranges;
 pub mod receipt;

@@ -103,7 +103,7 @@ impl Apply for TakeTurn {
             return Ok(CommandEffect::Unchanged);
         }
         let since = state.now();
-        consumer.turns.retain(|_, turn| state.is_turn_held(turn));
+        consumer.turns.retain(|_, turn| state.is_turn_held(turn) || state.is_interrupted(turn.revision));
         consumer.turns.insert(self.instance.clone(), Turn { revision: self.revision, since });
         state.consumers.put(self.consumer.clone(), consumer);
         Ok(CommandEffect::Changed)
@@ -133,6 +133,7 @@ impl State {
             .any(|(name, failure)| name != instance && self.halts(consumer, name, failure, revision))
             || self.level() >= Level::FOURTH
                 && consumer.turns.values().any(|turn| is_for_event(turn) && turn.is_overdue(self.now()))
+            || self.waits_for_stopped_instance(consumer, instance, revision)
             // Clients of earlier releases are not known to be running.
             || self.instances.contains(&(consumer.name.clone(), instance.to_owned()))
                 && self.failure_of(consumer, instance, revision).is_none()
@@ -170,6 +171,7 @@ impl State {
             let turns = consumer.turns.iter().filter(move |(name, turn)| {
                 Some(turn.revision) == announced
                     && turn.is_overdue(now)
+                    && !self.is_interrupted(turn.revision)
                     && self.failure_of(consumer, name, turn.revision).is_none()
             });
             let missing = announced.filter(|revision| self.waits_for_missing_instance(consumer, *revision));
@@ -229,7 +231,7 @@ impl State {
                 && consumer.instance_failures.len() < caps::MAX_INSTANCES
             {
                 self.record_failure(consumer, instance, (revision, failed_at.unwrap_or(self.now())), detail);
-            } else if ack.receipt == Receipt::Enforced && !took_part {
+            } else if ack.receipt == Receipt::Enforced && !took_part && !self.is_interrupted(revision) {
                 // After an abort, the instances that never switched need no turn either.
                 let is_rollback = self
                     .events
@@ -244,7 +246,7 @@ impl State {
             }
         }
         if ack.receipt == Receipt::Enforced {
-            consumer.turns.retain(|name, turn| name != instance || !is_acknowledged(turn.revision));
+            consumer.turns.retain(|name, turn| name != instance || !self.ends_turn(turn, is_acknowledged));
             let newest = ack.ranges.last().map(|(_, last)| last);
             let replacement = newest.filter(|revision| self.announces_current_version(**revision));
             consumer.retain_failures(|name, failure| {
@@ -353,7 +355,7 @@ impl State {
         if self.level() < Level::FOURTH {
             !turn.is_overdue(self.now())
         } else {
-            self.is_in_overlap(turn.revision)
+            self.is_in_overlap(turn.revision) && !self.is_interrupted(turn.revision)
         }
     }
 

@@ -9,8 +9,8 @@ use super::{
 use crate::{
     caps,
     command::{
-        AbortRotation, AcknowledgeEvents, ConsumerAck, PutConsumer, RaiseLevel, Receipt, RemoveInstance,
-        ReportInstance, TakeTurn, WaiveReceipt,
+        AbortRotation, AcknowledgeEvents, ConsumerAck, LiftRevocation, PutConsumer, RaiseLevel, Receipt,
+        RemoveInstance, ReportInstance, TakeTurn, WaiveReceipt,
     },
     feed::{
         event::{ReasonCode, RevocationSubject},
@@ -18,7 +18,7 @@ use crate::{
     },
     finding::Kind,
     level::Level,
-    name::{CredentialName, RotationId},
+    name::{CredentialName, RevocationId, RotationId},
     process::{attempt::Step, rotation::RotationStage},
     refusal::Code,
     resource::schedule::OverlapEndAction,
@@ -75,16 +75,12 @@ impl Rollout {
     }
 
     fn send_receipt(&mut self, instance: &str, receipt: Receipt) {
-        self.send_receipt_from(1, instance, receipt);
+        self.send_receipt_for((1, self.revision()), instance, receipt);
     }
 
-    fn send_receipt_from(&mut self, first: u64, instance: &str, receipt: Receipt) {
-        let answer = ConsumerAck {
-            basis: Default::default(),
-            consumer: name("edge"),
-            receipt,
-            ranges: vec![(first, self.revision())],
-        };
+    fn send_receipt_for(&mut self, range: (u64, u64), instance: &str, receipt: Receipt) {
+        let answer =
+            ConsumerAck { basis: Default::default(), consumer: name("edge"), receipt, ranges: vec![range] };
         self.machine
             .ok_by("edge", AcknowledgeEvents { acks: vec![answer], instances: vec![instance.into()] });
     }
@@ -271,6 +267,40 @@ fn revoking_the_new_version_gives_no_waiting_instance_a_turn() {
 }
 
 #[test]
+fn waiting_instances_keep_running_until_those_that_a_revocation_or_hold_stopped_are_back() {
+    use ReasonCode::{Hold, KeyCompromise};
+    for codes in [&[KeyCompromise][..], &[Hold], &[Hold, KeyCompromise]] {
+        for [first, second] in [["a", "b"], ["b", "a"]] {
+            let mut rollout = Rollout::start(3, &["a", "b", "c"]);
+            assert!(rollout.may_switch("a"));
+            rollout.enforce("a");
+            assert!(rollout.may_switch("b"));
+            for code in codes {
+                rollout.machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 2), *code));
+                rollout.machine.deliver("edge");
+                for instance in ["a", "b", "c"] {
+                    rollout.send_receipt_for(
+                        (1, rollout.machine.state.revision()),
+                        instance,
+                        Receipt::Enforced,
+                    );
+                }
+            }
+            if codes == [Hold] {
+                rollout.machine.ok(LiftRevocation { id: RevocationId(1), reason: "false alarm".into() });
+            }
+            rollout.machine.run(rollout.id);
+            rollout.machine.deliver("edge");
+            for stopped in [first, second] {
+                assert!(!rollout.may_switch("c") && rollout.halted().is_empty(), "{codes:?}, {stopped}");
+                rollout.enforce(stopped);
+            }
+            assert!(rollout.may_switch("c"), "{codes:?}");
+        }
+    }
+}
+
+#[test]
 fn a_failure_outlasts_the_replacements_of_revoked_values_until_the_instance_works() {
     for recovers in [false, true] {
         let mut rollout = Rollout::start(2, &["a", "b"]);
@@ -282,7 +312,7 @@ fn a_failure_outlasts_the_replacements_of_revoked_values_until_the_instance_work
         rollout.revoke(3);
         rollout.enforce("b");
         if recovers {
-            rollout.send_receipt_from(rollout.revision(), "a", Receipt::Enforced);
+            rollout.send_receipt_for((rollout.revision(), rollout.revision()), "a", Receipt::Enforced);
         }
         rollout.id = rollout.machine.trigger();
         rollout.machine.run(rollout.id);

@@ -65,7 +65,8 @@ impl State {
         let Some(id) = self.credentials.get(name).and_then(|credential| credential.rotation) else { return };
         if self.rotations.get(&id).is_some_and(|rotation| rotation.ring.is_some()) {
             self.check_ring_wait(id);
-        } else {
+        } else if let Some(rotation) = self.rotations.get(&id).cloned() {
+            self.interrupt_rollout(&rotation);
             self.suspend_overlap_if_held(id);
         }
     }

@@ -25,6 +25,10 @@ impl State {
             rotation.from = self.version_in_use(&rotation);
         }
         if rotation.to.is_some_and(|to| numbers.contains(&to)) {
+            // A hold has interrupted the rollout already.
+            if self.hold_on_new_version(&rotation).is_none() {
+                self.interrupt_rollout(&rotation);
+            }
             rotation.to = None;
             rotation.published_revision = None;
             for stage in [

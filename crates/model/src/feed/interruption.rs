@@ -1,0 +1,88 @@
+//! Rollouts whose new version is revoked or put on hold. These rules apply from feature level 5 on.
+//!
+//! The instances that had switched stop, and start again without a turn once there is a usable version. The others
+//! must keep running until then. So each stopped instance keeps a turn for the interrupted event, which permits
+//! nothing, until it enforces a later version.
+
+use crate::{
+    State,
+    feed::{event::EventKind, turn::Turn},
+    process::rotation::Rotation,
+    resource::consumer::Consumer,
+};
+
+impl State {
+    /// Records the instances that have switched. Call it when the new version becomes unusable, because the others
+    /// then acknowledge its event too.
+    pub(crate) fn interrupt_rollout(&mut self, rotation: &Rotation) {
+        let Some(revision) = rotation.published_revision.filter(|it| self.is_interrupted(*it)) else {
+            return;
+        };
+        let mut stopped = Vec::new();
+        let is_switching = |consumer: &&Consumer| {
+            !consumer.has_settled(revision) && !self.is_about_unsubscribed_credential(consumer, revision)
+        };
+        for consumer in self.consumers.values().filter(is_switching) {
+            let switched = consumer.instance_enforced.iter().filter(|(instance, enforced)| {
+                enforced.contains(revision) && self.follows_event(consumer, instance, revision)
+            });
+            stopped.push((consumer.name.clone(), Vec::from_iter(switched.map(|(name, _)| name.clone()))));
+        }
+        let turn = Turn { revision, since: self.now() };
+        for (name, instances) in stopped.into_iter().filter(|(_, instances)| !instances.is_empty()) {
+            self.consumers.update(&name, |consumer| {
+                for instance in instances {
+                    consumer.turns.entry(instance).or_insert(turn);
+                }
+            });
+        }
+    }
+
+    /// Whether the event's version was revoked or put on hold afterwards, and its credential is still rotating.
+    pub(super) fn is_interrupted(&self, revision: u64) -> bool {
+        self.version_in_event(revision).is_some_and(|(credential, number)| {
+            let Some(open) = credential.rotation.and_then(|id| self.rotations.get(&id)) else { return false };
+            let is_announced_again = open.to == Some(number) && open.published_revision > Some(revision);
+            !self.has_key_ring(credential) && (is_announced_again || !self.announces_usable_version(revision))
+        })
+    }
+
+    /// Whether `instance` has to wait for stopped instances before it switches to the event's version.
+    pub(super) fn waits_for_stopped_instance(
+        &self,
+        consumer: &Consumer,
+        instance: &str,
+        revision: u64,
+    ) -> bool {
+        let is_stopped = |name: &str| {
+            consumer
+                .turns
+                .get(name)
+                .is_some_and(|turn| self.is_interrupted(turn.revision) && self.resumes(turn, revision))
+        };
+        !is_stopped(instance) && self.running_instances(&consumer.name).any(is_stopped)
+    }
+
+    /// Whether a turn ends when its instance enforces the events for which `is_enforced` returns true.
+    pub(super) fn ends_turn(&self, turn: &Turn, is_enforced: impl Fn(u64) -> bool) -> bool {
+        let mut later = self.events.range(turn.revision..).map(|(revision, _)| *revision);
+        is_enforced(turn.revision) && !self.is_interrupted(turn.revision)
+            || later.any(|revision| is_enforced(revision) && self.resumes(turn, revision))
+    }
+
+    /// Whether the event comes after the turn's, and announces a usable version of the same credential.
+    fn resumes(&self, turn: &Turn, revision: u64) -> bool {
+        let credential = |revision| self.version_in_event(revision).map(|(credential, _)| &credential.name);
+        turn.revision < revision
+            && credential(revision) == credential(turn.revision)
+            && self.announces_usable_version(revision)
+    }
+
+    fn announces_usable_version(&self, revision: u64) -> bool {
+        let kind = self.events.get(&revision).map(|event| event.kind);
+        matches!(kind, Some(EventKind::CredentialRotated | EventKind::CredentialRestored))
+            && self.version_in_event(revision).is_some_and(|(credential, number)| {
+                self.is_live(&credential.name, number) && !self.is_held(&credential.name, number)
+            })
+    }
+}
