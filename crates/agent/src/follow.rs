@@ -257,7 +257,7 @@ impl<H: ValueSink> FeedFollower<H> {
         let Some(pending) = self.credentials.get_mut(&event.credential) else {
             return self.warn_unfollowed(&event.credential);
         };
-        pending.observe(event);
+        pending.observe(event, self.sink.installed(&event.credential).map(|installed| installed.version));
         let changes_ring = event.is_staged() || self.sink.installed_ring(&event.credential).is_some();
         if changes_ring
             || matches!(event.kind(), EventKind::CredentialRotated | EventKind::CredentialRestored)
@@ -279,7 +279,11 @@ impl<H: ValueSink> FeedFollower<H> {
             if let Some(ring) = self.sink.installed_ring(name) {
                 pending.observe_ring_snapshot(name, snapshot, &ring);
             }
-            if let Some((version, revisions)) = pending.current.zip(self.snapshot_range) {
+            // A turn belongs to the event that announced the version, and a snapshot does not name that event.
+            let unacknowledged = self.announcements.get(name).filter(|known| known.acknowledged_at.is_none());
+            if let Some((version, revisions)) = pending.current.zip(self.snapshot_range)
+                && unacknowledged.is_none_or(|known| known.version != version)
+            {
                 self.announcements.insert(name.clone(), VersionAnnouncement::new(version, revisions));
             }
         }
@@ -397,7 +401,8 @@ impl<H: ValueSink> FeedFollower<H> {
             }
             // A value can appear without an event, so poll for it.
             let poll_at = self.sink.installed(name).is_none().then(|| Instant::now() + RETRY_MAX);
-            *pending = PendingWork { retry_at: poll_at, ..PendingWork::default() };
+            let overlapping_version = pending.overlapping_version;
+            *pending = PendingWork { retry_at: poll_at, overlapping_version, ..PendingWork::default() };
             return Ok(());
         }
         if is_accepted {

@@ -32,6 +32,9 @@ pub struct PendingWork {
     pub previous: Option<u32>,
     /// The version previously in use, either here or, if this instance has just started, at the other instances.
     pub replaced_version: Option<u32>,
+    /// A version that this instance was asked to leave and that still works, so other instances may be using it.
+    /// It outlasts the acknowledgement.
+    pub overlapping_version: Option<u32>,
     /// Whether this instance started with a version that has no predecessor.
     pub has_no_predecessor: bool,
     /// Whether one of the events lifts a hold.
@@ -55,7 +58,8 @@ impl PendingWork {
         Self { has_new_event: true, ..Self::default() }
     }
 
-    pub fn observe(&mut self, event: &Event) {
+    /// Applies an event. `installed` is the installed version.
+    pub fn observe(&mut self, event: &Event, installed: Option<u32>) {
         self.reset_retries();
         self.revisions.insert(event.revision);
         let version = event.version;
@@ -63,11 +67,14 @@ impl PendingWork {
             EventKind::CredentialRotated | EventKind::CredentialRestored => {
                 self.invalid_versions.remove(&version);
                 self.previous = self.current.replace(version);
+                let left = installed.filter(|old| *old < version && !self.invalid_versions.contains(old));
+                self.overlapping_version = left.or(self.overlapping_version).filter(|old| *old != version);
             }
             EventKind::CredentialRevoked => {
                 self.invalid_versions.insert(version);
                 self.revoked_keys.extend((!event.revocation.is_empty()).then_some(version));
                 self.current = self.current.filter(|current| *current != version);
+                self.overlapping_version.take_if(|old| *old == version);
             }
             EventKind::HoldLifted => {
                 self.invalid_versions.remove(&version);
@@ -92,6 +99,7 @@ impl PendingWork {
         let is_valid =
             |installed: &u32| versions().any(|entry| entry.version == *installed && entry.state != "held");
         self.invalid_versions = installed.into_iter().filter(|installed| !is_valid(installed)).collect();
+        self.overlapping_version = self.overlapping_version.filter(is_valid);
         self.unlisted_version =
             installed.filter(|installed| versions().all(|entry| entry.version < *installed));
     }
@@ -131,8 +139,9 @@ impl PendingWork {
 
     /// Whether the previous version is invalid or never existed, so that nothing can still be using it.
     pub fn is_previous_invalid(&self) -> bool {
-        self.has_no_predecessor
-            || self.replaced_version.is_some_and(|version| self.invalid_versions.contains(&version))
+        let is_invalid =
+            self.replaced_version.is_some_and(|version| self.invalid_versions.contains(&version));
+        self.overlapping_version.is_none() && (self.has_no_predecessor || is_invalid)
     }
 
     pub fn is_waiting(&self) -> bool {
@@ -171,7 +180,7 @@ mod tests {
         let mut pending = PendingWork::new();
         for (revision, (kind, version)) in (1..).zip(events) {
             let event = Event { revision, kind: (*kind).into(), version: *version, ..Event::default() };
-            pending.observe(&event);
+            pending.observe(&event, None);
         }
         pending
     }
@@ -214,6 +223,20 @@ mod tests {
             let mut pending = pending_after(&events[..event_count]);
             pending.record_switch(None, version);
             assert_eq!(pending.is_previous_invalid(), !overlaps, "after {event_count} events");
+        }
+    }
+
+    #[test]
+    fn the_replacement_of_a_revoked_new_version_has_a_grace_period_while_the_old_one_works() {
+        use EventKind::{CredentialRevoked as Revoked, CredentialRotated as Rotated};
+        let events = [(Rotated, 2, 1), (Revoked, 2, 2), (Rotated, 3, 2), (Revoked, 1, 2)];
+        for (count, skips_grace) in [(3, false), (4, true)] {
+            let mut pending = PendingWork::new();
+            for &(kind, version, installed) in &events[..count] {
+                pending.observe(&Event { kind: kind.into(), version, ..Event::default() }, Some(installed));
+            }
+            pending.record_switch(Some(2), 3);
+            assert_eq!(pending.is_previous_invalid(), skips_grace);
         }
     }
 

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use harness::stage::{CREDENTIAL, WITHIN};
+use harness::stage::{CREDENTIAL, WITHIN, schedule};
 use harness::{Child, Setup, eventually};
 use revolve_client::v1;
 
-use super::{AgentEnv, CONSUMER, consumer, read};
+use super::{AgentEnv, CONSUMER, consumer, policy, read};
 
 /// Logs its starts and stops under the name in `$0`, cannot start while `broken` exists, and does not outlive `revolve exec`.
 const REPLICA: &str = r#"
@@ -80,12 +80,24 @@ async fn a_crash_halts_the_rollout_until_an_abort_or_a_working_replacement() {
             env.stage.wait_for_rotation_stage(&id, "aborted").await;
             assert_eq!(wait_for_lines(&env, 1).await, [format!("{name} starts")]);
         } else {
+            send_snapshot_after_unrelated_event(&env).await;
             replicas[crashed] = replica(&env, name);
             env.wait_until_settled(&id).await;
             let expected = [format!("{name} starts"), format!("{other} stops"), format!("{other} starts")];
             assert_eq!(take_log(&env), expected);
         }
     }
+}
+
+/// Changes the subscription, so that the next event of any credential causes a snapshot. That must not end a halt.
+async fn send_snapshot_after_unrelated_event(env: &AgentEnv) {
+    let timings = ["other", "unused"].map(|name| (name.to_owned(), schedule(policy()).timing.unwrap()));
+    env.stage.declare(&timings).await;
+    let mut widened = consumer();
+    widened.subscription.as_mut().unwrap().credentials.push("unused".into());
+    env.stage.apply(vec![widened.into()]).await;
+    let request = v1::TriggerScheduleRequest { name: "other".into() };
+    env.wait_until_settled(&env.stage.client.trigger_schedule(request).await.unwrap().rotation).await;
 }
 
 /// Starts one node with the first version of the credential and a consumer that declares `instances` instances.
