@@ -85,9 +85,16 @@ operator: {enabled: true, replicas: 2, watchNamespace: shop}";
     admin.expect_reconciliation("second").await;
     assert_eq!(admin.leader().await.as_ref(), Some(standby));
 
-    admin.shell("kubectl -n revolve delete rolebinding revolve-operator").await;
-    let last_error = format!("kubectl -n revolve get pod {standby} -o yaml | grep 'no longer the leader'");
-    admin.wait_for(&last_error).await;
+    // Follows the log from before the change, because the restarted container soon replaces it with another error.
+    let remove_access = format!(
+        "timeout 4m kubectl -n revolve logs --follow {standby} | {{
+            grep -m 1 'is the leader'
+            kubectl -n revolve delete rolebinding revolve-operator
+            grep 'no longer the leader'
+        }}"
+    );
+    admin.shell(&remove_access).await;
+    admin.wait_for(&format!("kubectl -n revolve get pod {standby} -o json | grep 'leader election'")).await;
 
     admin
         .shell(
