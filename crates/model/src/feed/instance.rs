@@ -84,7 +84,8 @@ impl Apply for ReportInstance {
         check::max_count("credentials", self.credentials.len(), caps::MAX_INSTANCE_CREDENTIALS)?;
         let consumer = state.require_consumer(&self.consumer)?;
         let key = (self.consumer.clone(), self.instance.clone());
-        if !state.instances.contains(&key) {
+        let is_new = !state.instances.contains(&key);
+        if is_new {
             let running = state.running_instances(&self.consumer).count() + 1;
             check::max_count("instances", running, caps::MAX_INSTANCES)?;
             let departed = consumer.departed.min(consumer.vacancies(running));
@@ -92,6 +93,9 @@ impl Apply for ReportInstance {
         }
         let is_changed = state.instances.get(&key).is_none_or(|old| old.credentials != self.credentials);
         state.refresh_instance(key, self.credentials.clone());
+        if is_new {
+            state.join_held_rollout(&self.consumer, &self.instance);
+        }
         if is_changed {
             state.update_delivery_checks();
         }

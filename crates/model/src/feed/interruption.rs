@@ -5,8 +5,9 @@
 //! nothing, until it enforces a later version.
 
 use crate::{
-    State,
+    State, caps,
     feed::{event::EventKind, turn::Turn},
+    name::ConsumerName,
     process::rotation::Rotation,
     resource::consumer::Consumer,
 };
@@ -34,6 +35,24 @@ impl State {
                 for instance in instances {
                     consumer.turns.entry(instance).or_insert(turn);
                 }
+            });
+        }
+    }
+
+    /// An instance that starts during a hold gets no value, so it counts as stopped too.
+    pub(super) fn join_held_rollout(&mut self, name: &ConsumerName, instance: &str) {
+        let Some(consumer) = self.consumers.get(name) else { return };
+        let is_held = |revision: &u64| {
+            !self.is_about_unsubscribed_credential(consumer, *revision)
+                && self.follows_event(consumer, instance, *revision)
+                && self.is_interrupted(*revision)
+        };
+        let held =
+            self.announced.iter().filter_map(|id| self.rotations.get(id)?.published_revision).find(is_held);
+        if let Some(revision) = held.filter(|_| consumer.turns.len() < caps::MAX_INSTANCES) {
+            let turn = Turn { revision, since: self.now() };
+            self.consumers.update(name, |consumer| {
+                consumer.turns.entry(instance.to_owned()).or_insert(turn);
             });
         }
     }

@@ -287,6 +287,8 @@ fn waiting_instances_keep_running_until_those_that_a_revocation_or_hold_stopped_
                 }
             }
             if codes == [Hold] {
+                rollout.leave("b");
+                rollout.connect("b");
                 rollout.machine.ok(LiftRevocation { id: RevocationId(1), reason: "false alarm".into() });
             }
             rollout.machine.run(rollout.id);
