@@ -2,7 +2,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>invalid.revolve</groupId>
   <artifactId>revolve-parent</artifactId>
-  <version>0.5.0</version>
+  <version>0.6.0</version>
   <packaging>pom</packaging>
   <licenses>
     <license><name>Apache-2.0</name></license>

@@ -3,7 +3,7 @@
 name: revolve
 
 x-node: &node
-  image: ${REVOLVE_IMAGE:-localhost/revolve:0.5.0}
+  image: ${REVOLVE_IMAGE:-localhost/revolve:0.6.0}
   restart: on-failure:5
   read_only: true
   cap_drop: [ALL]

@@ -15,6 +15,8 @@ use crate::cli::{Cli, DEADLINE, describe};
 pub const NODE_IDS: [u64; 3] = [1, 2, 3];
 /// Low limits, so that a short scenario leaves a snapshot and a truncated log on each node.
 const LIMITS: &str = "[limits]\nsnapshot_every_entries = 30\nkept_entries = 5\n";
+/// The directory of the continuous backup, beside the configuration files.
+pub const ARCHIVE_DIRECTORY: &str = "archive";
 
 pub struct Cluster {
     // Declared first, so that the processes are killed before their directory is removed.
@@ -25,14 +27,20 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Creates a three-node cluster with `binary` and waits until it is healthy.
-    pub async fn create(binary: &Path, host: Ipv4Addr) -> Self {
+    /// Creates a cluster with `binary` and waits until it is healthy.
+    pub async fn create(binary: &Path, host: Ipv4Addr, nodes: &[u64], has_archive: bool) -> Self {
         let directory = temporary_directory();
-        Cli::new(binary.into(), directory.path().into()).run("server init --dir . --nodes 3").await;
-        for id in NODE_IDS {
-            let path = config_path(directory.path(), id);
+        let init = format!("server init --dir . --nodes {}", nodes.len());
+        Cli::new(binary.into(), directory.path().into()).run(&init).await;
+        let mut added = format!("{}\n{LIMITS}", harness::cluster::PATIENT);
+        if has_archive {
+            fs::create_dir(directory.path().join(ARCHIVE_DIRECTORY)).unwrap();
+            added = format!("{added}[history]\narchive = \"{ARCHIVE_DIRECTORY}\"\nbackup_days = 14\n");
+        }
+        for id in nodes {
+            let path = config_path(directory.path(), *id);
             let config = fs::read_to_string(&path).unwrap();
-            fs::write(path, format!("{config}\n{}\n{LIMITS}", harness::cluster::PATIENT)).unwrap();
+            fs::write(path, format!("{config}\n{added}")).unwrap();
         }
         let mut cluster = Self::open(directory, binary.into(), host);
         cluster.start_all(binary).await;
@@ -43,7 +51,7 @@ impl Cluster {
     pub fn open(directory: TempDir, cli_binary: PathBuf, host: Ipv4Addr) -> Self {
         let mut new_addresses = BTreeMap::new();
         let mut client_addresses = BTreeMap::new();
-        for id in NODE_IDS {
+        for id in NODE_IDS.into_iter().filter(|id| config_path(directory.path(), *id).exists()) {
             let path = config_path(directory.path(), id);
             let mut parts: Vec<String> =
                 fs::read_to_string(&path).unwrap().split('"').map(Into::into).collect();
@@ -98,7 +106,7 @@ impl Cluster {
     }
 
     pub async fn start_all(&mut self, binary: &Path) {
-        for id in NODE_IDS {
+        for id in Vec::from_iter(self.client_addresses.keys().copied()) {
             self.start_node(id, binary);
         }
         self.wait_until_healthy().await;

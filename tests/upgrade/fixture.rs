@@ -1,5 +1,5 @@
 //! A fixture is an archive of what a release left behind after its scenario: the data directories, configuration and
-//! keys of three nodes, a backup, a ledger, and the JSON that its commands printed.
+//! keys of three nodes, a backup, a ledger, the continuous backup if it had one, and the JSON that its commands printed.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,7 +13,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::cli::{Cli, run_tool};
-use crate::cluster::{Cluster, NODE_IDS, temporary_directory};
+use crate::cluster::{ARCHIVE_DIRECTORY, Cluster, NODE_IDS, temporary_directory};
 use crate::json;
 use crate::release::Release;
 
@@ -54,6 +54,7 @@ impl Fixture {
         tar.env("XZ_OPT", "-9e");
         tar.current_dir(directory).args(["--owner=0", "--group=0", "-cJf"]).arg(release.fixture_path());
         tar.args([MANIFEST_FILE, BACKUP_FILE, LEDGER_FILE, "root.key", "admin.token"]);
+        tar.args(release.has_archive().then_some(ARCHIVE_DIRECTORY));
         for id in NODE_IDS {
             let mut snapshots = fs::read_dir(directory.join(format!("node-{id}/snapshots"))).unwrap();
             assert!(snapshots.next().is_some(), "node {id} has no snapshot");

@@ -19,7 +19,7 @@ use release::Release;
 const RECORD_VARIABLE: &str = "REVOLVE_TEST_RECORD";
 
 macro_rules! release_tests {
-    ($($module:ident = $version:literal,)*) => {
+    ($($module:ident = $version:literal $(with $archive_test:ident)?,)*) => {
         const TESTED_VERSIONS: &[&str] = &[$($version),*];
 
         $(mod $module {
@@ -44,6 +44,11 @@ macro_rules! release_tests {
             async fn cli_scenario_still_works() {
                 scenario::check(&Release::find($version)).await;
             }
+
+            $(#[tokio::test]
+            async fn $archive_test() {
+                stored_data::check_archive(&Release::find($version)).await;
+            })?
         })*
     };
 }
@@ -53,6 +58,7 @@ release_tests! {
     v0_2_0 = "0.2.0",
     v0_3_0 = "0.3.0",
     v0_4_0 = "0.4.0",
+    v0_5_0 = "0.5.0" with archive_is_restored_with_the_root_key_alone,
 }
 
 #[tokio::test]

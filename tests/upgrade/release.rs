@@ -30,6 +30,11 @@ impl Release {
         from_version.any(|release| release.version == self.version)
     }
 
+    /// Whether it has continuous backup, which its scenario then turns on.
+    pub fn has_archive(&self) -> bool {
+        self.is_at_least("0.5.0")
+    }
+
     pub fn binary(&self) -> PathBuf {
         let directory = std::env::var_os(BINARIES_VARIABLE).unwrap_or_else(|| {
             panic!("`{BINARIES_VARIABLE}` is not set: run the tests with `cargo xtask test upgrade`")

@@ -8,6 +8,7 @@ mod v0_1_0;
 mod v0_2_0;
 mod v0_3_0;
 mod v0_4_0;
+mod v0_5_0;
 
 use std::fs;
 use std::io::Write as _;
@@ -21,7 +22,7 @@ use harness::{Child, Postgres, eventually, port, surroundings};
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::cli::{Cli, DEADLINE};
+use crate::cli::{Cli, DEADLINE, describe};
 use crate::cluster::{Cluster, NODE_IDS};
 use crate::fixture::{BACKUP_FILE, Fixture, LEDGER_FILE, Recording};
 use crate::json;
@@ -31,9 +32,9 @@ use crate::release::Release;
 /// cannot reach another test's server through a stored address.
 const FIXTURE_HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 47);
 
-/// Runs the scenario of `release` with the current binary.
+/// Runs the scenario of `release` with the current binary, for which one node is enough.
 pub async fn check(release: &Release) {
-    let scenario = Scenario::run(release, &surroundings::revolve_bin(), Ipv4Addr::LOCALHOST).await;
+    let scenario = Scenario::run(release, &surroundings::revolve_bin(), Ipv4Addr::LOCALHOST, &[1]).await;
     let (expected, actual) = (Fixture::unpack(release).recording, &scenario.recording);
     let mut lost = Vec::new();
     for (expected, actual) in [(&expected.state, &actual.state), (&expected.transient, &actual.transient)] {
@@ -47,9 +48,16 @@ pub async fn check(release: &Release) {
 
 /// Runs the scenario of `release` with its own binary and saves the result as its fixture.
 pub async fn record_fixture(release: &Release) {
-    let mut scenario = Scenario::run(release, &release.binary(), FIXTURE_HOST).await;
+    let mut scenario = Scenario::run(release, &release.binary(), FIXTURE_HOST, &NODE_IDS).await;
     let cluster = &mut scenario.cluster;
     assert_eq!(cluster.wait_until_healthy().await, release.format_level, "the format level in releases.txt");
+    if release.has_archive() {
+        eventually("the archive to have every change", DEADLINE, async || {
+            let status = describe(&cluster.cli().output("status").await);
+            if status.contains("up to date") { Ok(()) } else { Err(status) }
+        })
+        .await;
+    }
     cluster.wait_until_states_match().await;
     for id in NODE_IDS {
         cluster.stop_node(id).await;
@@ -69,8 +77,9 @@ struct Scenario {
 }
 
 impl Scenario {
-    async fn run(release: &Release, binary: &Path, host: Ipv4Addr) -> Self {
-        let (cluster, postgres) = tokio::join!(Cluster::create(binary, host), Postgres::start());
+    async fn run(release: &Release, binary: &Path, host: Ipv4Addr, nodes: &[u64]) -> Self {
+        let (cluster, postgres) =
+            tokio::join!(Cluster::create(binary, host, nodes, release.has_archive()), Postgres::start());
         let mut scenario = Self {
             admin: cluster.cli().clone(),
             postgres_address: forward(host, postgres.address()).await,
@@ -88,6 +97,9 @@ impl Scenario {
         }
         if release.is_at_least("0.4.0") {
             v0_4_0::run(&mut scenario).await;
+        }
+        if release.is_at_least("0.5.0") {
+            v0_5_0::run(&mut scenario).await;
         }
         scenario.finish().await;
         scenario

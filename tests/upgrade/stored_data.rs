@@ -23,9 +23,7 @@ pub async fn check_data_directories(release: &Release) {
 /// tokens only match if the ledger is applied too.
 pub async fn check_restore(release: &Release) {
     let (mut cluster, mut expected) = Fixture::unpack(release).into_cluster();
-    for id in NODE_IDS {
-        fs::remove_dir_all(cluster.path().join(format!("node-{id}"))).unwrap();
-    }
+    remove_data_directories(&cluster);
     let restore =
         format!("cluster snapshot restore {BACKUP_FILE} --ledger {LEDGER_FILE} --config node-1.toml --yes");
     cluster.cli().run(&restore).await;
@@ -39,13 +37,40 @@ pub async fn check_restore(release: &Release) {
     // The audit records written after the backup were lost with the nodes.
     let audit = expected.get_mut("audit list").unwrap().as_array_mut().unwrap();
     audit.truncate(audit.iter().position(|record| record["object"] == "token/leaked").unwrap());
+    assert_restored(&cluster, expected).await;
+}
+
+/// Restores the cluster from its continuous backup, which has every change, after all else but the root key was lost.
+pub async fn check_archive(release: &Release) {
+    let (mut cluster, mut expected) = Fixture::unpack(release).into_cluster();
+    remove_data_directories(&cluster);
+    for file in [BACKUP_FILE, LEDGER_FILE] {
+        fs::remove_file(cluster.path().join(file)).unwrap();
+    }
+    cluster.cli().run("cluster snapshot restore --config node-1.toml --yes").await;
+    cluster.start_all(&revolve_bin()).await;
+
+    // Consumers may have seen revisions that the archive lacks, so the feed skips ahead and begins with a snapshot.
+    for consumer in expected.get_mut("consumer list").unwrap().as_array_mut().unwrap() {
+        consumer["status"].as_object_mut().unwrap().remove("outstanding").unwrap();
+    }
+    assert_restored(&cluster, expected).await;
+}
+
+async fn assert_restored(cluster: &Cluster, mut expected: Outputs) {
     // A key that encrypts data is served only after the confirmation, because applications may have a newer one.
     let data_keys: Outputs = expected.remove_entry("secret get card-data").into_iter().collect();
     assert_state(cluster.cli(), &expected).await;
-    assert_leaks_are_recognized(&cluster, &expected).await;
+    assert_leaks_are_recognized(cluster, &expected).await;
     cluster.cli().run("cluster snapshot confirm --reason checked --yes").await;
     assert_state(cluster.cli(), &data_keys).await;
     cluster.wait_until_states_match().await;
+}
+
+fn remove_data_directories(cluster: &Cluster) {
+    for id in NODE_IDS {
+        fs::remove_dir_all(cluster.path().join(format!("node-{id}"))).unwrap();
+    }
 }
 
 /// Values and tokens that were stored without fingerprints get them after the upgrade.

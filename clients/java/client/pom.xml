@@ -3,7 +3,7 @@
   <parent>
     <groupId>invalid.revolve</groupId>
     <artifactId>revolve-parent</artifactId>
-    <version>0.5.0</version>
+    <version>0.6.0</version>
   </parent>
   <artifactId>revolve-client</artifactId>
   <description>The Java client for Revolve, which rotates and revokes machine credentials</description>

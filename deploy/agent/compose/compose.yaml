@@ -11,7 +11,7 @@ services:
     depends_on: {agent: {condition: service_healthy}}
 
   agent:
-    image: ${REVOLVE_IMAGE:-localhost/revolve:0.5.0}
+    image: ${REVOLVE_IMAGE:-localhost/revolve:0.6.0}
     command: [agent, --config, /etc/revolve/agent.yaml]
     user: "65532:65532"
     restart: on-failure

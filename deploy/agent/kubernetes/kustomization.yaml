@@ -13,4 +13,4 @@ configMapGenerator:
 images:
   - name: revolve
     newName: localhost/revolve
-    newTag: 0.5.0
+    newTag: 0.6.0

@@ -31,7 +31,7 @@ spec:
               type: RuntimeDefault
           initContainers:
             - name: save
-              image: localhost/revolve:0.5.0
+              image: localhost/revolve:0.6.0
               args: [cluster, snapshot, save, /backups, --keep, "14", --reason, daily backup]
               env:
                 - {name: REVOLVE_ADDR, value: "https://revolve-client:7800"}
@@ -53,7 +53,7 @@ spec:
                 - {name: access, mountPath: /run/secrets/backup, readOnly: true}
           containers:
             - name: check
-              image: localhost/revolve:0.5.0
+              image: localhost/revolve:0.6.0
               args: [cluster, snapshot, inspect, /backups, --root-key-file, /run/secrets/revolve/root.key, --max-age, 26h]
               resources:
                 requests: {cpu: 100m, memory: 128Mi}

@@ -20,4 +20,4 @@ labels:
 images:
   - name: revolve
     newName: localhost/revolve
-    newTag: 0.5.0
+    newTag: 0.6.0

@@ -11,4 +11,4 @@ components:
 images:
   - name: localhost/revolve
     newName: localhost/revolve
-    newTag: 0.5.0
+    newTag: 0.6.0

@@ -13,7 +13,7 @@ use super::Items;
 use crate::cluster::Cluster;
 
 pub async fn served_items(binary: &Path) -> Items {
-    let cluster = Cluster::create(binary, Ipv4Addr::LOCALHOST).await;
+    let cluster = Cluster::create(binary, Ipv4Addr::LOCALHOST, &[1], false).await;
     let address = cluster.client_address(1);
     let mut stream = TcpStream::connect(address).await.unwrap();
     // In HTTP/1.0 the body is not chunked, and ends with the connection.

@@ -30,6 +30,17 @@ releases! {
     histories_of_0_2_0_lead_to_the_same_states = "0.2.0" at SECOND;
     histories_of_0_3_0_lead_to_the_same_states = "0.3.0" at THIRD;
     histories_of_0_4_0_lead_to_the_same_states = "0.4.0" at FOURTH;
+    histories_of_0_5_0_lead_to_the_same_states = "0.5.0" at FIFTH;
+}
+
+/// Random rollouts at levels 3 to 5, with holds, aborts, revocations and failed instances. See `released/rollouts.rs`.
+#[test]
+fn rollouts_of_0_5_0_lead_to_the_same_states() {
+    let outcomes = replay(include_bytes!("released/0.5.0-rollouts.histories"));
+    for command in ["TakeTurn", "AcknowledgeEvents", "CreateRevocation", "LiftRevocation", "AbortRotation"] {
+        let (tag, ..) = Command::TYPES.iter().find(|(_, name, _)| *name == command).unwrap();
+        assert!(outcomes.contains(&(*tag, true)), "{command} is never accepted");
+    }
 }
 
 #[test]

@@ -20,10 +20,16 @@ sed -i 's/pub fn apply(&mut self, stamped/pub fn apply_unrecorded(\&mut self, st
 # Earlier releases have other names for two types.
 grep -q 'pub struct StampedCommand' src/command.rs || sed -i 's/StampedCommand/Stamped/g' src/recorder.rs
 grep -q 'pub type CommandOutcome' src/outcome.rs || sed -i 's/CommandOutcome/Outcome/g' src/recorder.rs
+if [ "$version" = 0.5.0 ]; then
+  cp "$here/rollouts.rs" src/apply/tests/
+  echo 'mod rollouts;' >>src/apply/tests/mod.rs
+fi
 
+export ROLLOUT_HISTORIES=$here/$version-rollouts.histories
 export APPLIED_COMMANDS=$work/applied HISTORIES=$here/$version.histories
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$root/target}/recorder
 run_tests() { CARGO_INCREMENTAL=0 cargo test --quiet --locked --lib -- --test-threads 2 "$@"; }
 run_tests --skip ::properties:: --skip fuzz --skip histories
 run_tests the_moves_reach_every_stage
 run_tests recorder::write_histories --nocapture
+run_tests write_rollout_histories --nocapture

@@ -46,9 +46,13 @@ fn write_histories() {
         history.insert(0, StampedCommand { at: history[0].at, actor: "system".into(), command });
     }
     add_missing_outcomes(&mut histories);
+    save(&histories, "HISTORIES");
+}
 
+/// Writes the histories to the file that the environment variable names.
+pub(crate) fn save(histories: &[History], variable: &str) {
     let mut bytes = Vec::new();
-    for history in &histories {
+    for history in histories {
         let mut state = State::default();
         bytes.extend((history.len() as u32).to_le_bytes());
         for command in history {
@@ -58,7 +62,7 @@ fn write_histories() {
             bytes.extend(&state.digest().to_bytes()[..8]);
         }
     }
-    fs::write(env::var("HISTORIES").unwrap(), bytes).unwrap();
+    fs::write(env::var(variable).unwrap(), bytes).unwrap();
     println!("{} histories with {} commands", histories.len(), histories.iter().map(Vec::len).sum::<usize>());
 }
 
