@@ -1,14 +1,14 @@
-//! The slim build does what the README shows, says how to get what it leaves out, and keeps away from the data of a
-//! cluster that uses more.
+//! The slim build does what the README shows, says how to get what it leaves out, has no switches for tests, and keeps
+//! away from the data of a cluster that uses more.
 
 use std::{fs, process::Command};
 
 use harness::{
-    Child, Cluster, Postgres,
+    Child, Cluster, Postgres, Setup,
     cluster::revolve_at,
     dev::Dev,
     eventually,
-    stage::{SingleNode, WITHIN},
+    stage::{SingleNode, WITHIN, demo::DemoStage},
     surroundings::slim_revolve_bin,
 };
 
@@ -55,6 +55,28 @@ async fn the_three_commands_of_the_readme_work_after_pasting_the_export_line() {
 }
 
 #[tokio::test]
+async fn no_variable_turns_on_a_crash_point_or_a_planted_bug() {
+    let mut stage = DemoStage::with_credential(Setup::default()).await;
+    stage.cluster.stop_node(1, WITHIN).await;
+    let directory = stage.cluster.folder().to_owned();
+    fs::write(directory.join("crash"), "install.after").unwrap();
+    fs::write(directory.join("pause"), "verify").unwrap();
+    let mut command = revolve_at(&slim_revolve_bin(), ["server", "--config", "node-1.toml"]);
+    command.current_dir(&directory).envs([
+        ("REVOLVE_CRASH_AT", "install.before"),
+        ("REVOLVE_CRASH_FILE", "crash"),
+        ("REVOLVE_PAUSE_FILE", "pause"),
+        ("REVOLVE_MUTATION", "revision-skipped"),
+    ]);
+    let mut node = Child::spawn("slim", &directory, command);
+    stage.cluster.ready(1).await;
+
+    stage.rotate().await;
+    assert_eq!(Vec::from_iter(stage.events().await.iter().map(|event| event.revision)), [1, 2, 3]);
+    assert_eq!(node.exit_status(), None);
+}
+
+#[tokio::test]
 async fn a_command_or_kind_that_is_left_out_says_how_to_get_it() {
     let node = SingleNode::init();
     let slim = slim_revolve_bin();
@@ -78,7 +100,7 @@ async fn a_command_or_kind_that_is_left_out_says_how_to_get_it() {
 
 #[tokio::test]
 async fn a_slim_node_stops_in_a_cluster_with_a_kind_that_it_lacks_and_loses_nothing() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_three_nodes().await;
     let leader = cluster.leader().await;
     let id = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     cluster.stop_node(id, WITHIN).await;

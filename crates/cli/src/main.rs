@@ -46,6 +46,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     ::server::version::set_version(VERSION);
+    #[cfg(all(feature = "crash-points", debug_assertions))]
+    workers::crash::enable();
     // One TLS provider for the whole process; a second one would be a bug in our own dependencies.
     if rustls::crypto::aws_lc_rs::default_provider().install_default().is_err() {
         output::write_stderr_line("error: a TLS provider is installed already");

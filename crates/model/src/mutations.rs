@@ -1,72 +1,54 @@
 //! Deliberate bugs for mutation testing. Tests activate them one at a time to check that other tests catch them. Each
 //! is a single line elsewhere that calls [`is_mutated`], which always returns false in a release build.
+//! Only a call of `activate` turns one on, and only tests make that call.
 
-macro_rules! mutations {
-    ($($(#[doc = $doc:literal])+ $variant:ident = $name:literal;)*) => {
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Mutation { $($(#[doc = $doc])+ $variant,)* }
-
-        impl Mutation {
-            pub const ALL: &[Self] = &[$(Self::$variant,)*];
-
-            /// The name that selects this bug in [`MUTATION_ENV_VAR`].
-            #[must_use]
-            pub const fn name(self) -> &'static str {
-                match self { $(Self::$variant => $name,)* }
-            }
-        }
-    };
-}
-
-mutations! {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mutation {
     /// An append is acknowledged before it is flushed.
-    AckBeforeFlush = "ack-before-flush";
+    AckBeforeFlush,
     /// A vote is granted before it is flushed.
-    VoteUnflushed = "vote-unflushed";
+    VoteUnflushed,
     /// A wiped node is admitted at once.
-    WipedVotes = "wiped-votes";
+    WipedVotes,
     /// An admitted node stands for election before its own log lists it as a voter.
-    FormerMajority = "former-majority";
+    FormerMajority,
     /// A node is admitted although its storage has lost data that it had acknowledged.
-    PromiseForgotten = "promise-forgotten";
+    PromiseForgotten,
     /// A leader serves a read without confirming that it is still the leader.
-    StaleRead = "stale-read";
+    StaleRead,
     /// A command that this build does not know is skipped.
-    UnknownSkipped = "unknown-skipped";
+    UnknownSkipped,
     /// A snapshot frame is accepted without verifying its checksum.
-    FrameUnchecked = "frame-unchecked";
+    FrameUnchecked,
     /// An outcome is accepted regardless of its fencing number.
-    StaleFence = "stale-fence";
+    StaleFence,
     /// An event takes two revisions.
-    RevisionSkipped = "revision-skipped";
+    RevisionSkipped,
     /// A failed acknowledgement resets the consumer's record of enforced events.
-    CursorBack = "cursor-back";
+    CursorBack,
     /// The old version is retired before the new one is verified.
-    RetiredUnverified = "retired-unverified";
+    RetiredUnverified,
     /// Sessions of the old version are not severed.
-    SessionsKept = "sessions-kept";
+    SessionsKept,
     /// A revocation does not stop the running rotation, which continues with the revoked candidate.
-    RevokedPromoted = "revoked-promoted";
+    RevokedPromoted,
     /// A grant stays active after it expires.
-    GrantOutlives = "grant-outlives";
+    GrantOutlives,
     /// A worker acts before its intent is committed.
-    EffectBeforeIntent = "effect-before-intent";
+    EffectBeforeIntent,
     /// Signers get a key before the verifiers have it.
-    KeyUndistributed = "key-undistributed";
+    KeyUndistributed,
     /// A key is dropped while its tokens are still valid.
-    TokenLifetimeSkipped = "token-lifetime-skipped";
+    TokenLifetimeSkipped,
     /// A renewal waits for an earlier rotation, and gives up like any other.
-    RenewalWaits = "renewal-waits";
+    RenewalWaits,
     /// The replacement of a revoked value waits for a place that is broken.
-    PlaceBlocks = "place-blocks";
+    PlaceBlocks,
     /// A failed instance halts only the rollout in which it has failed.
-    FailureForgotten = "failure-forgotten";
+    FailureForgotten,
     /// A step changes its target before its intent is in the archive.
-    ArchiveSkipped = "archive-skipped";
+    ArchiveSkipped,
 }
-
-/// The environment variable that names the bug to activate when the process starts.
-pub const MUTATION_ENV_VAR: &str = "REVOLVE_MUTATION";
 
 /// Whether `bug` is active. Always false in this build.
 #[cfg(not(debug_assertions))]
@@ -80,14 +62,11 @@ pub use planting::{activate, is_mutated};
 
 #[cfg(debug_assertions)]
 mod planting {
-    use std::sync::{LazyLock, Mutex, PoisonError};
+    use std::sync::{Mutex, PoisonError};
 
-    use super::{MUTATION_ENV_VAR, Mutation};
+    use super::Mutation;
 
-    static ACTIVE_MUTATION: LazyLock<Mutex<Option<Mutation>>> = LazyLock::new(|| {
-        let name = std::env::var(MUTATION_ENV_VAR).unwrap_or_default();
-        Mutex::new(Mutation::ALL.iter().copied().find(|bug| bug.name() == name))
-    });
+    static ACTIVE_MUTATION: Mutex<Option<Mutation>> = Mutex::new(None);
 
     /// Activates `bug` in this process, replacing any other. `None` deactivates it.
     pub fn activate(bug: Option<Mutation>) {

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod worlds;
+
 use std::{
     collections::BTreeMap,
     ops::Range,
@@ -10,9 +12,9 @@ use std::{
 };
 
 use fuzzing::cases;
+use worlds::{BACKUP_SEEDS, FIRST_SEEDS, MISHAP_SEEDS};
 
-/// Seeds of the quick tests, and of the suite `scale`.
-const QUICK_SEEDS: u64 = 8;
+/// The number of worlds in the suite `scale`.
 const SEEDS: u32 = 40;
 /// The membership faults that must occur in some of the runs.
 const MEMBERSHIP_FAULTS: [&str; 6] = [
@@ -48,14 +50,12 @@ const FIRST_KEY_RING_SEED: u64 = sim::KEY_RINGS_FROM + 3;
 const KEY_RING_SITUATIONS: [&str; 5] =
     ["signer-switches-key", "signer-switches-back", "key-dropped", "key-revoked", "data-reencrypted"];
 /// The same for worlds with long mishaps.
-const MISHAP_SEEDS: u32 = 2;
-const FIRST_MISHAP_SEED: u64 = sim::MISHAPS_FROM;
 const MISHAP_SITUATIONS: [&str; 3] =
     ["renewal-without-consumer", "replacement-beside-a-broken-host", "rollout-halts"];
 
 #[test]
 fn invariants_hold_for_the_first_seeds() {
-    assert_seeds_pass(0..QUICK_SEEDS);
+    assert_seeds_pass(FIRST_SEEDS);
 }
 
 #[test]
@@ -75,14 +75,19 @@ fn no_signer_uses_a_key_that_a_required_verifier_lacks() {
 
 #[test]
 fn one_broken_party_does_not_take_the_healthy_ones_down() {
-    let reports = assert_seeds_pass(FIRST_MISHAP_SEED..FIRST_MISHAP_SEED + u64::from(cases(MISHAP_SEEDS)));
+    let reports = assert_seeds_pass(scaled(MISHAP_SEEDS));
     assert_situations_occur(&reports, &MISHAP_SITUATIONS);
 }
 
 #[test]
 fn losing_every_disk_loses_no_value() {
-    let reports = assert_seeds_pass(sim::BACKUP_FROM..sim::BACKUP_FROM + u64::from(cases(3)));
+    let reports = assert_seeds_pass(scaled(BACKUP_SEEDS));
     assert_situations_occur(&reports, &["archive-fails", "restore-has-the-value"]);
+}
+
+/// Continues the range in a thorough run.
+fn scaled(seeds: Range<u64>) -> Range<u64> {
+    seeds.start..seeds.start + (seeds.end - seeds.start) * u64::from(cases(1))
 }
 
 fn assert_situations_occur(reports: &[sim::SimReport], expected: &[&str]) {

@@ -1,5 +1,6 @@
-//! Named crash points, so that tests can abort the process at the worst moments. Only debug builds have them; a
-//! release build contains neither the points nor their names.
+//! Named crash points, so that tests can abort the process at the worst moments. A release build contains neither the
+//! points nor their names. In a debug build they do nothing until `enable` is called, which only the binary of the test
+//! suites does. That binary is built with the feature `crash-points`.
 //!
 //! With `REVOLVE_CRASH_AT=<point>`, the process aborts when it reaches that point:
 //!
@@ -8,9 +9,6 @@
 //! - `rollback.target`: the target is rolled back, but the stores are not
 //! - `grant.install.done`: the user exists, but no login was tried
 //! - `remove.committed`: a node is removed, but still in the membership
-//!
-//! With `REVOLVE_CRASH_MARKER=<file>`, it aborts only if it can create that file, so processes that share the file
-//! crash once in total.
 //!
 //! With `REVOLVE_CRASH_FILE=<file>`, the point is read from that file if it exists, which arms running processes. The
 //! file is removed first, so only one of the processes that share it crashes.
@@ -33,11 +31,25 @@ macro_rules! crash_point {
 
 pub(crate) use crash_point;
 
+#[cfg(debug_assertions)]
+static ENABLED: std::sync::OnceLock<()> = std::sync::OnceLock::new();
+
+/// Makes this process obey the variables that name crash points.
+#[cfg(debug_assertions)]
+pub fn enable() {
+    ENABLED.get_or_init(|| ());
+}
+
+#[cfg(debug_assertions)]
+fn variable(name: &str) -> Option<std::ffi::OsString> {
+    ENABLED.get().and_then(|()| std::env::var_os(name))
+}
+
 /// Aborts, without unwinding or running destructors, when `name` is the point asked for.
 #[cfg(debug_assertions)]
 pub fn reached(name: &str) {
-    let is_selected = std::env::var("REVOLVE_CRASH_AT").is_ok_and(|wanted| wanted == name);
-    if (is_selected && first_time()) || is_requested(name) {
+    let is_selected = variable("REVOLVE_CRASH_AT").is_some_and(|wanted| wanted == name);
+    if is_selected || is_requested(name) {
         std::process::abort();
     }
 }
@@ -51,18 +63,12 @@ pub async fn pause_before(step: &str) {
 
 #[cfg(debug_assertions)]
 pub(crate) fn is_paused(step: &str) -> bool {
-    let file = std::env::var_os("REVOLVE_PAUSE_FILE");
+    let file = variable("REVOLVE_PAUSE_FILE");
     file.is_some_and(|file| std::fs::read_to_string(file).is_ok_and(|wanted| wanted == step))
 }
 
 #[cfg(debug_assertions)]
-fn first_time() -> bool {
-    let Some(marker) = std::env::var_os("REVOLVE_CRASH_MARKER") else { return true };
-    std::fs::File::create_new(marker).and_then(|file| file.sync_all()).is_ok()
-}
-
-#[cfg(debug_assertions)]
 fn is_requested(name: &str) -> bool {
-    let Some(file) = std::env::var_os("REVOLVE_CRASH_FILE") else { return false };
+    let Some(file) = variable("REVOLVE_CRASH_FILE") else { return false };
     std::fs::read_to_string(&file).is_ok_and(|wanted| wanted == name) && std::fs::remove_file(&file).is_ok()
 }

@@ -10,7 +10,7 @@ mod monitor;
 mod preallocate;
 mod repair;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::ops::{Bound, RangeBounds};
 

@@ -327,7 +327,7 @@ async fn a_crash_keeps_only_flushed_writes() {
 }
 
 #[tokio::test]
-async fn nothing_is_acknowledged_before_it_is_durable() {
+pub(crate) async fn nothing_is_acknowledged_before_it_is_durable() {
     let dir = LogDir::new();
     let mut log = DiskLog::open(dir.path()).unwrap();
     for term in 1..20 {

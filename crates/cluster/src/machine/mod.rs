@@ -7,7 +7,7 @@ mod state_writer;
 mod storage;
 pub(crate) mod store;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod view;
 
 use std::{io, sync::Arc};

@@ -117,7 +117,7 @@ async fn other_tasks_run_between_two_entries() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unknown_command_stops_the_node_and_nothing_of_its_entry_is_applied() {
+pub(crate) async fn an_unknown_command_stops_the_node_and_nothing_of_its_entry_is_applied() {
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = Fixture::open(dir.path());
     fixture.apply(vec![put_entry(0, &names(0, 1))]).await.unwrap();
@@ -337,7 +337,7 @@ async fn a_store_based_on_a_damaged_snapshot_is_discarded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_snapshot_is_never_loaded() {
+pub(crate) async fn a_damaged_snapshot_is_never_loaded() {
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = Fixture::open(dir.path());
     fixture.apply(vec![put_entry(0, &names(0, 5))]).await.unwrap();

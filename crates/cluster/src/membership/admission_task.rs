@@ -211,7 +211,7 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::sync::Mutex;
 
     use super::*;
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wiped_first_node_campaigns_only_once_its_own_log_lists_it_as_a_voter() {
+    pub(crate) async fn a_wiped_first_node_campaigns_only_once_its_own_log_lists_it_as_a_voter() {
         let alone = membership(0, &[(1, FORMER_STORAGE, true)]);
         let learner = membership(90, &[(1, CURRENT_STORAGE, false), (2, PEER_STORAGE, true)]);
         let voter = membership(95, &[(1, CURRENT_STORAGE, true), (2, PEER_STORAGE, true)]);

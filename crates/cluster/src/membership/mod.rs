@@ -1,11 +1,11 @@
 //! Cluster membership: bootstrapping, admission of this node at startup, membership changes, and operator requests.
 
-mod admission_task;
+pub(crate) mod admission_task;
 pub(crate) mod bootstrap;
 pub(crate) mod changes;
 mod node_environment;
 pub(crate) mod operations;
-mod verdict;
+pub(crate) mod verdict;
 
 pub(crate) use admission_task::{AdmissionEnvironment, AdmissionTask};
 pub(crate) use node_environment::NodeEnvironment;

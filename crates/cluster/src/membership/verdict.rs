@@ -75,7 +75,7 @@ impl LocalNode {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::peer::MemberView;
 
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rolled_back_storage_is_excluded() {
+    pub(crate) fn a_rolled_back_storage_is_excluded() {
         for acked in [
             AckedPosition { node: 1, term: 4, last: None },
             AckedPosition { node: 1, term: 3, last: Some((3, 41)) },
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_membership_decides_about_the_storage() {
+    pub(crate) fn the_newest_membership_decides_about_the_storage() {
         let excluded = AdmissionVerdict::Exclude(ExclusionReason::OtherStorage);
         assert_eq!(
             decide(&MembershipView::default(), &[response(membership(5, Some(FORMER_STORAGE)), None)]),

@@ -143,7 +143,7 @@ async fn one_node_alone_is_a_quorum_of_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_minority_neither_commits_nor_reads() {
+pub async fn a_minority_neither_commits_nor_reads() {
     let mut nodes = Nodes::started(3).await;
     commit(nodes.any(), "before").await;
     let leader = nodes.wait_for_leader().await;
