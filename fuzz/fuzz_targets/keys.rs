@@ -1,5 +1,6 @@
 #![no_main]
 
-use provider_registry as _;
-
-libfuzzer_sys::fuzz_target!(|input: &str| workers::fuzz::keys(input));
+libfuzzer_sys::fuzz_target!(|input: &str| {
+    workers::fuzz::keys(input);
+    provider_registry::fuzz::access(input);
+});

@@ -1,5 +1,3 @@
 #![no_main]
 
-use provider_registry as _;
-
-libfuzzer_sys::fuzz_target!(|input: &str| workers::fuzz::params(input));
+libfuzzer_sys::fuzz_target!(|input: &str| provider_registry::fuzz::params(input));

@@ -287,7 +287,3 @@ impl Prefix {
         Self { value, ..self }
     }
 }
-
-#[cfg(test)]
-#[cfg(feature = "full")]
-mod tests;

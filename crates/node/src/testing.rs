@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Request;
 
 use crate::{
-    auth::bearer_token::BearerToken,
+    auth::{bearer_token::BearerToken, permission::Action},
     config::NodeConfig,
     consensus::{ClusterMemberView, ClusterOperations, ClusterView, Consensus, ConsensusError, MemberChange},
     keys::Keyring,
@@ -273,6 +273,12 @@ impl TestNode {
         let text = format!("Bearer {}", self.tokens.lock().unwrap()[token]);
         request.metadata_mut().insert("authorization", text.parse().unwrap());
         request
+    }
+
+    /// Whether the routes of secrets allow the token `operator` to take the cluster from one state to the other.
+    pub async fn may_operator_change(&self, before: &State, after: &State) -> bool {
+        let call = self.context.authorize(&self.request("operator", ()), Action::Apply).await.unwrap();
+        admin::Operator::new(&call, before, &[]).check_step(&call, before, after).is_ok()
     }
 
     pub fn admin(&self) -> admin::AdminHandler {

@@ -3,6 +3,9 @@
 //!
 //! A binary or test that needs the providers links this crate with `use provider_registry as _;`.
 
+#[cfg(any(feature = "fuzz", all(test, feature = "full")))]
+pub mod fuzz;
+
 use provider_sdk::{KindRegistry, RuntimeKinds};
 
 inventory::submit!(RuntimeKinds(&provider_recipe::Recipes));

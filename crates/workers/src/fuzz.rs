@@ -1,18 +1,7 @@
-//! Fuzzing entry points for keys, sealed secrets and parameters. Each takes arbitrary bytes and must return. The tests below
-//! run them briefly, the targets in `fuzz/` for hours. `tokio-postgres` and the AWS SDK parse server responses and have
-//! their own fuzzers.
+//! Fuzzing entry points for keys and sealed secrets. Each takes arbitrary bytes and must return. The tests below run them
+//! briefly, and the targets in `fuzz/` for hours.
 
-use std::collections::BTreeMap;
-
-use model::{
-    resource::{
-        store::Store,
-        target::{SecretPolicy, Target},
-    },
-    sealed::Ciphertext,
-};
-use provider_sdk::{store, target};
-use secrecy::SecretString;
+use model::sealed::Ciphertext;
 
 use crate::{DataKey, RootKey};
 
@@ -36,13 +25,9 @@ pub fn sealed(blob: &[u8]) {
     }
 }
 
-/// Parses the text as a root key file and as a store's access secret.
+/// Parses the text as a root key file.
 pub fn keys(text: &str) {
     let _ = crate::root_key::StoredRootKey::from_text(text, std::path::Path::new("."));
-    let access = SecretString::from(text.to_owned());
-    for kind in store::store_kinds() {
-        let _ = kind.check_access(&access);
-    }
 }
 
 /// The text of an envelope, of a share, or of a holder's public key.
@@ -54,38 +39,10 @@ pub fn envelope(text: &str) {
     }
 }
 
-/// Parses target and store parameters, one `name=value` per line.
-pub fn params(text: &str) {
-    let pairs = text.lines().filter_map(|line| line.split_once('='));
-    let params: BTreeMap<String, String> =
-        pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    for kind in target::target_kinds() {
-        let name = "db".parse().expect("a valid name");
-        let provider = kind.description().name.to_owned();
-        let (params, secrets) = (params.clone(), SecretPolicy::default());
-        let _ = kind.check(&Target {
-            name,
-            provider,
-            params,
-            admin: None,
-            secrets,
-            break_glass_roles: Vec::new(),
-            network: None,
-            profile: None,
-            without_approver: None,
-        });
-    }
-    for kind in store::store_kinds() {
-        let name = "files".parse().expect("a valid name");
-        let store =
-            Store { name, kind: kind.description().name.to_owned(), params: params.clone(), access: None };
-        let _ = kind.check(&store);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use fuzzing::{INPUTS, survives, survives_text};
+    use secrecy::SecretString;
 
     use super::*;
 
@@ -99,20 +56,6 @@ mod tests {
 
     #[test]
     fn arbitrary_keys_are_parsed_or_rejected() {
-        let access = r#"{"access_key_id": "AKIA", "secret_access_key": "s", "session_token": "é"}"#;
-        survives_text(INPUTS, &[ROOT, "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=", access], keys);
-    }
-
-    #[test]
-    fn arbitrary_parameters_are_parsed_or_rejected() {
-        let seeds = [
-            "host=db.example\nport=5432\ndatabase=app\nusername=revolve\ntls=verify-full\nca=-----BEGIN",
-            "port=1\nusername=admin\nroles=reader,writer",
-            "region=eu-west-1\nendpoint=http://localhost:5000/\nkms_key=alias/é",
-            "host=::1\nport=99999\ntls=off",
-            "url=https://a\nrequests={install: {method: PUT, path: '/{account}?a={password}', body: ['{{}}']}, \
-             probe: {path: /, basic: 'é{x}:{password}'}, retire: {method: PUT, path: '/{account}'}}",
-        ];
-        survives_text(INPUTS, &seeds, params);
+        survives_text(INPUTS, &[ROOT, "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="], keys);
     }
 }

@@ -29,7 +29,7 @@ use model::{
 };
 pub(super) use permissions::check_losses;
 use plan::{PlannedChange, SecretUse, SuppliedSecret, plan_changes};
-pub(super) use route_check::Operator;
+pub(crate) use route_check::Operator;
 use simulation::{ApplySimulation, simulate_apply, simulate_on_state, validate_identities};
 pub(super) use target_checks::describe_issue;
 

@@ -34,6 +34,7 @@ use api::v1;
 use tonic::{Request, Response, Status};
 use v1::admin_service_server::AdminService;
 
+pub(crate) use self::apply::Operator;
 pub use self::grpc::AdminServer;
 use super::{
     context::ServiceContext,

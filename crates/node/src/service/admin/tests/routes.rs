@@ -5,10 +5,8 @@ mod random;
 mod secrets;
 
 use estate::{Estate, OWN_SECRET, VAULT_TOKEN, by_label, key_target, login, ring, strings, subscriber};
-use provider_sdk::params::ParamType;
 
 use super::*;
-use document::FromRequest;
 
 #[track_caller]
 fn assert_refused(result: Result<impl std::fmt::Debug, Status>, expected: &str) {
@@ -32,18 +30,6 @@ fn target_with(params: &[(&str, &str)], password: &str) -> v1::Resource {
 async fn as_admin(node: &TestNode, resource: v1::Resource) -> Result<(), Status> {
     let request = v1::ApplyRequest { resources: vec![resource], ..Default::default() };
     node.admin().apply(node.request("admin", request)).await.map(drop)
-}
-
-fn store(name: &str, params: &[(&str, &str)], token: &str) -> v1::Resource {
-    let access = Some(token).filter(|token| !token.is_empty());
-    v1::Store {
-        name: name.into(),
-        kind: "vault-kv".into(),
-        params: params.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
-        access: access.map(|token| ("token".to_owned(), token.to_owned())).into_iter().collect(),
-        ..Default::default()
-    }
-    .into()
 }
 
 #[tokio::test]
@@ -84,26 +70,6 @@ async fn moving_a_target_to_another_network_requires_its_password_or_an_admin() 
 }
 
 #[tokio::test]
-async fn a_store_that_uses_the_nodes_own_credentials_requires_an_admin() {
-    let node = TestNode::start();
-    let kubernetes_auth =
-        [("url", "http://127.0.0.1:1"), ("auth", "kubernetes"), ("role", "x"), ("jwt_file", "/root.key")];
-    for token in ["", "s.given"] {
-        let error = apply(&node, vec![store("mine", &kubernetes_auth, token)], false).await.unwrap_err();
-        assert!(error.message().contains("the node's own credentials"), "{error:?}");
-    }
-    as_admin(&node, store("ours", &kubernetes_auth, "")).await.unwrap();
-    apply(&node, vec![store("ours", &kubernetes_auth, "")], false).await.unwrap();
-
-    let original_url = [("url", "http://127.0.0.1:1")];
-    apply(&node, vec![store("kept", &original_url, CANARY)], false).await.unwrap();
-    let other_url = [("url", "http://127.0.0.1:2")];
-    let error = apply(&node, vec![store("kept", &other_url, "")], false).await.unwrap_err();
-    assert!(error.message().contains("`url` has changed"), "{error:?}");
-    apply(&node, vec![store("kept", &other_url, CANARY)], false).await.unwrap();
-}
-
-#[tokio::test]
 async fn a_limited_token_cannot_take_over_an_unowned_login() {
     let node = TestNode::start();
     apply(&node, everything(), false).await.unwrap();
@@ -130,61 +96,6 @@ async fn a_limited_token_cannot_take_over_an_unowned_login() {
     let error = node.admin().apply(node.request("narrow", request.clone())).await.unwrap_err();
     assert!(error.message().contains("may belong to someone else"), "{error:?}");
     node.admin().apply(node.request("operator", request)).await.unwrap();
-}
-
-#[tokio::test]
-async fn no_parameter_of_any_kind_redirects_an_admins_secret_unless_it_is_marked_as_harmless() {
-    let node = TestNode::start_upgraded();
-    let (name, sealed) = ("it", || Some(vec![1; 8].try_into().unwrap()));
-    let targets =
-        provider_sdk::target::target_kinds().into_iter().map(|kind| (kind.description(), Kind::Target));
-    let stores = provider_sdk::store::store_kinds().into_iter().map(|kind| (kind.description(), Kind::Store));
-    let notifiers = provider_sdk::notify::notifier_kinds()
-        .into_iter()
-        .map(|kind| (kind.description(), Kind::Notification));
-    let call = node.context.authorize(&node.request("operator", ()), Action::Apply).await.unwrap();
-    for (description, kind) in targets.chain(stores).chain(notifiers) {
-        let declared = |state: &model::State, actor: &str, params, access| {
-            let (name, provider) = (name.to_owned(), description.name.to_owned());
-            let command: Command = if kind == Kind::Target {
-                let put = model::command::PutTarget::from_request(v1::Target {
-                    name,
-                    provider,
-                    ..Default::default()
-                });
-                model::command::PutTarget { params, admin: access, ..put.unwrap() }.into()
-            } else if kind == Kind::Store {
-                model::command::PutStore { name: name.parse().unwrap(), kind: provider, params, access }
-                    .into()
-            } else {
-                let (owner, settings) = ("ann".into(), Default::default());
-                let name = name.parse().unwrap();
-                model::command::PutNotification {
-                    name,
-                    owner,
-                    settings,
-                    kind: provider,
-                    params,
-                    access,
-                    repeat_every: None,
-                }
-                .into()
-            };
-            let mut state = state.clone();
-            state.simulate(state.now(), &actor.into(), &command).unwrap();
-            state
-        };
-        let before = declared(&node.context.consensus.local(), "admin", [].into(), sealed());
-        let is_harmless = |param: &provider_sdk::params::Param| {
-            param.is_harmless || matches!(param.param_type, ParamType::Count(_) | ParamType::Duration)
-        };
-        let params = description.params.iter().map(|param| (param.name, is_harmless(param)));
-        for (param, is_harmless) in params.chain([("undescribed", false)]) {
-            let after = declared(&before, "operator\u{1f}operator", strings(&[(param, "elsewhere")]), None);
-            let result = apply::Operator::new(&call, &before, &[]).check_step(&call, &before, &after);
-            assert_eq!(result.is_ok(), is_harmless, "{} {param}", description.name);
-        }
-    }
 }
 
 fn offering(store: v1::Store, paths: &str) -> v1::Resource {

@@ -1,11 +1,12 @@
+//! The linearizability checker of the harness, compared with that of `stateright`.
+
 use std::cell::Cell;
 
 use fuzzing::property_config;
+use harness::linear::{Effect, Operation, Value, Verdict, check};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use stateright::semantics::{ConsistencyTester as _, LinearizabilityTester, SequentialSpec};
-
-use super::*;
 
 const STEPS: usize = 100_000;
 
