@@ -52,7 +52,11 @@ jobs:
         run: cargo clean --workspace
 
   core:
-    name: Linters and core suites
+    name: Linters and core suites, part ${{ matrix.part }}
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [1/2, 2/2]
     runs-on: ubuntu-24.04
     # Without a cache, this job also builds every earlier release.
     timeout-minutes: 180
@@ -69,6 +73,6 @@ jobs:
       - uses: ./.github/actions/setup
         with:
           cache-name: core
-      - run: .ci/run
+      - run: .ci/run --part ${{ matrix.part }}
       - name: Keep only dependencies in the cache
         run: cargo clean --workspace --target-dir "$HOME/.cache/revolve-ci/target"

@@ -46,7 +46,10 @@ jobs:
           mapfile -t pids <cgroup.procs
           for pid in "${pids[@]}"; do echo "$pid" >job/cgroup.procs; done
           echo "+cpu +cpuset +io +memory +pids" >cgroup.subtree_control
-      - run: cargo xtask test --all --verify
+      - run: cargo xtask test --all
+      - name: Run the linters, and check the documentation and doctests of every crate
+        if: ${{ !cancelled() }}
+        run: cargo xtask verify
       - name: Run 20 seeds of the no-outage test
         if: ${{ !cancelled() }}
         run: cargo xtask test no-outage

@@ -1,38 +1,31 @@
 #!/usr/bin/env bash
-# Cargo calls this in the place of rustc for each crate of the workspace when `cargo xtask test --verify` builds. The crate
-# is compiled as ever, then linted or documented with the same arguments: nothing that it depends on is compiled once
-# more for that. What is found reaches cargo as warnings of the compiler do.
+# Cargo calls this instead of rustc for each crate of the workspace when `cargo xtask test --verify` builds. It lints and
+# documents during that build, so nothing is compiled a second time. Cargo receives the findings as compiler warnings.
 set -euo pipefail
 
-"$@"
+given=" $* "
+# Cargo also asks the compiler about itself.
+[[ $given = *" --out-dir "* ]] || exec "$@"
 
-compiler=$1
+# Clippy is a complete compiler. A crate that has tests is linted where it is compiled with them.
+if [[ $given = *" --test "* || $given = *" --crate-name build_script_"* ]] || grep -q '^test = false' "$CARGO_MANIFEST_DIR/Cargo.toml"; then
+  exec clippy-driver "$@"
+fi
+
+# Only the libraries that docs/releasing.md publishes are documented here. The nightly `cargo xtask verify` checks the rest.
+[[ $CARGO_PKG_NAME =~ ^revolve-(api|client|text)$ ]] || exec "$@"
+"$@"
 shift
 arguments=()
-out=
 while [ $# -gt 0 ]; do
   case "$1" in
-    --out-dir) out=$2; shift ;;
+    --out-dir) arguments+=(--out-dir "$2/../../doc"); shift ;;
     --emit=*) ;;
-    # Cargo waits for the files that the compiler tells of, not for those made here.
+    # Cargo waits for the files that the compiler announces, and rustdoc's are not among them.
     --json=*) arguments+=(--json=diagnostic-rendered-ansi) ;;
     -C) [[ $2 = incremental=* ]] || arguments+=("$1" "$2"); shift ;;
     *) arguments+=("$1") ;;
   esac
   shift
 done
-# Cargo also asks the compiler about itself.
-[ -n "$out" ] || exit 0
-given=" ${arguments[*]} "
-
-build_script=
-[[ $given = *" --crate-name build_script_"* ]] && build_script=yes
-# What has tests is linted where it is compiled with them.
-if [[ $build_script || $given = *" --test "* ]] || grep -q '^test = false' "$CARGO_MANIFEST_DIR/Cargo.toml"; then
-  clippy-driver "$compiler" "${arguments[@]}" --emit=metadata --out-dir "$out/../../linted"
-fi
-if [[ ! $build_script && $given != *" --test "* ]]; then
-  # As cargo does: of a program, everything is documented.
-  [[ $given = *" --crate-type bin "* ]] && arguments+=(--document-private-items)
-  rustdoc "${arguments[@]}" --out-dir "$out/../../doc"
-fi
+rustdoc "${arguments[@]}"

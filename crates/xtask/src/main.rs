@@ -49,7 +49,7 @@ enum Task {
     Sim(sim::SimArgs),
     /// Check formatting, lints, dependencies, documentation, links, deploy/ and the GitHub workflows. Changes no sources.
     Verify {
-        /// Skip lints and documentation, which need a build.
+        /// Skip lints, documentation and doctests, which need a build.
         #[arg(long)]
         quick: bool,
     },

@@ -3,27 +3,32 @@
 mod build;
 mod jobs;
 mod load;
+mod part;
+mod passed;
 mod report;
 mod runner;
 mod slim;
 mod suites;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::num::NonZeroUsize;
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 
 use self::build::Lints;
 use self::jobs::{BuildOutputs, PreparedSuite};
+use self::part::RunPart;
+use self::passed::PassedJobs;
 use self::report::TestReport;
-use self::runner::JobRunner;
+use self::runner::{JobRunner, TestJob};
 use self::suites::{PACKAGES, QUICK, SLIM, SUITES, Suite};
-use crate::cargo::test_env_dir;
+use crate::cargo::{test_env_dir, workspace_root};
 use crate::tools::{self, InstallPlan, catalog};
 use crate::{package, verify};
 
@@ -47,6 +52,12 @@ pub struct TestArgs {
     /// Run only the tests whose name contains this text; may be repeated
     #[arg(long = "filter", short, value_name = "TEXT")]
     filters: Vec<String>,
+    /// Leave out the tests that have passed on this exact build
+    #[arg(long)]
+    resume: bool,
+    /// Run one of several equal parts of the tests, such as `1/2`
+    #[arg(long, value_name = "NUMBER/COUNT")]
+    part: Option<RunPart>,
     /// How many tests run at a time [default: two for each core, and up to four while the cores are partly idle]
     #[arg(long, short)]
     jobs: Option<NonZeroUsize>,
@@ -99,6 +110,11 @@ fn print_suites() {
 
 fn run_suites(args: &TestArgs, report: &mut TestReport) -> Result<()> {
     let suites = args.selected_suites();
+    // Before the build, so that an edit during the build counts as a change.
+    let checkout = match passed::fingerprint_checkout(workspace_root(), std::env::vars_os()) {
+        Err(error) if args.resume => return Err(error).context("`--resume` needs a git checkout"),
+        fingerprint => fingerprint.ok(),
+    };
     let mut needed: Vec<_> = suites.iter().flat_map(|suite| suite.tools()).collect();
     if args.verify {
         needed.extend(catalog::LINTERS);
@@ -113,18 +129,17 @@ fn run_suites(args: &TestArgs, report: &mut TestReport) -> Result<()> {
     if args.verify && !verify::run_checks_without_build() {
         report.record_step_failure("the checks of `cargo xtask verify`");
     }
-    let is_selected = |name| suites.iter().any(|suite| suite.name == name);
-    let needs_slim = is_selected(QUICK) || is_selected(SLIM);
+    let has_unit_tests = args.verify || suites.iter().any(|suite| suite.has_unit_tests());
+    let needs_slim = has_unit_tests || suites.iter().any(|suite| suite.name == SLIM);
     let needs_full = args.verify || suites.iter().any(|suite| suite.name != QUICK);
-    let slim = needs_slim.then(|| build::build_slim(is_selected(QUICK), lints)).transpose()?;
-    let full = needs_full.then(|| build::build_full(&suites, slim.as_ref(), lints)).transpose()?;
+    let slim = needs_slim.then(|| build::build_slim(has_unit_tests, lints)).transpose()?;
+    let full = needs_full.then(|| build::build_full(&suites, lints)).transpose()?;
     let built = BuildOutputs { slim, full };
     if args.verify && built.slim.iter().chain(&built.full).any(|built| !built.warnings.is_empty()) {
         report.record_step_failure("the lints and the documentation");
     }
-    let build_time = started.elapsed();
+    println!("The build took {:.1?}.", started.elapsed());
 
-    let durations_file = test_env_dir().join("durations.txt");
     let mut jobs = jobs::collect(&prepared, &built, lints, &args.filters)?;
     ensure!(
         !jobs.is_empty(),
@@ -132,6 +147,28 @@ fn run_suites(args: &TestArgs, report: &mut TestReport) -> Result<()> {
         Vec::from_iter(suites.iter().map(|suite| suite.name)).join(", "),
         args.filters.join("` or `"),
     );
+    if let Some(part) = args.part {
+        part.select(&mut jobs);
+    }
+    let passed = checkout.map(|it| PassedJobs::open(&test_env_dir().join("passed.txt"), it)).transpose()?;
+    run_jobs(args, jobs, passed, report)
+}
+
+fn run_jobs(
+    args: &TestArgs,
+    mut jobs: Vec<TestJob>,
+    mut passed: Option<PassedJobs>,
+    report: &mut TestReport,
+) -> Result<()> {
+    let mut keys = BTreeMap::new();
+    if let Some(passed) = &passed {
+        jobs.retain(|job| {
+            let key = passed.key_of(job);
+            keys.insert(job.name.clone(), key);
+            let earlier = if args.resume { passed.passed_tests(key) } else { None };
+            earlier.inspect(|count| report.record_resumed(job.suite, *count)).is_none()
+        });
+    }
     // End-to-end tests spend much of their time waiting.
     let default_jobs = 2 * thread::available_parallelism()?.get();
     let run_directory = test_env_dir().join(format!("run-{}", std::process::id()));
@@ -146,11 +183,22 @@ fn run_suites(args: &TestArgs, report: &mut TestReport) -> Result<()> {
         output_directory: &run_directory,
     };
     let (started, total_jobs) = (Instant::now(), jobs.len());
-    runner.run(jobs, |result| report.record(result, total_jobs));
+    runner.run(jobs, |result| {
+        if let Some(passed) = &mut passed {
+            let count = result.outcome.is_ok().then(|| report::passed_tests(&result.output));
+            if let Err(error) = passed.record(keys[&result.name], count) {
+                report.record_step_failure(&format!("{error:#}"));
+            }
+        }
+        report.record(result, total_jobs);
+    });
     fs::remove_dir_all(&run_directory)?;
-    fs::write(&durations_file, report.durations())?;
-    println!("\nThe build took {build_time:.1?} and the tests {:.1?}.", started.elapsed());
-    println!("The duration of every test is in {}.", durations_file.display());
+    let times_file = test_env_dir().join("times.txt");
+    fs::write(&times_file, report.times())?;
+    println!("\nThe tests took {:.1?}. {} has the time of each.", started.elapsed(), times_file.display());
+    if !report.is_success() && passed.is_some() {
+        println!("Add `--resume` to the same command to run only the tests that have not passed.");
+    }
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! `cargo xtask verify`: everything that can be checked without running the tests. It changes no sources.
+//! `cargo xtask verify`: everything that can be checked without running the suites. It changes no sources.
 
 use std::process::ExitCode;
 
@@ -18,6 +18,7 @@ pub fn run(quick: bool) -> ExitCode {
     if !quick {
         steps.run("lints", || run_clippy(&["--locked", "--", "--deny", "warnings"]));
         steps.run("documentation", check_documentation);
+        steps.run("doctests", || run_cargo_step(&["test", "--workspace", "--doc", "--locked"]));
     }
     steps.finish("verify")
 }

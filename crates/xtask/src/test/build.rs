@@ -1,4 +1,5 @@
-//! Builds the tests, on the slim or on the full build. Both have the same features, and so share most of their results.
+//! Builds the tests. Those of the slim build's packages are compiled there, and the full build adds the rest. Both have the
+//! same features, and so share most of their results.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
@@ -15,9 +16,14 @@ use crate::cargo::{cargo, clean_command, command_line, test_env_dir, workspace_r
 /// Takes the place of rustc, to lint each crate while it is compiled.
 const LINTING_WRAPPER: &str = "crates/xtask/rustc.sh";
 
-/// Packages whose unit tests link the list of providers, but use only kinds of the slim build. Building and running them
-/// a second time on the full build would show nothing new.
-const SLIM_KINDS_ONLY: [&str; 4] = ["http-api", "provider-conformance", "reconcile", "server"];
+/// The packages of the slim build that have further unit tests in the full build.
+const MORE_TESTS_IN_FULL: [&str; 2] = ["revolve", "provider-registry"];
+
+/// The packages that have doctests. The nightly `cargo xtask verify` would run those of any other.
+const WITH_DOCTESTS: [&str; 1] = ["revolve-client"];
+
+/// Lets a test crash or pause a node. The slim build is the README's `cargo dev`, and never has this feature.
+const CRASH_POINTS: &str = "--features=revolve/crash-points";
 
 /// Whether the build also reports lints and mistakes in the documentation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,47 +52,50 @@ pub struct TestBinary {
     package_directory: PathBuf,
 }
 
-/// Builds the slim `revolve` binary and, with `tests`, the quick tests.
+/// Builds the slim `revolve` binary and, with `tests`, the tests of its packages.
 pub fn build_slim(tests: bool, lints: Lints) -> Result<BuildOutput> {
     let mut command = cargo_command("build", lints);
-    command.args(slim::cargo_arguments()?).arg("--bins").args(tests.then_some("--tests"));
+    command.args(slim::packages()?.iter().flat_map(|name| ["--package", name]));
+    command.args(["--no-default-features", "--bins"]).args(tests.then_some("--tests"));
     let mut built = BuildOutput::default();
     built.run_cargo(command)?;
     built.finish("slim-build")
 }
 
-/// Builds the tests of `suites` and the full `revolve` binary. With lints, it builds every target, so that all are checked.
-pub fn build_full(suites: &[&Suite], slim: Option<&BuildOutput>, lints: Lints) -> Result<BuildOutput> {
-    let (mut built, mut unit_tests) = (BuildOutput::default(), vec!["--tests"]);
-    for binary in slim.iter().flat_map(|slim| &slim.test_binaries) {
-        if let Some(package) =
-            SLIM_KINDS_ONLY.into_iter().find(|name| binary.package_directory.ends_with(name))
-        {
-            built.test_binaries.push(binary.clone());
-            unit_tests.extend(["--exclude", package]);
-        }
-    }
+/// Builds the full `revolve` binary, and the tests of `suites` that the slim build lacks. With lints, it builds every
+/// target, so that all are checked.
+pub fn build_full(suites: &[&Suite], lints: Lints) -> Result<BuildOutput> {
+    let mut built = BuildOutput::default();
     let mut build = |selection: &[&str]| {
         let mut command = cargo_command("build", lints);
-        command.arg("--workspace").args(selection);
+        command.args(["--workspace", CRASH_POINTS]).args(selection);
         built.run_cargo(command)
     };
-    // Two builds, because `--tests` makes cargo ignore `--test NAME`.
-    if lints == Lints::Reported {
-        build(&[&["--lib", "--bins"], &unit_tests[..]].concat())?;
-    } else if suites.iter().any(|suite| suite.name != QUICK && suite.has_default_targets()) {
-        build(&unit_tests)?;
-    }
     let linted = if lints == Lints::Reported { SUITES } else { &[] };
-    let targets = suites.iter().copied().chain(linted).flat_map(|suite| suite.targets);
+    let suites = || suites.iter().copied().chain(linted);
     let mut selection = vec!["--lib", "--bin", "revolve"];
-    selection.extend(BTreeSet::from_iter(targets).into_iter().flat_map(|target| ["--test", target]));
+    selection.extend((lints == Lints::Reported).then_some("--bins"));
+    let targets = BTreeSet::from_iter(suites().flat_map(|suite| suite.targets));
+    selection.extend(targets.into_iter().flat_map(|target| ["--test", target]));
     build(&selection)?;
+    // Another build, because `--tests` makes cargo ignore `--test NAME`.
+    if suites().any(|suite| suite.name != QUICK && suite.has_unit_tests()) {
+        let slim = slim::packages()?;
+        let tested = slim.iter().filter(|name| !MORE_TESTS_IN_FULL.contains(&name.as_str()));
+        build(&Vec::from_iter(tested.flat_map(|name| ["--exclude", name]).chain(["--tests"])))?;
+    }
     built.finish("full-build")
 }
 
+/// Runs the doctests. Selecting `revolve` too gives their dependencies the features with which they are already built.
+pub fn doctest_command(lints: Lints) -> Command {
+    let mut command = cargo_command("test", lints);
+    command.arg("--doc").args(["revolve"].iter().chain(&WITH_DOCTESTS).flat_map(|name| ["--package", name]));
+    command
+}
+
 /// A cargo command that shares its results with the other builds of this run.
-pub fn cargo_command(subcommand: &str, lints: Lints) -> Command {
+fn cargo_command(subcommand: &str, lints: Lints) -> Command {
     let mut command = cargo();
     command.args([subcommand, "--locked"]);
     if lints == Lints::Reported {
@@ -106,6 +115,9 @@ impl BuildOutput {
         let temporary = copy.with_extension(std::process::id().to_string());
         std::fs::create_dir_all(test_env_dir().join(name))?;
         std::fs::copy(&self.revolve, &temporary).context("failed to copy the `revolve` binary")?;
+        // `--resume` recognizes a binary by this time.
+        let built_at = std::fs::metadata(&self.revolve)?.modified()?;
+        std::fs::File::open(&temporary)?.set_modified(built_at)?;
         // A rename, so that a server that still runs from the old file keeps it.
         std::fs::rename(&temporary, &copy)?;
         Ok(Self { revolve: copy, ..self })

@@ -1,9 +1,10 @@
 //! Turns the chosen suites into jobs: one for each Rust test, one for the doctests, and one for each script.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, bail, ensure};
 
 use super::build::{self, BuildOutput, Lints, TestBinary};
 use super::runner::TestJob;
@@ -17,7 +18,7 @@ pub struct PreparedSuite {
     pub variables: TestVariables,
 }
 
-/// The builds that the chosen suites need. The quick tests run on the slim build, and all others on the full one.
+/// The builds that the chosen suites need. The quick tests start the slim `revolve`, and all others the full one.
 pub struct BuildOutputs {
     pub slim: Option<BuildOutput>,
     pub full: Option<BuildOutput>,
@@ -42,31 +43,32 @@ pub fn collect(
             jobs.push(job(prepared, built, (*script).to_owned(), script_command(script, &built.revolve)));
         }
         if prepared.suite.name == FULL {
-            let mut doctests = build::cargo_command("test", lints);
-            doctests.args(["--workspace", "--doc"]);
-            jobs.push(job(prepared, built, "doctests".to_owned(), doctests));
+            jobs.push(job(prepared, built, "doctests".to_owned(), build::doctest_command(lints)));
         }
     }
-    let mut all_tests = Vec::new();
-    for (built, is_slim) in [(&builds.full, false), (&builds.slim, true)] {
-        let Some(built) = built else { continue };
-        for binary in &built.test_binaries {
-            let is_shared = builds.slim.as_ref().is_some_and(|slim| slim.test_binaries.contains(binary));
+    let (mut all_tests, mut names) = (Vec::new(), BTreeSet::new());
+    for (built, is_slim) in [(&builds.slim, true), (&builds.full, false)] {
+        for binary in built.iter().flat_map(|built| &built.test_binaries) {
             for test in list_tests(binary)? {
-                let suite = suite_of(&binary.target, &test).with_context(|| {
-                    format!(
-                        "`{test}` in `{}` belongs to no suite; see crates/xtask/src/test/suites.rs",
-                        binary.target
-                    )
-                })?;
-                all_tests.push((binary.target.as_str(), test.clone()));
-                let Some(suite) = suite_in_build(suite.name, is_slim, is_shared) else { continue };
-                if let Some(prepared) = suites.iter().find(|prepared| prepared.suite.name == suite) {
+                let name = format!("{} {test}", binary.label());
+                // A test that both builds have runs only in the slim one.
+                if !names.insert(name.clone()) {
+                    continue;
+                }
+                let suite = match suite_of(&binary.target, &test) {
+                    Some(suite) if suite.name == QUICK && !is_slim => FULL,
+                    Some(suite) => suite.name,
+                    None => bail!("`{name}` belongs to no suite; see crates/xtask/src/test/suites.rs"),
+                };
+                let started = if suite == QUICK { &builds.slim } else { &builds.full };
+                let prepared = suites.iter().find(|prepared| prepared.suite.name == suite);
+                if let Some((prepared, started)) = prepared.zip(started.as_ref()) {
                     let mut command = binary.command();
                     // `#[ignore]` keeps a test out of `cargo test`; here its suite decides.
                     command.args(["--exact", &test, "--include-ignored"]);
-                    jobs.push(job(prepared, built, format!("{} {test}", binary.label()), command));
+                    jobs.push(job(prepared, started, name, command));
                 }
+                all_tests.push((binary.target.as_str(), test));
             }
         }
     }
@@ -81,16 +83,6 @@ pub fn collect(
     // quick tests are short and keep the cores busy while the last long tests finish.
     jobs.sort_by_key(|job| (job.suite != DASHBOARD, job.suite == QUICK, job.suite == FULL));
     Ok(jobs)
-}
-
-/// The suite under which a test runs in one of the builds, if it runs there. The full build repeats a quick test unless
-/// its binary `is_shared` with the slim build.
-fn suite_in_build(suite: &'static str, is_slim: bool, is_shared: bool) -> Option<&'static str> {
-    match (suite == QUICK, is_slim) {
-        (true, true) | (false, false) => Some(suite),
-        (true, false) => (!is_shared).then_some(FULL),
-        (false, true) => None,
-    }
 }
 
 fn script_command(script: &str, revolve: &Path) -> Command {

@@ -1,9 +1,11 @@
-//! Whether the processors have time to spare, according to Linux.
+//! Whether the processors have time to spare, and how much of it a process has used, according to Linux.
 
 use std::time::Duration;
 use std::{fs, thread};
 
 const SAMPLE_TIME: Duration = Duration::from_millis(500);
+/// The unit of the times in `/proc`.
+const TICK: Duration = Duration::from_millis(10);
 
 /// Watches the processors briefly, and returns whether they were idle for more than a fifth of that time. Returns `None` if
 /// the host does not report that, or reports on processors that this process may not use, as in a container.
@@ -14,6 +16,15 @@ pub fn has_spare_time() -> Option<bool> {
     thread::sleep(SAMPLE_TIME);
     let after = sample()?;
     Some(5 * after.idle.saturating_sub(before.idle) > after.total.saturating_sub(before.total))
+}
+
+/// The processor time of a process and of the children that it has waited for.
+pub fn processor_time(pid: u32) -> Option<Duration> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The name of the program comes first, and may contain spaces.
+    let columns = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(4);
+    let ticks: u32 = columns.map(|column| column.parse::<u32>().ok()).sum::<Option<_>>()?;
+    Some(TICK * ticks)
 }
 
 #[derive(Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! What a run prints: progress, the output of failed tests, the slowest tests, and the totals.
+//! What a run prints: progress, the output of failed tests, the most expensive tests, and the totals.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::runner::JobResult;
 
-const SLOWEST_SHOWN: usize = 20;
+const MOST_EXPENSIVE_SHOWN: usize = 30;
 const PANIC_LINES: usize = 5;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -14,7 +14,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub struct TestReport {
     suites: BTreeMap<&'static str, SuiteTotals>,
-    durations: Vec<(Duration, String)>,
+    /// The processor time, the duration and the name of each job that has run.
+    times: Vec<(Duration, Duration, String)>,
+    /// How many of the passed tests are from an earlier run.
+    resumed: u64,
     /// The summary entry of each failed test or other step.
     failures: Vec<String>,
     last_progress: Option<Instant>,
@@ -24,15 +27,14 @@ pub struct TestReport {
 struct SuiteTotals {
     passed: u64,
     failed: u64,
-    /// The sum over its tests, which run in parallel.
-    duration: Duration,
+    processor_time: Duration,
 }
 
 impl TestReport {
     /// Records one of `total_jobs` jobs, and prints its output if it failed.
     pub fn record(&mut self, result: JobResult, total_jobs: usize) {
         let totals = self.suites.entry(result.suite).or_default();
-        totals.duration += result.duration;
+        totals.processor_time += result.processor_time;
         match result.outcome {
             Ok(()) => totals.passed += passed_tests(&result.output),
             Err(error) => {
@@ -46,11 +48,17 @@ impl TestReport {
                 ));
             }
         }
-        self.durations.push((result.duration, result.name));
+        self.times.push((result.processor_time, result.duration, result.name));
         if self.last_progress.is_none_or(|last| last.elapsed() >= PROGRESS_INTERVAL) {
-            println!("[{}/{total_jobs}] {}", self.durations.len(), result.suite);
+            println!("[{}/{total_jobs}] {}", self.times.len(), result.suite);
             self.last_progress = Some(Instant::now());
         }
+    }
+
+    /// Counts tests that have passed in an earlier run.
+    pub fn record_resumed(&mut self, suite: &'static str, passed: u64) {
+        self.suites.entry(suite).or_default().passed += passed;
+        self.resumed += passed;
     }
 
     /// Records that a step other than a test failed.
@@ -62,22 +70,26 @@ impl TestReport {
         self.failures.is_empty()
     }
 
-    /// The duration and name of every job, slowest first, one per line.
-    pub fn durations(&self) -> String {
-        let mut sorted: Vec<_> = self.durations.iter().collect();
+    /// A table of all jobs that have run, ordered by their processor time.
+    pub fn times(&self) -> String {
+        let mut sorted: Vec<_> = self.times.iter().collect();
         sorted.sort_by(|left, right| right.cmp(left));
-        sorted.iter().fold(String::new(), |text, (duration, name)| {
-            text + &format!("{:8.1} s  {name}\n", duration.as_secs_f64())
+        sorted.iter().fold("Processor  Duration  Test\n".to_owned(), |text, (processor, duration, name)| {
+            text + &format!("{:7.1} s {:7.1} s  {name}\n", processor.as_secs_f64(), duration.as_secs_f64())
         })
     }
 
     /// Prints the summary. Its last line has the number of tests.
     pub fn print_summary(&self) {
-        let mut text = String::from("\nSlowest tests:\n");
-        text.extend(self.durations().split_inclusive('\n').take(SLOWEST_SHOWN));
-        text.push_str("\nSuite             Passed  Failed  Sum of test times\n");
-        for (name, SuiteTotals { passed, failed, duration }) in &self.suites {
-            writeln!(text, "{name:<17}{passed:>7}{failed:>8}{:>17.1} s", duration.as_secs_f64())
+        let mut text = String::from("\n");
+        text.extend(self.times().split_inclusive('\n').take(1 + MOST_EXPENSIVE_SHOWN));
+        text.push_str("\nSuite             Passed  Failed  Processor\n");
+        for (name, SuiteTotals { passed, failed, processor_time }) in &self.suites {
+            writeln!(text, "{name:<17}{passed:>7}{failed:>8}{:>9.1} s", processor_time.as_secs_f64())
+                .expect("a String can be written to");
+        }
+        if self.resumed > 0 {
+            writeln!(text, "\nThis includes {} tests that passed in an earlier run.", self.resumed)
                 .expect("a String can be written to");
         }
         text.extend(self.failures.iter().map(|failure| format!("\nFAILED {failure}")));
@@ -95,7 +107,7 @@ fn first_panic(output: &str) -> String {
 }
 
 /// The sum over the lines `test result: ok. 3 passed; …`, which Rust's tests and the scripts print.
-fn passed_tests(output: &str) -> u64 {
+pub fn passed_tests(output: &str) -> u64 {
     let count = |line: &str| line.strip_prefix("test result: ok. ")?.split(' ').next()?.parse::<u64>().ok();
     output.lines().filter_map(count).sum()
 }
@@ -126,12 +138,16 @@ mod tests {
             name: name.into(),
             outcome,
             output: String::new(),
-            duration: Duration::from_secs(seconds),
+            duration: Duration::from_secs(30),
+            processor_time: Duration::from_secs(seconds),
         };
         report.record(result("fast", 1, Ok(())), 2);
         assert!(report.is_success());
         report.record(result("slow", 20, Err(anyhow::anyhow!("exit status: 101"))), 2);
         assert!(!report.is_success());
-        assert_eq!(report.durations(), "    20.0 s  slow\n     1.0 s  fast\n");
+        assert_eq!(
+            report.times(),
+            "Processor  Duration  Test\n   20.0 s    30.0 s  slow\n    1.0 s    30.0 s  fast\n"
+        );
     }
 }

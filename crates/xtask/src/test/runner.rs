@@ -7,11 +7,11 @@ use std::sync::{Mutex, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow};
+use rustix::io::retry_on_intr;
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 use super::load;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One test, or a script that runs several.
 pub struct TestJob {
@@ -28,6 +28,8 @@ pub struct JobResult {
     /// Standard output and standard error, in the order in which they were written.
     pub output: String,
     pub duration: Duration,
+    /// Of the job and the processes that it has waited for. Zero if the host does not report it.
+    pub processor_time: Duration,
 }
 
 /// How jobs are run.
@@ -71,29 +73,43 @@ impl JobRunner<'_> {
 
     fn run_one(&self, mut job: TestJob, log: &Path) -> JobResult {
         let started = Instant::now();
-        let outcome = self.wait_for(&mut job.command, log);
+        let (outcome, processor_time) =
+            self.wait_for(&mut job.command, log).unwrap_or_else(|error| (Err(error), Duration::ZERO));
         // The file is removed, not reused: a process that the job left behind may still write to it.
         let (outcome, output) = match fs::read(log).and_then(|bytes| fs::remove_file(log).map(|()| bytes)) {
             Ok(bytes) => (outcome, String::from_utf8_lossy(&bytes).into_owned()),
             Err(error) => (outcome.and(Err(error).context("failed to read the output")), String::new()),
         };
-        JobResult { suite: job.suite, name: job.name, outcome, output, duration: started.elapsed() }
+        JobResult {
+            suite: job.suite,
+            name: job.name,
+            outcome,
+            output,
+            duration: started.elapsed(),
+            processor_time,
+        }
     }
 
-    fn wait_for(&self, command: &mut Command, log: &Path) -> Result<()> {
+    /// Returns how the command has ended, and its processor time.
+    fn wait_for(&self, command: &mut Command, log: &Path) -> Result<(Result<()>, Duration)> {
         let file = File::create(log).with_context(|| format!("failed to create `{}`", log.display()))?;
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
-        let (started, mut child) = (Instant::now(), command.spawn().context("failed to start")?);
-        while started.elapsed() < self.timeout {
-            if let Some(status) = child.try_wait()? {
-                ensure!(status.success(), "{status}");
-                return Ok(());
-            }
-            thread::sleep(POLL_INTERVAL);
+        let mut child = command.spawn().context("failed to start")?;
+        let (pid, (sender, exited)) = (Pid::from_child(&child), mpsc::channel());
+        // This leaves the process as a zombie, whose processor time can still be read.
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        thread::spawn(move || sender.send(retry_on_intr(|| waitid(WaitId::Pid(pid), options)).map(drop)));
+        let has_timed_out = exited.recv_timeout(self.timeout).is_err();
+        let processor_time = load::processor_time(child.id()).unwrap_or_default();
+        if has_timed_out {
+            child.kill()?;
         }
-        child.kill()?;
-        child.wait()?;
-        bail!("killed after {:?}", self.timeout)
+        let outcome = match child.wait()? {
+            _ if has_timed_out => Err(anyhow!("killed after {:?}", self.timeout)),
+            status if status.success() => Ok(()),
+            status => Err(anyhow!("{status}")),
+        };
+        Ok((outcome, processor_time))
     }
 }
 
@@ -122,6 +138,15 @@ mod tests {
             results.iter().map(|it| it.outcome.as_ref().err().map(ToString::to_string)).collect();
         assert_eq!(failures, [None, Some("exit status: 3".to_owned()), None]);
         assert_eq!(results[0].output, "one\ntwo\nthree\n");
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn the_processor_time_of_a_job_includes_its_children() {
+        // The limit ends the child after one second of processor time.
+        let results = run(Duration::MAX, &["(ulimit -t 1; while :; do :; done); true", "true"]);
+        let [busy, idle] = [0, 1].map(|index| results[index].processor_time.as_secs_f64());
+        assert!((0.8..2.0).contains(&busy) && idle < 0.5, "{busy} and {idle} seconds");
     }
 
     #[test]

@@ -8,12 +8,11 @@ use crate::cargo::{cargo, workspace_root};
 
 const SLIM_BUILD: [&str; 5] = ["--package", "revolve", "--no-default-features", "--edges", "no-dev"];
 
-/// The arguments that select the slim build's packages of this workspace, and the quick end-to-end tests.
-pub fn cargo_arguments() -> Result<Vec<String>> {
+/// The slim build's packages of this workspace, and the package with the quick end-to-end tests.
+pub fn packages() -> Result<BTreeSet<String>> {
     let root = workspace_root().to_string_lossy();
     let own = dependencies(&SLIM_BUILD)?.into_iter().filter(|line| line.contains(&format!("({root}")));
-    let names = own.filter_map(|line| Some(line.split_once(' ')?.0.to_owned())).chain(["tests".to_owned()]);
-    Ok(names.map(|name| format!("--package={name}")).chain(["--no-default-features".to_owned()]).collect())
+    Ok(own.filter_map(|line| Some(line.split_once(' ')?.0.to_owned())).chain(["tests".to_owned()]).collect())
 }
 
 /// Returns one line for each crate that `selection` compiles, with its version, directory and features.
@@ -29,6 +28,10 @@ fn dependencies(selection: &[&str]) -> Result<BTreeSet<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// `aws-config` itself enables `test-util` in these crates. That adds functions which Revolve never calls.
+    const AWS_TEST_HELPERS: [&str; 3] =
+        ["aws-credential-types", "aws-smithy-runtime-api", "aws-smithy-types"];
 
     /// Asserts that `other` reuses everything that `selection` has compiled, except for the named packages.
     fn assert_reused(selection: &[&str], other: &[&str], except: &[&str], manifest: &str) {
@@ -55,7 +58,23 @@ mod tests {
         let program = ["--edges", "no-build,no-proc-macro"];
         let (slim, workspace) =
             ([&SLIM_BUILD[..], &program].concat(), [&["--workspace"][..], &program].concat());
-        assert_reused(&slim, &workspace, &["revolve", "provider-registry"], manifest);
+        let except = [&["revolve", "provider-registry", "aws-smithy-async"][..], &AWS_TEST_HELPERS].concat();
+        assert_reused(&slim, &workspace, &except, manifest);
+    }
+
+    #[test]
+    fn a_binary_for_users_has_no_feature_for_tests_that_we_can_turn_off() {
+        let is_for_tests =
+            |features: &str| ["test", "fuzz", "crash", "mock"].iter().any(|it| features.contains(it));
+        let with_test_features = |selection: &[&str]| {
+            let lines = dependencies(selection).unwrap();
+            // `behavior-version-latest` is not about tests.
+            let features = |line: &str| line.rsplit_once('[').unwrap().1.replace("latest", "");
+            let found = lines.iter().filter(|line| is_for_tests(&features(line)));
+            Vec::from_iter(found.map(|line| line.split(' ').next().unwrap().to_owned()))
+        };
+        assert_eq!(with_test_features(&SLIM_BUILD), [""; 0]);
+        assert_eq!(with_test_features(&["--package", "revolve", "--edges", "no-dev"]), AWS_TEST_HELPERS);
     }
 
     #[test]

@@ -5,15 +5,17 @@ use crate::tools::catalog::{self as tools, Tools};
 
 /// The suite that runs when none is named. It runs on the slim build.
 pub const QUICK: &str = "quick";
-/// The tests of `cargo test --workspace` on the full build, and the slower unit tests.
+/// The unit tests that only the full build has, the slower ones of the slim build, and the tests of all kinds.
 pub const FULL: &str = "full";
+/// The unit tests that are too slow for CI.
+const SCALE: &str = "scale";
 /// The end-to-end tests that need both builds.
 pub const SLIM: &str = "slim";
 /// The tests that drive a browser.
 pub const DASHBOARD: &str = "dashboard";
 
-/// Tests that take too long for every run, or need a kind that the slim build lacks, by their target and the start of
-/// their name. They are in [`FULL`].
+/// Tests that take too long for every run, or start a node with a kind that the slim build lacks, by their target and the
+/// start of their name. They are in [`FULL`].
 const NOT_QUICK: &[(&str, &str)] = &[
     ("cluster", "admission::"),
     ("cluster", "cut_off::"),
@@ -27,8 +29,6 @@ const NOT_QUICK: &[(&str, &str)] = &[
     ("model", "apply::tests::properties::restore::"),
     ("model", "apply::tests::properties::seen::"),
     ("model", "apply::tests::properties::the_moves_reach"),
-    ("node", "service::admin::tests::routes::a_store_that_uses_the_nodes_own"),
-    ("node", "service::admin::tests::routes::no_parameter_of_any_kind"),
     ("node", "service::admin::tests::routes::random::the_random_steps_find"),
     ("node", "service::feed::tests::a_consumer_behind_the_retained_history"),
     ("quick", "export::"),
@@ -56,7 +56,8 @@ const BOTH: &[&str] = &["e2e", "conformance"];
 pub const SUITES: &[Suite] = &[
     Suite::new(QUICK, &[], &[],
         "Unit and property tests of the slim build, and three-node clusters with the demo target").core(),
-    Suite::new(FULL, &[], &[], "Unit tests of the full build, the simulation with its planted bugs, and the doctests").core(),
+    Suite::new(FULL, &["full"], &[],
+        "The slower unit tests, those that need the full build, the simulation with its planted bugs, and the doctests").core(),
     Suite::new(SLIM, E2E, &[tools::POSTGRES], "The README's three commands on the slim build, and its refusal of a full node's data").core(),
     Suite::new("postgres", BOTH, &[tools::POSTGRES, tools::PGBOUNCER],
         "Rotations, crashes, revocations, grants and leases at PostgreSQL; the README's quick start").core(),
@@ -74,7 +75,7 @@ pub const SUITES: &[Suite] = &[
     Suite::new("upgrade", &["upgrade"],
         &[&[Tool::Releases], tools::XZ, tools::FAKETIME, tools::POSTGRES, tools::AGE, tools::PYTHON, tools::GENERATORS],
         "Data, rolling upgrades, scripts and APIs of every earlier release").core(),
-    Suite::new("scale", &[], &[], "The unit tests that take long: more simulated worlds, and 100,000 credentials"),
+    Suite::new(SCALE, &[], &[], "The unit tests that take long: more simulated worlds, and 100,000 credentials"),
     Suite::new("cluster", E2E, &[], "Agents, membership, restarts, TLS, backup and restore").core(),
     Suite::new("durability", E2E, &[tools::IPROUTE], "Power cuts, and linearizability under node and network faults").core(),
     Suite::new("generic-targets", CONFORMANCE, &[], "The `demo`, `exec` and `http` kinds").core(),
@@ -82,7 +83,7 @@ pub const SUITES: &[Suite] = &[
     Suite::new("operations", E2E, &[tools::POSTGRES, tools::PROMTOOL, tools::AGE, tools::GNUPG, tools::IPROUTE, tools::CURL],
         "The operator's manual as written, `deploy/`, key rotation, envelopes and remote workers"),
     Suite::new("faults", E2E, &[tools::FAKETIME, tools::POSTGRES, tools::PYTHON, tools::IPROUTE],
-        "Wrong clocks, daylight saving time, failing disks and interrupted membership changes"),
+        "Wrong clocks, daylight saving time, failing disks, interrupted membership changes, and a long test of linearizability"),
     Suite::new("integrations", E2E,
         &[tools::WEBHOOK_LIBRARIES, tools::MAIL_SERVER, tools::TINYPROXY, tools::OPENID_PROVIDER, tools::SCIM_TESTER, tools::MOTO,
             tools::POSTGRES, tools::RSYSLOG, tools::OTLP_RECEIVER],
@@ -157,9 +158,9 @@ impl Suite {
         Self { scripts, ..self }
     }
 
-    /// Whether its tests are in the test targets that a plain `cargo test` builds.
-    pub const fn has_default_targets(&self) -> bool {
-        self.targets.is_empty() && self.scripts.is_empty()
+    /// Whether it has tests in the targets that a plain `cargo test` builds.
+    pub fn has_unit_tests(&self) -> bool {
+        [QUICK, FULL, SCALE].contains(&self.name)
     }
 
     pub fn tools(&self) -> Vec<Tool> {
@@ -179,7 +180,7 @@ pub fn suite_of(target: &str, test: &str) -> Option<&'static Suite> {
         None => modules.split("::").next()?,
     };
     let suite = SUITES.iter().find(|suite| suite.name == name.replace('_', "-"))?;
-    (suite.targets.contains(&target) || (is_default_target && suite.has_default_targets())).then_some(suite)
+    (suite.targets.contains(&target) || (is_default_target && suite.has_unit_tests())).then_some(suite)
 }
 
 /// Fails if an entry of [`NOT_QUICK`] matches none of `tests`, which are pairs of a test target and a test.
@@ -204,6 +205,7 @@ mod tests {
         assert_eq!(name("model", "postgres::tests::one"), Some(QUICK));
         assert_eq!(name("model", "tests::suite_scale::one"), Some("scale"));
         assert_eq!(name("cluster", "trim::one"), Some(FULL));
+        assert_eq!(name("full", "forms::one"), Some(FULL));
         assert_eq!(name("e2e", "gate::postgres::one"), Some("gate"));
         assert_eq!(name("e2e", "http_api::one"), Some("http-api"));
         assert_eq!(name("e2e", "postgres::crash::suite_aws::one"), Some("aws"));
