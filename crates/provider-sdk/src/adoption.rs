@@ -6,7 +6,7 @@ use async_trait::async_trait;
 
 use crate::{
     Fault, Login,
-    target::{TargetKind, target_kinds},
+    target::{TargetKind, builtin_target_kinds},
 };
 
 /// The number of names that are tried for a new user.
@@ -28,7 +28,8 @@ pub trait Adoptable: Send + Sync {
 /// Finds the kind of target whose connection URLs have this scheme.
 #[must_use]
 pub fn find_adoptable(scheme: &str) -> Option<(&'static dyn TargetKind, &'static dyn Adoptable)> {
-    let mut kinds = target_kinds().into_iter().filter_map(|kind| Some((kind, kind.adoptable()?)));
+    // No recipe is adoptable, and listing them would parse them all.
+    let mut kinds = builtin_target_kinds().into_iter().filter_map(|kind| Some((kind, kind.adoptable()?)));
     kinds.find(|(_, adoptable)| adoptable.conventions().schemes.iter().any(|(name, _)| *name == scheme))
 }
 

@@ -292,15 +292,19 @@ pub struct TargetAddress {
 /// Every kind of target that this process has, by name. It parses all recipes.
 #[must_use]
 pub fn target_kinds() -> Vec<&'static dyn TargetKind> {
-    let mut kinds = registry::collect_kinds(|registry| registry.targets);
+    let mut kinds = builtin_target_kinds();
     kinds.extend(registry::sources().flat_map(KindSource::targets));
     kinds.sort_by_key(|kind| kind.description().name);
     kinds
 }
 
+/// The kinds that are written in Rust.
+pub(crate) fn builtin_target_kinds() -> Vec<&'static dyn TargetKind> {
+    registry::collect_kinds(|registry| registry.targets)
+}
+
 pub fn find_target_kind(name: &str) -> Result<&'static dyn TargetKind, ParamError> {
-    let builtin = registry::collect_kinds(|registry| registry.targets);
-    let found = builtin
+    let found = builtin_target_kinds()
         .into_iter()
         .find(|kind| kind.description().name == name)
         .or_else(|| registry::sources().find_map(|source| source.find_target(name)));

@@ -91,8 +91,8 @@ fn find_kind(name: &str) -> Option<&'static RecipeKind> {
     let mut loaded = lock(&LOADED);
     if !loaded.contains_key(name) {
         let (name, text) = CATALOG.iter().find(|(embedded, _)| *embedded == name)?;
-        let recipe =
-            parse_recipe(&format!("catalog/{name}.yaml"), text).expect("a test validates the catalog");
+        let mut recipe = yaml::parse(text).expect("a test validates the catalog");
+        recipe.file = format!("catalog/{name}.yaml");
         loaded.insert(name, RecipeKind::leak(recipe));
     }
     loaded.get(name).copied()
