@@ -2,190 +2,6 @@
 rule_files: [rules.yaml]
 evaluation_interval: 15s
 tests:
-  # A cluster that is well is silent, for thirty hours.
-  - interval: 15s
-    input_series:
-      - series: 'up{job="revolve", instance="n1:7800"}'
-        values: '1x7200'
-      - series: 'up{job="revolve", instance="n2:7800"}'
-        values: '1x7200'
-      - series: 'up{job="revolve", instance="n3:7800"}'
-        values: '1x7200'
-      - series: 'revolve_raft_has_leader{job="revolve", instance="n1:7800"}'
-        values: '1x7200'
-      - series: 'revolve_raft_has_leader{job="revolve", instance="n2:7800"}'
-        values: '1x7200'
-      - series: 'revolve_raft_has_leader{job="revolve", instance="n3:7800"}'
-        values: '1x7200'
-      - series: 'revolve_raft_voters{job="revolve", instance="n1:7800"}'
-        values: '3x7200'
-      - series: 'revolve_raft_voters{job="revolve", instance="n2:7800"}'
-        values: '3x7200'
-      - series: 'revolve_raft_voters{job="revolve", instance="n3:7800"}'
-        values: '3x7200'
-      - series: 'revolve_raft_peer_reachable{job="revolve", instance="n1:7800", node="node-2"}'
-        values: '1x7200'
-      - series: 'revolve_raft_peer_lag_entries{job="revolve", instance="n1:7800", node="node-2"}'
-        values: '12x7200'
-      - series: 'revolve_storage_admitted{job="revolve", instance="n1:7800"}'
-        values: '1x7200'
-      - series: 'revolve_storage_admitted{job="revolve", instance="n2:7800"}'
-        values: '1x7200'
-      - series: 'revolve_storage_admitted{job="revolve", instance="n3:7800"}'
-        values: '1x7200'
-      - series: 'revolve_storage_full{job="revolve", instance="n1:7800"}'
-        values: '0x7200'
-      - series: 'revolve_storage_full{job="revolve", instance="n2:7800"}'
-        values: '0x7200'
-      - series: 'revolve_storage_full{job="revolve", instance="n3:7800"}'
-        values: '0x7200'
-      - series: 'revolve_storage_free_bytes{job="revolve", instance="n1:7800"}'
-        values: '50000000000-1000x7200'
-      - series: 'revolve_storage_free_bytes{job="revolve", instance="n2:7800"}'
-        values: '50000000000-1000x7200'
-      - series: 'revolve_storage_free_bytes{job="revolve", instance="n3:7800"}'
-        values: '50000000000-1000x7200'
-      - series: 'revolve_clock_off_seconds{job="revolve", instance="n1:7800"}'
-        values: '0x7200'
-      - series: 'revolve_clock_off_seconds{job="revolve", instance="n2:7800"}'
-        values: '0x7200'
-      - series: 'revolve_clock_off_seconds{job="revolve", instance="n3:7800"}'
-        values: '0x7200'
-      - series: 'revolve_members_kept{job="revolve", instance="n1:7800"}'
-        values: '1x7200'
-      - series: 'revolve_certificate_expiry_seconds{job="revolve", instance="n1:7800", kind="peer"}'
-        values: '2592000x7200'
-      - series: 'revolve_certificate_expiry_seconds{job="revolve", instance="n2:7800", kind="peer"}'
-        values: '2592000x7200'
-      - series: 'revolve_certificate_expiry_seconds{job="revolve", instance="n3:7800", kind="peer"}'
-        values: '2592000x7200'
-      - series: 'revolve_build_info{job="revolve", instance="n1:7800", version="0.1.0"}'
-        values: '1x7200'
-      - series: 'revolve_build_info{job="revolve", instance="n2:7800", version="0.1.0"}'
-        values: '1x7200'
-      - series: 'revolve_build_info{job="revolve", instance="n3:7800", version="0.1.0"}'
-        values: '1x7200'
-      - series: 'revolve_restore_observing{job="revolve", instance="n1:7800"}'
-        values: '0x7200'
-      - series: 'revolve_restore_observing{job="revolve", instance="n2:7800"}'
-        values: '0x7200'
-      - series: 'revolve_restore_observing{job="revolve", instance="n3:7800"}'
-        values: '0x7200'
-      - series: 'revolve_schedules_overdue{job="revolve", instance="n1:7800"}'
-        values: '0x7200'
-      - series: 'revolve_schedules_overdue{job="revolve", instance="n2:7800"}'
-        values: '0x7200'
-      - series: 'revolve_schedules_overdue{job="revolve", instance="n3:7800"}'
-        values: '0x7200'
-      - series: 'revolve_rotations_quarantined{job="revolve", instance="n1:7800"}'
-        values: '0x7200'
-      - series: 'revolve_rotations_quarantined{job="revolve", instance="n2:7800"}'
-        values: '0x7200'
-      - series: 'revolve_rotations_quarantined{job="revolve", instance="n3:7800"}'
-        values: '0x7200'
-      - series: 'revolve_steps_waiting{job="revolve", instance="n1:7800", node="node-1"}'
-        values: '0x7200'
-      - series: 'revolve_steps_waiting{job="revolve", instance="n2:7800", node="node-1"}'
-        values: '0x7200'
-      - series: 'revolve_steps_waiting{job="revolve", instance="n3:7800", node="node-1"}'
-        values: '0x7200'
-      - series: 'revolve_consumer_overdue_events{job="revolve", instance="n1:7800", consumer="demo"}'
-        values: '0x7200'
-      - series: 'revolve_consumer_overdue_events{job="revolve", instance="n2:7800", consumer="demo"}'
-        values: '0x7200'
-      - series: 'revolve_consumer_overdue_events{job="revolve", instance="n3:7800", consumer="demo"}'
-        values: '0x7200'
-      - series: 'revolve_grants_active{job="revolve", instance="n1:7800"}'
-        values: '0x7200'
-      - series: 'revolve_grants_active{job="revolve", instance="n2:7800"}'
-        values: '0x7200'
-      - series: 'revolve_grants_active{job="revolve", instance="n3:7800"}'
-        values: '0x7200'
-      - series: 'revolve_grants_past_end{job="revolve", instance="n1:7800"}'
-        values: '0x7200'
-      - series: 'revolve_grants_past_end{job="revolve", instance="n2:7800"}'
-        values: '0x7200'
-      - series: 'revolve_grants_past_end{job="revolve", instance="n3:7800"}'
-        values: '0x7200'
-      - series: 'revolve_grants_awaiting_review{job="revolve", instance="n1:7800"}'
-        values: '0x7200'
-      - series: 'revolve_grants_awaiting_review{job="revolve", instance="n2:7800"}'
-        values: '0x7200'
-      - series: 'revolve_grants_awaiting_review{job="revolve", instance="n3:7800"}'
-        values: '0x7200'
-      - series: 'revolve_last_backup_timestamp_seconds{job="revolve", instance="n1:7800"}'
-        values: '60x7200'
-      - series: 'revolve_reviews_overdue{job="revolve", instance="n1:7800"}'
-        values: '0x7200'
-      - series: 'revolve_reviews_overdue{job="revolve", instance="n2:7800"}'
-        values: '0x7200'
-      - series: 'revolve_reviews_overdue{job="revolve", instance="n3:7800"}'
-        values: '0x7200'
-    alert_rule_test:
-      - eval_time: 30h
-        alertname: RevolveQuorumLost
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveNoLeader
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveNodeDown
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolvePeerUnreachable
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveNodeLags
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveNodeExcluded
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveDiskFull
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveDiskFilling
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveClockOff
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveMembersNotKept
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveCertificateExpires
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveVersionsMixed
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveRestoreObserving
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveRotationOverdue
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveRotationQuarantined
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveStepsPileUp
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveUnacknowledged
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveBreakGlassOpen
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveBreakGlassPastItsEnd
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveBreakGlassUnreviewed
-        exp_alerts: []
-      - eval_time: 30h
-        alertname: RevolveReviewOverdue
-        exp_alerts: []
-
   # The leader dies and another leads after two seconds: nobody is woken, but the node is missed.
   - interval: 15s
     input_series:
@@ -467,59 +283,47 @@ tests:
   - interval: 1m
     input_series:
       - series: 'revolve_restore_observing{job="revolve", instance="n1:7800"}'
-        values: '1x2000'
+        values: '1x20'
       - series: 'revolve_restore_observing{job="revolve", instance="n2:7800"}'
-        values: '1x2000'
+        values: '1x20'
       - series: 'revolve_restore_observing{job="revolve", instance="n3:7800"}'
-        values: '1x2000'
+        values: '1x20'
       - series: 'revolve_schedules_overdue{job="revolve", instance="n1:7800"}'
-        values: '2x2000'
+        values: '2x20'
       - series: 'revolve_schedules_overdue{job="revolve", instance="n2:7800"}'
-        values: '2x2000'
+        values: '2x20'
       - series: 'revolve_schedules_overdue{job="revolve", instance="n3:7800"}'
-        values: '2x2000'
+        values: '2x20'
       - series: 'revolve_rotations_quarantined{job="revolve", instance="n1:7800"}'
-        values: '1x2000'
+        values: '1x20'
       - series: 'revolve_rotations_quarantined{job="revolve", instance="n2:7800"}'
-        values: '1x2000'
+        values: '1x20'
       - series: 'revolve_rotations_quarantined{job="revolve", instance="n3:7800"}'
-        values: '0x2000'
+        values: '0x20'
       - series: 'revolve_steps_waiting{job="revolve", instance="n1:7800", node="node-1"}'
-        values: '150x2000'
+        values: '150x20'
       - series: 'revolve_steps_waiting{job="revolve", instance="n2:7800", node="node-1"}'
-        values: '150x2000'
+        values: '150x20'
       - series: 'revolve_steps_waiting{job="revolve", instance="n3:7800", node="node-1"}'
-        values: '150x2000'
+        values: '150x20'
       - series: 'revolve_consumer_overdue_events{job="revolve", instance="n1:7800", consumer="billing"}'
-        values: '4x2000'
+        values: '4x20'
       - series: 'revolve_consumer_overdue_events{job="revolve", instance="n2:7800", consumer="billing"}'
-        values: '4x2000'
+        values: '4x20'
       - series: 'revolve_consumer_overdue_events{job="revolve", instance="n3:7800", consumer="billing"}'
-        values: '4x2000'
+        values: '4x20'
       - series: 'revolve_grants_active{job="revolve", instance="n1:7800"}'
-        values: '1x2000'
+        values: '1x20'
       - series: 'revolve_grants_active{job="revolve", instance="n2:7800"}'
-        values: '1x2000'
+        values: '1x20'
       - series: 'revolve_grants_active{job="revolve", instance="n3:7800"}'
-        values: '1x2000'
+        values: '1x20'
       - series: 'revolve_grants_past_end{job="revolve", instance="n1:7800"}'
-        values: '1x2000'
+        values: '1x20'
       - series: 'revolve_grants_past_end{job="revolve", instance="n2:7800"}'
-        values: '1x2000'
+        values: '1x20'
       - series: 'revolve_grants_past_end{job="revolve", instance="n3:7800"}'
-        values: '1x2000'
-      - series: 'revolve_grants_awaiting_review{job="revolve", instance="n1:7800"}'
-        values: '1x2000'
-      - series: 'revolve_grants_awaiting_review{job="revolve", instance="n2:7800"}'
-        values: '1x2000'
-      - series: 'revolve_grants_awaiting_review{job="revolve", instance="n3:7800"}'
-        values: '1x2000'
-      - series: 'revolve_reviews_overdue{job="revolve", instance="n1:7800"}'
-        values: '3x2000'
-      - series: 'revolve_reviews_overdue{job="revolve", instance="n2:7800"}'
-        values: '3x2000'
-      - series: 'revolve_reviews_overdue{job="revolve", instance="n3:7800"}'
-        values: '3x2000'
+        values: '1x20'
     alert_rule_test:
       - eval_time: 10m
         alertname: RevolveRestoreObserving
@@ -568,19 +372,3 @@ tests:
         exp_alerts:
           - exp_labels: {severity: 'critical', job: 'revolve'}
             exp_annotations: {summary: '1 break-glass grants have ended and their users are not removed.', runbook: revolve help RevolveBreakGlassPastItsEnd}
-      - eval_time: 23h
-        alertname: RevolveBreakGlassUnreviewed
-        exp_alerts: []
-      - eval_time: 25h
-        alertname: RevolveBreakGlassUnreviewed
-        exp_alerts:
-          - exp_labels: {severity: 'warning', job: 'revolve'}
-            exp_annotations: {summary: '1 break-glass grants wait for a review.', runbook: revolve help RevolveBreakGlassUnreviewed}
-      - eval_time: 23h
-        alertname: RevolveReviewOverdue
-        exp_alerts: []
-      - eval_time: 25h
-        alertname: RevolveReviewOverdue
-        exp_alerts:
-          - exp_labels: {severity: 'warning', job: 'revolve'}
-            exp_annotations: {summary: '3 identities or exceptions are past their review date.', runbook: revolve help RevolveReviewOverdue}

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use harness::{Cluster, Setup, surroundings};
+use harness::{Cluster, surroundings};
 
 use harness::dev::Dev;
 
@@ -44,7 +44,7 @@ async fn users_diagnose_and_resume_a_waiting_rotation_while_the_leader_is_killed
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_of_an_empty_cluster_are_accessible() {
-    let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+    let cluster = Cluster::start().await;
     let mut command = browser_command("empty");
     command
         .arg(format!("http://{}", cluster.client_address(1)))

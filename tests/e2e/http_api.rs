@@ -3,8 +3,8 @@
 use std::{fs::File, path::Path, time::Duration};
 
 use harness::{
-    Cluster, Setup, private_network::PrivateNetwork, refusal_code, retry_expecting_success,
-    retry_until_response, surroundings,
+    Cluster, private_network::PrivateNetwork, refusal_code, retry_expecting_success, retry_until_response,
+    surroundings,
 };
 use revolve_client::v1;
 use secrecy::{ExposeSecret as _, SecretString};
@@ -22,7 +22,7 @@ const SIGNAL_ROUTES: &str = "^/v1/signals/";
 fn fuzzing_finds_no_server_error_or_accepted_invalid_request() {
     // Generated declarations name arbitrary hosts, which the nodes must not reach.
     PrivateNetwork::create().inside(async || {
-        let cluster = Cluster::start().await;
+        let cluster = Cluster::start_three_nodes().await;
         // Reading the feed blocks, and a node that removes itself stops responding.
         let excluded = format!("(feed|cluster/remove)$|{SIGNAL_ROUTES}");
         run_schemathesis(&cluster, &cluster.admin_token(), ["--exclude-path-regex", &excluded]).await;
@@ -32,7 +32,7 @@ fn fuzzing_finds_no_server_error_or_accepted_invalid_request() {
 #[test]
 fn fuzzing_signal_streams_finds_no_server_error_or_accepted_invalid_request() {
     PrivateNetwork::create().inside(async || {
-        let cluster = Cluster::start().await;
+        let cluster = Cluster::start_three_nodes().await;
         let token = declare_consumer(&cluster).await;
         run_schemathesis(&cluster, &token, ["--include-path-regex", SIGNAL_ROUTES]).await;
     });
@@ -80,7 +80,7 @@ async fn declare_consumer(cluster: &Cluster) -> SecretString {
 
 #[tokio::test]
 async fn cross_origin_page_reads_the_stream_but_not_secrets_or_dashboard() {
-    let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+    let cluster = Cluster::start().await;
     let token_file = cluster.folder().join("page.token");
     std::fs::write(&token_file, declare_consumer(&cluster).await.expose_secret()).unwrap();
 

@@ -55,7 +55,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The plan that the regular test suite runs.
+    /// The plan of the test suites.
     #[must_use]
     pub fn short(seed: u64) -> Self {
         Self {
@@ -104,7 +104,7 @@ pub struct Report {
 /// If the cluster does not recover from a fault.
 pub async fn run(plan: Plan) -> Report {
     let environment = vec![("REVOLVE_LOG".to_owned(), LOG_FILTER.to_owned())];
-    let setup = Setup { wiring: plan.wiring, timing: QUICK, environment, ..Setup::default() };
+    let setup = Setup { wiring: plan.wiring, timing: QUICK, environment, ..Setup::three_nodes() };
     let mut cluster = Cluster::start_with(setup).await;
     let started = Instant::now();
     let connections = cluster.ids().into_iter().map(|id| (id, connections(&cluster, id))).collect();

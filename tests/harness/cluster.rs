@@ -46,7 +46,7 @@ const VERBOSE_LOG_FILTER: &str = "debug,h2=warn,hyper=warn,tower=warn";
 /// How a cluster is set up.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// The number of nodes.
+    /// The number of nodes. The default is one, because three take three times the processor time.
     pub nodes: u64,
     /// Environment of every node's process, such as crash points.
     pub environment: Vec<(String, String)>,
@@ -77,7 +77,7 @@ pub struct Setup {
 impl Default for Setup {
     fn default() -> Self {
         Self {
-            nodes: 3,
+            nodes: 1,
             environment: Vec::new(),
             wiring: Wiring::Direct,
             timing: PATIENT,
@@ -95,6 +95,12 @@ impl Default for Setup {
 }
 
 impl Setup {
+    /// For a test that breaks a node, or in which it matters which node does the work.
+    #[must_use]
+    pub fn three_nodes() -> Self {
+        Self { nodes: 3, ..Self::default() }
+    }
+
     /// Enables verbose logging on the nodes, so that a leaked secret would show up.
     #[must_use]
     pub fn with_verbose_logs(mut self) -> Self {
@@ -114,9 +120,14 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts three nodes and returns once they have a leader and each of them responds.
+    /// Starts a single node and returns once it responds.
     pub async fn start() -> Self {
         Self::start_with(Setup::default()).await
+    }
+
+    /// Starts three nodes and returns once they have a leader and each of them responds.
+    pub async fn start_three_nodes() -> Self {
+        Self::start_with(Setup::three_nodes()).await
     }
 
     /// Starts a cluster and returns once it has a leader and every node is ready.

@@ -1,4 +1,4 @@
-//! The standard fixture of the end-to-end tests: three nodes, a PostgreSQL server with a limited admin role and roles to
+//! The standard fixture of the end-to-end tests: a cluster, a PostgreSQL server with a limited admin role and roles to
 //! rotate, and one credential, `orders-db`. [`demo::DemoStage`] is the equivalent without a database server.
 //!
 //! A test starts a [`Stage`], declares its resources, sends requests through `stage.client`, and waits with the methods of
@@ -49,7 +49,7 @@ pub const AWS_PATH: &str = "prod/orders-db";
 /// One year, so that the schedule never becomes due during a test.
 const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 
-/// Optional components in addition to the three nodes and PostgreSQL.
+/// Optional components in addition to the cluster and PostgreSQL.
 #[derive(Clone, Debug, Default)]
 pub struct Setup {
     /// Whether to put a proxy between the nodes and PostgreSQL, to inject network faults.
@@ -58,6 +58,13 @@ pub struct Setup {
     pub moto: bool,
     /// The cluster's configuration.
     pub cluster: crate::Setup,
+}
+
+impl Setup {
+    /// See [`crate::Setup::three_nodes`].
+    pub fn three_nodes() -> Self {
+        Self { cluster: crate::Setup::three_nodes(), ..Self::default() }
+    }
 }
 
 /// A cluster and a PostgreSQL server, prepared as described in docs/guides/postgres.md.

@@ -259,7 +259,7 @@ pub fn minio() -> PathBuf {
     required("REVOLVE_TEST_MINIO")
 }
 
-/// The `revolve` binary with crash points: `REVOLVE_BIN`, or the one that `cargo test --workspace` has built.
+/// The `revolve` binary: `REVOLVE_BIN`, or the one that `cargo test --workspace` has built.
 #[must_use]
 pub fn revolve_bin() -> PathBuf {
     std::env::var_os("REVOLVE_BIN").map(PathBuf::from).unwrap_or_else(|| {

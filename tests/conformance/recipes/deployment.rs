@@ -14,7 +14,7 @@ use super::mock::MockStore;
 #[tokio::test(flavor = "multi_thread")]
 async fn the_old_value_works_until_the_pipeline_has_deployed() {
     let mock = MockStore::start("vercel-environment-variable", "default").await;
-    let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
+    let stage = DemoStage::with_credential(Setup::default()).await;
     let (pipeline, old) = (stage.consumer("pipeline").await, stage.secret().await);
     let stored = stored_credential(&Strategy::Overlapping { username: CREDENTIAL.into() }, &[]);
     let resources = vec![mock.resource("site").into(), stored.into()];
@@ -35,7 +35,7 @@ async fn the_old_value_works_until_the_pipeline_has_deployed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_abort_waits_for_a_pipeline_that_may_be_deploying() {
     let mock = MockStore::start("vercel-environment-variable", "default").await;
-    let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
+    let stage = DemoStage::with_credential(Setup::default()).await;
     let pipeline = v1::Consumer {
         name: "pipeline".into(),
         owner: "team".into(),
@@ -68,7 +68,7 @@ async fn an_abort_waits_for_a_pipeline_that_may_be_deploying() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_that_lacks_the_name_of_an_alternating_user_is_reported() {
     let mock = MockStore::start("vercel-environment-variable", "default").await;
-    let stage = DemoStage::start(Setup { nodes: 1, ..Setup::default() }).await;
+    let stage = DemoStage::start(Setup::default()).await;
     stage.declare(&[]).await;
     let target = v1::Target {
         name: "etcd".into(),

@@ -16,7 +16,7 @@ const ADOPTED_PASSWORD: &str = "adopted-canary-4f1c9b27";
 
 /// A setup in which the nodes log everything that they do.
 fn verbose_setup() -> Setup {
-    Setup { cluster: harness::Setup::default().with_verbose_logs(), ..Setup::default() }
+    Setup { cluster: harness::Setup::three_nodes().with_verbose_logs(), ..Setup::default() }
 }
 
 #[tokio::test]

@@ -78,7 +78,7 @@ async fn a_rotation_during_a_hold_waits_for_the_lift_and_for_the_check() {
 
 #[tokio::test]
 async fn a_rotation_reaches_the_running_program_before_it_is_acknowledged() {
-    let mut env = AgentEnv::start().await;
+    let mut env = AgentEnv::start_with(harness::Setup::three_nodes()).await;
     let application = env.application();
     let mut agent = env.agent();
     env.rotate_to(1).await;
@@ -190,7 +190,7 @@ async fn exec_restarts_its_command_with_the_new_value_at_each_rotation() {
 
 #[tokio::test]
 async fn the_agent_is_ready_once_its_file_exists_even_without_the_cluster() {
-    let mut env = AgentEnv::start_with(harness::Setup { nodes: 1, ..harness::Setup::default() }).await;
+    let mut env = AgentEnv::start().await;
     env.rotate_to(1).await;
     let (socket_path, file) = (env.path("notify"), env.path("db.env"));
     let socket = UnixDatagram::bind(&socket_path).unwrap();
@@ -218,7 +218,7 @@ async fn the_agent_is_ready_once_its_file_exists_even_without_the_cluster() {
 
 #[tokio::test]
 async fn the_agent_exits_on_a_template_with_an_unknown_field() {
-    let env = AgentEnv::start_with(harness::Setup { nodes: 1, ..harness::Setup::default() }).await;
+    let env = AgentEnv::start().await;
     env.rotate_to(1).await;
     let template = "format: template, template: '{{user}}'";
     env.write("agent.yaml", &read(&env.path("agent.yaml")).replace("format: env", template), 0o644);

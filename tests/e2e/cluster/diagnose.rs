@@ -14,7 +14,7 @@ const SERVICES: [&str; 4] = ["", "ready", "revolve.v1.AdminService", "revolve.v1
 
 #[tokio::test]
 async fn health_and_doctor_report_each_node_failure() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_three_nodes().await;
     for service in SERVICES.into_iter().chain(["live"]) {
         wait_for_status(&cluster, service, ServingStatus::Serving).await;
     }
@@ -89,7 +89,7 @@ fn run_health(cluster: &Cluster, probe: &str) -> (Option<i32>, String) {
 
 #[tokio::test]
 async fn doctor_detects_a_damaged_data_directory_without_changing_it() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_three_nodes().await;
     let (status, log) = cluster.stop_node(2, WITHIN).await;
     assert!(status.success(), "{log}");
     let dir = cluster.folder().join("node-2");

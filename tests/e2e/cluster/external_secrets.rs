@@ -1,7 +1,7 @@
 //! Runs the External Secrets Operator example the way the operator does: fill in the templates, send the request, and extract the
 //! value at the JSON path.
 
-use harness::{Cluster, Setup, http};
+use harness::{Cluster, http};
 use revolve_client::v1;
 use secrecy::ExposeSecret as _;
 use serde_json::Value;
@@ -12,7 +12,7 @@ const EXAMPLE: &str = include_str!("../../../deploy/agent/external-secrets.yaml"
 
 #[tokio::test]
 async fn a_kubernetes_secret_is_filled_over_http() {
-    let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+    let cluster = Cluster::start().await;
     let params = [("host", "db.example"), ("port", "5432")];
     let target = v1::Target {
         name: "by-hand".into(),

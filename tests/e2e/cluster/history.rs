@@ -18,7 +18,7 @@ const SMALL_SEGMENTS: &str = "[history]\nsegment_mib = 0.01\nkeep_mib = 0\n";
 #[tokio::test(flavor = "multi_thread")]
 async fn an_archive_serves_readers_new_nodes_and_restores() {
     let configuration = format!("{SMALL_SEGMENTS}archive = \"archive\"\n");
-    let mut cluster = Cluster::start_with(Setup { configuration, ..Setup::default() }).await;
+    let mut cluster = Cluster::start_with(Setup { configuration, ..Setup::three_nodes() }).await;
     let (archive, backup) = (cluster.folder().join("archive"), cluster.folder().join("old.backup"));
     cluster.token("leaked", "leaked", "auditor").await;
     run(&cluster, &format!("cluster snapshot save {} --reason test", backup.display())).unwrap();
@@ -81,7 +81,7 @@ async fn an_archive_serves_readers_new_nodes_and_restores() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn history_that_the_only_node_has_lost_is_a_critical_finding() {
-    let mut cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+    let mut cluster = Cluster::start().await;
     revoke_tokens(&cluster, 0..3).await;
     cluster.stop_node(1, WITHIN).await;
     fs::remove_dir_all(data_dir(&cluster, 1).join("audit")).unwrap();
@@ -100,7 +100,7 @@ async fn history_that_the_only_node_has_lost_is_a_critical_finding() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_report_says_that_records_were_discarded() {
     let configuration = format!("{SMALL_SEGMENTS}discard = true\n");
-    let stage = DemoStage::with_credential(Setup { nodes: 1, configuration, ..Setup::default() });
+    let stage = DemoStage::with_credential(Setup { configuration, ..Setup::default() });
     let stage = stage.await;
     let identity = stage.credential().await.identity;
     revoke_tokens(&stage.cluster, 0..50).await;
@@ -113,7 +113,7 @@ async fn a_report_says_that_records_were_discarded() {
 #[tokio::test(flavor = "multi_thread")]
 async fn evidence_includes_rotations_that_are_no_longer_listed() {
     let configuration = format!("{SMALL_SEGMENTS}archive = \"archive\"\n");
-    let stage = DemoStage::with_credential(Setup { nodes: 1, configuration, ..Setup::default() });
+    let stage = DemoStage::with_credential(Setup { configuration, ..Setup::default() });
     let stage = stage.await;
     fs::create_dir(stage.cluster.folder().join("archive")).unwrap();
     let credential = stage.credential().await;

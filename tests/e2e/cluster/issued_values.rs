@@ -20,7 +20,8 @@ async fn a_crash_around_issuing_leaves_exactly_one_value() {
     let dir = tempfile::tempdir().unwrap();
     let crash_file = dir.path().join("die-at");
     let environment = vec![("REVOLVE_CRASH_FILE".to_owned(), crash_file.display().to_string())];
-    let mut cluster = Cluster::start_with(harness::Setup { environment, ..Default::default() }).await;
+    let mut cluster =
+        Cluster::start_with(harness::Setup { environment, ..harness::Setup::three_nodes() }).await;
     let programs = cluster.folder().join("programs/keys-of-it");
     install(&programs);
     let client = cluster.admin();
@@ -59,7 +60,7 @@ async fn a_crash_around_issuing_leaves_exactly_one_value() {
 
 #[tokio::test]
 async fn an_adopted_value_is_matched_to_its_id_and_deleted_when_revoked() {
-    let cluster = Cluster::start_with(harness::Setup { nodes: 1, ..Default::default() }).await;
+    let cluster = Cluster::start().await;
     let programs = cluster.folder().join("programs/keys-of-it");
     install(&programs);
     let probe = r#"#!/bin/sh

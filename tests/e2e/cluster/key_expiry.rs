@@ -38,7 +38,7 @@ struct KeyService {
 
 #[tokio::test]
 async fn a_key_rotates_before_it_expires_and_its_use_holds_the_overlap() {
-    let cluster = Cluster::start_with(harness::Setup { nodes: 1, ..Default::default() }).await;
+    let cluster = Cluster::start().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let resources = declared(&format!("http://{}", listener.local_addr().unwrap()));
     let expires_ms = now_ms() + FIRST_LIFETIME_MS;

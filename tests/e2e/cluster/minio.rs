@@ -36,7 +36,7 @@ impl Minio {
                 self.address
             ),
             environment: environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
-            ..Setup::default()
+            ..Setup::three_nodes()
         }
     }
 

@@ -23,7 +23,7 @@ const UNKNOWN_ENCODING: u8 = 200;
 
 #[tokio::test]
 async fn a_node_stops_at_an_unknown_command_and_resumes_after_an_upgrade() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_three_nodes().await;
     let leader = cluster.leader().await;
     let older = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     // The write goes through this node, so it is in the node's log when the response arrives.

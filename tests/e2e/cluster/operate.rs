@@ -11,7 +11,7 @@ const WITHIN: Duration = Duration::from_secs(120);
 
 #[tokio::test]
 async fn a_node_reports_liveness_readiness_and_metrics() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_three_nodes().await;
     let token = cluster.admin_token();
     for id in cluster.ids() {
         assert_eq!(get(&cluster, id, "/livez", None).await, (200, "ok\n".into()));
@@ -52,7 +52,7 @@ async fn a_node_reports_liveness_readiness_and_metrics() {
 
 #[tokio::test]
 async fn leadership_is_transferred_on_request_and_before_shutdown() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_three_nodes().await;
     let old = cluster.leader().await;
     let new = cluster.ids().into_iter().find(|id| *id != old).unwrap();
     let name = format!("node-{new}");

@@ -19,11 +19,13 @@ const SCHEDULES: usize = 3;
 const WRITERS: usize = 4;
 /// The number of writes per writer between two restarts.
 const WRITES: u64 = 20;
+/// The pause between two writes while no node is being restarted.
+const QUIET_PAUSE: Duration = Duration::from_millis(500);
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_loses_no_write_and_runs_each_rotation_once() {
-    let mut stage = DemoStage::start(harness::Setup::default()).await;
+    let mut stage = DemoStage::start(harness::Setup::three_nodes()).await;
     let names: Vec<String> = (1..=SCHEDULES).map(|n| format!("db-{n}")).collect();
     let timings: Vec<_> = names.iter().map(|name| (name.clone(), every(PERIOD_MS))).collect();
     stage.declare(&timings).await;
@@ -34,6 +36,7 @@ async fn a_rolling_restart_loses_no_write_and_runs_each_rotation_once() {
     for (id, signal) in
         stage.cluster.ids().into_iter().zip([Signal::SIGTERM, Signal::SIGINT, Signal::SIGTERM])
     {
+        load.set_busy(true);
         load.wait_for_progress().await;
         let was_leader = stage.cluster.leader().await == id;
         let (status, log) = stage.cluster.stop_node_with(id, signal, STOPS_WITHIN).await;
@@ -45,8 +48,10 @@ async fn a_rolling_restart_loses_no_write_and_runs_each_rotation_once() {
         );
         stage.cluster.start_node(id);
         wait_until_ready(&stage.cluster, id).await;
+        load.set_busy(false);
         wait_for_rotations(&stage, &names).await;
     }
+    load.set_busy(true);
     load.wait_for_progress().await;
     let (acknowledged, retried) = load.stop().await;
     assert_eq!(acknowledged.len(), WRITERS);
@@ -109,6 +114,7 @@ struct Load {
 #[derive(Default)]
 struct Progress {
     stopping: AtomicBool,
+    is_busy: AtomicBool,
     written: AtomicU64,
     retried: AtomicU64,
 }
@@ -121,6 +127,11 @@ impl Load {
             tokio::spawn(write(client, format!("writer-{n}"), progress))
         });
         Self { writers: writers.collect(), progress }
+    }
+
+    /// Busy writers do not pause, so that writes are always in flight.
+    fn set_busy(&self, is_busy: bool) {
+        self.progress.is_busy.store(is_busy, Ordering::Relaxed);
     }
 
     /// Waits until the writers together have made some more writes.
@@ -161,6 +172,9 @@ async fn write(client: Client, name: String, progress: Arc<Progress>) -> (String
         }
         written += 1;
         progress.written.fetch_add(1, Ordering::Relaxed);
+        if !progress.is_busy.load(Ordering::Relaxed) {
+            tokio::time::sleep(QUIET_PAUSE).await;
+        }
     }
     (name, written)
 }

@@ -162,7 +162,7 @@ async fn a_client_certificate_is_issued_used_and_revoked_from_the_command_line()
 
 #[tokio::test]
 async fn a_connection_does_not_outlive_its_certificate() {
-    let cluster = start_mutual_tls().await;
+    let cluster = Cluster::start_with(Setup { mutual_tls: true, ..Setup::three_nodes() }).await;
     let good = Authorities::of(cluster.folder());
     // A one-day certificate that was issued almost a day ago.
     let brief = good.issue(AuthorityKind::Client, "ci", || now() - DAY + SHORT_LIFETIME);
@@ -219,7 +219,7 @@ async fn a_subscriber_renews_its_certificate_and_outlives_the_first() {
 
 #[tokio::test]
 async fn the_peer_port_accepts_only_nodes_under_their_own_names() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_three_nodes().await;
     let (good, bad) = (Authorities::of(cluster.folder()), Authorities::untrusted());
     let (address, name) = (cluster.peer_address(1), "node-1.peer.revolve");
     good.handshake(AuthorityKind::Peer, address, name, &good.node(2)).await.unwrap();
@@ -268,7 +268,7 @@ fn uuid(bytes: &[u8]) -> String {
 
 #[tokio::test]
 async fn a_revoked_node_is_disconnected_and_the_others_continue() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_three_nodes().await;
     let leader = cluster.leader().await;
     let revoked = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     let good = Authorities::of(cluster.folder());
@@ -356,7 +356,8 @@ async fn wait_for_peer_refusal(client: &Client, code: &str) {
 #[tokio::test]
 async fn certificates_are_renewed_under_load_and_no_write_fails() {
     let configuration = "[certificates]\nlifetime_hours = 0.004\n".to_owned();
-    let cluster = Cluster::start_with(Setup { mutual_tls: true, configuration, ..Setup::default() }).await;
+    let cluster =
+        Cluster::start_with(Setup { mutual_tls: true, configuration, ..Setup::three_nodes() }).await;
     let good = Authorities::of(cluster.folder());
     let presented = async |kind| {
         let (address, name) = match kind {
@@ -370,7 +371,9 @@ async fn certificates_are_renewed_under_load_and_no_write_fails() {
     let (done, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let (until, count, client) = (Arc::clone(&done), Arc::clone(&written), cluster.admin());
     let load = tokio::spawn(async move {
+        let mut pace = tokio::time::interval(Duration::from_millis(150));
         while !until.load(Ordering::SeqCst) {
+            pace.tick().await;
             let number = count.fetch_add(1, Ordering::SeqCst);
             write(&client, &format!("w-{number}")).await.unwrap();
         }
@@ -416,7 +419,7 @@ async fn changed_certificate_files_are_reloaded_unless_they_are_invalid() {
         format!("[tls]\ncert_file = \"{}\"\nkey_file = \"{}\"\n", certificate.display(), key.display());
     // Client certificates are still issued by the cluster's CA.
     let ca = Some(issuer.authority(AuthorityKind::Client).pem().to_owned());
-    let setup = Setup { nodes: 1, mutual_tls: true, configuration, ca, ..Setup::default() };
+    let setup = Setup { mutual_tls: true, configuration, ca, ..Setup::default() };
     let cluster = Cluster::start_with(setup).await;
     let own = Authorities::of(cluster.folder()).client("ci");
     let presented = async || {

@@ -41,7 +41,7 @@ mod suite_postgres {
     async fn a_directory_and_the_root_key_restore_every_value() {
         let archive = tempfile::tempdir().unwrap();
         let configuration = format!("{HISTORY}archive = \"{}\"\n", archive.path().display());
-        lose_every_disk(Setup { configuration, ..Setup::default() }, 0..1).await;
+        lose_every_disk(Setup { configuration, ..Setup::three_nodes() }, 0..1).await;
     }
 }
 

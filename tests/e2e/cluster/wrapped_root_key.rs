@@ -249,7 +249,7 @@ async fn a_program_wraps_the_root_key() {
 
 #[tokio::test]
 async fn a_running_cluster_is_converted_node_by_node() {
-    let mut cluster = Cluster::start_with(Setup { own_root_keys: true, ..Setup::default() }).await;
+    let mut cluster = Cluster::start_with(Setup { own_root_keys: true, ..Setup::three_nodes() }).await;
     let site = Site::new(Vec::new());
     let wrap = wrap_with_program(site.dir.path());
     let convert = |cluster: &Cluster, node| {

@@ -6,13 +6,12 @@ use std::{
     process::Command,
 };
 
-use harness::{Cluster, Postgres, Setup, surroundings};
+use harness::{Cluster, Postgres, surroundings};
 use secrecy::ExposeSecret as _;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_steps_lead_to_a_rotation_as_written() {
-    let (postgres, cluster) =
-        tokio::join!(Postgres::start(), Cluster::start_with(Setup { nodes: 1, ..Setup::default() }));
+    let (postgres, cluster) = tokio::join!(Postgres::start(), Cluster::start());
     let dir = tempfile::Builder::new().prefix("revolve-reader-").tempdir().unwrap();
     let binary = std::fs::canonicalize(surroundings::revolve_bin()).unwrap();
     std::os::unix::fs::symlink(binary, dir.path().join("revolve")).unwrap();

@@ -3,12 +3,11 @@
 
 use std::path::Path;
 
-use harness::{Cluster, Postgres, Setup, surroundings};
+use harness::{Cluster, Postgres, surroundings};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forms_take_over_rotate_and_revoke_a_login_without_the_command_line() {
-    let (postgres, cluster) =
-        tokio::join!(Postgres::start(), Cluster::start_with(Setup { nodes: 1, ..Setup::default() }));
+    let (postgres, cluster) = tokio::join!(Postgres::start(), Cluster::start());
     let dir = tempfile::Builder::new().prefix("revolve-forms-").tempdir().unwrap();
     let binary = std::fs::canonicalize(surroundings::revolve_bin()).unwrap();
     std::os::unix::fs::symlink(binary, dir.path().join("revolve")).unwrap();

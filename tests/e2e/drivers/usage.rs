@@ -125,7 +125,7 @@ async fn start_shop() -> GateEnv {
 
 /// Starts one node with the target `db`, the given templates (name and `may`), and the file `agent.token`.
 async fn cluster_with(target: &str, templates: &[(&str, &str)]) -> Cluster {
-    let cluster = Cluster::start_with(harness::Setup { nodes: 1, ..harness::Setup::default() }).await;
+    let cluster = Cluster::start().await;
     let path = |name: &str| cluster.folder().join(name).display().to_string();
     fs::write(path("admin.password"), ADMIN_PASSWORD).unwrap();
     fs::set_permissions(path("admin.password"), fs::Permissions::from_mode(0o600)).unwrap();

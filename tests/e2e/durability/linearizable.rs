@@ -8,9 +8,22 @@ use harness::nemesis::Fault;
 /// A fixed seed gives the same plan in every run; `cargo xtask chaos` generates other plans.
 const SEED: u64 = 20_261;
 
+/// The same faults as in the long test, with fewer operations between them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fifty_thousand_operations_under_faults_are_linearizable() {
-    let plan = Plan::short(SEED);
+async fn operations_under_every_fault_are_linearizable() {
+    assert_linearizable(Plan { operations: 10_000, between_faults: 1_200, ..Plan::short(SEED) }).await;
+}
+
+mod suite_faults {
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn fifty_thousand_operations_under_faults_are_linearizable() {
+        super::assert_linearizable(super::Plan { operations: 50_000, ..super::Plan::short(super::SEED) })
+            .await;
+    }
+}
+
+#[expect(clippy::print_stdout, reason = "the report is shown when the test fails")]
+async fn assert_linearizable(plan: Plan) {
     let report = chaos::run(plan.clone()).await;
     println!("{report}\n{}", report.log.join("\n"));
     if !report.passed() {
@@ -18,7 +31,7 @@ async fn fifty_thousand_operations_under_faults_are_linearizable() {
         let written = report.write_findings(&dir).unwrap();
         panic!("{}: see {written:?}", report.verdict());
     }
-    assert!(report.recording.counts.answered >= plan.operations.max(50_000), "{report}");
+    assert!(report.recording.counts.answered >= plan.operations, "{report}");
     for fault in Fault::ALL {
         assert!(report.faults.contains_key(&fault), "no {fault}: {report}");
     }

@@ -36,7 +36,7 @@ async fn lose_power(first_seed: u64) {
     let environment = vec![("REVOLVE_LOG".into(), "info".into())];
     // Snapshot and purge often, so that power cuts interrupt them too.
     let limits = vec![("snapshot_every_entries".into(), 40), ("kept_entries".into(), 10)];
-    let setup = Setup { volatile: true, environment, limits, ..Setup::default() };
+    let setup = Setup { volatile: true, environment, limits, ..Setup::three_nodes() };
     let mut cluster = Cluster::start_with(setup).await;
     let mut power = Power::default();
     let writes = Arc::new(Writes::default());

@@ -29,7 +29,7 @@ const MAX_DELAY_MS: u64 = 300_000;
 
 #[tokio::test]
 async fn a_leader_clock_jump_shifts_neither_rotations_nor_grant_expiry() {
-    let cluster = harness::Setup { false_clocks: true, ..harness::Setup::default() };
+    let cluster = harness::Setup { false_clocks: true, ..harness::Setup::three_nodes() };
     let stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
     stage.declare(&alternating_users(), no_overlap()).await;
     let people = People::create(&stage).await;

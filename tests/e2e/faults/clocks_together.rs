@@ -16,7 +16,7 @@ const HOUR_MS: i64 = 3_600_000;
 
 #[tokio::test]
 async fn a_jump_of_all_clocks_causes_no_burst_or_early_run() {
-    let setup = harness::Setup { false_clocks: true, ..harness::Setup::default() };
+    let setup = harness::Setup { false_clocks: true, ..harness::Setup::three_nodes() };
     let stage = DemoStage::start(setup).await;
     let name = "orders-db".to_owned();
     stage.declare(&[(name.clone(), every(PERIOD_MS))]).await;

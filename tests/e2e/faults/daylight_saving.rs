@@ -82,8 +82,7 @@ async fn start_before_transition(
 ) -> (DemoStage, u64, Duration) {
     for lead in LEAD_TIMES {
         let clocks_ahead = Duration::from_millis(transition_ms - now_ms()) - lead;
-        let setup =
-            harness::Setup { nodes: 1, false_clocks: true, clocks_ahead, ..harness::Setup::default() };
+        let setup = harness::Setup { false_clocks: true, clocks_ahead, ..harness::Setup::default() };
         let stage = DemoStage::start(setup).await;
         stage.declare(timings).await;
         let declared_ms = stage.status().await.now_ms;

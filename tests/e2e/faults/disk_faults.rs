@@ -186,7 +186,7 @@ impl Fixture {
         // Snapshot and purge often, so that the faults affect them too.
         let limits = vec![("snapshot_every_entries".into(), 40), ("kept_entries".into(), 10)];
         let cluster =
-            Cluster::start_with(Setup { bad_disks: true, environment, limits, ..Setup::default() }).await;
+            Cluster::start_with(Setup { bad_disks: true, environment, limits, ..Setup::three_nodes() }).await;
         Self { cluster, acknowledged: Arc::default(), writers: 0 }
     }
 

@@ -11,8 +11,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 #[tokio::test]
 async fn old_tokens_and_revocations_are_pruned_and_the_data_key_is_replaced() {
-    let mut stage =
-        DemoStage::with_credential(Setup { nodes: 1, false_clocks: true, ..Setup::default() }).await;
+    let mut stage = DemoStage::with_credential(Setup { false_clocks: true, ..Setup::default() }).await;
     let run = |stage: &DemoStage, line: &str| {
         let output = stage.cluster.cli_with_retries(line.split(' '));
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()

@@ -126,8 +126,11 @@ impl Site {
     async fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("clock"), "+0d\n").unwrap();
-        let cluster =
-            harness::Setup { mutual_tls: true, environment: fake_clock(&folder), ..Default::default() };
+        let cluster = harness::Setup {
+            mutual_tls: true,
+            environment: fake_clock(&folder),
+            ..harness::Setup::three_nodes()
+        };
         let stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
         let site = Self { stage, folder, gate_port: port::free() };
         let setup = format!(

@@ -103,7 +103,6 @@ impl GateEnv {
 
     /// Like [`Self::start`], with custom settings for the node.
     pub async fn start_with(setup: harness::Setup) -> Self {
-        let setup = harness::Setup { nodes: 1, ..setup };
         let (cluster, postgres) = tokio::join!(Cluster::start_with(setup), Postgres::start());
         postgres.admin().await.batch_execute(SHOP).await.unwrap();
         let mut env = Self { client: cluster.admin(), cluster, postgres, agent_token: String::new() };

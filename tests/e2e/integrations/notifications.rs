@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
-use harness::{Cluster, Hook, MailServer, Setup, eventually, port};
+use harness::{Cluster, Hook, MailServer, eventually, port};
 use revolve_client::v1;
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
@@ -11,7 +11,7 @@ use harness::stage::WITHIN;
 
 #[tokio::test]
 async fn an_approver_is_mailed_the_next_command_despite_a_leader_crash() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_three_nodes().await;
     let (dir, slack) = (tempfile::tempdir().unwrap(), Hook::start().await);
     // No mail server listens on this port yet.
     let mail_port = port::free();
@@ -75,7 +75,7 @@ async fn an_approver_is_mailed_the_next_command_despite_a_leader_crash() {
 
 #[tokio::test]
 async fn a_chat_message_shows_the_first_findings_and_links_to_the_rest() {
-    let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+    let cluster = Cluster::start().await;
     let (dir, slack) = (tempfile::tempdir().unwrap(), Hook::start().await);
     write_private(dir.path(), "slack.url", &slack.url());
     let apply = async |declared: &str| {
@@ -113,7 +113,7 @@ async fn a_chat_message_shows_the_first_findings_and_links_to_the_rest() {
 #[tokio::test]
 async fn a_flood_of_findings_is_sent_listed_counted_and_closed_by_filter() {
     const FLOOD: usize = 120;
-    let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+    let cluster = Cluster::start().await;
     let (dir, hook) = (tempfile::tempdir().unwrap(), Hook::start().await);
     // Each new break-glass role is a finding.
     let declare_targets = |numbers: std::ops::Range<usize>| {

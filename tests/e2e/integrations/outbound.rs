@@ -197,8 +197,7 @@ impl ProxiedNode {
             front.ca_file()
         );
         let environment = environment.iter().map(|(name, value)| ((*name).into(), value.clone())).collect();
-        let cluster =
-            Cluster::start_with(Setup { nodes: 1, configuration, environment, ..Setup::default() }).await;
+        let cluster = Cluster::start_with(Setup { configuration, environment, ..Setup::default() }).await;
         Self { cluster, proxy, front, dir }
     }
 

@@ -217,7 +217,7 @@ impl TrustedServer {
     fn setup(&self) -> harness::Setup {
         let environment =
             vec![("SSL_CERT_FILE".to_owned(), path_str(&self.folder.path().join("web.pem")).to_owned())];
-        harness::Setup { nodes: 1, configuration: LOOPBACK.to_owned(), environment, ..Default::default() }
+        harness::Setup { configuration: LOOPBACK.to_owned(), environment, ..Default::default() }
     }
 }
 

@@ -16,7 +16,7 @@ const FRAMINGS: [&str; 3] = ["octet-counting", "newline", "relp"];
 
 #[tokio::test]
 async fn rsyslog_gets_every_record_despite_its_outage_and_a_leader_crash() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_three_nodes().await;
     let (directory, ports) = (cluster.folder().to_owned(), FRAMINGS.map(|_| port::free()));
     configure_rsyslog(&directory, ports);
     let mut rsyslog = start_rsyslog(&directory, ports).await;
@@ -45,7 +45,7 @@ async fn rsyslog_gets_every_record_despite_its_outage_and_a_leader_crash() {
 
 #[tokio::test]
 async fn a_connection_that_rsyslog_refuses_does_not_count_as_a_delivery() {
-    let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+    let cluster = Cluster::start().await;
     let (directory, ports) = (cluster.folder(), FRAMINGS.map(|_| port::free()));
     configure_rsyslog(directory, ports);
     let _rsyslog = start_rsyslog(directory, ports).await;
@@ -63,7 +63,7 @@ async fn a_connection_that_rsyslog_refuses_does_not_count_as_a_delivery() {
 
 #[tokio::test]
 async fn the_opentelemetry_collector_gets_every_record_despite_its_outage() {
-    let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+    let cluster = Cluster::start().await;
     let (directory, port) = (cluster.folder(), port::free());
     build_collector(directory);
     let start_collector = async || {
@@ -96,7 +96,7 @@ async fn the_opentelemetry_collector_gets_every_record_despite_its_outage() {
 
 #[tokio::test]
 async fn followers_outlast_a_long_outage() {
-    let mut stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
+    let mut stage = DemoStage::with_credential(Setup::default()).await;
     let identity = stage.credential().await.identity;
     let cluster = &mut stage.cluster;
     let run = |cluster: &Cluster, line: String| {

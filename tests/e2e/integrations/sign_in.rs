@@ -126,7 +126,7 @@ async fn client_secret_and_user_mapping_survive_key_rotation_and_restore() {
 }
 
 async fn start_cluster() -> Cluster {
-    let setup = Setup { nodes: 1, configuration: LOOPBACK.to_owned(), ..Setup::default() };
+    let setup = Setup { configuration: LOOPBACK.to_owned(), ..Setup::default() };
     let cluster = Cluster::start_with(setup).await;
     for (file, client) in SECRETS {
         write_secret(&cluster.folder().join(file), &format!("{client}: +secret%"));

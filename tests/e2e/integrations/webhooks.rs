@@ -146,7 +146,7 @@ impl WebhookFixture {
             panic!("expected exactly one `declared` block")
         };
         assert!(EXAMPLE.contains(declared), "the guide and the example must match");
-        let setup = Setup { configuration: LOOPBACK.to_owned(), ..Setup::default() };
+        let setup = Setup { configuration: LOOPBACK.to_owned(), ..Setup::three_nodes() };
         let cluster = Cluster::start_with(setup).await;
         let dir = tempfile::tempdir().unwrap();
         let fixture = Self { client: cluster.admin(), cluster, dir };

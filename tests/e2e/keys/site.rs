@@ -70,7 +70,7 @@ pub struct Service {
 
 impl Site {
     pub async fn declare(credential: &'static str) -> Self {
-        let setup = Setup { nodes: 1, configuration: LOOPBACK.into(), ..Setup::default() };
+        let setup = Setup { configuration: LOOPBACK.into(), ..Setup::default() };
         let site = Self {
             services: Vec::new(),
             stage: Deployment::new(Cluster::start_with(setup).await),

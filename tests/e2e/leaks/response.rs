@@ -27,7 +27,7 @@ async fn committed_secrets_are_refused_and_replaced_within_ten_seconds() {
     let directory = tempfile::tempdir().unwrap();
     let (_server, gitea) = start_gitea(directory.path()).await;
     let stage =
-        Stage::start(stage::Setup::default(), &alternating_users(), v1::RotationPolicy::default()).await;
+        Stage::start(stage::Setup::three_nodes(), &alternating_users(), v1::RotationPolicy::default()).await;
     let (token, login) = (adopt_gitea_token(&stage, &gitea).await, stage.secret().await);
     let fetch = format!(r#"curl -fs -H "Authorization: token $SECRET" {}/api/v1/notifications"#, gitea.url);
     let (host, port) = (stage.postgres.host(), stage.postgres.port());

@@ -41,8 +41,10 @@ impl Scenario {
         let directory = tempfile::tempdir().unwrap();
         let crash_file = directory.path().join("crash-point");
         let environment = vec![("REVOLVE_CRASH_FILE".to_owned(), crash_file.display().to_string())];
-        let (cluster, database) =
-            tokio::join!(Cluster::start_with(Setup { environment, ..Setup::default() }), Database::start());
+        let (cluster, database) = tokio::join!(
+            Cluster::start_with(Setup { environment, ..Setup::three_nodes() }),
+            Database::start()
+        );
         declare(&cluster, &database, directory.path());
         let fleet = Fleet::start(&cluster, database.hosts(), java_classes).await;
         let traffic = Traffic::start(fleet.backends(), fleet.launcher.failures());

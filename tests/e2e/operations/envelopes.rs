@@ -20,7 +20,7 @@ use harness::{
 #[tokio::test]
 async fn an_envelope_opened_offline_by_two_holders_is_reported_and_replaced() {
     let (mut stage, holders, slack) =
-        (Stage::start_empty(Setup::default()).await, HolderKeys::new(), Hook::start().await);
+        (Stage::start_empty(Setup::three_nodes()).await, HolderKeys::new(), Hook::start().await);
     let approver = holders.seal(&stage).await;
     let chat = "apiVersion: revolve/v1\nkind: Notification\nmetadata: {name: chat}\n\
                 spec: {owner: ops, kind: slack, access: {url: {env: SLACK}}}";
@@ -121,7 +121,7 @@ async fn a_holders_key_that_expires_before_the_envelope_is_reported() {
 #[tokio::test]
 async fn an_envelope_opened_at_a_standby_is_detected_by_its_session() {
     let limits = vec![("watch_every_ms".to_owned(), 1_000)];
-    let cluster = harness::Setup { nodes: 1, limits, ..harness::Setup::default() };
+    let cluster = harness::Setup { limits, ..harness::Setup::default() };
     let (stage, holders) =
         (Stage::start_empty(Setup { cluster, ..Setup::default() }).await, HolderKeys::new());
     let approver = holders.seal(&stage).await;

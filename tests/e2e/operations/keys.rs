@@ -24,7 +24,7 @@ const CHUNK_SIZE: usize = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_data_key_rotation_under_load_survives_a_leader_crash() {
-    let mut stage = Stage::start(Setup::default(), &alternating_users(), no_overlap()).await;
+    let mut stage = Stage::start(Setup::three_nodes(), &alternating_users(), no_overlap()).await;
     declare_targets(&stage).await;
     let load = Load::start(stage.client.clone());
     let before = stage.secret().await;
@@ -81,7 +81,7 @@ async fn a_data_key_rotation_under_load_survives_a_leader_crash() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_root_key_is_rotated_under_load_and_the_old_one_refused() {
-    let setup = harness::Setup { own_root_keys: true, ..harness::Setup::default() };
+    let setup = harness::Setup { own_root_keys: true, ..harness::Setup::three_nodes() };
     let setup = Setup { cluster: setup.with_verbose_logs(), ..Setup::default() };
     let mut stage = Stage::start(setup, &alternating_users(), no_overlap()).await;
     let load = Load::start(stage.client.clone());
@@ -150,7 +150,7 @@ async fn a_root_key_is_rotated_under_load_and_the_old_one_refused() {
 
 #[tokio::test]
 async fn a_node_without_its_root_key_refuses_to_start_and_names_it() {
-    let setup = harness::Setup { nodes: 1, own_root_keys: true, ..harness::Setup::default() };
+    let setup = harness::Setup { own_root_keys: true, ..harness::Setup::default() };
     let mut cluster = Cluster::start_with(setup).await;
     let key_file = cluster.root_key_file(1);
     let correct_key = fs::read_to_string(&key_file).unwrap();
@@ -187,7 +187,7 @@ async fn a_node_without_its_root_key_refuses_to_start_and_names_it() {
 
 #[tokio::test]
 async fn a_node_with_only_the_old_key_stops_after_catching_up() {
-    let setup = harness::Setup { own_root_keys: true, ..harness::Setup::default() };
+    let setup = harness::Setup { own_root_keys: true, ..harness::Setup::three_nodes() };
     let mut cluster = Cluster::start_with(setup).await;
     let new = generate_root_key(cluster.folder(), "new.key");
     for node in cluster.ids() {
@@ -225,7 +225,7 @@ async fn a_node_with_only_the_old_key_stops_after_catching_up() {
 
 #[tokio::test]
 async fn the_new_key_suffices_when_a_crash_leaves_an_older_stored_state() {
-    let setup = harness::Setup { nodes: 1, own_root_keys: true, ..harness::Setup::default() };
+    let setup = harness::Setup { own_root_keys: true, ..harness::Setup::default() };
     let mut cluster = Cluster::start_with(setup).await;
     let (state, older_state) = (cluster.folder().join("node-1/state"), cluster.folder().join("older-state"));
     eventually("the first data key", WITHIN, async || !key_status(&cluster).await.data_keys.is_empty()).await;
@@ -244,7 +244,7 @@ async fn the_new_key_suffices_when_a_crash_leaves_an_older_stored_state() {
 
 #[tokio::test]
 async fn the_new_key_suffices_to_replay_the_log_onto_an_empty_disk() {
-    let setup = harness::Setup { own_root_keys: true, ..harness::Setup::default() };
+    let setup = harness::Setup { own_root_keys: true, ..harness::Setup::three_nodes() };
     let mut cluster = Cluster::start_with(setup).await;
     // Enough entries that the node receives the rotation well after the first data key.
     for batch in 0..20 {

@@ -144,7 +144,7 @@ fn alerts_and_runbook_sections_match_one_to_one() {
 
 #[tokio::test]
 async fn metrics_pass_promtool_and_cover_every_alert_and_dashboard() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_three_nodes().await;
     let registered = cluster.cli(["consumer", "register", "gateway", "--owner", "team-edge", "--all"]);
     assert!(registered.status.success(), "{}", String::from_utf8_lossy(&registered.stderr));
     let (leader, token) = (cluster.leader().await, cluster.admin_token());

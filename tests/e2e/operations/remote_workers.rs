@@ -116,7 +116,8 @@ impl Fixture {
             postgres
         });
         assert_eq!(std::net::TcpStream::connect(postgres.address()).is_err(), network.is_isolated());
-        let cluster = Cluster::start_with(harness::Setup { mutual_tls: true, ..Default::default() }).await;
+        let cluster =
+            Cluster::start_with(harness::Setup { mutual_tls: true, ..harness::Setup::three_nodes() }).await;
         for id in cluster.ids() {
             network.forward_outbound(cluster.client_address(id).parse().unwrap());
         }

@@ -14,7 +14,7 @@ const AWAY: &str = "away";
 
 #[tokio::test]
 async fn a_restored_cluster_reports_working_logins_before_changing_anything() {
-    let cluster = harness::Setup { nodes: 1, ..harness::Setup::default() };
+    let cluster = harness::Setup::default();
     let mut stage = Stage::start_empty(Setup { proxy: true, cluster, ..Setup::default() }).await;
     let unreachable_proxy = Proxy::start(stage.postgres.address()).await;
     unreachable_proxy.refuse();

@@ -10,7 +10,7 @@ use revolve_client::{Client, proto, v1};
 
 #[tokio::test]
 async fn grant_expires_although_the_leader_is_killed() {
-    let mut stage = start_fixture().await;
+    let mut stage = start_fixture(Setup::three_nodes()).await;
     let people = People::create(&stage).await;
     let (id, login) = people.activate_grant(SHORT_GRANT_MS).await;
     assert!(login.works(&stage.postgres).await);
@@ -52,7 +52,7 @@ async fn grant_expires_although_the_leader_is_killed() {
 
 #[tokio::test]
 async fn grant_expires_during_a_cluster_outage_and_is_removed_afterwards() {
-    let mut stage = start_fixture().await;
+    let mut stage = start_fixture(Setup::three_nodes()).await;
     let people = People::create(&stage).await;
     let (id, login) = people.activate_grant(SHORT_GRANT_MS).await;
     let session = login.session(&stage.postgres).await;
@@ -77,7 +77,7 @@ async fn grant_expires_during_a_cluster_outage_and_is_removed_afterwards() {
 
 #[tokio::test]
 async fn scheduled_grant_has_no_role_before_its_start_and_starts_under_a_new_leader() {
-    let mut stage = start_fixture().await;
+    let mut stage = start_fixture(Setup::three_nodes()).await;
     let people = People::create(&stage).await;
     let starts_ms = now_ms() + SHORT_GRANT_MS;
     let id =
@@ -97,7 +97,7 @@ async fn scheduled_grant_has_no_role_before_its_start_and_starts_under_a_new_lea
 
 #[tokio::test]
 async fn grant_without_an_approver_needs_an_admins_policy_and_alerts_an_unrelated_channel() {
-    let (stage, chat) = (start_fixture().await, Hook::start().await);
+    let (stage, chat) = (start_fixture(Setup::default()).await, Hook::start().await);
     let people = People::create(&stage).await;
     let alone = || proto::RequestGrantRequest { without_approver: true, ..request() };
     assert_eq!(refusal_code(people.alice.create_grant(alone()).await), "approver_required");
@@ -167,6 +167,6 @@ async fn reveal_when_active(requester: &Client, id: &str) -> Login {
     Login { version: 0, username: secret.username, password: secret.password }
 }
 
-async fn start_fixture() -> Stage {
-    Stage::start(Setup::default(), &alternating_users(), v1::RotationPolicy::default()).await
+async fn start_fixture(setup: Setup) -> Stage {
+    Stage::start(setup, &alternating_users(), v1::RotationPolicy::default()).await
 }

@@ -41,7 +41,7 @@ async fn alternating_rotation_survives_worker_and_leader_crashes_around_every_st
 
 #[tokio::test]
 async fn rotation_survives_leader_crashes_during_a_hung_step_and_drain() {
-    let setup = Setup { proxy: true, ..Setup::default() };
+    let setup = Setup { proxy: true, ..Setup::three_nodes() };
     let mut stage = Stage::start(setup, &alternating_users(), no_overlap()).await;
     let mut versions = vec![stage.secret().await];
     let witness = PasswordMonitor::start(&stage.postgres).await;
@@ -105,7 +105,7 @@ impl CrashTest {
         let directory = tempfile::tempdir().unwrap();
         let crash_file = directory.path().join("die-at");
         let environment = vec![("REVOLVE_CRASH_FILE".to_owned(), crash_file.display().to_string())];
-        let cluster = harness::Setup { environment, ..harness::Setup::default() };
+        let cluster = harness::Setup { environment, ..harness::Setup::three_nodes() };
         let setup = Setup { moto, cluster, ..Setup::default() };
         let stage = Stage::start(setup, strategy, v1::RotationPolicy::default()).await;
         let versions = vec![stage.secret().await];
@@ -145,13 +145,15 @@ impl CrashTest {
 
     /// Waits for the rotation to settle. With two roles, the published version must log in throughout.
     async fn wait_until_settled(&self, id: &str, point: &str) {
+        if !matches!(self.strategy, Strategy::AlternatingUsers { .. }) {
+            self.stage.wait_until_settled(id).await;
+            return;
+        }
         harness::sample_until(format!("{id} to settle after a crash at {point}"), WITHIN, async || {
-            if matches!(self.strategy, Strategy::AlternatingUsers { .. }) {
-                let published = self.stage.secret().await;
-                if !published.works(&self.stage.postgres).await {
-                    let now = self.stage.secret().await;
-                    assert_ne!(published, now, "{point}: the published version does not log in");
-                }
+            let published = self.stage.secret().await;
+            if !published.works(&self.stage.postgres).await {
+                let now = self.stage.secret().await;
+                assert_ne!(published, now, "{point}: the published version does not log in");
             }
             let rotation = self.stage.rotation(id).await;
             assert_ne!(rotation.stage, "quarantined", "{point}: {}", describe_rotation(&rotation));

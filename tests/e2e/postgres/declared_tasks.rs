@@ -86,8 +86,7 @@ impl TaskFixture {
     /// Sets up an agent that may read and write, but only in tasks that the queue declares.
     async fn start() -> Self {
         let issuer = Issuer::start().await;
-        let cluster =
-            harness::Setup { nodes: 1, configuration: LOOPBACK.to_owned(), ..harness::Setup::default() };
+        let cluster = harness::Setup { configuration: LOOPBACK.to_owned(), ..harness::Setup::default() };
         let stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
         let create = format!("CREATE ROLE {WRITERS}; GRANT {WRITERS} TO revolve WITH ADMIN OPTION");
         stage.postgres.admin().await.batch_execute(&create).await.unwrap();

@@ -18,7 +18,8 @@ type RevisionPairs = Vec<(u64, u64)>;
 
 #[tokio::test]
 async fn every_protocol_delivers_events_once_in_order_across_leader_failure() {
-    let mut stage = Stage::start(Setup::default(), &alternating_users(), v1::RotationPolicy::default()).await;
+    let mut stage =
+        Stage::start(Setup::three_nodes(), &alternating_users(), v1::RotationPolicy::default()).await;
     let streaming = stage.consumer("streaming").await;
     let mut tokens = BTreeMap::new();
     for name in ["asking", "listening"] {

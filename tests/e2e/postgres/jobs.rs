@@ -132,7 +132,7 @@ struct JobFixture {
 
 impl JobFixture {
     async fn start() -> Self {
-        let setup = Setup { cluster: harness::Setup { nodes: 1, ..Default::default() }, ..Setup::default() };
+        let setup = Setup::default();
         let stage = Stage::start(setup, &alternating_users(), no_overlap()).await;
         let subscription = v1::Subscription { credentials: vec![CREDENTIAL.into()], ..Default::default() };
         let consumer = v1::Consumer {

@@ -22,8 +22,8 @@ const IDENTITY: &str = "nightly-report";
 const REVOCATION_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Starts a fixture in which the workload may lease the read privileges of [`GROUP`].
-async fn start_fixture(issuer: &Issuer) -> Stage {
-    let cluster = harness::Setup { configuration: LOOPBACK.to_owned(), ..harness::Setup::default() };
+async fn start_fixture(issuer: &Issuer, nodes: u64) -> Stage {
+    let cluster = harness::Setup { nodes, configuration: LOOPBACK.to_owned(), ..harness::Setup::default() };
     let stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
     let authentication = v1::Authentication {
         issuer: issuer.name(),
@@ -74,7 +74,7 @@ async fn exchange_token(stage: &Stage, node: u64, proof: &str) -> (u16, Value) {
 #[tokio::test]
 async fn pipeline_lease_is_revoked_with_its_task_despite_leader_failure() {
     let issuer = Issuer::start().await;
-    let mut stage = start_fixture(&issuer).await;
+    let mut stage = start_fixture(&issuer, 3).await;
     let node = stage.cluster.leader().await;
 
     let unknown_issuer = Issuer::start().await;
@@ -146,7 +146,7 @@ async fn pipeline_lease_is_revoked_with_its_task_despite_leader_failure() {
 #[tokio::test]
 async fn exec_leases_a_login_with_a_pipeline_proof() {
     let issuer = Issuer::start().await;
-    let stage = start_fixture(&issuer).await;
+    let stage = start_fixture(&issuer, 1).await;
     let proof = stage.cluster.folder().join("pipeline.token");
     std::fs::write(&proof, issuer.token(&[]) + "\n").unwrap();
     let addresses: Vec<String> = stage

@@ -5,7 +5,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use harness::{Hook, Setup as ClusterSetup, eventually};
+use harness::{Hook, eventually};
 use model::time::{Span, Time};
 use revolve_client::v1;
 
@@ -94,8 +94,7 @@ async fn control_the_target_cannot_report_is_never_treated_as_verified() {
 
 /// Starts one node, and a server on which `app` may read invoices.
 async fn start_fixture() -> Stage {
-    let cluster = ClusterSetup { nodes: 1, ..ClusterSetup::default() };
-    let stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
+    let stage = Stage::start_empty(Setup::default()).await;
     let before = format!(
         "ALTER ROLE app PASSWORD '{PASSWORD}'; CREATE TABLE invoices (amount int); GRANT SELECT ON invoices TO app"
     );

@@ -9,8 +9,7 @@ use harness::{Postgres, Proxy, eventually};
 use revolve_client::v1;
 
 async fn start_single_node() -> Stage {
-    let cluster = harness::Setup { nodes: 1, ..harness::Setup::default() };
-    Stage::start(Setup { cluster, ..Setup::default() }, &single_user(), no_overlap()).await
+    Stage::start(Setup::default(), &single_user(), no_overlap()).await
 }
 
 async fn declare_at(stage: &Stage, port: u16) {

@@ -53,7 +53,7 @@ async fn a_role_is_narrowed_to_what_its_leases_have_used() {
 /// Sets up statement statistics, a standing login that has read one table and rolled back, and a template for a two-table role.
 async fn start_fixture() -> Stage {
     let limits = vec![("watch_every_ms".to_owned(), 1_000)];
-    let cluster = harness::Setup { nodes: 1, limits, ..harness::Setup::default() };
+    let cluster = harness::Setup { limits, ..harness::Setup::default() };
     let mut stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
     let preload = "ALTER SYSTEM SET shared_preload_libraries = 'pg_stat_statements'";
     stage.postgres.admin().await.batch_execute(preload).await.unwrap();

@@ -11,7 +11,8 @@ const ACK_WITHIN_MS: u64 = 20_000;
 
 #[tokio::test]
 async fn revocation_stays_open_until_the_offline_consumer_acknowledges() {
-    let mut stage = Stage::start(Setup::default(), &alternating_users(), v1::RotationPolicy::default()).await;
+    let mut stage =
+        Stage::start(Setup::three_nodes(), &alternating_users(), v1::RotationPolicy::default()).await;
     let (api, worker, batch) =
         (stage.consumer("api").await, stage.consumer("worker").await, stage.consumer("batch").await);
     let (api, worker) = (Consumer::follow(&api), Consumer::follow(&worker));

@@ -85,7 +85,7 @@ struct SplitFixture {
 
 impl SplitFixture {
     async fn start() -> Self {
-        let stage = Stage::start(Setup::default(), &single_user(), no_overlap()).await;
+        let stage = Stage::start(Setup::three_nodes(), &single_user(), no_overlap()).await;
         let fixture = Self { stage, folder: tempfile::tempdir().unwrap() };
         for name in ["api", "batch"] {
             let subscription =

@@ -11,7 +11,7 @@ use harness::stage::{
 
 #[tokio::test]
 async fn unreachable_target_is_retried_with_backoff_across_a_leader_change() {
-    let mut stage = Stage::start(Setup::default(), &single_user(), no_overlap()).await;
+    let mut stage = Stage::start(Setup::three_nodes(), &single_user(), no_overlap()).await;
     let old = stage.secret().await;
     stage.postgres.stop().await;
     let id = stage.trigger().await;

@@ -95,7 +95,7 @@ async fn receipt_records_observations_and_verifies_offline_after_key_rotation() 
 }
 
 async fn start_fixture() -> Stage {
-    let cluster = harness::Setup { nodes: 1, own_root_keys: true, ..harness::Setup::default() };
+    let cluster = harness::Setup { own_root_keys: true, ..harness::Setup::default() };
     let stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
     let table = format!("CREATE TABLE items (id int); GRANT SELECT ON items TO {GROUP}");
     stage.postgres.admin().await.batch_execute(&table).await.unwrap();

@@ -8,8 +8,7 @@ use harness::stage::{CREDENTIAL, Setup, Stage, TARGET, WITHIN, no_overlap, singl
 
 #[tokio::test(flavor = "multi_thread")]
 async fn freezes_and_windows_defer_scheduled_rotations_but_not_triggers_or_revocations() {
-    let cluster = harness::Setup { nodes: 1, ..harness::Setup::default() };
-    let stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
+    let stage = Stage::start_empty(Setup::default()).await;
     stage.declare(&single_user(), no_overlap()).await;
     let dates = json!([{"from": "2020-01-01", "to": "2089-12-31"}]);
     let selector = json!({"targets": [TARGET], "environments": ["test"]});

@@ -1,7 +1,7 @@
 //! The audit log reaches a receiver and a follower without a gap, although each of them is cut off for a while.
 
 use harness::{
-    Child, Cluster, Hook, Setup, eventually, port,
+    Child, Cluster, Hook, eventually, port,
     siem::{cli_json, declare_stream, json_lines, wait_for_failure, wait_for_whole_log, write_audit_records},
     stage::WITHIN,
 };
@@ -9,7 +9,7 @@ use serde_json::json;
 
 #[tokio::test]
 async fn an_unreachable_siem_is_a_finding_and_loses_nothing() {
-    let cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+    let cluster = Cluster::start().await;
     let spec = |url: &str| format!("kind: http, params: {{url: '{url}', format: json}}");
     let (first, second) = (Hook::start().await, Hook::start().await);
     let received = || {
@@ -36,7 +36,7 @@ async fn an_unreachable_siem_is_a_finding_and_loses_nothing() {
 
 #[tokio::test]
 async fn audit_tail_resumes_without_gap_or_duplicate_after_its_node_was_killed() {
-    let mut cluster = Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+    let mut cluster = Cluster::start().await;
     let command = cluster.command(["audit", "tail", "--follow", "--after", "1", "-o", "json"]);
     let mut follower = Child::spawn("tail", cluster.folder(), command);
     eventually("the first record", WITHIN, async || !follower.stdout().is_empty()).await;

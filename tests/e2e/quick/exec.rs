@@ -32,7 +32,7 @@ async fn wrapped_server_is_stopped_when_stdin_is_a_terminal() {
 }
 
 async fn restart_and_stop_a_start_script(stdin: &str) {
-    let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
+    let stage = DemoStage::with_credential(Setup::default()).await;
     let mut command = Command::new("sh");
     command.args(["-c", r#"exec "$@" <"$0""#, stdin]).arg(revolve([]).get_program());
     command.args(["exec", "--credential", CREDENTIAL, "--", "sh", "-c", START_SCRIPT]);
@@ -64,7 +64,7 @@ async fn restart_and_stop_a_start_script(stdin: &str) {
 
 #[tokio::test]
 async fn a_revocation_kills_a_worker_of_a_job_that_ignores_sigterm() {
-    let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
+    let stage = DemoStage::with_credential(Setup::default()).await;
     let token = stage.consumer_token("batch").await;
     let script = r#"sh -c 'trap "" TERM; echo $$ >worker; while [ -e worker ]; do sleep 0.02; done'; exit 0"#;
     let mut command = exec_command(&["--job", "import", "--ttl", "3s", "--kill-after", "100ms"]);
@@ -81,7 +81,7 @@ async fn a_revocation_kills_a_worker_of_a_job_that_ignores_sigterm() {
 
 #[tokio::test]
 async fn child_receives_rendered_templates_and_the_systemd_socket() {
-    let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
+    let stage = DemoStage::with_credential(Setup::default()).await;
     let mut command = exec_command(&["--env", "LOGIN=v{{version}} {{orders-db.password|json}}"]);
     command.args(["--", "sh", "-c", r#"echo "$LOGIN $NOTIFY_SOCKET""#]).env("NOTIFY_SOCKET", "notify");
     let (_directory, mut exec) = spawn(&stage, command);
@@ -91,7 +91,7 @@ async fn child_receives_rendered_templates_and_the_systemd_socket() {
 
 #[tokio::test]
 async fn child_inherits_no_access_to_the_cluster() {
-    let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
+    let stage = DemoStage::with_credential(Setup::default()).await;
     let (_directory, mut exec) = spawn(&stage, exec_command(&["--", "env"]));
     assert!(exec.wait(WITHIN).await.success(), "{}", exec.tail());
     let variables = exec.stdout();
@@ -101,7 +101,7 @@ async fn child_inherits_no_access_to_the_cluster() {
 
 #[tokio::test]
 async fn permanent_error_stops_exec_before_the_child_starts() {
-    let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
+    let stage = DemoStage::with_credential(Setup::default()).await;
     let token = stage.consumer_token("orders").await;
     for (arguments, is_consumer, code, message) in [
         ("--env PGUSER=user -- echo", false, 64, "has no field `user`; it has "),

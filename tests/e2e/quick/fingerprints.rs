@@ -12,7 +12,7 @@ use serde_json::Value;
 
 #[tokio::test]
 async fn a_value_is_found_after_erasure_key_rotation_and_restore() {
-    let mut stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
+    let mut stage = DemoStage::with_credential(Setup::default()).await;
     let _billing = Consumer::follow(&stage.consumer("billing").await);
     let first = stage.secret().await;
     stage.rotate().await;

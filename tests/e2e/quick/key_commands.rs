@@ -99,8 +99,7 @@ struct KeyScene {
 
 impl KeyScene {
     async fn start() -> Self {
-        let cluster =
-            Cluster::start_with(Setup { nodes: 1, configuration: LOOPBACK.into(), ..Setup::default() }).await;
+        let cluster = Cluster::start_with(Setup { configuration: LOOPBACK.into(), ..Setup::default() }).await;
         let mut scene = Self { cluster, directory: tempfile::tempdir().unwrap(), reader: PathBuf::new() };
         succeed(&scene.cluster, &["apply", "-f", &scene.write("keys.yaml", &declarations(true))]);
         assert!(succeed(&scene.cluster, &["rotate", "data"]).contains("now uses version 1"));

@@ -3,7 +3,7 @@
 use std::fs;
 
 use harness::{
-    Child, Cluster, Setup, eventually,
+    Child, Cluster, eventually,
     stage::{self, CREDENTIAL, Deployment, TARGET, WITHIN, revocation::revoke},
 };
 use revolve_client::v1;
@@ -100,7 +100,7 @@ async fn instances_restart_in_turns_even_for_phases_that_do_not_await_them() {
 }
 
 async fn declare_ring() -> Deployment {
-    let stage = Deployment::new(Cluster::start_with(Setup { nodes: 1, ..Setup::default() }).await);
+    let stage = Deployment::new(Cluster::start().await);
     let target = v1::Target { name: TARGET.into(), provider: "signing-key".into(), ..Default::default() };
     let credential = v1::Credential {
         name: CREDENTIAL.into(),

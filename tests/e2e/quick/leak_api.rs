@@ -105,7 +105,7 @@ async fn choosing_the_action_needs_the_permission_to_revoke_the_secret() {
 #[tokio::test]
 async fn each_policy_applies_and_no_file_holds_a_value_or_its_digest() {
     const UNMANAGED: &str = "not-a-managed-value";
-    let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }.with_verbose_logs()).await;
+    let stage = DemoStage::with_credential(Setup::default().with_verbose_logs()).await;
     let _silent_consumer = stage.consumer("api").await;
     let scanner = client_with(&stage, "ci", "scanner", &[]).await;
     let report_under = async |policy: &str, login: &Login| {
@@ -167,7 +167,7 @@ async fn a_caller_may_check_a_million_values_and_is_then_limited() {
 }
 
 async fn start_stage() -> DemoStage {
-    DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await
+    DemoStage::with_credential(Setup::default()).await
 }
 
 async fn client_with(stage: &DemoStage, name: &str, role: &str, environments: &[&str]) -> Client {

@@ -48,7 +48,7 @@ fn gitleaks_report(values: &[&str]) -> String {
 }
 
 async fn start_stage() -> DemoStage {
-    DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await
+    DemoStage::with_credential(Setup::default()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -208,7 +208,7 @@ struct LeakScene {
 impl LeakScene {
     async fn start(configuration: &str) -> Self {
         let stage =
-            DemoStage::with_credential(Setup { configuration: configuration.into(), ..Setup::default() })
+            DemoStage::with_credential(Setup { configuration: configuration.into(), ..Setup::three_nodes() })
                 .await;
         let follower = stage.cluster.client_address(stage.cluster.leader().await % 3 + 1);
         Self {

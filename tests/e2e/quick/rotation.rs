@@ -38,7 +38,7 @@ async fn old_value_works_until_the_consumer_switches_then_is_refused() {
 
 #[tokio::test]
 async fn a_rotation_finishes_exactly_once_when_the_leader_is_killed_midway() {
-    let mut stage = DemoStage::with_credential(Setup::default()).await;
+    let mut stage = DemoStage::with_credential(Setup::three_nodes()).await;
     let billing = stage.consumer("billing").await;
     let old = stage.secret().await;
     let id = stage.trigger().await;

@@ -21,7 +21,7 @@ struct Pod {
 
 impl Pod {
     async fn start() -> Self {
-        let stage = DemoStage::with_credential(Setup { nodes: 1, ..Setup::default() }).await;
+        let stage = DemoStage::with_credential(Setup::default()).await;
         let issuer = Issuer::start().await;
         let identity =
             v1::Identity { name: "pod".into(), authentication: Some(issuer.authentication()), ..identity() };

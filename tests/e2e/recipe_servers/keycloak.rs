@@ -45,7 +45,7 @@ async fn secrets_conform_and_rotate_under_a_running_client_without_a_failed_requ
 }
 
 async fn rotate_and_revoke_under_traffic(keycloak: &Curl, target: &RecipeTarget) {
-    let mut deployment = Deployment::new(Cluster::start().await);
+    let mut deployment = Deployment::new(Cluster::start_three_nodes().await);
     deployment.apply(target.resources("orders", "secret-of-orders")).await;
     let policy = v1::RotationPolicy { overlap_quiet_ms: 1_000, ..Default::default() };
     deployment.apply(vec![schedule(policy).into()]).await;

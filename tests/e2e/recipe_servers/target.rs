@@ -9,7 +9,7 @@ use harness::stage::{
     CREDENTIAL, Consumer, Deployment, Login, TARGET, WITHIN, credential, describe_rotation, identity,
     no_overlap, schedule,
 };
-use harness::{Cluster, Setup, eventually, sample_until};
+use harness::{Cluster, eventually, sample_until};
 use model::resource::credential::Strategy;
 use revolve_client::v1;
 use serde_json::json;
@@ -90,7 +90,7 @@ impl RecipeTarget {
 }
 
 pub async fn start_single_node() -> Deployment {
-    Deployment::new(Cluster::start_with(Setup { nodes: 1, ..Default::default() }).await)
+    Deployment::new(Cluster::start().await)
 }
 
 /// Rotates the credential. `works` tries a value at the server.

@@ -65,8 +65,7 @@ struct Job {
 
 impl Job {
     async fn start() -> Self {
-        let cluster = harness::Setup { nodes: 1, ..harness::Setup::default() };
-        let mut stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
+        let mut stage = Stage::start_empty(Setup::default()).await;
         let preload = "ALTER SYSTEM SET shared_preload_libraries = 'pg_stat_statements'";
         stage.postgres.admin().await.batch_execute(preload).await.unwrap();
         stage.postgres.stop().await;

@@ -44,7 +44,7 @@ async fn a_generated_typescript_client_compiles_and_works() {
 
 /// Starts one node, and puts its OpenAPI document and the test script into its directory.
 async fn start_cluster(script: &str) -> Cluster {
-    let setup = Setup { nodes: 1, configuration: LOOPBACK.to_owned(), ..Setup::default() };
+    let setup = Setup { configuration: LOOPBACK.to_owned(), ..Setup::default() };
     let cluster = Cluster::start_with(setup).await;
     let (status, document) = http::get(&cluster, 1, "/openapi.json", None).await;
     assert_eq!(status, 200, "{document}");

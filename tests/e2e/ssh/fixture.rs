@@ -128,7 +128,7 @@ impl SshStage {
         let servers = start_servers(directory.path(), server_count).await;
         let environment =
             vec![("REVOLVE_PAUSE_FILE".into(), directory.path().join("pause").display().to_string())];
-        let cluster = Cluster::start_with(Setup { nodes: 1, environment, ..Setup::default() }).await;
+        let cluster = Cluster::start_with(Setup { environment, ..Setup::default() }).await;
         Self { servers, deployment: Deployment::new(cluster), directory }
     }
 

@@ -56,7 +56,7 @@ impl DemoStage {
         Self { deployment: Deployment::new(cluster), service }
     }
 
-    /// Starts three nodes, declares [`CREDENTIAL`] and activates its first version. The credential rotates only when triggered,
+    /// Starts a stage, declares [`CREDENTIAL`] and activates its first version. The credential rotates only when triggered,
     /// and each rotation waits for the consumers.
     pub async fn with_credential(setup: crate::Setup) -> Self {
         let stage = Self::start(setup).await;

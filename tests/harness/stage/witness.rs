@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::Postgres;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio_postgres::Client;
+use tokio_postgres::{Client, ToStatement};
 
 use super::{Login, ROLES, Stage};
 
@@ -14,6 +14,8 @@ use super::{Login, ROLES, Stage};
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A temporary role for testing a verifier. It is dropped before any test lists the roles.
 const TEMPORARY_ROLE: &str = "stand_in";
+const VERIFIERS_QUERY: &str = "SELECT rolname::text, rolpassword FROM pg_authid \
+    WHERE rolcanlogin AND rolpassword IS NOT NULL AND rolname LIKE 'app%'";
 
 /// The verifiers of the application roles that may log in, by role.
 type Verifiers = BTreeSet<(String, String)>;
@@ -55,8 +57,9 @@ impl PasswordMonitor {
 
 async fn poll_verifiers(admin: Client, mut stopped: oneshot::Receiver<()>) -> Verifiers {
     let mut all = Verifiers::new();
+    let statement = admin.prepare(VERIFIERS_QUERY).await.expect("the query is valid");
     while let Err(oneshot::error::TryRecvError::Empty) = stopped.try_recv() {
-        let observed = verifiers(&admin).await;
+        let observed = verifiers(&admin, &statement).await;
         assert!(!observed.is_empty(), "no version can log in at this moment");
         all.extend(observed);
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -64,9 +67,7 @@ async fn poll_verifiers(admin: Client, mut stopped: oneshot::Receiver<()>) -> Ve
     all
 }
 
-async fn verifiers(admin: &Client) -> Verifiers {
-    let query = "SELECT rolname::text, rolpassword FROM pg_authid \
-        WHERE rolcanlogin AND rolpassword IS NOT NULL AND rolname LIKE 'app%'";
+async fn verifiers(admin: &Client, query: &(impl ToStatement + ?Sized)) -> Verifiers {
     let rows = admin.query(query, &[]).await.expect("the superuser should be able to read the verifiers");
     rows.iter().map(|row| (row.get(0), row.get(1))).collect()
 }
@@ -95,7 +96,7 @@ impl Stage {
         assert_eq!(self.postgres.roles().await, ROLES);
         let current = self.secret().await;
         assert!(current.works(&self.postgres).await, "{current:?} is current but cannot log in");
-        let observed = verifiers(&self.postgres.admin().await).await;
+        let observed = verifiers(&self.postgres.admin().await, VERIFIERS_QUERY).await;
         let roles: Vec<&str> = observed.iter().map(|(role, _)| role.as_str()).collect();
         assert_eq!(roles, [current.username.as_str()], "roles with a live password");
     }

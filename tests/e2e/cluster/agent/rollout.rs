@@ -3,7 +3,7 @@
 use std::fs;
 
 use harness::stage::{CREDENTIAL, WITHIN, schedule};
-use harness::{Child, Setup, eventually};
+use harness::{Child, eventually};
 use revolve_client::v1;
 
 use super::{AgentEnv, CONSUMER, consumer, policy, read};
@@ -102,7 +102,7 @@ async fn send_snapshot_after_unrelated_event(env: &AgentEnv) {
 
 /// Starts one node with the first version of the credential and a consumer that declares `instances` instances.
 async fn start(instances: u32) -> AgentEnv {
-    let env = AgentEnv::start_with(Setup { nodes: 1, ..Setup::default() }).await;
+    let env = AgentEnv::start().await;
     eventually("the cluster to track instances", WITHIN, async || {
         let status = env.stage.client.get_cluster(v1::GetClusterRequest {}).await;
         status.is_ok_and(|status| status.feature_level >= 4)

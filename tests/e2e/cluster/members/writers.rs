@@ -2,12 +2,17 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use harness::eventually;
 use revolve_client::{Client, v1};
 use tokio::task::JoinHandle;
+use tokio::time::MissedTickBehavior;
 
 use super::WITHIN;
+
+/// Every write is read back from every node, so unlimited writers would make the test several times as expensive.
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A set of running writers.
 pub struct Writers {
@@ -57,7 +62,10 @@ impl Writers {
 
 async fn write(writer: usize, client: Client, shared: Arc<Shared>) {
     let mut number = 0_u64;
+    let mut pace = tokio::time::interval(WRITE_INTERVAL);
+    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !shared.stopping.load(Ordering::Relaxed) {
+        pace.tick().await;
         number += 1;
         let name = format!("w{writer}-{number}");
         let request = v1::ApplyRequest { resources: vec![identity(&name)], ..Default::default() };

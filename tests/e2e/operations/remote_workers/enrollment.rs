@@ -103,7 +103,7 @@ struct Fixture(Cluster);
 
 impl Fixture {
     async fn start() -> Self {
-        Self(Cluster::start_with(Setup { nodes: 1, mutual_tls: true, ..Setup::default() }).await)
+        Self(Cluster::start_with(Setup { mutual_tls: true, ..Setup::default() }).await)
     }
 
     fn path(&self, name: &str) -> PathBuf {

@@ -66,7 +66,7 @@ pub async fn run(options: AgeOptions) -> ExitCode {
 /// Returns the [`FIGURES`] after the first leases, and after all.
 async fn measure_round(first: usize, leases: usize) -> Vec<[f64; 4]> {
     let environment = vec![("REVOLVE_LOG".to_owned(), "warn".to_owned())];
-    let mut cluster = Cluster::start_with(Setup { nodes: 1, environment, ..Setup::default() }).await;
+    let mut cluster = Cluster::start_with(Setup { environment, ..Setup::default() }).await;
     let client = cluster.admin();
     let _service = declare_demo_target(&client).await;
     let yearly = v1::Timing { every_ms: 365 * 24 * 3_600_000, ..Default::default() };

@@ -95,7 +95,7 @@ struct Revolve {
 
 impl Revolve {
     async fn start(consumers: usize, together: bool) -> Self {
-        let cluster = Cluster::start().await;
+        let cluster = Cluster::start_three_nodes().await;
         let admin = cluster.admin();
         let names: Vec<String> = (0..consumers).map(|index| format!("edge-{index}")).collect();
         let request = || v1::ApplyRequest { resources: build_resources(&names), ..Default::default() };

@@ -58,7 +58,7 @@ struct Measurement {
 
 #[tokio::main]
 pub async fn run(options: GateOptions) {
-    let setup = Setup { nodes: 1, ..Setup::default() };
+    let setup = Setup::default();
     let (cluster, postgres) = tokio::join!(Cluster::start_with(setup), Postgres::start());
     postgres.admin().await.batch_execute(ROLES).await.unwrap();
     pgbench(postgres.port(), "--initialize --quiet");

@@ -36,7 +36,7 @@ pub async fn run(options: LeaseOptions) {
 }
 
 async fn measure_leases(options: &LeaseOptions) {
-    let (cluster, postgres) = tokio::join!(Cluster::start(), Postgres::start());
+    let (cluster, postgres) = tokio::join!(Cluster::start_three_nodes(), Postgres::start());
     let client = cluster.admin();
     prepare_postgres(&postgres).await;
     declare_target(&client, &postgres).await;

@@ -47,7 +47,7 @@ pub async fn run(options: RotateOptions) {
 
 /// Rotates every role twice: first to give it a password, then for the measurement.
 async fn measure_roles(count: usize) {
-    let (cluster, postgres) = tokio::join!(Cluster::start(), Postgres::start());
+    let (cluster, postgres) = tokio::join!(Cluster::start_three_nodes(), Postgres::start());
     let client = cluster.admin();
     prepare_postgres(&postgres).await;
     declare_target(&client, &postgres).await;
@@ -88,7 +88,7 @@ async fn measure_bare_loop(postgres: &Postgres, count: usize) -> Duration {
 /// All schedules are due in the same second, one in a hundred has a target that hangs, and the leader is killed. Each of the
 /// others must rotate exactly once.
 async fn measure_simultaneous_schedules(count: usize) {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_three_nodes().await;
     let client = cluster.admin();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port().to_string();

@@ -20,7 +20,7 @@ impl RevolveCluster {
     pub async fn start(postgres: &Postgres, roles: usize) -> Self {
         // The tests' log level would be measured too.
         let environment = vec![("REVOLVE_LOG".to_owned(), "info,openraft=warn".to_owned())];
-        let cluster = Cluster::start_with(Setup { environment, ..Setup::default() }).await;
+        let cluster = Cluster::start_with(Setup { environment, ..Setup::three_nodes() }).await;
         let leader = cluster.leader().await;
         let client = cluster.client_of(leader);
         declare_target(&client, postgres).await;
