@@ -12,6 +12,12 @@ if [[ $given = *" --test "* || $given = *" --crate-name build_script_"* ]] || gr
   exec clippy-driver "$@"
 fi
 
+# Nodes and simulated worlds spend a third of their time in these two libraries. Optimising them pays off only in a run
+# of many suites, so the profile does not do it.
+if [[ $CARGO_PKG_NAME = revolve-model || $CARGO_PKG_NAME = cluster ]]; then
+  exec "$@" -C opt-level=1 -C codegen-units=1 -C debug-assertions=on
+fi
+
 # Only the libraries that docs/releasing.md publishes are documented here. The nightly `cargo xtask verify` checks the rest.
 [[ $CARGO_PKG_NAME =~ ^revolve-(api|client|text)$ ]] || exec "$@"
 "$@"

@@ -1,6 +1,8 @@
 //! The `revolve` binary. Commands are `revolve <noun> <verb>`. Data goes to stdout and everything else to stderr.
 //! Secrets are never passed as flags, and destructive commands need confirmation.
 
+// Some unit tests need the full build, and compiling the others a second time in the slim build would take a minute.
+#![cfg(any(not(test), feature = "full"))]
 #![allow(
     rustdoc::broken_intra_doc_links,
     reason = "comments on arguments are help texts, where brackets name variables"

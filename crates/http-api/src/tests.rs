@@ -152,11 +152,9 @@ async fn reading_before_the_retained_history_points_to_the_snapshot() {
     let api = TestApi::new();
     for _ in 0..=model::caps::MAX_FEED_EVENTS / 2 {
         api.hold();
-        let id = api.node.context.consensus.local().revocations().iter().next_back().unwrap().0.to_string();
-        let lift = json!({ "reason": "over" });
-        let (status, _) =
-            api.request_json("operator", "POST", &format!("/v1/revocations/{id}/lift"), Some(lift)).await;
-        assert_eq!(status, StatusCode::OK);
+        let id = *api.node.context.consensus.local().revocations().iter().next_back().unwrap().0;
+        let lift = model::command::LiftRevocation { id, reason: "over".into() };
+        api.node.cluster.apply("operator", lift.into()).unwrap();
     }
     let (status, gone) = api.request_json("gate", "GET", "/v1/feed?after=1", None).await;
     assert_eq!(

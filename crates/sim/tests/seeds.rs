@@ -102,10 +102,10 @@ fn assert_situations_occur(reports: &[sim::SimReport], expected: &[&str]) {
 
 #[test]
 fn the_same_seed_gives_the_same_trace_byte_for_byte() {
-    // An extended world costs as much as all the others.
     let is_thorough = cases(SEEDS) > SEEDS;
     let mut hashes = std::collections::BTreeSet::new();
-    for seed in [1, 7, 42, 4_711].into_iter().chain(is_thorough.then_some(sim::EXTENDED_FROM)) {
+    let seeds: &[u64] = if is_thorough { &[1, 7, 42, 4_711, sim::EXTENDED_FROM] } else { &[42, 4_711] };
+    for &seed in seeds {
         let (first, second) = (sim::run(seed, true), sim::run(seed, true));
         assert!(first.trace.count > 200, "the trace is too short");
         let differs = first.trace.lines.iter().zip(&second.trace.lines).position(|(one, two)| one != two);

@@ -9,7 +9,7 @@ use harness::{Cluster, http};
 
 use self::schema::{Nested, SchemaTables, items, sentence};
 
-const GENERATED: &str = "<!-- Generated: TRYCMD=overwrite cargo xtask test -f reference -->";
+const GENERATED: &str = "<!-- Generated: TRYCMD=overwrite cargo xtask test quick full -f reference -->";
 
 #[test]
 fn the_reference_of_resource_fields_is_up_to_date() {

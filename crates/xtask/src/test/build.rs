@@ -16,8 +16,8 @@ use crate::cargo::{cargo, clean_command, command_line, test_env_dir, workspace_r
 /// Takes the place of rustc, to lint each crate while it is compiled.
 const LINTING_WRAPPER: &str = "crates/xtask/rustc.sh";
 
-/// The packages of the slim build that have further unit tests in the full build.
-const MORE_TESTS_IN_FULL: [&str; 2] = ["revolve", "provider-registry"];
+/// The packages of the slim build whose unit tests exist only in the full build.
+const TESTED_IN_FULL: [&str; 2] = ["revolve", "provider-registry"];
 
 /// The packages that have doctests. The nightly `cargo xtask verify` would run those of any other.
 const WITH_DOCTESTS: [&str; 1] = ["revolve-client"];
@@ -81,7 +81,7 @@ pub fn build_full(suites: &[&Suite], lints: Lints) -> Result<BuildOutput> {
     // Another build, because `--tests` makes cargo ignore `--test NAME`.
     if suites().any(|suite| suite.name != QUICK && suite.has_unit_tests()) {
         let slim = slim::packages()?;
-        let tested = slim.iter().filter(|name| !MORE_TESTS_IN_FULL.contains(&name.as_str()));
+        let tested = slim.iter().filter(|name| !TESTED_IN_FULL.contains(&name.as_str()));
         build(&Vec::from_iter(tested.flat_map(|name| ["--exclude", name]).chain(["--tests"])))?;
     }
     built.finish("full-build")

@@ -10,7 +10,7 @@ use super::{
 const INTRODUCTION: &str = "\
 # Commands
 
-<!-- Generated from the command definitions: TRYCMD=overwrite cargo xtask test -f reference -->
+<!-- Generated from the command definitions: TRYCMD=overwrite cargo xtask test quick full -f reference -->
 
 This page lists every `revolve` command with its options and examples, as `--help` shows them. [Command line](cli.md) describes what the
 commands have in common, such as exit codes, settings and output formats.
