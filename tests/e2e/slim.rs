@@ -8,7 +8,7 @@ use harness::{
     cluster::revolve_at,
     dev::Dev,
     eventually,
-    stage::{SingleNode, WITHIN, demo::DemoStage},
+    stage::{SingleNode, WITHIN, demo::DemoStage, no_overlap, schedule},
     surroundings::slim_revolve_bin,
 };
 
@@ -57,6 +57,7 @@ async fn the_three_commands_of_the_readme_work_after_pasting_the_export_line() {
 #[tokio::test]
 async fn no_variable_turns_on_a_crash_point_or_a_planted_bug() {
     let mut stage = DemoStage::with_credential(Setup::default()).await;
+    stage.apply(vec![schedule(no_overlap()).into()]).await;
     stage.cluster.stop_node(1, WITHIN).await;
     let directory = stage.cluster.folder().to_owned();
     fs::write(directory.join("crash"), "install.after").unwrap();
