@@ -12,6 +12,11 @@ if [[ $given = *" --test "* || $given = *" --crate-name build_script_"* ]] || gr
   exec clippy-driver "$@"
 fi
 
+# The slim command line has no tests, and a few lines of its own.
+if [[ $CARGO_PKG_NAME = revolve && $given != *'--cfg feature="full"'* ]]; then
+  exec clippy-driver "$@"
+fi
+
 # Nodes and simulated worlds spend a third of their time in these two libraries. Optimising them pays off only in a run
 # of many suites, so the profile does not do it.
 if [[ $CARGO_PKG_NAME = revolve-model || $CARGO_PKG_NAME = cluster ]]; then

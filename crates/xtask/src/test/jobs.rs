@@ -1,6 +1,6 @@
 //! Turns the chosen suites into jobs: one for each Rust test, one for the doctests, and one for each script.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
@@ -46,13 +46,14 @@ pub fn collect(
             jobs.push(job(prepared, built, "doctests".to_owned(), build::doctest_command(lints)));
         }
     }
-    let (mut all_tests, mut names) = (Vec::new(), BTreeSet::new());
+    let (mut all_tests, mut names) = (Vec::new(), BTreeMap::new());
     for (built, is_slim) in [(&builds.slim, true), (&builds.full, false)] {
         for binary in built.iter().flat_map(|built| &built.test_binaries) {
             for test in list_tests(binary)? {
                 let name = format!("{} {test}", binary.label());
                 // A test that both builds have runs only in the slim one.
-                if !names.insert(name.clone()) {
+                if let Some(was_slim) = names.insert(name.clone(), is_slim) {
+                    ensure!(was_slim != is_slim, "two tests are named `{name}`; rename one");
                     continue;
                 }
                 let suite = match suite_of(&binary.target, &test) {

@@ -55,9 +55,9 @@ const BOTH: &[&str] = &["e2e", "conformance"];
 #[rustfmt::skip]
 pub const SUITES: &[Suite] = &[
     Suite::new(QUICK, &[], &[],
-        "Unit and property tests of the slim build, and three-node clusters with the demo target").core(),
+        "Unit and property tests of the slim build's libraries, and clusters with the demo target").core(),
     Suite::new(FULL, &["full"], &[],
-        "The slower unit tests, those that need the full build, the simulation with its planted bugs, and the doctests").core(),
+        "Unit tests of the command line and the full build, slow unit tests, the simulation, and the doctests").core(),
     Suite::new(SLIM, E2E, &[tools::POSTGRES], "The README's three commands on the slim build, and its refusal of a full node's data").core(),
     Suite::new("postgres", BOTH, &[tools::POSTGRES, tools::PGBOUNCER],
         "Rotations, crashes, revocations, grants and leases at PostgreSQL; the README's quick start").core(),
