@@ -42,7 +42,7 @@ async fn every_provider_of_the_full_build_has_a_form_with_all_its_fields() {
             }
         }
 
-        let typed = format!("provider={provider}&metadata.name=%22%3E%3Cscript%3E&step=preview");
+        let typed = format!("provider={provider}&generation=0&metadata.name=%22%3E%3Cscript%3E&step=preview");
         let (status, html) = send(Request::post(format!("/ui/new/{kind}")), typed).await;
         assert!(status == StatusCode::BAD_REQUEST && html.contains("callout error"), "{provider}: {html}");
         assert!(html.contains("value=\"&quot;&gt;&lt;script&gt;\"") && !html.contains("<script>"), "{html}");

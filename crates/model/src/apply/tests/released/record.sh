@@ -23,6 +23,9 @@ grep -q 'pub type CommandOutcome' src/outcome.rs || sed -i 's/CommandOutcome/Out
 if [ "$version" = 0.5.0 ]; then
   cp "$here/rollouts.rs" src/apply/tests/
   echo 'mod rollouts;' >>src/apply/tests/mod.rs
+  cp "$here/untested_commands.rs" src/
+  echo 'mod untested_commands;' >>src/lib.rs
+  sed -i 's/^    save(&histories, "HISTORIES");/    histories.push(crate::untested_commands::history());\n&/' src/recorder.rs
 fi
 
 export ROLLOUT_HISTORIES=$here/$version-rollouts.histories
