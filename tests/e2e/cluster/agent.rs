@@ -114,11 +114,7 @@ async fn a_rotation_reaches_the_running_program_before_it_is_acknowledged() {
     let before = (fs::metadata(env.path("db.env")).unwrap().modified().unwrap(), env.secret_reads().await);
     assert!(agent.stop(WITHIN).await.success());
     let agent = env.agent();
-    eventually("the agent to be healthy", WITHIN, async || {
-        let output = env.agent_status().output().unwrap();
-        if output.status.success() { Ok(()) } else { Err(output) }
-    })
-    .await;
+    env.wait_until_healthy().await;
     let after = (fs::metadata(env.path("db.env")).unwrap().modified().unwrap(), env.secret_reads().await);
     assert_eq!(after, before);
 
@@ -139,6 +135,8 @@ async fn a_rotation_reaches_the_running_program_before_it_is_acknowledged() {
     let lift = v1::LiftRevocationRequest { id: hold, reason: "a false alarm".into() };
     env.stage.client.lift_revocation(lift).await.unwrap();
     env.wait_for_current_login().await;
+    // The application logs in before the agent has recorded that its check passed.
+    env.wait_until_healthy().await;
 
     let password = env.secret().await.password;
     let canary = [Canary::new("the password", &password)];
@@ -383,6 +381,14 @@ impl AgentEnv {
         let output = Command::new("sha256sum").stdin(fs::File::open(&path).unwrap()).output().unwrap();
         fs::remove_file(path).unwrap();
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    }
+
+    async fn wait_until_healthy(&self) {
+        eventually("the agent to be healthy", WITHIN, async || {
+            let output = self.agent_status().output().unwrap();
+            if output.status.success() { Ok(()) } else { Err(output) }
+        })
+        .await;
     }
 
     async fn wait_for_current_login(&self) {
