@@ -6,7 +6,7 @@ export REVOLVE_BIN=${1:-revolve}
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
 environment=$(dirname "$(dirname "${REVOLVE_TEST_CLIENT_PYTHON:?run \`cargo xtask test sdk\`}")")
-export PATH=$environment/bin:$PATH PYTHONDONTWRITEBYTECODE=1
+export PATH=$environment/bin:$PATH
 export RUFF_CACHE_DIR=$environment/ruff MYPY_CACHE_DIR=$environment/mypy
 
 ruff format --quiet --check .

@@ -7,6 +7,11 @@ given=" $* "
 # Cargo also asks the compiler about itself.
 [[ $given = *" --out-dir "* ]] || exec "$@"
 
+# The tests start these executables thousands of times. At a fixed address, they need no relocation at each start.
+if [[ $OSTYPE = linux-gnu && ($given = *" --test "* || $given = *" --crate-type bin "*) ]]; then
+  set -- "$@" -C relocation-model=static
+fi
+
 # Clippy is a complete compiler. A crate that has tests is linted where it is compiled with them.
 if [[ $given = *" --test "* || $given = *" --crate-name build_script_"* ]] || grep -q '^test = false' "$CARGO_MANIFEST_DIR/Cargo.toml"; then
   exec clippy-driver "$@"

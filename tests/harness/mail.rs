@@ -42,10 +42,7 @@ impl MailServer {
         let folder =
             tempfile::Builder::new().prefix("revolve-mail-").tempdir().expect("a temporary directory");
         let mut command = Command::new(surroundings::mail_python());
-        command
-            .args(["-c", SERVER_SCRIPT, &port.to_string(), secret])
-            .args(certificate)
-            .env("PYTHONDONTWRITEBYTECODE", "1");
+        command.args(["-c", SERVER_SCRIPT, &port.to_string(), secret]).args(certificate);
         let mut server = Child::spawn("mail", folder.path(), command);
         eventually("the mail server's greeting", START_TIMEOUT, async || {
             if let Some(status) = server.exit_status() {

@@ -51,7 +51,7 @@ impl Moto {
         let port = port::free();
         let mut command = Command::new(surroundings::moto_python());
         command.args(["-c", SERVER_SCRIPT, "-H", "127.0.0.1", "-p", &port.to_string()]);
-        command.current_dir(folder.path()).env("PYTHONDONTWRITEBYTECODE", "1");
+        command.current_dir(folder.path());
         let mut server = Child::spawn("moto", folder.path(), command);
         eventually("moto to respond", START_TIMEOUT, async || {
             if let Some(status) = server.exit_status() {

@@ -113,7 +113,11 @@ fn run_suites(args: &TestArgs, report: &mut TestReport) -> Result<()> {
     // Before the build, so that an edit during the build counts as a change.
     let checkout = match passed::fingerprint_checkout(workspace_root(), std::env::vars_os()) {
         Err(error) if args.resume => return Err(error).context("`--resume` needs a git checkout"),
-        fingerprint => fingerprint.ok(),
+        Err(error) => {
+            eprintln!("warning: this run cannot be resumed, because that needs a git checkout: {error:#}");
+            None
+        }
+        Ok(fingerprint) => Some(fingerprint),
     };
     let mut needed: Vec<_> = suites.iter().flat_map(|suite| suite.tools()).collect();
     if args.verify {
@@ -207,6 +211,9 @@ fn prepare(suite: &'static Suite, thorough: bool) -> Result<PreparedSuite> {
     if suite.name == PACKAGES {
         variables.insert("REVOLVE_TEST_MACHINE", package::prepare_test_host()?.into());
     }
+    // Python packages are installed without bytecode. If the host forbids writing it, every process compiles them again.
+    variables.insert("PYTHONDONTWRITEBYTECODE", "".into());
+    variables.insert("PYTHONPYCACHEPREFIX", test_env_dir().join("python-bytecode").into());
     if thorough {
         variables.insert("REVOLVE_TEST_THOROUGH", "yes".into());
     }

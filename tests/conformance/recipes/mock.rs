@@ -16,7 +16,7 @@ use crate::stores::exam::{SecretContents, StoreConfig, StoreFixture, values_as_t
 /// Runs Python in the directory of the mocks.
 pub fn python_command(arguments: &[&str]) -> Command {
     let mut command = Command::new(surroundings::recipes_python());
-    command.arg("-B").args(arguments).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/recipes"));
+    command.args(arguments).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/recipes"));
     // The mock of Atlas needs these, and a child inherits none of Revolve's variables.
     command.envs(std::env::vars().filter(|(name, _)| name.starts_with("REVOLVE_TEST_MONGO")));
     command

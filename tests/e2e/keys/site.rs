@@ -238,8 +238,7 @@ impl Site {
         command.args(["-c", script]).current_dir(directory).env("PATH", path);
         command.env("REVOLVE_ADDR", format!("http://{}", self.stage.cluster.client_address(1)));
         command.env("XDG_CONFIG_HOME", directory).env("XDG_RUNTIME_DIR", directory);
-        // Each new Gunicorn worker would otherwise compile Django again.
-        command.env("DJANGO_SETTINGS_MODULE", "shop.settings").env_remove("PYTHONDONTWRITEBYTECODE");
+        command.env("DJANGO_SETTINGS_MODULE", "shop.settings");
         command
     }
 

@@ -10,9 +10,14 @@ use anyhow::Result;
 use super::{CachedInstall, TestVariables};
 use crate::cargo::{run_checked, test_env_dir};
 
-/// With the same settings everywhere, builds in different directories share Go's build cache.
-const BUILD_SETTINGS: [(&str, &str); 3] =
-    [("CGO_ENABLED", "0"), ("GOFLAGS", "-trimpath"), ("GOTOOLCHAIN", "local")];
+/// With the same settings everywhere, builds in different directories share Go's build cache. Compiling takes a third
+/// less time without inlining and debug information, and with fewer garbage collections.
+const BUILD_SETTINGS: [(&str, &str); 4] = [
+    ("CGO_ENABLED", "0"),
+    ("GOFLAGS", "-trimpath -ldflags=-w '-gcflags=all=-l -dwarf=false'"),
+    ("GOGC", "400"),
+    ("GOTOOLCHAIN", "local"),
+];
 
 /// The content of one module cache.
 pub struct GoModules {

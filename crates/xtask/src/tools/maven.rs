@@ -29,6 +29,7 @@ impl MavenJars {
             std::fs::create_dir(directory)?;
             self.artifacts.lines().try_for_each(|artifact| {
                 let mut maven = Command::new("mvn");
+                maven.env("JDK_JAVA_OPTIONS", "-XX:TieredStopAtLevel=1");
                 maven.args(["--batch-mode", "--quiet", COPY_GOAL, "-DoutputDirectory=."]);
                 run_checked(maven.arg(format!("-Dartifact={artifact}")).current_dir(directory))
             })
