@@ -62,7 +62,8 @@ pub async fn the_only_password_waits_for_a_killed_operator(world: &mut World) {
         "revolve_operator_leader 1",
         r#"revolve_operator_binding_ready{namespace="alone",name="db"} 1"#,
         r#"revolve_operator_binding_stalled{namespace="withdrawn",name="db"} 1"#,
-        r#"revolve_operator_restarts_total{method="eviction"} 2"#,
+        r#"revolve_operator_restarts_total{method="eviction"} 3"#,
+        r#"revolve_operator_restarts_total{method="deletion"} 1"#,
     ] {
         assert!(metrics.contains(line), "{line}\n{metrics}");
     }

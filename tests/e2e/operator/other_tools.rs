@@ -81,8 +81,7 @@ pub async fn pods_are_evicted_if_an_owner_undoes_the_restart(world: &World) {
         let own_template = json!({ "spec": { "template": { "metadata": { "annotations": null } } } });
         app.patch_as("grafana-operator", "deployments/grafana", &own_template);
     }
-    let is_evicted =
-        |number| app.get(&format!("pods/grafana-{number}"))["metadata"]["deletionTimestamp"].is_string();
+    let is_evicted = |number| app.is_terminating(&format!("grafana-{number}"));
     for number in [1, 2] {
         wait_for("an eviction", async || is_evicted(number)).await;
         // A pod from the second of the Secret's change would count as old.

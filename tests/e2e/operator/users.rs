@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::world::{App, FIRST_PASSWORD, World, owned_by, reading_all_keys, wait_for};
+use super::world::{App, FIRST_PASSWORD, World, next_second, owned_by, reading_all_keys, wait_for};
 
 fn reading(keys: &[&str]) -> Value {
     let variable =
@@ -95,20 +95,9 @@ pub async fn an_abort_waits_for_exactly_the_pods_with_the_aborted_value(world: &
 pub async fn an_argo_rollout_is_restarted(world: &World) {
     let app = world.app("argo", 2).await;
     app.create_secret(&json!({}));
-    let specs = [
-        ("pair", json!({ "replicas": 2, "workloadRef": { "kind": "Deployment", "name": "template" } })),
-        ("single", json!({ "template": { "spec": reading_all_keys() } })),
-    ];
-    let pod_of = |rollout: &str| {
-        let owners = owned_by("ReplicaSet", &format!("{rollout}-h"));
-        let metadata = json!({ "labels": { "rollouts-pod-template-hash": "h" }, "ownerReferences": owners });
-        json!({ "metadata": metadata, "spec": reading_all_keys() })
-    };
-    for (name, spec) in specs {
-        let rollout = json!({ "apiVersion": "argoproj.io/v1alpha1", "kind": "Rollout", "metadata": { "name": name }, "spec": spec });
-        app.create("rollouts", rollout);
-        app.start_pod(name, pod_of(name)).await;
-    }
+    let pair = json!({ "replicas": 2, "workloadRef": { "kind": "Deployment", "name": "template" } });
+    deploy_rollout(&app, "pair", pair).await;
+    deploy_rollout(&app, "single", json!({ "template": { "spec": reading_all_keys() } })).await;
     app.bind(&json!({}));
     assert_eq!(
         app.wait_for_binding("have version 1").await["workloads"],
@@ -121,4 +110,53 @@ pub async fn an_argo_rollout_is_restarted(world: &World) {
         spec["template"]["metadata"]["annotations"].is_object().then_some(spec)
     });
     assert!(single.await["restartAt"].is_null(), "a restart would evict the only pod");
+    tokio::join!(
+        Box::pin(a_cancelled_restart_is_finished_by_eviction(&app)),
+        Box::pin(a_locked_out_pod_is_deleted_despite_its_disruption_budget(world)),
+    );
+}
+
+async fn a_cancelled_restart_is_finished_by_eviction(app: &App<'_>) {
+    next_second().await;
+    app.start_pod("pair-2", pod_of_rollout("pair")).await;
+    assert!(!app.is_terminating("pair-1"), "Argo Rollouts is still restarting");
+    let restart_at = app.get("rollouts/pair")["spec"]["restartAt"].take();
+    app.patch_as("argo-rollouts", "rollouts/pair", &json!({ "status": { "restartedAt": restart_at } }));
+    wait_for("the eviction", async || app.is_terminating("pair-1")).await;
+    assert!(!app.is_terminating("pair-2"));
+}
+
+async fn a_locked_out_pod_is_deleted_despite_its_disruption_budget(world: &World) {
+    let app = world.app("unready", 1).await;
+    app.create_secret(&json!({}));
+    let budget = json!({ "metadata": { "name": "all" }, "spec": { "minAvailable": 2, "selector": {} } });
+    app.create("poddisruptionbudgets", budget);
+    deploy_rollout(&app, "pair", json!({ "replicas": 2, "template": { "spec": reading_all_keys() } })).await;
+    app.start_pod("pair-2", pod_of_rollout("pair")).await;
+    app.bind(&json!({}));
+    app.wait_for_binding("have version 1").await;
+    app.start_rotation().await;
+    app.wait_for_binding("the previous value is still in 2 of 2 pods").await;
+    next_second().await;
+    app.start_pod("pair-3", pod_of_rollout("pair")).await;
+
+    let unready = json!({ "status": { "conditions": [{ "type": "Ready", "status": "False" }] } });
+    app.patch_as("kubelet", "pods/pair-3/status", &unready);
+    app.patch_as("kubelet", "pods/pair-1/status", &unready);
+    wait_for("the deletion", async || app.is_terminating("pair-1")).await;
+    assert!(!app.is_terminating("pair-2"), "it is ready");
+    assert!(!app.is_terminating("pair-3"), "it has the new value");
+}
+
+/// Creates an Argo Rollout and its pod `NAME-1`.
+async fn deploy_rollout(app: &App<'_>, name: &str, spec: Value) {
+    let rollout = json!({ "apiVersion": "argoproj.io/v1alpha1", "kind": "Rollout", "metadata": { "name": name }, "spec": spec });
+    app.create("rollouts", rollout);
+    app.start_pod(&format!("{name}-1"), pod_of_rollout(name)).await;
+}
+
+fn pod_of_rollout(name: &str) -> Value {
+    let owners = owned_by("ReplicaSet", &format!("{name}-h"));
+    let metadata = json!({ "labels": { "rollouts-pod-template-hash": "h" }, "ownerReferences": owners });
+    json!({ "metadata": metadata, "spec": reading_all_keys() })
 }

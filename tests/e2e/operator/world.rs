@@ -179,6 +179,7 @@ impl App<'_> {
     pub fn path(&self, object: &str) -> String {
         let group = match object.split('/').next().unwrap() {
             "deployments" | "statefulsets" => "apis/apps/v1",
+            "poddisruptionbudgets" => "apis/policy/v1",
             "rollouts" => "apis/argoproj.io/v1alpha1",
             "credentialbindings" | "namespaceaccesses" => "apis/revolve.dev/v1",
             _ => "api/v1",
@@ -252,6 +253,10 @@ impl App<'_> {
             json!({ "phase": "Running", "conditions": conditions, "containerStatuses": [container] });
         self.patch_as("kubelet", &format!("pods/{name}/status"), &json!({ "status": status }));
         next_second().await;
+    }
+
+    pub fn is_terminating(&self, pod: &str) -> bool {
+        self.get(&format!("pods/{pod}"))["metadata"]["deletionTimestamp"].is_string()
     }
 
     /// The annotation with which the operator has restarted a Deployment, if it has.

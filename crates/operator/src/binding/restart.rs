@@ -22,6 +22,8 @@ use crate::{metrics::METRICS, status::merge_params};
 const MAX_ATTEMPTS: u32 = 2;
 /// The status with which Kubernetes refuses an eviction that a disruption budget does not allow yet.
 const TOO_MANY_REQUESTS: u16 = 429;
+/// The statuses for a pod that is gone or has changed. The watch reports that, which starts another pass.
+const OUTDATED_POD: [u16; 2] = [404, 409];
 
 /// The restarts that were requested for one change of the Secret.
 #[derive(Default)]
@@ -75,8 +77,10 @@ impl Restarter<'_> {
                 pod = pod.name,
                 "deleting a pod that is not ready and has lost its login"
             );
-            outcome = outcome
-                .and(pods.delete(&pod.name, &same_pod(pod)).await.map(|_| METRICS.count_restart("deletion")));
+            outcome = outcome.and(match pods.delete(&pod.name, &same_pod(pod)).await {
+                Err(kube::Error::Api(status)) if OUTDATED_POD.contains(&status.code) => Ok(()),
+                deleted => deleted.map(|_| METRICS.count_restart("deletion")),
+            });
         }
         for pod in &plan.pods_to_evict {
             tracing::info!(
@@ -87,6 +91,7 @@ impl Restarter<'_> {
             let params = EvictParams { delete_options: Some(same_pod(pod)), ..EvictParams::default() };
             outcome = outcome.and(match pods.evict(&pod.name, &params).await {
                 Err(kube::Error::Api(status)) if status.code == TOO_MANY_REQUESTS => Ok(()),
+                Err(kube::Error::Api(status)) if OUTDATED_POD.contains(&status.code) => Ok(()),
                 evicted => evicted.map(|_| METRICS.count_restart("eviction")),
             });
         }
@@ -123,6 +128,8 @@ impl Restarter<'_> {
     }
 }
 
+/// Makes Kubernetes refuse the request if the pod has been replaced, or has become ready in the meantime.
 fn same_pod(pod: &PodSummary) -> DeleteParams {
-    DeleteParams::default().preconditions(Preconditions { uid: pod.uid.clone(), resource_version: None })
+    DeleteParams::default()
+        .preconditions(Preconditions { uid: pod.uid.clone(), resource_version: pod.unready_version.clone() })
 }

@@ -79,19 +79,18 @@ impl SecretRollout {
             let pods = pods.into_iter().map(|pod| (pod, self.value_in(pod, summary))).collect();
             let workload = WorkloadPods { id, summary, pods };
             if let Some(summary) = summary.filter(|_| workload.pods_to_restart().next().is_some()) {
-                if self.contested.contains(id) {
-                    plan.pods_to_evict.extend(self.pod_to_evict(&workload, summary));
+                let locked_out = self.pods_to_delete(&workload, summary);
+                if self.eviction_reason(&workload).is_some() {
+                    if locked_out.is_empty() {
+                        plan.pods_to_evict.extend(self.pod_to_evict(&workload, summary));
+                    }
                 } else if !self.is_rolled(summary)
                     && !self.is_left_to_reloader(&workload)
                     && (summary.has_template || self.restarts_in_place(summary))
                 {
                     plan.workloads_to_roll.push(summary);
                 }
-                // A StatefulSet replaces no pod while another is not ready, and without a login they never will be.
-                if self.is_old_login_dead && id.kind == "StatefulSet" && summary.hold_reason.is_none() {
-                    plan.pods_to_delete
-                        .extend(workload.pods_to_restart().filter(|pod| pod.ready_since.is_none()));
-                }
+                plan.pods_to_delete.extend(locked_out);
             }
             plan.state = plan.state.max(self.state_of(&workload));
         }
@@ -192,7 +191,7 @@ impl SecretRollout {
     fn hold_reason(&self, workload: &WorkloadPods<'_>) -> Option<String> {
         let Some(summary) = workload.summary else { return Some(UNKNOWN_CONTROLLER.to_owned()) };
         let is_draining = workload.pods.iter().any(|(pod, _)| pod.terminates_by.is_some());
-        let needs_eviction = self.contested.contains(workload.id) || !summary.has_template;
+        let needs_eviction = self.eviction_reason(workload).is_some() || !summary.has_template;
         let only_pod = (needs_eviction && !self.may_lose_a_pod(summary)).then(|| {
             "an eviction would interrupt its only pod, so delete that pod or add a replica".to_owned()
         });
@@ -205,11 +204,41 @@ impl SecretRollout {
 
     fn describe_old_pods(&self, workload: &WorkloadPods<'_>) -> String {
         let (old, all) = (workload.with(PodValue::Old).count(), workload.pods.len());
-        let contested = workload.summary.filter(|_| self.contested.contains(workload.id)).map(|summary| {
+        let eviction = self
+            .eviction_reason(workload)
+            .map(|reason| format!("; {reason}, so pods are evicted as their disruption budget allows"));
+        format!("the previous value is still in {old} of {all} pods{}", eviction.unwrap_or_default())
+    }
+
+    /// Why the workload's controller is not going to replace the old pods, although it was asked to.
+    fn eviction_reason(&self, workload: &WorkloadPods<'_>) -> Option<String> {
+        let summary = workload.summary?;
+        if self.contested.contains(workload.id) {
             let writer = summary.other_writer.as_deref().unwrap_or("another controller");
-            format!("; `{writer}` keeps undoing the restart, so pods are evicted as their disruption budget allows")
-        });
-        format!("the previous value is still in {old} of {all} pods{}", contested.unwrap_or_default())
+            return Some(format!("`{writer}` keeps undoing the restart"));
+        }
+        // A deployment can cancel the restart. A later `restartAt` would also replace pods that have the new value.
+        let has_restart_ended =
+            summary.restart_at > Some(self.secret.updated) && summary.restarted_at == summary.restart_at;
+        (has_restart_ended && workload.pods_to_restart().next().is_some())
+            .then(|| "Argo Rollouts has cancelled the restart".to_owned())
+    }
+
+    /// The pods that are locked out and not ready. StatefulSets, Argo Rollouts and disruption budgets wait for pods
+    /// to become ready before they replace any, and without a login these never will.
+    fn pods_to_delete<'a>(
+        &self,
+        workload: &WorkloadPods<'a>,
+        summary: &WorkloadSummary,
+    ) -> Vec<&'a PodSummary> {
+        // A pause does not apply to a restart by Argo Rollouts.
+        let is_held = summary.hold_reason.is_some() && !self.restarts_in_place(summary);
+        // A replacement from the second of the Secret's change would count as old, and be deleted again.
+        let is_too_early = !self.has_elapsed(self.secret.updated, Duration::from_secs(1));
+        if !self.is_old_login_dead || is_held || is_too_early {
+            return Vec::new();
+        }
+        workload.pods_to_restart().filter(|pod| pod.ready_since.is_none()).collect()
     }
 
     /// The next pod to replace without the workload's help. Only one is missing at a time.

@@ -61,6 +61,8 @@ pub struct PodSummary {
     /// When it was assigned to a node. It cannot have read the Secret before.
     pub scheduled: Option<Timestamp>,
     pub ready_since: Option<Timestamp>,
+    /// Its resource version, while it is not ready. Other changes of a ready pod need no reconciliation.
+    pub unready_version: Option<String>,
     /// Why a container is not running properly.
     pub failure: Option<String>,
     /// When the run that failed began, if the container has run.
@@ -97,6 +99,8 @@ pub struct WorkloadSummary {
     pub other_writer: Option<String>,
     /// For an Argo Rollout: the time before which it replaces pods.
     pub restart_at: Option<Timestamp>,
+    /// The last `restart_at` that Argo Rollouts has finished or cancelled.
+    pub restarted_at: Option<Timestamp>,
     /// False for an Argo Rollout that takes its template from a Deployment.
     pub has_template: bool,
 }
@@ -203,6 +207,7 @@ fn summarize_pod(pod: &DynamicObject, references: Vec<SecretReference>) -> PodSu
     let created = pod.creation_timestamp().map(|time| time.0);
     let mut containers = items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]));
     let (failure, failed_run) = containers.find_map(container_failure).unzip();
+    let ready_since = true_since("Ready");
     PodSummary {
         name: pod.name_any(),
         uid: pod.uid(),
@@ -210,7 +215,8 @@ fn summarize_pod(pod: &DynamicObject, references: Vec<SecretReference>) -> PodSu
         references,
         rollouts: rollout_annotations(pod.annotations().iter().map(|(key, text)| (key, text.as_str()))),
         scheduled: true_since("PodScheduled").or(created).filter(|_| spec["nodeName"].is_string()),
-        ready_since: true_since("Ready"),
+        ready_since,
+        unready_version: if ready_since.is_none() { pod.resource_version() } else { None },
         failure,
         failed_run: failed_run.flatten(),
         is_job: matches!(spec["restartPolicy"].as_str(), Some("Never" | "OnFailure")),
@@ -284,6 +290,7 @@ fn summarize_workload(
         progress_deadline: spec["progressDeadlineSeconds"].as_u64().map(Duration::from_secs),
         other_writer: other_writer(workload),
         restart_at: parse_time(&spec["restartAt"]),
+        restarted_at: parse_time(&status["restartedAt"]),
         has_template: spec["workloadRef"].is_null(),
     }
 }

@@ -55,6 +55,14 @@ fn stuck(since: i64) -> PodSummary {
     PodSummary { failure: Some("no image".into()), ..reader(ReadMode::Variable, since, None) }
 }
 
+fn unready(since: i64) -> PodSummary {
+    PodSummary { ready_since: None, ..pod(since) }
+}
+
+fn locked_out(now: i64) -> SecretRollout {
+    SecretRollout { is_old_login_dead: true, ..rollout(now) }
+}
+
 fn users(workload: WorkloadSummary, pods: &[PodSummary]) -> SecretUsers {
     let pods = pods.iter().map(|pod| PodSummary { workload: workload.id.clone(), ..pod.clone() }).collect();
     let mut users = SecretUsers { pods, ..Default::default() };
@@ -232,17 +240,49 @@ fn reloader_goes_first_except_after_a_revocation() {
 }
 
 #[test]
-fn only_unready_stateful_pods_without_a_login_are_deleted() {
-    let pods =
-        [pod(-9), PodSummary { ready_since: None, ..pod(-9) }, PodSummary { ready_since: None, ..pod(1) }];
-    for (kind, is_old_login_dead, expected) in
-        [("StatefulSet", true, 1), ("StatefulSet", false, 0), ("Deployment", true, 0)]
-    {
-        let users = users(workload(kind), &pods);
-        assert_eq!(
-            SecretRollout { is_old_login_dead, ..rollout(5) }.plan(&users).pods_to_delete.len(),
-            expected
-        );
+fn only_unready_pods_without_a_login_are_deleted() {
+    let terminating = PodSummary { terminates_by: Some(at(60)), ..unready(-9) };
+    let opted_out = PodSummary { opts_out: true, ..unready(-9) };
+    let pods = [unready(-9), pod(-9), unready(1), stuck(-9), terminating, opted_out];
+    for kind in ["Deployment", "StatefulSet", "DaemonSet", ARGO_ROLLOUT] {
+        let mut users = users(workload(kind), &pods);
+        assert_eq!(locked_out(1).plan(&users).pods_to_delete, [&users.pods[0]], "{kind}");
+        assert!(rollout(1).plan(&users).pods_to_delete.is_empty(), "the old login still works");
+        assert!(locked_out(0).plan(&users).pods_to_delete.is_empty(), "a replacement would count as old");
+        let paused = WorkloadSummary { hold_reason: Some("it is paused".into()), ..workload(kind) };
+        users.add(SecretUser::Workload(paused));
+        assert_eq!(locked_out(1).plan(&users).pods_to_delete.len(), usize::from(kind == ARGO_ROLLOUT));
+        users.workloads.clear();
+        assert!(locked_out(1).plan(&users).pods_to_delete.is_empty(), "no known controller replaces it");
+    }
+}
+
+#[test]
+fn unready_pods_without_a_login_do_not_wait_for_a_disruption_budget() {
+    let rollout = SecretRollout { contested: [workload("Deployment").id].into(), ..locked_out(5) };
+    let users = users(workload("Deployment"), &[unready(-9), unready(-9), pod(-9)]);
+    let plan = rollout.plan(&users);
+    assert_eq!((plan.pods_to_delete.len(), plan.pods_to_evict.len()), (2, 0));
+}
+
+#[test]
+fn the_pods_that_a_cancelled_argo_restart_has_left_are_evicted() {
+    let terminating = PodSummary { terminates_by: Some(at(60)), ..pod(-9) };
+    for (requested, ended, pods, is_cancelled, evictions) in [
+        (-50, Some(-50), [pod(-9), pod(-9)], false, 0),
+        (1, None, [pod(-9), pod(2)], false, 0),
+        (1, Some(-50), [pod(-9), pod(2)], false, 0),
+        (1, Some(1), [terminating, pod(2)], false, 0),
+        (1, Some(1), [pod(-9), unready(2)], true, 0),
+        (1, Some(1), [pod(-9), pod(2)], true, 1),
+    ] {
+        let (restart_at, restarted_at) = (Some(at(requested)), ended.map(at));
+        let argo = WorkloadSummary { replicas: 2, restart_at, restarted_at, ..workload(ARGO_ROLLOUT) };
+        let users = users(argo, &pods);
+        let plan = rollout(30).plan(&users);
+        assert_eq!(plan.pods_to_evict.len(), evictions, "{plan:?}");
+        assert_eq!(plan.workloads_to_roll.len(), usize::from(requested < 0), "{plan:?}");
+        assert_eq!(format!("{:?}", plan.state).contains("cancelled"), is_cancelled, "{plan:?}");
     }
 }
 
