@@ -18,6 +18,8 @@ type login struct {
 	secret  Secret
 	err     error
 	retired chan struct{}
+	// isVerified is set once the pools have logged in. Only the goroutine that follows the feed uses it.
+	isVerified bool
 }
 
 func newLogin(secret Secret, err error) *login {
@@ -99,21 +101,24 @@ func (r *LoginRef) Release() {
 // LoginCheck opens and closes a connection with a login.
 type LoginCheck func(context.Context, Secret) error
 
-// AddLoginCheck makes the watcher try each new login before it replaces a valid one. While the check fails, the
-// watcher keeps the old login and reports the failure to the cluster. Only an adapter for a connection pool needs it.
+// AddLoginCheck makes the watcher try each login before it is acknowledged or replaces a valid one. While the check
+// fails, the watcher keeps its login and reports the failure. Only an adapter for a connection pool needs it.
 func (w *Watcher) AddLoginCheck(credential string, check LoginCheck) {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	w.checks[credential] = append(w.checks[credential], check)
 }
 
-func (w *Watcher) checkLogin(ctx context.Context, credential string, secret Secret) error {
+func (w *Watcher) checksOf(credential string) []LoginCheck {
 	w.mutex.Lock()
-	checks := w.checks[credential]
-	w.mutex.Unlock()
+	defer w.mutex.Unlock()
+	return w.checks[credential]
+}
+
+func (w *Watcher) checkLogin(ctx context.Context, credential string, secret Secret) error {
 	ctx, cancel := context.WithTimeout(ctx, w.feed.client.options.Timeout)
 	defer cancel()
-	for _, check := range checks {
+	for _, check := range w.checksOf(credential) {
 		if err := check(ctx, secret); err != nil {
 			// Some drivers quote their connection string.
 			cause := err.Error()

@@ -3,15 +3,20 @@ package revolve
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 )
 
 const maxAcknowledgedRanges = 1024
+
+// poolWait is how long a new watcher waits for a credential's login check, before it acknowledges without one.
+const poolWait = time.Minute
 
 // openInstances maps the instance names that this process uses to their watchers.
 var openInstances sync.Map
@@ -20,28 +25,35 @@ var openInstances sync.Map
 type WatchOptions struct {
 	// Credentials lists those that the pools use. Events about other credentials are left to other instances.
 	Credentials []string
-	// Instance must be unique within the consumer (REVOLVE_INSTANCE). The default contains the host name and process id.
+	// Instance must be unique within the consumer (REVOLVE_INSTANCE). The default is the host name with a random suffix.
 	Instance string
 }
 
-// Watcher keeps the current logins in memory for connection pools. It acknowledges an update only when every
-// connection with an older login is closed. After any error, it keeps the last logins and retries.
+// Watcher keeps the current logins in memory for connection pools. It acknowledges an update once the current
+// login has worked and older ones are out of use. After any error, it keeps the last logins and retries.
 type Watcher struct {
-	feed *feed
-	stop context.CancelFunc
-	done chan struct{}
+	feed      *feed
+	stop      context.CancelFunc
+	done      chan struct{}
+	startedAt time.Time
 	// released wakes the watcher when a connection with an old login closes.
 	released chan struct{}
-	// outdated holds the credentials to read again, each with the revision that changed it.
-	outdated map[string]uint64
+	// outdated holds the credentials to read again.
+	outdated map[string]bool
 	// pending holds the updates that are still to be acknowledged.
-	pending []revisionRange
+	pending []pendingUpdate
 
 	// mutex guards the fields below. Only the goroutine that follows the feed changes logins.
 	mutex  sync.Mutex
 	logins map[string]*login
 	refs   map[*LoginRef]bool
 	checks map[string][]LoginCheck
+}
+
+type pendingUpdate struct {
+	revisions revisionRange
+	// needs lists the credentials whose login must work before the update is acknowledged.
+	needs []string
 }
 
 // Watch reads the credentials, and then follows the feed in the background until [Watcher.Close].
@@ -56,7 +68,8 @@ func (c *Client) Watch(ctx context.Context, options WatchOptions) (*Watcher, err
 		if err != nil {
 			return nil, invalidOptions("set REVOLVE_INSTANCE", "failed to read the host name: %v", err)
 		}
-		instance = fmt.Sprintf("%s-%d", host, os.Getpid())
+		// Containers can share both a host name and a process id.
+		instance = host + "-" + strings.ToLower(rand.Text()[:8])
 	}
 	feed, err := c.newFeed(instance)
 	if err != nil {
@@ -64,8 +77,8 @@ func (c *Client) Watch(ctx context.Context, options WatchOptions) (*Watcher, err
 	}
 	feed.needsSnapshot = true
 	w := &Watcher{
-		feed: feed, done: make(chan struct{}), released: make(chan struct{}, 1), outdated: map[string]uint64{},
-		logins: map[string]*login{}, refs: map[*LoginRef]bool{}, checks: map[string][]LoginCheck{},
+		feed: feed, done: make(chan struct{}), released: make(chan struct{}, 1), outdated: map[string]bool{},
+		logins: map[string]*login{}, refs: map[*LoginRef]bool{}, checks: map[string][]LoginCheck{}, startedAt: time.Now(),
 	}
 	for _, credential := range options.Credentials {
 		w.logins[credential] = newLogin(Secret{}, fmt.Errorf("credential `%s` has not been read yet", credential))
@@ -142,34 +155,38 @@ func (w *Watcher) poll(ctx context.Context, wait time.Duration) error {
 	}
 	for _, update := range updates {
 		w.feed.advance(update)
+		var needs []string
 		switch update := update.(type) {
 		case Snapshot:
 			for credential := range w.logins {
-				w.outdated[credential] = update.Revision
+				w.outdated[credential] = true
+				needs = append(needs, credential)
 				w.revoke(credential, func(version uint32) bool { return !update.IsValid(credential, version) })
 			}
 			w.pending = nil
 		case Event:
 			if w.logins[update.Credential] != nil {
-				w.outdated[update.Credential] = update.Revision
+				w.outdated[update.Credential] = true
 				// A version that a rotation or its abort replaces is drained instead.
 				if update.Kind == KindCredentialRevoked && (update.ReasonCode != "superseded" || update.Revocation != "") {
 					w.revoke(update.Credential, func(version uint32) bool { return version == update.Version })
+				} else {
+					needs = append(needs, update.Credential)
 				}
 			} else if update.Credential != "" {
 				continue
 			}
 		}
 		if revisions := update.revisions(); revisions.Last > 0 {
-			w.pending = append(w.pending, revisions)
+			w.pending = append(w.pending, pendingUpdate{revisions, needs})
 		}
 	}
 	return err
 }
 
 func (w *Watcher) readOutdated(ctx context.Context) (failures error) {
-	for credential, revision := range w.outdated {
-		if err := w.readLogin(ctx, credential, revision); err != nil {
+	for credential := range w.outdated {
+		if err := w.readLogin(ctx, credential); err != nil {
 			failures = errors.Join(failures, err)
 		} else {
 			delete(w.outdated, credential)
@@ -178,9 +195,10 @@ func (w *Watcher) readOutdated(ctx context.Context) (failures error) {
 	return failures
 }
 
-func (w *Watcher) readLogin(ctx context.Context, credential string, revision uint64) error {
+func (w *Watcher) readLogin(ctx context.Context, credential string) error {
 	current := w.logins[credential]
 	secret, err := w.feed.client.Secret(ctx, credential)
+	next := newLogin(secret, nil)
 	switch {
 	case ErrorCode(err) == CodeNoSecret:
 		w.replaceLogin(credential, newLogin(Secret{}, err))
@@ -189,12 +207,35 @@ func (w *Watcher) readLogin(ctx context.Context, credential string, revision uin
 	case err != nil, current.err == nil && secret.Version == current.secret.Version:
 		return err
 	case current.err == nil:
-		if err := w.checkLogin(ctx, credential, secret); err != nil {
-			return errors.Join(err, w.feed.reportFailure(ctx, revision, err))
+		if err := w.verify(ctx, credential, next); err != nil {
+			return err
 		}
 	}
-	w.replaceLogin(credential, newLogin(secret, nil))
+	w.replaceLogin(credential, next)
 	return nil
+}
+
+// verify tries a login that has not worked yet, and reports a failure to the cluster.
+func (w *Watcher) verify(ctx context.Context, credential string, candidate *login) error {
+	if candidate.isVerified || len(w.checksOf(credential)) == 0 {
+		return nil
+	}
+	err := w.checkLogin(ctx, credential, candidate.secret)
+	candidate.isVerified = err == nil
+	if ranges := w.rangesNeeding(credential); err != nil && len(ranges) > 0 {
+		newest := ranges[max(0, len(ranges)-maxAcknowledgedRanges):]
+		return errors.Join(err, w.feed.sendReceipt(ctx, "failed", failureDetail(err), newest...))
+	}
+	return err
+}
+
+func (w *Watcher) rangesNeeding(credential string) (ranges []revisionRange) {
+	for _, update := range w.pending {
+		if slices.Contains(update.needs, credential) {
+			ranges = append(ranges, update.revisions)
+		}
+	}
+	return ranges
 }
 
 // revoke withdraws the matching versions, and interrupts their connections.
@@ -212,13 +253,44 @@ func (w *Watcher) revoke(credential string, matches func(version uint32) bool) {
 	}
 }
 
+// acknowledge sends a receipt for the updates that wait for no login.
 func (w *Watcher) acknowledge(ctx context.Context) error {
-	count := min(len(w.pending), maxAcknowledgedRanges)
-	err := w.feed.sendReceipt(ctx, "enforced", "pool-closed", w.pending[:count]...)
-	if err == nil {
-		w.pending = w.pending[count:]
+	blocked, failures := w.verifyPending(ctx)
+	var ranges []revisionRange
+	var remaining []pendingUpdate
+	for _, update := range w.pending {
+		if len(ranges) == maxAcknowledgedRanges || slices.Contains(blocked, update.revisions) {
+			remaining = append(remaining, update)
+		} else {
+			ranges = append(ranges, update.revisions)
+		}
 	}
-	return err
+	if len(ranges) == 0 {
+		// Polls do not wait while an update is pending, so this avoids a busy loop.
+		return errors.Join(failures, sleep(ctx, time.Second/2))
+	}
+	err := w.feed.sendReceipt(ctx, "enforced", "pool-closed", ranges...)
+	if err == nil {
+		w.pending = remaining
+	}
+	return errors.Join(failures, err)
+}
+
+// verifyPending tries the logins that the pending updates need, and returns the updates that must still wait.
+func (w *Watcher) verifyPending(ctx context.Context) (blocked []revisionRange, failures error) {
+	for credential, current := range w.logins {
+		ranges := w.rangesNeeding(credential)
+		if len(ranges) == 0 || current.err != nil {
+			continue
+		}
+		awaitsPool := len(w.checksOf(credential)) == 0 && time.Since(w.startedAt) < poolWait
+		if awaitsPool || w.outdated[credential] {
+			blocked = append(blocked, ranges...)
+		} else if err := w.verify(ctx, credential, current); err != nil {
+			blocked, failures = append(blocked, ranges...), errors.Join(failures, err)
+		}
+	}
+	return blocked, failures
 }
 
 func (w *Watcher) replaceLogin(credential string, next *login) {
@@ -235,11 +307,6 @@ func (w *Watcher) replaceLogin(credential string, next *login) {
 
 // awaitDrain reports whether all old logins are out of use, and waits up to a second for that.
 func (w *Watcher) awaitDrain(ctx context.Context) bool {
-	for credential := range w.outdated {
-		if w.logins[credential].err == nil {
-			return false
-		}
-	}
 	for timeout := time.After(time.Second); ; {
 		count := w.countOldConnections()
 		if count == 0 {

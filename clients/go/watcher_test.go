@@ -44,6 +44,34 @@ func TestARotationIsNotAcknowledgedUntilItsLoginIsRead(t *testing.T) {
 	eventually(t, func() bool { return node.acknowledged.Load() == 1 })
 }
 
+func TestAFailingFirstLoginIsRetriedAndDoesNotBlockARevocation(t *testing.T) {
+	node, watcher := watchWithoutPool(t, 3)
+	eventually(t, func() bool { return node.polls.Load() > 0 })
+	expect(t, node.acknowledged.Load(), 0)
+	var works atomic.Bool
+	db := watcher.OpenDB("db", func(Secret, DialFunc) (driver.Connector, error) {
+		if !works.Load() {
+			return nil, errors.ErrUnsupported
+		}
+		return emptyConnector{}, nil
+	})
+	defer db.Close()
+	// The node then serves version 1 as its own replacement.
+	node.publish(KindCredentialRevoked, 1)
+	eventually(t, func() bool { return node.acknowledged.Load() == 4 })
+	expect(t, node.failed.Load(), 3)
+	works.Store(true)
+	eventually(t, func() bool { return node.acknowledged.Load() == 3 })
+}
+
+func TestTheSameHostAndProcessIDGiveDifferentInstanceNames(t *testing.T) {
+	_, first := watchScriptedNode(t)
+	expect(t, first.Close(), nil)
+	second := must(first.feed.client.Watch(t.Context(), WatchOptions{Credentials: []string{"db"}}))
+	expect(t, second.Close(), nil)
+	expect(t, first.feed.instance == second.feed.instance, false)
+}
+
 func TestAnAbortDrainsConnectionsInsteadOfInterruptingThem(t *testing.T) {
 	node, watcher := watchScriptedNode(t)
 	busy := must(watcher.AcquireLogin("db", func() {}))
@@ -125,9 +153,9 @@ func (emptyConn) Ping(ctx context.Context) error                    { return sle
 
 // scriptedNode serves the latest event of one credential.
 type scriptedNode struct {
-	latest              atomic.Pointer[Event]
-	refusesReads        atomic.Bool
-	reads, acknowledged atomic.Uint64
+	latest                             atomic.Pointer[Event]
+	refusesReads                       atomic.Bool
+	polls, reads, acknowledged, failed atomic.Uint64
 }
 
 func (n *scriptedNode) publish(kind string, version uint32) {
@@ -136,13 +164,20 @@ func (n *scriptedNode) publish(kind string, version uint32) {
 }
 
 func watchScriptedNode(t *testing.T) (*scriptedNode, *Watcher) {
+	node, watcher := watchWithoutPool(t, 0)
+	watcher.AddLoginCheck("db", func(context.Context, Secret) error { return nil })
+	return node, watcher
+}
+
+func watchWithoutPool(t *testing.T, revision uint64) (*scriptedNode, *Watcher) {
 	t.Parallel()
 	node := &scriptedNode{}
-	node.latest.Store(&Event{Version: 1})
+	node.latest.Store(&Event{Revision: revision, Version: 1})
 	client := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		var response any
 		switch event := *node.latest.Load(); path.Base(r.URL.Path) {
 		case "feed":
+			node.polls.Add(1)
 			response = feedPage{Events: []Event{event}}
 		case "snapshot":
 			response = Snapshot{Revision: event.Revision}
@@ -154,7 +189,8 @@ func watchScriptedNode(t *testing.T) (*scriptedNode, *Watcher) {
 		case "acknowledgements":
 			var receipt acknowledgeRequest
 			if json.NewDecoder(r.Body).Decode(&receipt) == nil {
-				node.acknowledged.Store(receipt.Ranges[len(receipt.Ranges)-1].Last)
+				stages := map[string]*atomic.Uint64{"enforced": &node.acknowledged, "failed": &node.failed}
+				stages[receipt.Stage].Store(receipt.Ranges[len(receipt.Ranges)-1].Last)
 			}
 		}
 		w.Write(must(json.Marshal(response)))

@@ -139,13 +139,14 @@ class Driver:
 
 
 class Service:
-    def __init__(self, app, executable):
+    def __init__(self, app, executable, *, name=None, can_log_in=True):
         self.executable = executable
-        self.name, self.port = f"{executable.parent.name}-{executable.name}", free_ports(1)
+        self.name, self.port = name or f"{executable.parent.name}-{executable.name}", free_ports(1)
         variables = {"PORT": str(self.port), "REVOLVE_CREDENTIAL": app.name, "REVOLVE_INSTANCE": self.name}
         self.process = app.spawn(executable, **variables)
-        eventually(self.query, timeout_s=3 * TIMEOUT_S)
-        eventually(lambda: self.name in app.running_instances())
+        if can_log_in:
+            eventually(self.query, timeout_s=3 * TIMEOUT_S)
+            eventually(lambda: self.name in app.running_instances())
 
     def query(self, order=1):
         """Returns the database user that ran the query, or None if the request failed."""

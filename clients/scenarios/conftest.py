@@ -19,6 +19,7 @@ BUILDS = pytest.StashKey[list[Path]]()
 def pytest_addoption(parser):
     parser.addoption("--language", action="append", choices=LANGUAGES, help="test only this language; may be repeated")
     parser.addoption("--build-dir", type=Path, help="keep the builds in this directory, and reuse them")
+    parser.addoption("--all-rollouts", action="store_true", help="run every disturbed rollout instead of a sample")
 
 
 def pytest_sessionstart(session):

@@ -37,6 +37,28 @@ def test_a_login_that_does_not_work_is_reported_and_not_used(app, service):
     assert service.query() == app.login()["username"] != user
 
 
+def test_a_restart_during_a_halt_does_not_end_the_old_login(app, service, postgres):
+    old, app.proxy.down = app.login(), {1, 2, 3}
+    rotation = app.start_rotation()
+    app.wait_for_stage(rotation, "drain")
+    new_user, revision = app.login()["username"], app.last_revision()
+    postgres.sql(f"ALTER ROLE {new_user} CONNECTION LIMIT 0")
+    app.proxy.down = set()
+    eventually(lambda: app.proxy.receipts(revision, "failed"))
+    service.process.kill()
+    service.process.wait()
+
+    # One more report may still arrive from the killed process.
+    reports = len(app.proxy.receipts(revision, "failed")) + 1
+    service = Service(app, service.executable, can_log_in=False)
+    eventually(lambda: app.proxy.receipts(revision) or len(app.proxy.receipts(revision, "failed")) > reports)
+    assert not app.proxy.receipts(revision)
+    assert postgres.accepts(old)
+    postgres.sql(f"ALTER ROLE {new_user} CONNECTION LIMIT -1")
+    app.wait_for_stage(rotation, "settled")
+    assert eventually(service.query) == new_user
+
+
 def test_a_pool_catches_up_from_a_snapshot(app, service):
     def refuse_once(_request):
         app.proxy.handle = app.proxy.forward

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Iterator
 from datetime import datetime, timezone
+from pathlib import Path
 from typing import Any
 
 import httpx
 import pytest
 from cluster import eventually
 from sqlalchemy import StaticPool, create_engine
+from sqlalchemy.ext.asyncio import create_async_engine
 
 from revolve_client import Client, RevolveError, Watcher
+from revolve_client.psycopg import AsyncConnectionPool, ConnectionPool
 from revolve_client.sqlalchemy import follow_credential
 
 
@@ -22,6 +26,7 @@ class Node:
     def __init__(self) -> None:
         self.refuses_reads, self.reads, self.polls, self.acknowledged = False, 0, 0, 0
         self.instances: set[str] = set()
+        self.receipts: set[tuple[str, int, int]] = set()
         self.publish(0, "rotated", 1)
 
     def publish(self, revision: int, kind: str, version: int) -> None:
@@ -38,7 +43,9 @@ class Node:
                 self.polls += 1
                 self.instances.add(request.headers["revolve-instance"])
             case "acknowledgements":
-                self.acknowledged = json.loads(request.content)["ranges"][-1]["last"]
+                receipt = json.loads(request.content)
+                self.receipts |= {(receipt["stage"], it["first"], it["last"]) for it in receipt["ranges"]}
+                self.acknowledged = receipt["ranges"][-1]["last"]
         return httpx.Response(200, json=event | {"events": [event], "versions": [event], "upTo": event["revision"]})
 
 
@@ -54,8 +61,50 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Node:
 @pytest.fixture
 def watcher(node: Node) -> Iterator[Watcher]:
     with Client("https://node.invalid", token="token") as client, client.watch("db") as watcher:
+        watcher.set_login_check(node, "db", lambda _: asyncio.sleep(0))
         eventually(lambda: node.polls > 0)
         yield watcher
+
+
+@pytest.fixture
+def restarted(node: Node) -> Iterator[Watcher]:
+    """A watcher that has started during a rotation, and has no pool yet."""
+    node.publish(3, "rotated", 2)
+    with Client("https://node.invalid", token="token") as client, client.watch("db") as watcher:
+        eventually(lambda: node.polls > 0)
+        yield watcher
+
+
+@pytest.mark.parametrize("create", [ConnectionPool, AsyncConnectionPool, create_engine, create_async_engine])
+def test_an_unused_pool_tries_its_first_login(node: Node, restarted: Watcher, tmp_path: Path, create: Any) -> None:
+    address = {"host": str(tmp_path)}
+    if isinstance(create, type):
+        create(restarted, "db", kwargs=address, open=False)
+    else:
+        engine = create("postgresql+psycopg://", connect_args=address)
+        follow_credential(restarted, "db", getattr(engine, "sync_engine", engine))
+    eventually(lambda: node.receipts)
+    assert node.receipts == {("failed", 1, 3)}
+
+
+def test_a_failing_login_is_retried_and_does_not_block_a_revocation(node: Node, restarted: Watcher) -> None:
+    async def refuse(_secret: object) -> None:
+        raise PermissionError
+
+    restarted.set_login_check(node, "db", refuse)
+    # The node then serves version 2 as its own replacement.
+    node.publish(4, "revoked", 2)
+    eventually(lambda: ("enforced", 4, 4) in node.receipts)
+    assert node.receipts == {("failed", 1, 3), ("enforced", 4, 4)}
+    restarted.set_login_check(node, "db", lambda _: asyncio.sleep(0))
+    eventually(lambda: ("enforced", 1, 3) in node.receipts)
+
+
+@pytest.mark.usefixtures("restarted")
+def test_a_watcher_without_a_pool_acknowledges_after_waiting(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert not node.receipts
+    monkeypatch.setattr("revolve_client._watcher.POOL_WAIT_SECONDS", 0)
+    eventually(lambda: ("enforced", 1, 3) in node.receipts)
 
 
 def test_a_revocation_applies_during_a_drain_even_if_reads_fail(node: Node, watcher: Watcher) -> None:

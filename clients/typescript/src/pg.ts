@@ -43,7 +43,12 @@ export function createPool(watcher: Watcher, credential: string, config: Omit<pg
     return Promise.all(Array.from({ length: pool.idleCount }, async () => (await pool.connect()).release()));
   }
 
-  watcher.addPool({ credential, evictIdle, checkLogin: async (secret) => pool.ending || checkLogin(config, secret) });
+  watcher.addPool({
+    credential,
+    evictIdle,
+    isClosed: () => pool.ending,
+    checkLogin: (secret) => checkLogin(config, secret),
+  });
   return pool;
 }
 

@@ -6,6 +6,8 @@ import type { Update } from "./update.js";
 
 const NO_SECRET = "no_secret";
 const MAX_RECEIPT_RANGES = 1_024;
+/** How long a new watcher waits for a credential's pool, before it treats the credential as used without one. */
+const POOL_WAIT_MS = 60_000;
 const openInstances = new Map<string, Watcher>();
 
 /** The options of `Client.watch`. */
@@ -23,6 +25,8 @@ export interface PoolAdapter {
   checkLogin(secret: Secret): Promise<unknown>;
   /** Closes the idle connections, after their login was retired. */
   evictIdle(): Promise<unknown>;
+  /** Whether the application has closed the pool. It is then not checked while the credential has an open one. */
+  isClosed?(): boolean;
 }
 
 /** One connection's use of a login. */
@@ -36,20 +40,23 @@ export interface LoginRef {
 }
 
 /**
- * Follows the feed, and acknowledges only when every connection with an old login is closed. After any error, it keeps the
- * last logins and retries. Create it with `Client.watch`.
+ * Follows the feed, and acknowledges once the current login has worked and old ones are out of use. After any error, it
+ * keeps the last logins and retries. Create it with `Client.watch`.
  */
 export class Watcher {
   readonly #client: Client;
   #instance: string;
   readonly #onError: (error: unknown) => void;
   readonly #logins = new Map<string, Secret | undefined>();
-  /** The credentials to read again, each with the revision that changed it. */
-  readonly #outdated = new Map<string, number>();
+  /** The credentials to read again. */
+  readonly #outdated = new Set<string>();
+  readonly #verified = new WeakSet<Secret>();
+  readonly #startedAt = performance.now();
   /** The open connections, each with the function that interrupts it. */
   readonly #refs = new Map<LoginRef, () => void>();
   readonly #pools: PoolAdapter[] = [];
-  #unacknowledged: Range[] = [];
+  /** Ranges of revisions, each with the credentials whose login must work before it is acknowledged. */
+  #unacknowledged: { range: Range; needs: string[] }[] = [];
   readonly #backoff = new Backoff();
   readonly #stop = new AbortController();
   #following: Promise<void> | undefined;
@@ -166,16 +173,10 @@ export class Watcher {
       for (const update of feed.takeUpdates()) {
         this.#apply(update);
       }
-      const results = await Promise.all([...this.#outdated.keys()].map((name) => this.#reread(feed, name)));
+      const results = await Promise.all([...this.#outdated].map((name) => this.#reread(feed, name)));
       const delaysMs = results.filter((delayMs) => delayMs !== undefined);
-      const isEnforced = (await this.#drain()) && ![...this.#outdated.keys()].some((name) => this.#logins.get(name));
-      const ranges = this.#unacknowledged.slice(0, MAX_RECEIPT_RANGES);
-      if (isEnforced && ranges.length > 0) {
-        if (await feed.sendReceipt(ranges, { stage: "enforced", detail: "pool-closed" })) {
-          this.#unacknowledged.splice(0, ranges.length);
-        } else {
-          delaysMs.push(0);
-        }
+      if ((await this.#drain()) && !(await this.#acknowledge(feed))) {
+        delaysMs.push(0);
       }
       if (delaysMs.length > 0) {
         await sleep(Math.max(this.#backoff.waitMs(), ...delaysMs), this.#stop.signal);
@@ -185,28 +186,60 @@ export class Watcher {
     }
   }
 
+  /** Acknowledges the updates that wait for no login, and returns whether none is left. */
+  async #acknowledge(feed: Feed): Promise<boolean> {
+    let ready = this.#unacknowledged;
+    for (const name of new Set(ready.flatMap(({ needs }) => needs))) {
+      if (!(await this.#verifyCurrent(feed, name))) {
+        ready = ready.filter(({ needs }) => !needs.includes(name));
+      }
+    }
+    const ranges = ready.slice(0, MAX_RECEIPT_RANGES).map(({ range }) => range);
+    if (ranges.length > 0 && (await feed.sendReceipt(ranges, { stage: "enforced", detail: "pool-closed" }))) {
+      this.#unacknowledged = this.#unacknowledged.filter(({ range }) => !ranges.includes(range));
+    }
+    return this.#unacknowledged.length === 0;
+  }
+
+  /** Returns whether the newest login is in use and has worked, or there is nothing to try. */
+  async #verifyCurrent(feed: Feed, credential: string): Promise<boolean> {
+    const secret = this.#logins.get(credential);
+    if (secret === undefined) {
+      return true;
+    }
+    const awaitsPool = this.#poolsOf(credential).length === 0 && performance.now() - this.#startedAt < POOL_WAIT_MS;
+    return !awaitsPool && !this.#outdated.has(credential) && this.#tryLogin(feed, credential, secret);
+  }
+
+  #poolsOf(credential: string): PoolAdapter[] {
+    return this.#pools.filter((pool) => pool.credential === credential);
+  }
+
   #apply(update: Update): void {
     const { revision } = update;
     if (update.kind === "snapshot") {
       const valid = update.versions.filter(({ state }) => state === "active" || state === "tainted");
       for (const name of this.#logins.keys()) {
-        this.#outdated.set(name, revision);
+        this.#outdated.add(name);
         this.#revoke(name, (version) => !valid.some((row) => row.credential === name && row.version === version));
       }
-      this.#unacknowledged = revision > 0 ? [[1, revision]] : [];
+      this.#unacknowledged = revision > 0 ? [{ range: [1, revision], needs: [...this.#logins.keys()] }] : [];
       return;
     }
+    const needs: string[] = [];
     if (update.credential) {
       if (!this.#logins.has(update.credential)) {
         return;
       }
-      this.#outdated.set(update.credential, revision);
+      this.#outdated.add(update.credential);
       // A version that a rotation or its abort replaces is drained instead.
       if (update.kind === "credential-revoked" && (update.reasonCode !== "superseded" || update.revocation)) {
         this.#revoke(update.credential, (version) => version === update.version);
+      } else {
+        needs.push(update.credential);
       }
     }
-    this.#unacknowledged.push([revision, revision]);
+    this.#unacknowledged.push({ range: [revision, revision], needs });
   }
 
   #revoke(credential: string, matches: (version: number) => boolean): void {
@@ -227,8 +260,8 @@ export class Watcher {
     try {
       const secret = await this.#client.secret(credential, { signal });
       const current = this.#logins.get(credential);
-      if (current && current.version !== secret.version) {
-        await this.#checkLogin(feed, credential, secret);
+      if (current && current.version !== secret.version && !(await this.#tryLogin(feed, credential, secret))) {
+        return 0;
       }
       this.#replaceLogin(credential, secret);
     } catch (error) {
@@ -244,18 +277,28 @@ export class Watcher {
     return undefined;
   }
 
-  async #checkLogin(feed: Feed, credential: string, secret: Secret): Promise<void> {
+  /** Returns whether every pool can log in, and reports a failure to the cluster. */
+  async #tryLogin(feed: Feed, credential: string, secret: Secret): Promise<boolean> {
+    const pools = this.#poolsOf(credential);
+    if (pools.length === 0 || this.#verified.has(secret)) {
+      return true;
+    }
+    const open = pools.filter((pool) => !pool.isClosed?.());
     try {
-      await Promise.all(this.#pools.map((pool) => pool.credential === credential && pool.checkLogin(secret)));
+      // A shutdown, which closes every pool, must not make a failing login pass.
+      await Promise.all((open.length > 0 ? open : pools.slice(-1)).map((pool) => pool.checkLogin(secret)));
+      this.#verified.add(secret);
+      return true;
     } catch (error) {
       const failure = new RevolveError(
         `failed to log in with version ${secret.version} of \`${credential}\`: ${error}`,
       );
-      const revision = this.#outdated.get(credential);
-      if (revision) {
-        await feed.sendReceipt([[revision, revision]], { stage: "failed", detail: describe(failure) });
+      this.#onError(failure);
+      const ranges = this.#unacknowledged.filter(({ needs }) => needs.includes(credential)).map(({ range }) => range);
+      if (ranges.length > 0) {
+        await feed.sendReceipt(ranges.slice(-MAX_RECEIPT_RANGES), { stage: "failed", detail: describe(failure) });
       }
-      throw failure;
+      return false;
     }
   }
 
@@ -264,7 +307,7 @@ export class Watcher {
       return;
     }
     this.#logins.set(credential, secret);
-    for (const pool of this.#pools.filter((pool) => pool.credential === credential)) {
+    for (const pool of this.#poolsOf(credential)) {
       pool.evictIdle().catch(this.#onError);
     }
   }

@@ -8,19 +8,25 @@ import { event, Script } from "./script.js";
 import { createTempDir } from "./temp-dir.js";
 
 const OPTIONS = { addr: "https://node.invalid", token: "token" };
+const WORKING_POOL = { credential: "orders-db", checkLogin: async () => {}, evictIdle: async () => {} };
 const until = (condition: () => boolean) => eventually(async () => condition() || undefined);
 
 /** Watches a node that serves only the latest event. */
-async function watch(context: TestContext) {
-  const node = { latest: event({ revision: 0 }), refusesReads: false, polls: 0, errors: 0, acknowledged: 0 };
+async function watch(context: TestContext, revision = 0) {
+  const node = { latest: event({ revision }), refusesReads: false, polls: 0, errors: 0, acknowledged: 0 };
   const instances: string[] = [];
+  const receipts = new Set<string>();
   const fetch = async (url: string, init: RequestInit) => {
     const { latest } = node;
     if (url.endsWith("/secret")) {
       return Response.json(latest, { status: node.refusesReads ? 500 : 200 });
     }
     if (url.endsWith("/acknowledgements")) {
-      node.acknowledged = JSON.parse(String(init.body)).ranges.at(-1).last;
+      const { stage, ranges } = JSON.parse(String(init.body));
+      for (const { first, last } of ranges) {
+        receipts.add(`${stage} ${first}-${last}`);
+        node.acknowledged = stage === "enforced" ? last : node.acknowledged;
+      }
     }
     instances.push(new Headers(init.headers).get("revolve-instance") ?? "");
     node.polls += Number(url.includes("/feed?"));
@@ -30,7 +36,7 @@ async function watch(context: TestContext) {
   const watcher = await new Client({ ...OPTIONS, fetch }).watch(["orders-db"], options);
   context.after(() => watcher.close());
   await until(() => node.polls > 0);
-  return { node, watcher, instance: instances.find(Boolean) };
+  return { node, watcher, receipts, instance: instances.find(Boolean) };
 }
 
 test("a revocation applies during a drain, even if reads fail", async (context) => {
@@ -51,6 +57,7 @@ test("a revocation applies during a drain, even if reads fail", async (context) 
 
 test("a rotation is not acknowledged until its login is read", async (context) => {
   const { node, watcher } = await watch(context);
+  watcher.addPool(WORKING_POOL);
   node.refusesReads = true;
   node.latest = event({ version: 2 });
   await until(() => node.errors > 1);
@@ -61,10 +68,32 @@ test("a rotation is not acknowledged until its login is read", async (context) =
 
 test("neither a gap nor a failed connection blocks the acknowledgement", async (context) => {
   const { node, watcher } = await watch(context);
-  await assert.rejects(createPool(watcher, "orders-db", { host: createTempDir() }).connect(), { code: "ENOENT" });
+  const pool = createPool(watcher, "orders-db", { host: createTempDir() });
+  await assert.rejects(pool.connect(), { code: "ENOENT" });
+  await pool.end();
+  watcher.addPool(WORKING_POOL);
   node.latest = event({ previousRevision: 4, revision: 5, version: 3 });
   await until(() => node.acknowledged === 5);
   assert.equal(watcher.secret("orders-db").version, 3);
+});
+
+test("a failing first login is retried, even in a closed pool, and does not block a revocation", async (context) => {
+  const { node, watcher, receipts } = await watch(context, 3);
+  await createPool(watcher, "orders-db", { host: createTempDir() }).end();
+  // The node then serves the version as its own replacement.
+  node.latest = event({ kind: "credential-revoked", revision: 4 });
+  await until(() => receipts.has("enforced 4-4"));
+  assert.deepEqual([...receipts], ["failed 1-3", "enforced 4-4"]);
+  watcher.addPool(WORKING_POOL);
+  await until(() => receipts.has("enforced 1-3"));
+});
+
+test("a watcher without a pool acknowledges after waiting", async (context) => {
+  const { receipts } = await watch(context, 3);
+  assert.equal(receipts.size, 0);
+  const now = performance.now.bind(performance);
+  context.mock.method(performance, "now", () => now() + 60_000);
+  await until(() => receipts.has("enforced 1-3"));
 });
 
 test("open watchers do not share an instance name", async (context) => {

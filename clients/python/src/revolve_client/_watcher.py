@@ -8,6 +8,7 @@ import os
 import re
 import socket
 import threading
+import time
 import uuid
 import weakref
 from collections.abc import Awaitable, Callable, Iterator
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 
 NO_SECRET = "no_secret"  # noqa: S105
 MAX_RECEIPT_RANGES = 1024
+POOL_WAIT_SECONDS = 60.0
+"""How long a new watcher waits for a credential's pool, before it treats the credential as used without one."""
 
 LoginCheck = Callable[[Secret], Awaitable[object]]
 
@@ -78,7 +81,7 @@ class LoginRef:
 
 
 class Watcher:
-    """Follows the feed in a thread, and acknowledges only when every connection with an old login is closed.
+    """Follows the feed in a thread, and acknowledges once the current login has worked and old ones are out of use.
 
     After any error, it keeps the last logins and retries. Create it with `Client.watch`.
     """
@@ -93,9 +96,14 @@ class Watcher:
         self._calls = Calls(Servers(options.addresses))
         with closing(Transport(options)) as transport:
             self._logins = {credential: self._read_first(transport, credential) for credential in credentials}
-        self._outdated: dict[str, int] = {}
-        """The credentials to read again, each with the revision that changed it."""
-        self._unacknowledged: list[tuple[int, int]] = []
+        self._outdated: set[str] = set()
+        """The credentials to read again."""
+        self._unacknowledged: dict[tuple[int, int], set[str]] = {}
+        """Ranges of revisions, each with the credentials whose login must work before it is acknowledged."""
+        self._verified: dict[str, Secret] = {}
+        self._started_at = time.monotonic()
+        self._last_checks: dict[str, LoginCheck] = {}
+        """Used when a credential's pools are gone, so that a shutdown does not make a failing login pass."""
         self._checks: weakref.WeakKeyDictionary[object, tuple[str, LoginCheck]] = weakref.WeakKeyDictionary()
         self._refs: weakref.WeakSet[LoginRef] = weakref.WeakSet()
         self._lock = threading.Lock()
@@ -120,9 +128,10 @@ class Watcher:
         return secret
 
     def set_login_check(self, pool: object, credential: str, check: LoginCheck) -> None:
-        """Try each new login before it replaces a valid one, while `pool` exists. Only a pool's adapter needs this."""
+        """Try each login before it is acknowledged or replaces a valid one. Only a pool's adapter needs this."""
         with self._lock:
             self._checks[pool] = (credential, check)
+            self._last_checks[credential] = check
 
     def acquire_login(self, credential: str) -> LoginRef:
         """Return the login for one new connection. Only a pool's adapter needs this."""
@@ -196,31 +205,46 @@ class Watcher:
                 self._apply(update)
             self._evict()
             delays = [await self._reread(feed, credential) for credential in list(self._outdated)]
-            is_enforced = await self._drain() and not any(self._logins[name] for name in self._outdated)
-            if is_enforced and (ranges := self._unacknowledged[:MAX_RECEIPT_RANGES]):
-                if await run(feed.send_receipt(ranges, basis="pool-closed")):
-                    del self._unacknowledged[: len(ranges)]
-                else:
-                    delays.append(0)
+            if await self._drain() and not await self._acknowledge(feed):
+                delays.append(0)
             if retry_afters := [delay for delay in delays if delay is not None]:
                 await asyncio.sleep(max(self._backoff.next_delay(), *retry_afters))
             elif feed.refreshed_at is not None:
                 self._backoff.reset()
 
+    async def _acknowledge(self, feed: Feed) -> bool:
+        """Acknowledge the updates that wait for no login, and return whether none is left."""
+        needed = {name for names in self._unacknowledged.values() for name in names}
+        ready = {name for name in needed if await self._verify_current(feed, name)}
+        ranges = [revisions for revisions, names in self._unacknowledged.items() if names <= ready][:MAX_RECEIPT_RANGES]
+        if len(ranges) > 0 and await self._transport.run(feed.send_receipt(ranges, basis="pool-closed")):
+            for revisions in ranges:
+                del self._unacknowledged[revisions]
+        return not self._unacknowledged
+
+    async def _verify_current(self, feed: Feed, credential: str) -> bool:
+        """Return whether the newest login is in use and has worked, or there is nothing to try."""
+        if (secret := self._logins[credential]) is None:
+            return True
+        awaits_pool = credential not in self._last_checks and time.monotonic() - self._started_at < POOL_WAIT_SECONDS
+        return not awaits_pool and credential not in self._outdated and await self._try_login(feed, credential, secret)
+
     def _apply(self, update: Update) -> None:
         if isinstance(update, Snapshot):
-            self._outdated = dict.fromkeys(self._logins, update.revision)
-            self._unacknowledged = [(1, update.revision)] if update.revision else []
+            self._outdated = set(self._logins)
+            self._unacknowledged = {(1, update.revision): set(self._logins)} if update.revision else {}
             self._revoke(lambda name, version: (name, version) not in update.valid)
             return
         if update.credential:
             if update.credential not in self._logins:
                 return
-            self._outdated[update.credential] = update.revision
-        self._unacknowledged.append((update.revision, update.revision))
+            self._outdated.add(update.credential)
+        needed = self._unacknowledged[update.revision, update.revision] = set()
         # A version that a rotation or its abort replaces is drained instead.
         if update.kind == "credential-revoked" and (update.reason_code != "superseded" or update.revocation):
             self._revoke(lambda name, version: (name, version) == (update.credential, update.version))
+        elif update.credential:
+            needed.add(update.credential)
 
     def _revoke(self, matches: Callable[[str, int], bool]) -> None:
         for credential, secret in self._logins.items():
@@ -234,30 +258,37 @@ class Watcher:
         """Return the `Retry-After` of a failure, or `None` on success."""
         try:
             secret = await self._transport.run(self._calls.secret(credential))
-            if self._logins[credential] not in (None, secret):
-                await self._check_login(feed, credential, secret)
+            if self._logins[credential] not in (None, secret) and not await self._try_login(feed, credential, secret):
+                return 0
             self._replace_login(credential, secret)
         except RevolveError as error:
             if error.code != NO_SECRET:
                 logger.warning("failed to update `%s`; retrying: %s", credential, error)
                 return error.retry_after
             self._revoke(lambda name, _version: name == credential)
-        del self._outdated[credential]
+        self._outdated.remove(credential)
         return None
 
-    async def _check_login(self, feed: Feed, credential: str, secret: Secret) -> None:
+    async def _try_login(self, feed: Feed, credential: str, secret: Secret) -> bool:
+        """Return whether every pool can log in, and report a failure to the cluster."""
+        if credential not in self._last_checks or self._verified.get(credential) == secret:
+            return True
         with self._lock:
             checks = [check for name, check in self._checks.values() if name == credential]
         try:
-            for check in checks:
+            for check in checks or [self._last_checks[credential]]:
                 await asyncio.wait_for(check(secret), REQUEST_TIMEOUT)
         except Exception as error:
             # Some drivers quote their connection string.
             cause = str(error).replace(secret.password, "[redacted]") if secret.password else str(error)
             failure = RevolveError(f"failed to log in with version {secret.version}: {cause or type(error).__name__}")
-            if revision := self._outdated[credential]:
-                await self._transport.run(feed.send_receipt([(revision, revision)], failure))
-            raise failure from None
+        else:
+            self._verified[credential] = secret
+            return True
+        logger.warning("failed to update `%s`; retrying: %s", credential, failure)
+        if ranges := [revisions for revisions, names in self._unacknowledged.items() if credential in names]:
+            await self._transport.run(feed.send_receipt(ranges[-MAX_RECEIPT_RANGES:], failure))
+        return False
 
     def _replace_login(self, credential: str, secret: Secret | None) -> None:
         if secret == self._logins[credential]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import psycopg_pool
@@ -30,6 +31,9 @@ class ConnectionPool(psycopg_pool.ConnectionPool[CT]):
         self._watcher, self._credential = watcher, credential
         base = options.pop("connection_class", Connection)
 
+        async def check(args: Any, kwargs: Any, secret: Secret) -> None:
+            await asyncio.to_thread(lambda: base.connect(*args, **with_login(kwargs, secret)).close())
+
         def evict(connection: Any) -> None:
             if _expire(connection):
                 self.drain()
@@ -37,10 +41,7 @@ class ConnectionPool(psycopg_pool.ConnectionPool[CT]):
         class TrackedConnection(base):  # type: ignore[valid-type,misc]
             @classmethod
             def connect(cls, *args: Any, **kwargs: Any) -> Any:
-                async def check(secret: Secret) -> None:
-                    await asyncio.to_thread(lambda: base.connect(*args, **with_login(kwargs, secret)).close())
-
-                watcher.set_login_check(self, credential, check)
+                watcher.set_login_check(self, credential, partial(check, args, kwargs))
                 login = watcher.acquire_login(credential)
                 with login.releasing_on_error():
                     connection = super().connect(*args, **with_login(kwargs, login.secret))
@@ -49,6 +50,8 @@ class ConnectionPool(psycopg_pool.ConnectionPool[CT]):
 
         options["connection_class"] = TrackedConnection
         super().__init__(conninfo, **options)
+        if _has_static_arguments(self):
+            watcher.set_login_check(self, credential, partial(check, [conninfo], self.kwargs or {}))
 
     def getconn(self, timeout: float | None = None) -> CT:
         """Borrow a connection, or raise `no_secret` at once while there is no valid login."""
@@ -67,6 +70,9 @@ class AsyncConnectionPool(psycopg_pool.AsyncConnectionPool[ACT]):
         self._watcher, self._credential = watcher, credential
         base = options.pop("connection_class", AsyncConnection)
 
+        async def check(args: Any, kwargs: Any, secret: Secret) -> None:
+            await (await base.connect(*args, **with_login(kwargs, secret))).close()
+
         async def evict(connection: Any) -> None:
             if _expire(connection):
                 await self.drain()
@@ -74,10 +80,7 @@ class AsyncConnectionPool(psycopg_pool.AsyncConnectionPool[ACT]):
         class TrackedConnection(base):  # type: ignore[valid-type,misc]
             @classmethod
             async def connect(cls, *args: Any, **kwargs: Any) -> Any:
-                async def check(secret: Secret) -> None:
-                    await (await base.connect(*args, **with_login(kwargs, secret))).close()
-
-                watcher.set_login_check(self, credential, check)
+                watcher.set_login_check(self, credential, partial(check, args, kwargs))
                 login, loop = watcher.acquire_login(credential), asyncio.get_running_loop()
                 with login.releasing_on_error():
                     connection = await super().connect(*args, **with_login(kwargs, login.secret))
@@ -86,6 +89,8 @@ class AsyncConnectionPool(psycopg_pool.AsyncConnectionPool[ACT]):
 
         options["connection_class"] = TrackedConnection
         super().__init__(conninfo, **options)
+        if _has_static_arguments(self):
+            watcher.set_login_check(self, credential, partial(check, [conninfo], self.kwargs or {}))
 
     async def getconn(self, timeout: float | None = None) -> ACT:
         """Borrow a connection, or raise `no_secret` at once while there is no valid login."""
@@ -95,6 +100,11 @@ class AsyncConnectionPool(psycopg_pool.AsyncConnectionPool[ACT]):
     async def schedule_task(self, task: Any, delay: float) -> None:
         """Limit the pool's backoff during a revocation, so that it recovers soon afterwards."""
         await super().schedule_task(task, _limit_delay(self._watcher, self._credential, delay))
+
+
+def _has_static_arguments(pool: Any) -> bool:
+    """Whether a login can be tried before the first connection. A callable may need the application's event loop."""
+    return not callable(pool.conninfo) and not callable(pool.kwargs)
 
 
 def _track(connection: Any, login: LoginRef, evict: Callable[[Any], object]) -> None:

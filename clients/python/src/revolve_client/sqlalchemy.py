@@ -6,11 +6,13 @@ import asyncio
 import weakref
 from collections.abc import Awaitable
 from contextlib import ExitStack, suppress
+from functools import partial
 from typing import Any
 
 from sqlalchemy import Dialect, Engine, event
 from sqlalchemy.exc import DisconnectionError
 from sqlalchemy.pool import ConnectionPoolEntry, NullPool, Pool, QueuePool
+from sqlalchemy.pool.base import _ConnectionRecord
 from sqlalchemy.util import greenlet_spawn, queue
 
 from ._calls import Secret
@@ -20,6 +22,7 @@ from ._watcher import LoginRef, Watcher, with_login
 __all__ = ["follow_credential"]
 
 _LOGIN = "revolve.login"
+_TRIAL = "revolve.trial"
 
 
 def follow_credential(watcher: Watcher, credential: str, engine: Engine) -> None:
@@ -35,11 +38,8 @@ def follow_credential(watcher: Watcher, credential: str, engine: Engine) -> None
 
     @event.listens_for(engine, "do_connect")
     def connect(dialect: Dialect, entry: ConnectionPoolEntry, args: list[Any], kwargs: dict[str, Any]) -> object:
-        def check(secret: Secret) -> Awaitable[None]:
-            run = greenlet_spawn if dialect.is_async else asyncio.to_thread
-            return run(lambda: dialect.connect(*args, **with_login(kwargs, secret)).close())
-
-        watcher.set_login_check(engine, credential, check)
+        if secret := entry.info.get(_TRIAL):
+            return dialect.connect(*args, **with_login(kwargs, secret))
         login, pool = watcher.acquire_login(credential), engine.pool
         with login.releasing_on_error():
             connection = dialect.connect(*args, **with_login(kwargs, login.secret))
@@ -63,6 +63,16 @@ def follow_credential(watcher: Watcher, credential: str, engine: Engine) -> None
     def release(connection: object, *_entry: object) -> None:
         if login := logins.pop(id(connection), None):
             login.release()
+
+    watcher.set_login_check(engine, credential, partial(_check_login, engine))
+
+
+def _check_login(engine: Engine, secret: Secret) -> Awaitable[None]:
+    # Only the pool's creator knows the `connect_args` of an engine that has not connected yet.
+    entry = _ConnectionRecord(engine.pool, connect=False)
+    entry.info[_TRIAL] = secret
+    run = greenlet_spawn if engine.dialect.is_async else asyncio.to_thread
+    return run(lambda: engine.pool._invoke_creator(entry).close())  # noqa: SLF001
 
 
 def _evict_idle(pool: Pool) -> None:

@@ -23,6 +23,8 @@ final class Connector implements DataSource {
     private final List<Long> opening = new CopyOnWriteArrayList<>();
     /** Null while the credential has no valid version. */
     private volatile Login current;
+    /** False until a login has worked. Only the first one becomes current without being tried. */
+    private volatile boolean hasLoggedIn;
 
     Connector(DataSource driver, String credential, Login login) {
         this.driver = driver;
@@ -39,10 +41,18 @@ final class Connector implements DataSource {
         return login;
     }
 
+    /** Tries the current login, unless it has already worked. */
+    void verifyLogin() throws SQLException {
+        var login = current;
+        if (login != null && !hasLoggedIn) {
+            logIn(login).close();
+        }
+    }
+
     /** Keeps the old login unless the new one works from this host. */
     void switchTo(Login login) throws SQLException {
         if (!isCurrent(login.version())) {
-            driver.getConnection(login.username(), login.password()).close();
+            logIn(login).close();
             synchronized (this) {
                 current = login;
             }
@@ -86,7 +96,7 @@ final class Connector implements DataSource {
                 opening.add(login.version());
             }
             try {
-                var connection = driver.getConnection(login.username(), login.password());
+                var connection = logIn(login);
                 versions.put(connection, login.version());
                 if (isCurrent(login.version())) {
                     return connection;
@@ -137,6 +147,12 @@ final class Connector implements DataSource {
     @Override
     public boolean isWrapperFor(Class<?> type) throws SQLException {
         return driver.isWrapperFor(type);
+    }
+
+    private Connection logIn(Login login) throws SQLException {
+        var connection = driver.getConnection(login.username(), login.password());
+        hasLoggedIn = true;
+        return connection;
     }
 
     private boolean isCurrent(long version) {

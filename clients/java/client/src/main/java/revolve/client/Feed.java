@@ -86,7 +86,7 @@ final class Feed {
         long first = update.revision();
         int last = unacknowledged.size() - 1;
         if (!(update instanceof Event event)) {
-            unacknowledged.clear();
+            unacknowledged.removeIf(range -> range.last() <= update.revision());
             first = 1;
         } else if (last >= 0 && unacknowledged.get(last).last() == event.previousRevision()) {
             first = unacknowledged.remove(last).first();
@@ -113,7 +113,7 @@ final class Feed {
         if (update.revision() > 0) {
             var text = error.toString().replaceAll("\\p{Cc}", " ");
             var detail = text.substring(0, Math.min(text.length(), MAX_DETAIL_CHARS));
-            var ranges = List.of(new RangeInput(update.revision(), update.revision()));
+            var ranges = List.of(new RangeInput(update instanceof Event ? update.revision() : 1, update.revision()));
             sendReceipt(Map.of("stage", "failed", "ranges", ranges, "detail", detail));
         }
     }

@@ -16,7 +16,9 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.UUID;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Predicate;
 import java.util.regex.Pattern;
 import revolve.client.Messages.Event;
 import revolve.client.Messages.Snapshot;
@@ -47,7 +49,7 @@ public class RevolveDataSource extends HikariDataSource {
     /**
      * Reads the credential and starts following it. The pool connects at its first use.
      *
-     * @param instance a name that is unique among the consumer's instances, or null for HOST-PID-CREDENTIAL
+     * @param instance a name that is unique among the consumer's instances, or null for HOST-RANDOM-CREDENTIAL
      * @param config the pool's settings; without a JDBC URL, the pool connects to the credential's target
      */
     @SuppressWarnings("this-escape") // The class is not final only so that Spring can proxy it.
@@ -114,11 +116,9 @@ public class RevolveDataSource extends HikariDataSource {
             while (!isClosed()) {
                 try {
                     // Polling goes on while connections drain, so that a long query cannot delay a revocation.
-                    feed.poll(pending.isEmpty() ? Feed.POLL_SECONDS : 1).forEach(this::observe);
-                    if (needsLogin) {
-                        reloadLogin();
-                    }
-                    acknowledgeIfDrained();
+                    int waitSeconds = pending.isEmpty() && !needsLogin ? Feed.POLL_SECONDS : 1;
+                    feed.poll(waitSeconds).forEach(this::observe);
+                    enforcePending();
                     retries.reset();
                 } catch (SQLException | RuntimeException error) {
                     retries.pauseAfter(error);
@@ -154,17 +154,35 @@ public class RevolveDataSource extends HikariDataSource {
         }
     }
 
+    private void enforcePending() throws SQLException, InterruptedException {
+        try {
+            if (needsLogin) {
+                reloadLogin();
+            }
+            if (!pending.isEmpty()) {
+                connector.verifyLogin();
+            }
+        } catch (SQLException | RevolveException error) {
+            acknowledgeIfDrained(RevolveDataSource::isRevocation);
+            boolean isTransient = error instanceof RevolveException read && (read.status() == 0 || read.isRetryable());
+            if (!isTransient) {
+                reportFailure(error);
+            }
+            throw error;
+        }
+        acknowledgeIfDrained(update -> true);
+    }
+
+    /** Whether an update only ends access, so that enforcing it needs no working login. */
+    private static boolean isRevocation(Update update) {
+        return update instanceof Event event && event.kind().matches("credential-revoked|grant-ended");
+    }
+
     private void reloadLogin() throws SQLException, InterruptedException {
         try {
             connector.switchTo(client.secret(credential));
-        } catch (SQLException error) {
-            reportFailure(error);
-            throw error;
         } catch (RevolveException error) {
             if (!error.code().equals("no_secret")) {
-                if (error.status() != 0 && !error.isRetryable()) {
-                    reportFailure(error);
-                }
                 throw error;
             }
             connector.revoke(version -> true);
@@ -174,15 +192,15 @@ public class RevolveDataSource extends HikariDataSource {
     }
 
     private void reportFailure(Exception error) throws InterruptedException {
-        if (!isClosed()) {
+        if (!isClosed() && !pending.isEmpty()) {
             feed.reportFailure(pending.get(pending.size() - 1), error);
         }
     }
 
-    private void acknowledgeIfDrained() throws SQLException, InterruptedException {
+    private void acknowledgeIfDrained(Predicate<Update> isEnforced) throws SQLException, InterruptedException {
         if (connector.isDrained()) {
-            pending.forEach(feed::markEnforced);
-            pending.clear();
+            pending.stream().filter(isEnforced).forEach(feed::markEnforced);
+            pending.removeIf(isEnforced);
         } else if (System.nanoTime() - evictedAt > EVICTION_INTERVAL.toNanos()) {
             // An eviction misses a connection that HikariCP is still setting up.
             evictConnections();
@@ -245,7 +263,8 @@ public class RevolveDataSource extends HikariDataSource {
     private static String defaultInstance(String credential) {
         try {
             var host = InetAddress.getLocalHost().getHostName();
-            return host + "-" + ProcessHandle.current().pid() + "-" + credential;
+            // Containers can share both a host name and a process id.
+            return host + "-" + UUID.randomUUID().toString().substring(0, 8) + "-" + credential;
         } catch (UnknownHostException error) {
             throw RevolveException.invalidOptions("failed to resolve this host's name", "set an instance name");
         }
