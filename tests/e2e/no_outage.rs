@@ -12,7 +12,7 @@ mod traffic;
 
 use std::io::Write as _;
 use std::ops::RangeInclusive;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::thread;
 use std::time::Instant;
@@ -38,7 +38,7 @@ fn no_request_fails_during_rotations_aborts_crashes_scaling_and_switchover() {
         for _ in 0..parallel_seeds {
             scope.spawn(|| {
                 while let Some(seed) = next_seed() {
-                    if let Err(report) = run_seed(seed, &skipped, java_classes.path()) {
+                    if let Err(report) = run_seed(seed, &skipped, java_classes.path(), None) {
                         failed.lock().unwrap().push(report);
                     }
                 }
@@ -47,6 +47,22 @@ fn no_request_fails_during_rotations_aborts_crashes_scaling_and_switchover() {
     });
     let failed = failed.into_inner().unwrap();
     assert!(failed.is_empty(), "{} of the seeds failed\n\n{}", failed.len(), failed.join("\n\n"));
+}
+
+mod suite_rollouts {
+    use super::*;
+
+    #[test]
+    fn no_request_fails_with_the_agents_of_earlier_releases() {
+        let (releases, java_classes) =
+            (std::env::var_os("REVOLVE_TEST_RELEASE_BINARIES").unwrap(), fleet::compile_java());
+        for release in ["0.4.0", "0.5.0"] {
+            let agent = Path::new(&releases).join(release).join("revolve");
+            if let Err(report) = run_seed(1, &[], java_classes.path(), Some(agent)) {
+                panic!("with the agents of {release}: {report}");
+            }
+        }
+    }
 }
 
 fn chosen_seeds() -> RangeInclusive<u64> {
@@ -59,10 +75,10 @@ fn chosen_seeds() -> RangeInclusive<u64> {
 }
 
 /// Runs one seed. The error contains the failure and the steps that led to it.
-fn run_seed(seed: u64, skipped: &[&str], java_classes: &Path) -> Result<(), String> {
+fn run_seed(seed: u64, skipped: &[&str], java_classes: &Path, agent: Option<PathBuf>) -> Result<(), String> {
     let (started, mut journal) = (Instant::now(), Vec::new());
     let run = async {
-        let mut scenario = Scenario::start(java_classes).await;
+        let mut scenario = Scenario::start(java_classes, agent).await;
         for step in plan::draw(seed, skipped) {
             journal.push(format!("{:6.1} s  {step:?}", started.elapsed().as_secs_f64()));
             scenario.perform(&step).await;

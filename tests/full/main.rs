@@ -4,6 +4,7 @@
 
 mod forms;
 mod linear;
+mod restart_budget;
 mod routes;
 
 use provider_registry as _;

@@ -18,7 +18,7 @@ use secrecy::{ExposeSecret as _, SecretString};
 use tokio::{
     process::{Child, Command},
     signal::unix::SignalKind,
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     time::{Instant, sleep_until, timeout, timeout_at},
 };
 
@@ -104,6 +104,7 @@ pub struct ChildSupervisor<'a> {
     /// `None` once all of the program's processes have exited.
     group: Option<ProcessGroup>,
     has_started: Arc<AtomicBool>,
+    is_stopping: watch::Sender<bool>,
     /// The shutdown signal, once received.
     shutdown_signal: Option<Signal>,
     /// When the program should have reacted to that signal.
@@ -132,6 +133,7 @@ impl<'a> ChildSupervisor<'a> {
             child: None,
             group: None,
             has_started: Arc::default(),
+            is_stopping: watch::Sender::new(false),
             shutdown_signal: None,
             shutdown_deadline: None,
         })
@@ -140,6 +142,11 @@ impl<'a> ChildSupervisor<'a> {
     /// Becomes true when the program is first started.
     pub fn started_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.has_started)
+    }
+
+    /// Becomes true when the program is asked to shut down.
+    pub fn watch_stopping(&self) -> watch::Receiver<bool> {
+        self.is_stopping.subscribe()
     }
 
     /// Handles requests until the program exits or this process gets a shutdown signal. Returns immediately after a
@@ -252,6 +259,7 @@ impl<'a> ChildSupervisor<'a> {
         self.shutdown_deadline = None;
         if self.shutdown_signal.is_some_and(is_from_terminal) {
             self.shutdown_signal = None;
+            self.is_stopping.send_replace(false);
         } else {
             tracing::warn!("the program did not exit in time; killing it");
             self.send_signal(Signal::SIGKILL);
@@ -299,6 +307,8 @@ impl<'a> ChildSupervisor<'a> {
             return process_group::reap_orphans(self.child.as_ref().and_then(pid_of));
         }
         if SHUTDOWN_SIGNALS.contains(&signal) {
+            // A Java program survives SIGQUIT, and only prints its threads.
+            self.is_stopping.send_modify(|is_stopping| *is_stopping |= signal != Signal::SIGQUIT);
             let limit = if is_from_terminal(signal) {
                 Some(INTERRUPT_HANDLED_AFTER)
             } else {

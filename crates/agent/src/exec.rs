@@ -1,7 +1,6 @@
 //! Runs a program with credentials in its environment or in files, either as a service or once as a job.
 
 mod files;
-mod instance;
 mod sink;
 
 use std::{
@@ -16,7 +15,6 @@ use tokio::sync::mpsc;
 pub use self::sink::OnRotation;
 use self::{
     files::FieldFiles,
-    instance::InstanceName,
     sink::{ProgramSink, ValueDelivery},
 };
 use crate::{
@@ -25,6 +23,8 @@ use crate::{
     config::{DEFAULT_GRACE, warn_unnotified},
     error::SinkError,
     follow::{FeedFollower, FollowerOptions},
+    host_name,
+    instance::{InstanceName, program_id},
     job,
     mapping::EnvMapping,
     value_sink::ValueSink as _,
@@ -65,14 +65,18 @@ pub async fn run_service(
         warn_unnotified(&config.credentials.join(", "), "use `--on-rotation signal NAME` or `--check`");
     }
     let (sink, mut requests) = create_sink(config)?;
-    let instance = match (instance, &consumer) {
-        (None, Some(consumer)) => {
-            InstanceName::reserve(&(connector.addresses(), consumer, sink.credentials()))?
+    let credentials = sink.credentials();
+    let instance = match &consumer {
+        Some(consumer) => {
+            let wanted = instance.map_or_else(host_name, Ok)?;
+            Some(InstanceName::reserve(&wanted, connector.addresses(), consumer, &credentials))
         }
-        (name, _) => InstanceName::explicit(name.unwrap_or_default()),
+        None => None,
     };
+    let words = program.argv.iter().map(|word| word.as_encoded_bytes());
     let options = FollowerOptions {
-        instance: instance.name.clone(),
+        instance: instance.as_ref().map(|instance| instance.name.clone()).unwrap_or_default(),
+        program: program_id(words.chain(credentials.iter().map(String::as_bytes))),
         acknowledges: consumer.is_some(),
         consumer,
         startup_timeout: Some(STARTUP_TIMEOUT),
@@ -81,18 +85,23 @@ pub async fn run_service(
     let connect = || connector.connect();
     let mut supervisor = ChildSupervisor::new(program)?;
     let has_started = supervisor.started_flag();
+    follower.is_stopping = supervisor.watch_stopping();
     let outcome = tokio::select! {
         exit = supervisor.run(&mut requests) => exit,
         never = warn_if_slow(&has_started) => match never {},
         Err(error) = follower.run(connect) => Err(error),
     };
     let failure = match &outcome {
+        // Many programs log that they cannot connect, and exit with code 0.
+        Ok(exit) if exit.code == 0 && !*follower.is_stopping.borrow() && follower.is_restarting() => {
+            Some("the program exited with code 0 before it served".to_owned())
+        }
         Ok(exit) => exit.failure.clone(),
         // An invalid command line is not the fault of the credential version.
         Err(error) => has_started.load(Ordering::Relaxed).then(|| error.chain()),
     };
     match failure {
-        // The next instance must not get its turn while the remaining processes are being stopped.
+        // The next instance must not restart while the remaining processes are being stopped.
         Some(detail) => tokio::join!(follower.report_crash(connect, &detail), supervisor.stop()).1?,
         None => follower.report_shutdown(connect).await,
     }

@@ -10,11 +10,12 @@
 
 mod acknowledge;
 mod install;
-mod key_ring;
+mod report;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
+    num::NonZeroU32,
     time::Duration,
 };
 
@@ -22,10 +23,17 @@ use revolve_client::{
     Client, Error, ReceiptStage, SubscribeOptions, Subscriber, Update,
     v1::{Event, EventKind, Snapshot},
 };
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until, timeout},
+};
 
 pub(crate) use self::acknowledge::sanitize_detail;
-use self::{acknowledge::VersionAnnouncement, install::InstallOutcome};
+use self::{
+    acknowledge::VersionAnnouncement,
+    install::{InstallOutcome, REVOKED_FETCH_TIMEOUT},
+    report::{REPORT_INTERVAL, REPORT_TIMEOUT, ReportProgress},
+};
 use super::{
     fetch::{FetchResult, explain_token_error},
     pending::{PendingWork, RETRY_MAX, backoff, to_ranges},
@@ -35,8 +43,6 @@ use crate::{AgentError, clock};
 
 /// Events that arrive less than this far apart are handled as one batch.
 const BATCH_WINDOW: Duration = Duration::from_millis(100);
-/// How soon to request a turn again while other instances hold it.
-const TURN_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The pause before connecting with a renewed token or certificate.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 /// How long the cluster may be silent before a warning is logged.
@@ -44,11 +50,13 @@ const SILENCE_THRESHOLD: Duration = Duration::from_secs(45);
 const SILENCE_LOG_INTERVAL: Duration = Duration::from_secs(600);
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct FollowerOptions {
     /// Overrides the consumer that the token belongs to.
     pub consumer: Option<String>,
     pub instance: String,
+    /// Equal for the replicas of one program.
+    pub program: NonZeroU32,
     /// If false, the follower only listens, which works with any token that may read the values.
     pub acknowledges: bool,
     /// How long to wait for the first value. `None` waits forever.
@@ -57,7 +65,10 @@ pub struct FollowerOptions {
 
 pub struct FeedFollower<H> {
     pub sink: H,
-    options: FollowerOptions,
+    pub options: FollowerOptions,
+    /// Whether the application is shutting down.
+    pub is_stopping: watch::Receiver<bool>,
+    reports: ReportProgress,
     /// The feed cursor.
     cursor: u64,
     credentials: BTreeMap<String, PendingWork>,
@@ -85,6 +96,8 @@ impl<H: ValueSink> FeedFollower<H> {
         Self {
             sink,
             options,
+            is_stopping: watch::channel(false).1,
+            reports: ReportProgress::default(),
             cursor,
             credentials,
             announcements: BTreeMap::new(),
@@ -152,15 +165,17 @@ impl<H: ValueSink> FeedFollower<H> {
         // An instance that never acknowledges must not be waited for.
         let instance = if self.options.acknowledges { self.options.instance.as_str() } else { "" };
         let credentials: Vec<String> = self.credentials.keys().cloned().collect();
-        let mut feed = client.subscribe_as(instance, options).with_credentials(&credentials);
+        let mut feed = client
+            .subscribe_as(instance, options)
+            .with_credentials(&credentials)
+            .with_program(self.options.program);
         let (mut has_update, mut buffered) = (false, Vec::new());
         loop {
             let wake_at = self.next_wakeup(has_update);
             if !buffered.is_empty() {
                 buffered.drain(..).for_each(|update| self.observe(update));
                 self.observe_burst(&mut feed).await?;
-            } else if let Ok(update) = timeout_at(wake_at, feed.next()).await {
-                let update = update?;
+            } else if let Some(update) = self.next_update(&mut feed, wake_at).await? {
                 let is_last = matches!(update, Update::CaughtUp { .. });
                 self.observe(update);
                 if !is_last {
@@ -172,8 +187,16 @@ impl<H: ValueSink> FeedFollower<H> {
             if has_update {
                 self.cursor = feed.progress().position();
                 buffered = self.reconcile_until_revoked(&client, &mut feed).await?;
-                self.sink.record_cursor(self.acknowledged_up_to(), self.confirmed_ms);
             }
+        }
+    }
+
+    async fn next_update(&mut self, feed: &mut Subscriber, until: Instant) -> Result<Option<Update>, Error> {
+        tokio::select! {
+            biased;
+            update = feed.next() => update.map(Some),
+            Ok(()) = self.is_stopping.changed() => Ok(None),
+            () = sleep_until(until) => Ok(None),
         }
     }
 
@@ -279,7 +302,7 @@ impl<H: ValueSink> FeedFollower<H> {
             if let Some(ring) = self.sink.installed_ring(name) {
                 pending.observe_ring_snapshot(name, snapshot, &ring);
             }
-            // A turn belongs to the event that announced the version, and a snapshot does not name that event.
+            // Below feature level 6, a turn belongs to the event that announced the version, and a snapshot does not name that event.
             let unacknowledged = self.announcements.get(name).filter(|known| known.acknowledged_at.is_none());
             if let Some((version, revisions)) = pending.current.zip(self.snapshot_range)
                 && unacknowledged.is_none_or(|known| known.version != version)
@@ -315,14 +338,16 @@ impl<H: ValueSink> FeedFollower<H> {
             .filter(|(_, pending)| !pending.is_waiting())
             .map(|(name, pending)| (name.clone(), pending.clone()));
         // Handle revoked values first, so that slow work does not delay them.
-        let (revoked, mut others): (Vec<_>, Vec<_>) = runnable.partition(|(name, pending)| {
-            self.has_revoked_value(name, pending) && !self.sink.is_missing(name)
-        });
+        let (revoked, mut others): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            runnable.partition(|(name, pending)| {
+                self.has_revoked_value(name, pending) && !self.sink.is_missing(name)
+            });
         for (name, mut pending) in revoked {
-            self.reconcile_credential(client, &name, &mut pending, None).await?;
+            let fetched = self.fetch_or_reuse(client, &name, &mut pending, REVOKED_FETCH_TIMEOUT).await?;
+            self.reconcile_credential(client, &name, &mut pending, Some(fetched)).await?;
             self.credentials.insert(name, pending);
         }
-        let mut fetched = self.stage_missing(client, &mut others).await?;
+        let mut fetched = self.fetch_changes(client, &mut others).await?;
         for (name, mut pending) in others {
             self.reconcile_credential(client, &name, &mut pending, fetched.remove(&name)).await?;
             self.credentials.insert(name, pending);
@@ -336,7 +361,7 @@ impl<H: ValueSink> FeedFollower<H> {
             && self
                 .credentials
                 .values()
-                .all(|pending| pending.failures == 0 && !pending.in_grace_period && !pending.awaits_turn)
+                .all(|pending| pending.failures == 0 && !pending.in_grace_period && !pending.awaits_restart)
             && self
                 .acknowledge(
                     client,
@@ -347,6 +372,11 @@ impl<H: ValueSink> FeedFollower<H> {
                 .await?
         {
             self.snapshot_range = None;
+        }
+        self.sink.record_cursor(self.acknowledged_up_to(), self.confirmed_ms);
+        // A waiting instance reports with each request to restart.
+        if !self.credentials.values().any(|pending| pending.awaits_restart) {
+            self.try_report_state(client, REPORT_TIMEOUT).await;
         }
         Ok(())
     }
@@ -359,17 +389,20 @@ impl<H: ValueSink> FeedFollower<H> {
         fetched: Option<FetchResult>,
     ) -> Result<(), AgentError> {
         pending.has_new_event = false;
-        let outcome = self.install_newest(client, name, pending, fetched).await?;
+        let outcome = match fetched {
+            Some(fetched) => self.apply_fetch_result(name, pending, fetched).await?,
+            None if pending.awaits_restart => InstallOutcome::RestartRefused,
+            None => InstallOutcome::InUse,
+        };
         pending.in_grace_period = false;
-        pending.awaits_turn = matches!(outcome, InstallOutcome::WaitingForTurn);
         pending.is_ring_current = matches!(outcome, InstallOutcome::InUse);
         let (stage, detail) = match outcome {
             InstallOutcome::RetryLater => {
                 pending.schedule_retry();
                 return Ok(());
             }
-            InstallOutcome::WaitingForTurn => {
-                pending.retry_at = Some(Instant::now() + TURN_RETRY_DELAY);
+            InstallOutcome::RestartRefused => {
+                pending.retry_at = Some(Instant::now() + REPORT_INTERVAL);
                 return Ok(());
             }
             InstallOutcome::InUse => {
@@ -382,6 +415,7 @@ impl<H: ValueSink> FeedFollower<H> {
             }
             InstallOutcome::Failed(detail) => {
                 tracing::error!(credential = name, "the new value is not in use: {detail}");
+                pending.failure = Some(detail.clone());
                 self.unblock_replacement(client, name, pending).await?;
                 if pending.acknowledged_failure.as_ref() == Some(&detail) {
                     pending.schedule_retry();
@@ -401,8 +435,13 @@ impl<H: ValueSink> FeedFollower<H> {
             }
             // A value can appear without an event, so poll for it.
             let poll_at = self.sink.installed(name).is_none().then(|| Instant::now() + RETRY_MAX);
-            let overlapping_version = pending.overlapping_version;
-            *pending = PendingWork { retry_at: poll_at, overlapping_version, ..PendingWork::default() };
+            let live_versions = pending.live_versions.take();
+            *pending = PendingWork {
+                retry_at: poll_at,
+                live_versions,
+                is_ring_current: true,
+                ..PendingWork::default()
+            };
             return Ok(());
         }
         if is_accepted {
@@ -423,12 +462,17 @@ impl<H: ValueSink> FeedFollower<H> {
 
     fn next_wakeup(&self, has_update: bool) -> Instant {
         let next_check = Instant::now() + IDLE_CHECK_INTERVAL;
-        let retries = self.credentials.values().filter_map(|pending| pending.retry_at).filter(|_| has_update);
+        let retries = self
+            .credentials
+            .values()
+            .filter_map(|pending| pending.retry_at)
+            .chain(self.reports.next_at)
+            .filter(|_| has_update);
         retries.min().map_or(next_check, |retry| retry.min(next_check))
     }
 
     /// Logs periodically while the cluster is silent, and once when it is back.
-    fn log_silence(&mut self) {
+    pub fn log_silence(&mut self) {
         let silence = self.last_heartbeat.elapsed();
         if silence < SILENCE_THRESHOLD {
             if self.silence_logged_at.take().is_some() {

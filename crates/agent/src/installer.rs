@@ -40,6 +40,8 @@ pub struct FileInstaller {
     modified_externally: BTreeSet<String>,
     /// Credentials whose files were all missing at startup, such as after a reboot.
     missing_at_startup: BTreeSet<String>,
+    /// The systemd units that were restarted since a notification last became due.
+    restarted_units: BTreeSet<String>,
     is_ready: bool,
     on_ready: fn(),
 }
@@ -82,6 +84,7 @@ impl FileInstaller {
             saved_at_ms: 0,
             modified_externally,
             missing_at_startup,
+            restarted_units: BTreeSet::new(),
             is_ready: false,
             on_ready,
         }
@@ -154,6 +157,7 @@ impl FileInstaller {
             let fingerprints = files()
                 .filter_map(|(file, text)| Some((file.path.clone(), FileFingerprint::new(file, text?))))
                 .collect();
+            self.restarted_units.clear();
             // Save before the files change, so that the application is still notified after a crash.
             self.update_state(name, |state| {
                 (state.version, state.ring) = (version, ring);
@@ -205,13 +209,23 @@ impl FileInstaller {
         let is_first = self.state.credentials.get(name).is_some_and(|saved| saved.is_first);
         if self.next_step(name) == InstallStep::Notify {
             let hook_env = hook_env(name, version);
-            notify_application(&credential.notify, is_first || was_missing, &hook_env, NOTIFY_TIMEOUT)
-                .await?;
-            // No grace period is needed for the first value, or when a check proves the switch.
+            // The files of all credentials are written first, so one restart of a unit loads them all.
+            let unit = if let NotifyMethod::Systemd { unit, action: UnitAction::Restart } = &credential.notify
+            {
+                Some(unit)
+            } else {
+                None
+            };
+            if unit.is_none_or(|unit| !self.restarted_units.contains(unit)) {
+                notify_application(&credential.notify, is_first || was_missing, &hook_env, NOTIFY_TIMEOUT)
+                    .await?;
+                self.restarted_units.extend(unit.cloned());
+            }
+            // No grace period is needed when a check proves the switch.
             // A ring always needs one of the two, because signers act on the acknowledgement.
             let has_grace = match self.installed_ring(name) {
                 Some(_) => version.is_empty() || credential.check.is_empty(),
-                None => !is_first && !version.is_empty() && credential.check.is_empty(),
+                None => !version.is_empty() && credential.check.is_empty(),
             };
             let grace_ms =
                 u64::try_from(credential.grace.unwrap_or(DEFAULT_GRACE).as_millis()).unwrap_or(u64::MAX);
@@ -229,27 +243,35 @@ impl FileInstaller {
         version: &str,
     ) -> Result<(), SinkError> {
         let name = credential.name.as_str();
-        self.notify_if_pending(credential, version, false).await?;
-        if self.next_step(name) == InstallStep::Check {
-            // Without a value there is nothing to check.
-            if !credential.check.is_empty() && !version.is_empty() {
-                let hook_env = hook_env(name, version);
-                let checked = hook::run_check(&credential.check, &hook_env, credential.check_timeout).await;
-                if let Err(error) = checked {
-                    // The application may have missed the notification while starting.
-                    self.update_state(name, |saved| saved.step = InstallStep::Notify)?;
-                    return Err(SinkError::Check(error));
-                }
+        // A slow application may have come up since its check failed, so it is checked before it is restarted again.
+        let is_disruptive = self.is_disruptive(name);
+        if is_disruptive && self.next_step(name) == InstallStep::Check {
+            if run_check(credential, version).await.is_ok() {
+                return self.update_state(name, |saved| saved.step = InstallStep::Done);
             }
-            self.update_state(name, |saved| saved.step = InstallStep::Done)?;
+            self.restarted_units.clear();
+            self.update_state(name, |saved| saved.step = InstallStep::Notify)?;
         }
-        Ok(())
+        self.notify_if_pending(credential, version, false).await?;
+        if self.next_step(name) != InstallStep::Check {
+            return Ok(());
+        }
+        let checked = run_check(credential, version).await;
+        let step = match checked {
+            Ok(()) => InstallStep::Done,
+            Err(_) if is_disruptive => InstallStep::Check,
+            // The application may have missed the notification while starting.
+            Err(_) => InstallStep::Notify,
+        };
+        self.update_state(name, |saved| saved.step = step)?;
+        checked
     }
 
     async fn withdraw_value(&mut self, name: &str) -> Result<(), SinkError> {
         let credential = self.credential_config(name)?;
         let Some(saved) = self.state.credentials.get(name).cloned() else { return Ok(()) };
         if saved.version.is_some() {
+            self.restarted_units.clear();
             let paths = saved.files.keys().chain(credential.files.iter().map(|file| &file.path));
             for path in paths.collect::<BTreeSet<&PathBuf>>() {
                 if secret_file::remove(path)? {
@@ -360,6 +382,19 @@ impl ValueSink for FileInstaller {
         Duration::from_millis(grace_end_ms.saturating_sub(clock::now_ms())).min(max)
     }
 
+    async fn passes_checks(&self) -> bool {
+        for config in
+            self.credentials.iter().filter(|it| !it.check.is_empty() && self.is_disruptive(&it.name))
+        {
+            let Some(installed) = self.installed(&config.name).filter(|it| it.version > 0) else { continue };
+            let hook_env = hook_env(&config.name, &installed.version.to_string());
+            if hook::run(&config.check, &hook_env, config.check_timeout).await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
     fn ack_basis(&self, credential: &str) -> AckBasis {
         let has_check = self.credential_config(credential).is_ok_and(|config| !config.check.is_empty());
         // No check runs while the value is withdrawn.
@@ -378,6 +413,15 @@ impl ValueSink for FileInstaller {
             tracing::error!("{error}");
         }
     }
+}
+
+async fn run_check(credential: &CredentialConfig, version: &str) -> Result<(), SinkError> {
+    // Without a value there is nothing to check.
+    if credential.check.is_empty() || version.is_empty() {
+        return Ok(());
+    }
+    let hook_env = hook_env(&credential.name, version);
+    hook::run_check(&credential.check, &hook_env, credential.check_timeout).await.map_err(SinkError::Check)
 }
 
 /// Returns the text of each file, or `None` for a file that must not exist.

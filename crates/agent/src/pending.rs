@@ -10,6 +10,8 @@ use super::value::CredentialValue;
 /// Bounds of the retry backoff.
 const RETRY_MIN: Duration = Duration::from_secs(2);
 pub const RETRY_MAX: Duration = Duration::from_secs(300);
+/// Stands for the predecessor of the first version that the feed announces.
+const UNKNOWN_VERSION: u32 = 0;
 
 #[derive(Clone, Default)]
 pub struct PendingWork {
@@ -27,24 +29,18 @@ pub struct PendingWork {
     pub staged_revisions: BTreeSet<u64>,
     /// Whether the key ring was read and installed after the last event.
     pub is_ring_current: bool,
-    pub awaits_turn: bool,
-    /// The version that `current` has replaced.
-    pub previous: Option<u32>,
-    /// The version previously in use, either here or, if this instance has just started, at the other instances.
-    pub replaced_version: Option<u32>,
-    /// A version that this instance was asked to leave and that still works, so other instances may be using it.
-    /// It outlasts the acknowledgement.
-    pub overlapping_version: Option<u32>,
-    /// Whether this instance started with a version that has no predecessor.
-    pub has_no_predecessor: bool,
-    /// Whether one of the events lifts a hold.
-    pub is_hold_lifted: bool,
+    /// Whether the cluster has refused the restart that a new value needs.
+    pub awaits_restart: bool,
+    /// The versions that some instance may be using, once the feed has said anything. It outlasts the acknowledgement.
+    pub live_versions: Option<BTreeSet<u32>>,
     /// Whether the last event has not been processed yet.
     pub has_new_event: bool,
     /// Whether the installed version must be compared with the cluster's.
     pub needs_refetch: bool,
     /// A value whose installation failed.
     pub failed_value: Option<CredentialValue>,
+    /// Why the last installation failed.
+    pub failure: Option<String>,
     pub failures: u32,
     pub retry_at: Option<Instant>,
     /// Whether the value is installed, but the grace period for the previous one is still running.
@@ -63,22 +59,33 @@ impl PendingWork {
         self.reset_retries();
         self.revisions.insert(event.revision);
         let version = event.version;
+        let live = self.live_versions.get_or_insert_with(|| {
+            let is_announced = event.kind() != EventKind::CredentialRevoked;
+            let has_predecessor =
+                is_announced && version > 1 || event.kind() == EventKind::CredentialRestored;
+            installed
+                .filter(|it| *it != version)
+                .or(has_predecessor.then_some(UNKNOWN_VERSION))
+                .into_iter()
+                .collect()
+        });
         match event.kind() {
             EventKind::CredentialRotated | EventKind::CredentialRestored => {
                 self.invalid_versions.remove(&version);
-                self.previous = self.current.replace(version);
-                let left = installed.filter(|old| *old < version && !self.invalid_versions.contains(old));
-                self.overlapping_version = left.or(self.overlapping_version).filter(|old| *old != version);
+                self.current = Some(version);
+                live.insert(version);
             }
             EventKind::CredentialRevoked => {
                 self.invalid_versions.insert(version);
                 self.revoked_keys.extend((!event.revocation.is_empty()).then_some(version));
                 self.current = self.current.filter(|current| *current != version);
-                self.overlapping_version.take_if(|old| *old == version);
+                if !live.remove(&version) && live.last().is_some_and(|newest| *newest > version) {
+                    live.remove(&UNKNOWN_VERSION);
+                }
             }
             EventKind::HoldLifted => {
                 self.invalid_versions.remove(&version);
-                self.is_hold_lifted = true;
+                live.insert(version);
             }
             EventKind::Unspecified if event.is_staged() => drop(self.staged_revisions.insert(event.revision)),
             EventKind::GrantEnded | EventKind::Unspecified => self.needs_refetch = true,
@@ -93,13 +100,12 @@ impl PendingWork {
         self.current =
             versions().filter(|entry| entry.state == "active").map(|entry| entry.version).next_back();
         // A tainted version has been superseded but still works.
-        self.previous =
-            versions().filter(|entry| entry.state == "tainted").map(|entry| entry.version).next_back();
+        let live = versions().filter(|entry| entry.state == "active" || entry.state == "tainted");
+        self.live_versions = Some(live.map(|entry| entry.version).collect());
         // Snapshots omit revoked versions.
         let is_valid =
             |installed: &u32| versions().any(|entry| entry.version == *installed && entry.state != "held");
         self.invalid_versions = installed.into_iter().filter(|installed| !is_valid(installed)).collect();
-        self.overlapping_version = self.overlapping_version.filter(is_valid);
         self.unlisted_version =
             installed.filter(|installed| versions().all(|entry| entry.version < *installed));
     }
@@ -122,30 +128,18 @@ impl PendingWork {
     }
 
     fn reset_retries(&mut self) {
-        (self.is_ring_current, self.awaits_turn) = (false, false);
+        (self.is_ring_current, self.awaits_restart, self.failure) = (false, false, None);
         (self.has_new_event, self.failed_value, self.failures, self.acknowledged_failure) =
             (true, None, 0, None);
     }
 
-    /// Records the switch from the `installed` version to `version`.
-    pub fn record_switch(&mut self, installed: Option<u32>, version: u32) {
-        if installed != Some(version) {
-            self.replaced_version = installed.or(self.previous);
-            // A hold has withdrawn the predecessor here, but a version is announced again only during an overlap.
-            let resumes_rotation = self.is_hold_lifted && self.current.is_some();
-            self.has_no_predecessor = self.replaced_version.is_none() && !resumes_rotation;
-        }
-    }
-
-    /// Whether the previous version is invalid or never existed, so that nothing can still be using it.
-    pub fn is_previous_invalid(&self) -> bool {
-        let is_invalid =
-            self.replaced_version.is_some_and(|version| self.invalid_versions.contains(&version));
-        self.overlapping_version.is_none() && (self.has_no_predecessor || is_invalid)
+    /// Whether a version other than the `installed` one may work, which an acknowledgement could end.
+    pub fn has_other_live_version(&self, installed: Option<u32>) -> bool {
+        self.live_versions.as_ref().is_none_or(|live| live.iter().any(|version| Some(*version) != installed))
     }
 
     pub fn is_waiting(&self) -> bool {
-        !self.has_new_event && self.retry_at.is_none_or(|at| at > Instant::now())
+        !self.has_new_event && !self.awaits_restart && self.retry_at.is_none_or(|at| at > Instant::now())
     }
 
     pub fn schedule_retry(&mut self) {
@@ -196,47 +190,33 @@ mod tests {
         assert_eq!((pending.current, pending.invalid_versions.contains(&2)), (Some(1), true));
         let pending = pending_after(&[(Rotated, 2), (Revoked, 2)]);
         assert_eq!(pending.current, None, "no valid version is left");
-        let mut pending = pending_after(&[(Revoked, 1), (Rotated, 3)]);
-        pending.replaced_version = Some(2);
-        assert!(!pending.is_previous_invalid(), "only an older version was revoked");
-        pending.replaced_version = Some(1);
-        assert!(pending.is_previous_invalid());
         let pending = pending_after(&[(Revoked, 2), (EventKind::HoldLifted, 2)]);
         assert!(pending.invalid_versions.is_empty());
     }
 
     #[test]
-    fn a_lifted_hold_has_a_grace_period_only_if_it_resumes_a_rotation() {
-        let events = [(EventKind::HoldLifted, 2), (EventKind::CredentialRotated, 2)];
-        for (count, skips_grace) in [(1, true), (2, false)] {
-            let mut pending = pending_after(&events[..count]);
-            pending.record_switch(None, 2);
-            assert_eq!(pending.is_previous_invalid(), skips_grace);
-        }
-    }
-
-    #[test]
-    fn a_new_instance_has_a_grace_period_only_while_two_versions_overlap() {
-        use EventKind::{CredentialRevoked as Revoked, CredentialRotated as Rotated};
-        let events = [(Rotated, 1), (Rotated, 2), (Revoked, 1)];
-        for (event_count, version, overlaps) in [(1, 1, false), (2, 2, true), (3, 2, false)] {
-            let mut pending = pending_after(&events[..event_count]);
-            pending.record_switch(None, version);
-            assert_eq!(pending.is_previous_invalid(), !overlaps, "after {event_count} events");
-        }
-    }
-
-    #[test]
-    fn the_replacement_of_a_revoked_new_version_has_a_grace_period_while_the_old_one_works() {
-        use EventKind::{CredentialRevoked as Revoked, CredentialRotated as Rotated};
-        let events = [(Rotated, 2, 1), (Revoked, 2, 2), (Rotated, 3, 2), (Revoked, 1, 2)];
-        for (count, skips_grace) in [(3, false), (4, true)] {
-            let mut pending = PendingWork::new();
-            for &(kind, version, installed) in &events[..count] {
-                pending.observe(&Event { kind: kind.into(), version, ..Event::default() }, Some(installed));
-            }
-            pending.record_switch(Some(2), 3);
-            assert_eq!(pending.is_previous_invalid(), skips_grace);
+    fn an_acknowledgement_skips_the_grace_period_only_if_no_other_version_can_work() {
+        use EventKind::{
+            CredentialRestored as Restored, CredentialRevoked as Revoked, CredentialRotated as Rotated,
+            HoldLifted,
+        };
+        for (events, installed, has_other) in [
+            (&[(Rotated, 1)][..], 1, false),
+            (&[(Rotated, 2)], 2, true),
+            (&[(Restored, 1)], 1, true),
+            (&[(Rotated, 2), (Revoked, 1)], 2, false),
+            (&[(Revoked, 1), (Rotated, 2)], 2, false),
+            (&[(Rotated, 1), (Rotated, 2)], 2, true),
+            (&[(Revoked, 2), (HoldLifted, 2)], 2, false),
+            (&[(Rotated, 2), (Revoked, 2), (HoldLifted, 2), (Rotated, 2)], 2, true),
+            (&[(Rotated, 2), (Revoked, 2), (Revoked, 2), (Rotated, 3)], 3, true),
+            (&[(Rotated, 2), (Revoked, 2), (Rotated, 3), (Revoked, 1)], 3, false),
+        ] {
+            assert_eq!(
+                pending_after(events).has_other_live_version(Some(installed)),
+                has_other,
+                "{events:?}"
+            );
         }
     }
 

@@ -22,6 +22,9 @@ const LOG_AFTER: Duration = Duration::from_secs(10);
 pub struct ListeningWait {
     expected: ListeningSockets,
     is_awaited: bool,
+    /// When the program was first seen without a socket.
+    first_seen: Option<Instant>,
+    pub has_listened: bool,
 }
 
 impl ListeningWait {
@@ -46,6 +49,15 @@ impl ListeningWait {
             sleep(POLL_INTERVAL).await;
         }
         Ok(std::mem::take(&mut self.is_awaited))
+    }
+
+    /// Whether the running program has never listened, and may still be starting.
+    pub fn awaits_first_socket(&mut self) -> bool {
+        if self.has_listened || self.first_seen.get_or_insert_with(Instant::now).elapsed() >= LISTEN_TIMEOUT {
+            return false;
+        }
+        self.has_listened = !ListeningSockets::of_program().is_empty();
+        !self.has_listened
     }
 
     pub fn is_back(&self) -> bool {

@@ -26,8 +26,8 @@ pub trait ValueSink {
     /// Whether an application depends on this process. Until one does, a permanent error terminates the process.
     fn is_serving(&self) -> bool;
 
-    /// Stores the values that were missing before any of them is installed, because an application can start only when
-    /// it has all of them. Fails only if the configuration does not match the values.
+    /// Stores values before any of them is installed, so that the application starts or restarts once, with all of
+    /// them. Fails only if the configuration does not match the values.
     async fn stage(&mut self, values: &[&CredentialValue]) -> Result<(), AgentError>;
 
     /// Installs a value. A retry resumes at the failed step. The error goes into the acknowledgement.
@@ -41,6 +41,16 @@ pub trait ValueSink {
 
     /// How long the application may still use the previous version.
     fn remaining_grace(&self, credential: &str) -> Duration;
+
+    /// Runs the checks of an application that is restarted for new values once more. True if it has none.
+    async fn passes_checks(&self) -> bool;
+
+    /// Looks at the application's sockets. If it `should_listen` and has never done so, its grace period starts again.
+    fn observe_sockets(&mut self, _should_listen: bool) {}
+
+    fn has_listened(&self) -> bool {
+        false
+    }
 
     /// What an acknowledgement of the installed value rests on.
     fn ack_basis(&self, credential: &str) -> AckBasis;

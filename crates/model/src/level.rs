@@ -61,6 +61,9 @@ impl Apply for RaiseLevel {
         if state.level() < Level::FIFTH && self.to >= Level::FIFTH {
             state.reserve_subscribed_names();
         }
+        if state.level() < Level::SIXTH && self.to >= Level::SIXTH {
+            state.convert_turns_to_states();
+        }
         state.levels.put(0, FeatureLevel { level: self.to, since: state.now() });
         Ok(CommandEffect::Changed)
     }

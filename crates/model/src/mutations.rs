@@ -48,6 +48,12 @@ pub enum Mutation {
     FailureForgotten,
     /// A step changes its target before its intent is in the archive.
     ArchiveSkipped,
+    /// An instance's report applies although its status has changed since it was sent.
+    LateReportAccepted,
+    /// An instance that is gone expires during a rollout.
+    TimeFreesCapacity,
+    /// An instance of another program counts as a replacement.
+    AnyInstanceReplaces,
 }
 
 /// Whether `bug` is active. Always false in this build.

@@ -217,7 +217,10 @@ impl State {
         of_ring.chain(of_login.into_iter().flatten()).filter(move |consumer| {
             (consumer.required || rotation.ring.is_none())
                 && self.awaited_revision(rotation, consumer).is_some_and(|revision| {
-                    is_held || !consumer.has_settled(revision) || consumer.has_failed_instance(revision)
+                    is_held
+                        || !consumer.has_settled(revision)
+                        || consumer.has_failed_instance(revision)
+                        || self.holds_retiring_version(consumer, rotation)
                 })
         })
     }

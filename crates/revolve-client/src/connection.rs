@@ -25,9 +25,10 @@ use crate::{
     certificate::RenewableCertificate,
     transport::NodeTransport,
     v1::{
-        AcknowledgeRequest, LeaveInstanceRequest, RevisionRange, TakeTurnRequest, WatchRequest,
-        WatchResponse, feed_service_client::FeedServiceClient,
-        instance_service_client::InstanceServiceClient, turn_service_client::TurnServiceClient,
+        AcknowledgeRequest, LeaveInstanceRequest, ReportStateRequest, ReportStateResponse, RevisionRange,
+        TakeTurnRequest, WatchRequest, WatchResponse, feed_service_client::FeedServiceClient,
+        instance_service_client::InstanceServiceClient, restart_service_client::RestartServiceClient,
+        turn_service_client::TurnServiceClient,
     },
 };
 
@@ -193,6 +194,17 @@ impl Client {
         Ok(!response.await?.wait)
     }
 
+    /// Reports an instance's state, and may ask whether it can restart. See [`crate::Subscriber::with_program`].
+    ///
+    /// # Errors
+    /// [`Error`] tells whether the call was refused, or why no node responded. An error does not allow a restart.
+    pub async fn report_state(&self, request: ReportStateRequest) -> Result<ReportStateResponse, Error> {
+        let response = self.call(Effect::Idempotent, request, |channel, request| async move {
+            default_if_unimplemented(RestartServiceClient::new(channel).report_state(request).await)
+        });
+        response.await
+    }
+
     /// Reports that an instance has shut down cleanly, so that rotations stop waiting for it.
     ///
     /// Drop the instance's [`crate::Subscriber`] first. An instance whose application has failed should acknowledge
@@ -351,7 +363,7 @@ impl Client {
         &self,
         header: Option<&MetadataValue<Ascii>>,
         message: WatchRequest,
-        metadata: [(&'static str, Option<MetadataValue<Ascii>>); 2],
+        metadata: [(&'static str, Option<MetadataValue<Ascii>>); 3],
         index: usize,
     ) -> Result<tonic::Streaming<WatchResponse>, Error> {
         let node = &self.inner.nodes[index];

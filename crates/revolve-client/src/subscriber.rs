@@ -2,6 +2,7 @@
 //! gap.
 
 use std::{
+    num::NonZeroU32,
     ops::RangeInclusive,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -74,6 +75,7 @@ pub struct Subscriber {
     instance: String,
     /// The credentials that the instance follows, separated by commas; empty for all.
     credentials: String,
+    program: Option<NonZeroU32>,
     options: SubscribeOptions,
     progress: Progress,
     stream: Option<Streaming<WatchResponse>>,
@@ -191,6 +193,7 @@ impl Subscriber {
             client,
             instance,
             credentials: String::new(),
+            program: None,
             options,
             stream: None,
             authorization: None,
@@ -213,6 +216,14 @@ impl Subscriber {
         const MAX_CREDENTIALS: usize = 32;
         self.credentials =
             if credentials.len() <= MAX_CREDENTIALS { credentials.join(",") } else { String::new() };
+        self
+    }
+
+    /// Declares that the instance calls [`Client::report_state`]. Replicas of one program give the same number, and only
+    /// they can replace each other.
+    #[must_use]
+    pub const fn with_program(mut self, program: NonZeroU32) -> Self {
+        self.program = Some(program);
         self
     }
 
@@ -337,6 +348,7 @@ impl Subscriber {
         let metadata = [
             (api::INSTANCE, instance_metadata(&self.instance)?),
             (api::INSTANCE_CREDENTIALS, instance_metadata(&self.credentials)?),
+            (api::INSTANCE_PROGRAM, self.program.map(|program| program.get().into())),
         ];
         sleep_until(self.not_before).await;
         let attempt = self.attempt;

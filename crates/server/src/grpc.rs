@@ -47,6 +47,7 @@ pub(crate) fn router(
         .add_service(feed::FeedHandler::grpc_server(Arc::clone(context)))
         .add_service(feed::FeedHandler::checkpoint_grpc_server(Arc::clone(context)))
         .add_service(feed::FeedHandler::turn_grpc_server(Arc::clone(context)))
+        .add_service(feed::FeedHandler::restart_grpc_server(Arc::clone(context)))
         .add_service(feed::FeedHandler::instance_grpc_server(Arc::clone(context)))
         .add_service(feed::FeedHandler::delivery_grpc_server(Arc::clone(context)))
         .add_service(node::features::gates::gate_service::GateHandler::grpc_server(Arc::clone(context)))

@@ -42,6 +42,7 @@ macro_rules! fields_of_level {
 
 fields_of_level!(level_4 = Level::FOURTH);
 fields_of_level!(level_5 = Level::FIFTH);
+fields_of_level!(level_6 = Level::SIXTH);
 
 /// The highest level among the added fields that `serialize` writes, and at least level 4.
 pub fn highest_level(serialize: impl FnOnce()) -> Level {

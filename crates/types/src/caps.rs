@@ -51,6 +51,10 @@ pub const TURN_TIMEOUT: Span = Span::minutes(5);
 pub const INSTANCE_TTL: Span = Span::minutes(5);
 /// How often a connected instance is reported again.
 pub const INSTANCE_REPORT_INTERVAL: Span = Span::seconds(90);
+/// An instance that has missed two reports counts as disconnected.
+pub const INSTANCE_GONE_AFTER: Span = Span(2 * INSTANCE_REPORT_INTERVAL.0);
+/// How long an instance counts as serving after its node has last confirmed its stream.
+pub const STREAM_CONFIRMED_FOR: Span = Span::seconds(30);
 /// The default of a schedule's `overlapQuiet`.
 pub const OVERLAP_QUIET: Span = Span::minutes(5);
 /// How often the target is checked for use of an old version.

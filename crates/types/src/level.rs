@@ -20,8 +20,10 @@ impl Level {
     pub const FOURTH: Self = Self(4);
     /// Release 0.5: the provenance of resources, personal tokens, and the evidence behind refusals and switches.
     pub const FIFTH: Self = Self(5);
+    /// Release 0.6: the states of instances, and the restart budget.
+    pub const SIXTH: Self = Self(6);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self::FIFTH;
+    pub const NEWEST: Self = Self::SIXTH;
 }
 
 impl Default for Level {

@@ -82,6 +82,13 @@ impl Target {
         self.profile = (profile != implied_profile(&self.provider)).then_some(profile);
     }
 
+    /// Whether a user's old password works beside the new one until it is retired, even with `single-user`. The stored
+    /// targets of these providers have no profile that could say so.
+    #[must_use]
+    pub fn keeps_replaced_password(&self) -> bool {
+        self.provider == "redis" || self.provider == "mysql"
+    }
+
     #[must_use]
     pub fn is_manual(&self) -> bool {
         self.profile().is_manual

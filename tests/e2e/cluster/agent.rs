@@ -1,5 +1,6 @@
 //! A new value reaches the files and the application that reads them, and is acknowledged only once it works there.
 
+mod disturbances;
 mod rollout;
 
 use std::fs;

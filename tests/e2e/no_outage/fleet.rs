@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use harness::cluster::revolve;
+use harness::cluster::revolve_at;
 use harness::stage::{CREDENTIAL, WITHIN};
 use harness::{Child, Cluster, eventually, port, surroundings};
 use secrecy::ExposeSecret as _;
@@ -43,6 +43,8 @@ pub struct Launcher {
     directory: TempDir,
     cluster_addresses: String,
     database_hosts: String,
+    /// The binary of the agents and of `exec`, if it is not the one under test.
+    agent: Option<PathBuf>,
 }
 
 /// Returns the path of a file in the `services` directory.
@@ -63,8 +65,13 @@ pub fn compile_java() -> TempDir {
 
 impl Fleet {
     /// Returns once every instance is serving.
-    pub async fn start(cluster: &Cluster, database_hosts: String, java_classes: &Path) -> Self {
-        let launcher = Launcher::new(cluster, database_hosts).await;
+    pub async fn start(
+        cluster: &Cluster,
+        database_hosts: String,
+        java_classes: &Path,
+        agent: Option<PathBuf>,
+    ) -> Self {
+        let launcher = Launcher::new(cluster, database_hosts, agent).await;
         let (psycopg, jdbc, replicas) = tokio::join!(
             launcher.start_pool(Service::Psycopg, launcher.psycopg_pool()),
             launcher.start_pool(Service::Jdbc, launcher.jdbc_pool(java_classes)),
@@ -96,10 +103,11 @@ impl Fleet {
 }
 
 impl Launcher {
-    async fn new(cluster: &Cluster, database_hosts: String) -> Self {
+    async fn new(cluster: &Cluster, database_hosts: String, agent: Option<PathBuf>) -> Self {
         let addresses = cluster.ids().into_iter().map(|id| format!("http://{}", cluster.client_address(id)));
         let cluster_addresses = addresses.collect::<Vec<_>>().join(",");
-        let launcher = Self { directory: tempfile::tempdir().unwrap(), cluster_addresses, database_hosts };
+        let launcher =
+            Self { directory: tempfile::tempdir().unwrap(), cluster_addresses, database_hosts, agent };
         fs::write(launcher.failures(), "").unwrap();
         for service in Service::ALL {
             let token = cluster.consumer_token(service.name()).await;
@@ -207,7 +215,7 @@ impl Launcher {
     }
 
     fn revolve(&self, service: Service, verb: &str) -> Command {
-        let mut command = revolve([verb]);
+        let mut command = revolve_at(&self.agent.clone().unwrap_or_else(surroundings::revolve_bin), [verb]);
         command
             .env("REVOLVE_ADDR", &self.cluster_addresses)
             .env("REVOLVE_TOKEN_FILE", self.token_file(service));

@@ -37,7 +37,7 @@ pub struct Scenario {
 
 impl Scenario {
     /// Returns once the services are under traffic, with the login that they had before Revolve.
-    pub async fn start(java_classes: &Path) -> Self {
+    pub async fn start(java_classes: &Path, agent: Option<PathBuf>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let crash_file = directory.path().join("crash-point");
         let environment = vec![("REVOLVE_CRASH_FILE".to_owned(), crash_file.display().to_string())];
@@ -46,7 +46,7 @@ impl Scenario {
             Database::start()
         );
         declare(&cluster, &database, directory.path());
-        let fleet = Fleet::start(&cluster, database.hosts(), java_classes).await;
+        let fleet = Fleet::start(&cluster, database.hosts(), java_classes, agent).await;
         let traffic = Traffic::start(fleet.backends(), fleet.launcher.failures());
         let revolve = Deployment::new(cluster);
         let (logins, rotation) = (vec![revolve.secret().await], String::new());

@@ -346,6 +346,31 @@ impl ValueSink for ProgramSink {
         ready_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()))
     }
 
+    async fn passes_checks(&self) -> bool {
+        let mut values = self.values.values();
+        let Some(value) =
+            values.find(|it| self.is_disruptive(&it.credential) && self.runs_check(&it.credential))
+        else {
+            return true;
+        };
+        let hook_env = hook::hook_env(&value.credential, &value.version.to_string());
+        hook::run(&self.delivery.check, &hook_env, DEFAULT_CHECK_TIMEOUT).await.is_ok()
+    }
+
+    fn observe_sockets(&mut self, should_listen: bool) {
+        if self.is_running
+            && self.delivery.awaits_ports
+            && self.listening.awaits_first_socket()
+            && should_listen
+        {
+            self.ready_at = Some(Instant::now() + self.delivery.grace);
+        }
+    }
+
+    fn has_listened(&self) -> bool {
+        self.listening.has_listened
+    }
+
     fn ack_basis(&self, credential: &str) -> AckBasis {
         if !self.is_running {
             // A program that was stopped because another credential was withdrawn has not tried this one.

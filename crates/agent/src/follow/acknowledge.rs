@@ -10,7 +10,7 @@ use super::{FeedFollower, ValueSink};
 use crate::{
     AgentError,
     limits::{ACK_RANGES, TEXT_BYTES},
-    pending::PendingWork,
+    pending::{PendingWork, to_ranges},
 };
 
 /// A crash within this time after the acknowledgement is still blamed on the new version.
@@ -35,8 +35,13 @@ impl VersionAnnouncement {
 }
 
 impl<H: ValueSink> FeedFollower<H> {
-    pub(crate) fn has_key_ring(&self) -> bool {
-        self.credentials.keys().any(|name| self.sink.installed_ring(name).is_some())
+    pub(crate) const fn is_restarting(&self) -> bool {
+        self.reports.is_restarting
+    }
+
+    /// Whether the cluster knows this process as an instance.
+    pub(super) fn is_named(&self) -> bool {
+        self.options.acknowledges && !self.options.instance.is_empty()
     }
 
     /// Reports a clean shutdown, after `run` was dropped. An instance that has reported a failure stays registered,
@@ -44,20 +49,23 @@ impl<H: ValueSink> FeedFollower<H> {
     pub async fn report_shutdown(&self, connect: impl Fn() -> Result<Client, AgentError>) {
         let has_failed =
             |pending: &PendingWork| pending.acknowledged_failure.is_some() && !pending.revisions.is_empty();
-        let is_registered =
-            self.options.acknowledges && self.has_watched && !self.options.instance.is_empty();
-        if !is_registered || self.credentials.values().any(has_failed) {
+        if !self.is_named() || !self.has_watched {
             return;
         }
-        let request = async { Ok(connect()?.leave_as(&self.options.instance).await?) };
+        let request = async {
+            if self.credentials.values().any(has_failed) {
+                return Ok(self.report_exit(&connect()?).await?);
+            }
+            Ok(connect()?.leave_as(&self.options.instance).await?)
+        };
         send_before_exit("the shutdown", LEAVE_TIMEOUT, request).await;
     }
 
-    /// Reports that the application crashed, if it recently switched to a new version. This halts the rollout.
+    /// Reports that the application has crashed, and blames a version to which it has recently switched.
     pub async fn report_crash(&self, connect: impl Fn() -> Result<Client, AgentError>, detail: &str) {
         let suspects = self.announcements.iter().filter(|(name, announcement)| {
             let has_switched = match self.sink.installed_ring(name) {
-                Some(_) => self.credentials.get(*name).is_some_and(|pending| !pending.awaits_turn),
+                Some(_) => self.credentials.get(*name).is_some_and(|pending| !pending.awaits_restart),
                 None => self
                     .sink
                     .installed(name)
@@ -72,6 +80,9 @@ impl<H: ValueSink> FeedFollower<H> {
                 while !self.acknowledge(&client, ReceiptStage::Failed, &[*revisions], &detail).await? {
                     sleep(FAILURE_RETRY_DELAY).await;
                 }
+            }
+            if self.is_named() {
+                self.report_exit(&client).await?;
             }
             Ok(())
         };
@@ -125,11 +136,27 @@ impl<H: ValueSink> FeedFollower<H> {
         Ok(true)
     }
 
+    /// Acknowledges the staged key for an application that cannot restart without a current key. Otherwise the two
+    /// would wait for each other. The revocation stays unacknowledged.
+    pub(super) async fn unblock_replacement(
+        &self,
+        client: &Client,
+        name: &str,
+        pending: &mut PendingWork,
+    ) -> Result<(), AgentError> {
+        let ranges = to_ranges(&pending.staged_revisions);
+        if self.sink.lacks_key(name) && self.acknowledge(client, ReceiptStage::Enforced, &ranges, "").await? {
+            pending.revisions = &pending.revisions - &std::mem::take(&mut pending.staged_revisions);
+        }
+        Ok(())
+    }
+
     /// How long to delay the acknowledgement, which may retire the old login. Zero if that login is already revoked.
     pub(super) fn acknowledgement_delay(&self, name: &str, pending: &PendingWork) -> Duration {
         let needs_acknowledgement = !pending.revisions.is_empty() || self.snapshot_range.is_some();
         // An application trusts a revoked key until it has loaded the ring without it.
-        let may_use_previous = self.sink.installed_ring(name).is_some() || !pending.is_previous_invalid();
+        let may_use_previous = self.sink.installed_ring(name).is_some()
+            || pending.has_other_live_version(self.sink.installed(name).map(|it| it.version));
         if self.options.acknowledges && needs_acknowledgement && may_use_previous {
             self.sink.remaining_grace(name)
         } else {

@@ -1,18 +1,21 @@
-//! Brings one credential up to date: waits for a turn, fetches the newest value and hands it to the sink.
+//! Brings the credentials up to date: asks to restart, fetches the newest values and hands them to the sink.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use revolve_client::{Client, Error};
 
-use super::{FeedFollower, FollowerOptions, ValueSink};
+use super::{FeedFollower, ValueSink};
 use crate::{
     AgentError,
+    decision::{HeldValue, InstallDecision, ValueProgress},
     fetch::{FetchResult, fetch_value},
     pending::PendingWork,
 };
 
 /// How long a revoked value may stay installed while its replacement is fetched.
 pub(super) const REVOKED_FETCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an application that has no value waits for its state to be reported.
+const START_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) enum InstallOutcome {
     InUse,
@@ -20,78 +23,95 @@ pub(super) enum InstallOutcome {
     /// Needs another event from the cluster.
     RetryLater,
     /// Other instances switch first.
-    WaitingForTurn,
+    RestartRefused,
 }
 
 impl<H: ValueSink> FeedFollower<H> {
-    /// Fetches and stages all missing values, so that no credential is acknowledged and no check runs before the
-    /// application can start. Returns the fetch results by credential.
-    pub(super) async fn stage_missing(
-        &mut self,
-        client: &Client,
-        work: &mut [(String, PendingWork)],
-    ) -> Result<BTreeMap<String, FetchResult>, AgentError> {
-        let mut fetched = BTreeMap::new();
-        for (name, pending) in work.iter_mut().filter(|(name, _)| self.sink.is_missing(name)) {
-            let result = self.fetch_or_reuse(client, name, pending, Duration::MAX).await?;
-            if let FetchResult::Value(value) = &result {
-                pending.record_switch(
-                    self.sink.installed(name).map(|installed| installed.version),
-                    value.version,
-                );
-            }
-            fetched.insert(name.clone(), result);
-        }
-        let values = fetched.values().filter_map(|result| match result {
-            FetchResult::Value(value) => Some(value),
-            FetchResult::NoValidVersion | FetchResult::Failed(_) => None,
-        });
-        self.sink.stage(&values.collect::<Vec<_>>()).await?;
-        Ok(fetched)
-    }
-
-    /// Installs the newest valid version, or withdraws the value if there is none.
-    pub(super) async fn install_newest(
-        &mut self,
-        client: &Client,
-        name: &str,
-        pending: &mut PendingWork,
-        fetched: Option<FetchResult>,
-    ) -> Result<InstallOutcome, AgentError> {
-        if self.sink.installed_ring(name).is_some() {
-            return self.install_ring(client, name, pending, fetched).await;
-        }
+    pub(super) fn held_value(&self, name: &str, pending: &PendingWork) -> HeldValue {
         let installed = self.sink.installed(name);
-        let is_revoked = self.has_revoked_value(name, pending);
+        let is_in_use = installed.is_some_and(|installed| installed.is_in_use);
+        let has_failed = !is_in_use && pending.failure.is_some();
+        let progress = if installed.is_none() || has_failed || self.has_revoked_value(name, pending) {
+            ValueProgress::Unusable
+        } else if !is_in_use {
+            ValueProgress::Installing
+        } else if self.sink.remaining_grace(name).is_zero() {
+            ValueProgress::InUse
+        } else {
+            ValueProgress::InGracePeriod
+        };
         let is_behind =
             installed.zip(pending.current).is_some_and(|(installed, current)| installed.version != current);
-        // An application that is already failing loses nothing by restarting, so it needs no turn.
-        let is_working = installed.is_some_and(|installed| installed.is_in_use) && !is_revoked;
-        if is_working && !is_behind && !pending.needs_refetch {
-            return Ok(InstallOutcome::InUse);
+        HeldValue {
+            progress,
+            is_outdated: self.must_compare(name, pending)
+                || is_behind && self.sink.installed_ring(name).is_none(),
+            needs_restart: self.is_named() && self.sink.is_disruptive(name) && !self.sink.lacks_key(name),
         }
-        // Fetch only after getting the turn. An abort also ends the wait, possibly before its events arrive.
-        if fetched.is_none()
-            && is_working
-            && is_behind
-            && let Some(outcome) = self.wait_for_turn(client, name).await?
-        {
-            return Ok(outcome);
+    }
+
+    /// Whether only the value itself shows if it has changed. A key ring can change while its current version stays.
+    fn must_compare(&self, name: &str, pending: &PendingWork) -> bool {
+        if self.sink.installed_ring(name).is_some() {
+            !pending.is_ring_current
+        } else {
+            pending.needs_refetch
         }
-        let fetched = match fetched {
-            Some(fetched) => fetched,
-            None => {
-                self.fetch_or_reuse(
-                    client,
-                    name,
-                    pending,
-                    if is_revoked { REVOKED_FETCH_TIMEOUT } else { Duration::MAX },
-                )
-                .await?
+    }
+
+    /// Decides on each credential, and returns what was fetched for those to install. The values that the application
+    /// starts or restarts with are staged together, so that it does that once.
+    pub(super) async fn fetch_changes(
+        &mut self,
+        client: &Client,
+        work: &mut BTreeMap<String, PendingWork>,
+    ) -> Result<BTreeMap<String, FetchResult>, AgentError> {
+        let (mut fetched, mut outdated) = (BTreeMap::new(), Vec::new());
+        for (name, pending) in work.iter_mut() {
+            let was_refused = std::mem::take(&mut pending.awaits_restart);
+            match self.held_value(name, pending).decide() {
+                InstallDecision::Keep => {}
+                InstallDecision::AskFirst if was_refused || !self.must_compare(name, pending) => {
+                    outdated.push(name.clone())
+                }
+                decision @ (InstallDecision::AskFirst | InstallDecision::Install) => {
+                    let result = self.fetch_or_reuse(client, name, pending, Duration::MAX).await?;
+                    if decision == InstallDecision::AskFirst
+                        && matches!(&result, FetchResult::Value(it) if self.sink.is_changed_by(it))
+                    {
+                        outdated.push(name.clone());
+                    } else {
+                        fetched.insert(name.clone(), result);
+                    }
+                }
             }
+        }
+        // A value that is replaced without asking may have ended, which must not earn a restart for another one.
+        let is_changing =
+            fetched.values().any(|it| matches!(it, FetchResult::Value(it) if self.sink.is_changed_by(it)));
+        let allowed = if outdated.is_empty() || is_changing {
+            Vec::new()
+        } else {
+            self.ask_to_restart(client, &outdated).await?
         };
-        let installed = installed.map(|installed| installed.version);
-        self.apply_fetch_result(name, pending, fetched, installed, is_revoked).await
+        for (name, pending) in work.iter_mut().filter(|(name, _)| outdated.contains(name)) {
+            pending.awaits_restart = !allowed.contains(name);
+            // Fetch only now, because an abort may have changed the value during the wait.
+            if !pending.awaits_restart {
+                fetched
+                    .insert(name.clone(), self.fetch_or_reuse(client, name, pending, Duration::MAX).await?);
+            }
+        }
+        let staged = fetched.iter().filter(|(name, _)| self.sink.is_missing(name) || allowed.contains(name));
+        let staged = Vec::from_iter(staged.filter_map(|(_, result)| match result {
+            FetchResult::Value(value) => Some(value),
+            FetchResult::NoValidVersion | FetchResult::Failed(_) => None,
+        }));
+        self.sink.stage(&staged).await?;
+        if !staged.is_empty() && outdated.is_empty() {
+            self.try_report_state(client, START_REPORT_TIMEOUT).await;
+        }
+        Ok(fetched)
     }
 
     /// A key that leaves its ring in an ordinary rotation does not count, because the rest of the ring must keep working.
@@ -105,22 +125,28 @@ impl<H: ValueSink> FeedFollower<H> {
         }
     }
 
-    /// Installs a fetched value. Without one, withdraws the `installed` version if it is revoked.
+    /// Installs a fetched value. Without one, withdraws the installed version if it is revoked.
     pub(super) async fn apply_fetch_result(
         &mut self,
         name: &str,
         pending: &mut PendingWork,
         fetched: FetchResult,
-        installed: Option<u32>,
-        is_revoked: bool,
     ) -> Result<InstallOutcome, AgentError> {
+        let installed = self.sink.installed(name).map(|installed| installed.version);
+        let is_revoked = self.has_revoked_value(name, pending);
         match fetched {
             FetchResult::Value(value) => {
-                pending.record_switch(installed, value.version);
                 match self.sink.install(&value).await {
                     Ok(()) => Ok(InstallOutcome::InUse),
                     Err(error) => {
                         let detail = value.redact(&error.to_string());
+                        // A revoked key must not stay because the smaller ring could not be rendered.
+                        if value.ring().is_some()
+                            && self.has_revoked_value(name, pending)
+                            && let Err(cause) = self.sink.withdraw(name).await
+                        {
+                            tracing::error!(credential = name, "failed to withdraw the revoked key: {cause}");
+                        }
                         pending.failed_value = Some(value);
                         Ok(InstallOutcome::Failed(detail))
                     }
@@ -173,32 +199,9 @@ impl<H: ValueSink> FeedFollower<H> {
             }
         }
     }
-
-    /// Returns `None` when this instance may restart. While the old login works, that requires the cluster's
-    /// permission, so an error never counts as a turn.
-    pub(super) async fn wait_for_turn(
-        &self,
-        client: &Client,
-        name: &str,
-    ) -> Result<Option<InstallOutcome>, Error> {
-        let FollowerOptions { acknowledges, instance, .. } = &self.options;
-        let takes_turns = *acknowledges && !instance.is_empty() && self.sink.is_disruptive(name);
-        let Some(announcement) = self.announcements.get(name).filter(|_| takes_turns) else {
-            return Ok(None);
-        };
-        match client.take_turn(instance, announcement.revisions.1).await {
-            Ok(may_switch) => Ok((!may_switch).then_some(InstallOutcome::WaitingForTurn)),
-            Err(error) if error.is_transient() => Ok(Some(InstallOutcome::WaitingForTurn)),
-            Err(error) if needs_new_client(&error) => Err(error),
-            Err(error) => {
-                tracing::warn!(credential = name, %error, "failed to get a turn; keeping the current value");
-                Ok(Some(InstallOutcome::RetryLater))
-            }
-        }
-    }
 }
 
 /// Whether another token or certificate may help. A new client rereads their files.
-const fn needs_new_client(error: &Error) -> bool {
+pub(super) const fn needs_new_client(error: &Error) -> bool {
     matches!(error, Error::Unauthenticated(_) | Error::Certificate { .. })
 }

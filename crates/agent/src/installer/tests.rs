@@ -64,12 +64,12 @@ async fn notifies_once_per_value_across_restarts() {
 }
 
 #[tokio::test]
-async fn grace_period_applies_except_for_the_first_value_or_with_a_check() {
+async fn grace_period_applies_except_with_a_check() {
     let dir = tempfile::tempdir().unwrap();
     let env = [("db.env", FileFormat::Env)];
     let mut installer = start(dir.path(), credential(dir.path(), &env, "true"));
     installer.install(&value("first")).await.unwrap();
-    assert_eq!(installer.remaining_grace("orders-db"), Duration::ZERO);
+    assert!(installer.remaining_grace("orders-db") > Duration::from_secs(30));
     installer.install(&version(4, "second")).await.unwrap();
     assert!(installer.remaining_grace("orders-db") > Duration::from_secs(30));
     drop(installer);
@@ -132,4 +132,23 @@ async fn a_ring_notifies_only_when_a_file_changes_and_never_writes_an_empty_key(
     }
     assert_eq!(read("notified").unwrap(), "v1\nv\n");
     assert!(!installer.remaining_grace("orders-db").is_zero());
+}
+
+#[tokio::test]
+async fn an_application_is_restarted_again_only_if_it_still_fails_its_check() {
+    let dir = tempfile::tempdir().unwrap();
+    let (serves, starts) = (dir.path().join("serves"), dir.path().join("starts"));
+    let config = CredentialConfig {
+        check: vec!["test".into(), "-e".into(), serves.display().to_string()],
+        ..credential(dir.path(), &[("db.env", FileFormat::Env)], "echo >>starts")
+    };
+    let mut installer = start(dir.path(), config);
+    for count in [1, 2] {
+        installer.install(&value("first")).await.unwrap_err();
+        assert_eq!(fs::read(&starts).unwrap().len(), count);
+    }
+    fs::write(serves, "").unwrap();
+    installer.credentials[0].check_timeout = Duration::from_secs(60);
+    installer.install(&value("first")).await.unwrap();
+    assert_eq!(fs::read(&starts).unwrap().len(), 2);
 }

@@ -1,8 +1,8 @@
 //! `revolve consumer`: registers consumers, waives acknowledgements, replays webhooks and reports re-encryption.
 
 use api::v1::{
-    self, ApplyRequest, GetResourceRequest, ReplayConsumerRequest, ReportReencryptionRequest, ResourceKind,
-    WaiveReceiptRequest, resource::Kind::Consumer,
+    self, ApplyRequest, ForgetInstancesRequest, GetResourceRequest, ReplayConsumerRequest,
+    ReportReencryptionRequest, ResourceKind, WaiveReceiptRequest, resource::Kind::Consumer,
 };
 use clap::Subcommand;
 use document::{Change, Span, kind::Kind};
@@ -36,6 +36,17 @@ pub enum ConsumerCommand {
         /// Lifetime of the waiver [default: permanent with --revision, else 7d]
         #[arg(long, alias = "for", value_name = "SPAN", value_parser = Span::parse_nonzero)]
         ttl: Option<Span>,
+        /// Reason, for the audit log
+        #[arg(long, value_parser = non_empty())]
+        reason: String,
+    },
+    /// Stop waiting for the instances that are not connected
+    ///
+    /// A halted rollout then continues without them. If one of their applications still runs, it loses its login.
+    Forget {
+        /// The consumer
+        #[arg(value_parser = non_empty())]
+        name: String,
         /// Reason, for the audit log
         #[arg(long, value_parser = non_empty())]
         reason: String,
@@ -146,6 +157,11 @@ pub async fn run(app: &App, verb: ConsumerCommand) -> CommandResult {
             let request = ReportReencryptionRequest { credential, version, consumer, reason };
             app.client()?.report_reencryption(request).await?;
             app.output.print_note(&note);
+        }
+        ConsumerCommand::Forget { name, reason } => {
+            app.client()?.forget_instances(ForgetInstancesRequest { name: name.clone(), reason }).await?;
+            app.output
+                .print_note(&format!("rotations no longer wait for the disconnected instances of `{name}`"));
         }
         ConsumerCommand::Replay { name, after } => {
             let request = ReplayConsumerRequest { name: name.clone(), after_revision: after };

@@ -132,9 +132,11 @@ pub async fn run(app: &App, verb: RevocationCommand) -> CommandResult {
         }
         RevocationCommand::Lift { id, reason } => {
             let request = LiftRevocationRequest { id: id.clone(), reason };
-            let revisions = app.client()?.lift_revocation(request).await?.revisions;
+            let client = app.client()?;
+            let revisions = client.lift_revocation(request).await?.revisions;
             app.output.print_summary(&RevocationResult { id: id.clone(), revisions })?;
             app.output.print_note(&format!("the hold {id} is lifted"));
+            holds::note_holds(app, &client, None).await;
             Ok(ExitKind::Done)
         }
     }

@@ -32,7 +32,7 @@ const MACHINE_ACTIONS: [&str; 13] = [
 ];
 
 /// The phrase for each action, shown between the person's name and the object.
-const ACTION_PHRASES: [(&str, &str); 32] = [
+const ACTION_PHRASES: [(&str, &str); 33] = [
     ("schedule.pause", "paused"),
     ("schedule.resume", "resumed"),
     ("schedule.trigger", "triggered"),
@@ -43,6 +43,7 @@ const ACTION_PHRASES: [(&str, &str); 32] = [
     ("revocation.create", "revoked"),
     ("revocation.lift", "lifted the hold"),
     ("feed.waive", "waived an acknowledgement of"),
+    ("consumer.forget", "forgot the disconnected instances of"),
     ("consumer.replay", "resent events to"),
     ("breakglass.request", "requested break-glass at"),
     ("breakglass.approve", "approved"),

@@ -9,16 +9,14 @@ use document::{Tone, kind::Kind};
 use model::{
     State, caps,
     feed::event::{EventKind, EventSubject},
+    feed::rollout::HaltCause,
     process::rotation::{Rotation, RotationStage},
     resource::{
         consumer::Consumer,
         credential::{Credential, SecretPlacement},
     },
-    time::{Span, Time},
+    time::Time,
 };
-
-/// An instance that has missed two reports is shown as disconnected.
-const DISCONNECTED_AFTER: Span = Span(2 * caps::INSTANCE_REPORT_INTERVAL.0);
 
 pub(super) struct VersionHolder<'a> {
     pub(super) kind: Kind,
@@ -64,7 +62,10 @@ pub(super) fn find_holders<'a>(
 ) -> Vec<VersionHolder<'a>> {
     let open = credential.rotation.and_then(|id| state.rotations().get(&id));
     let halting = open.into_iter().flat_map(|rotation| state.halting_instances(rotation, now));
-    let failed_instances = halting.map(|instance| (instance.consumer.name.as_str(), instance.name)).collect();
+    let failed_instances = halting
+        .filter(|it| !matches!(it.cause, HaltCause::Gone | HaltCause::Disconnected))
+        .map(|instance| (instance.consumer.name.as_str(), instance.name))
+        .collect();
     let announcements = find_announcements(state, credential, rotations);
     let ring_change =
         open.filter(|rotation| rotation.ring.is_some() && rotation.stage != RotationStage::Drain);
@@ -153,9 +154,7 @@ impl<'a> HolderSearch<'a> {
     fn group_instances(&self, consumer: &'a Consumer, now: Time) -> Vec<VersionHolder<'a>> {
         let follows = |name: &&str| {
             let instance = self.state.instances().get(&(consumer.name.clone(), (*name).to_owned()));
-            instance.is_none_or(|row| {
-                row.credentials.is_empty() || row.credentials.contains(&self.credential.name)
-            })
+            instance.is_none_or(|row| row.follows(&self.credential.name))
         };
         let holder = |parts, status| VersionHolder {
             kind: Kind::Consumer,
@@ -167,7 +166,10 @@ impl<'a> HolderSearch<'a> {
         for instance in self.state.running_instances(&consumer.name).filter(follows) {
             let mut status = self.status(consumer, instance);
             let row = self.state.instances().get(&(consumer.name.clone(), instance.to_owned()));
-            if row.is_some_and(|row| row.expires.plus(DISCONNECTED_AFTER) <= now.plus(caps::INSTANCE_TTL)) {
+            if row.is_some_and(|row| {
+                row.expires.plus(caps::INSTANCE_GONE_AFTER) <= now.plus(caps::INSTANCE_TTL)
+                    || self.state.has_restart_budget() && row.status.is_gone(now)
+            }) {
                 status.note.insert_str(0, "appears to be disconnected; ");
                 if status.tone != Tone::Bad {
                     status.tone = Tone::Warn;

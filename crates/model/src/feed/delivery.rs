@@ -151,10 +151,10 @@ impl State {
         credential: &CredentialName,
         reports: &'a DeliveryReports,
     ) -> impl Iterator<Item = (&'a String, &'a DeliveryReport)> + use<'a> {
-        let instance = |name: &str| self.instances.get(&(consumer.name.clone(), name.to_owned()));
-        let follows = |name: &str| {
-            instance(name).is_some_and(|it| it.credentials.is_empty() || it.credentials.contains(credential))
+        let instance = |name: &str| {
+            self.instances.get(&(consumer.name.clone(), name.to_owned())).filter(|it| it.is_running())
         };
+        let follows = |name: &str| instance(name).is_some_and(|it| it.follows(credential));
         let (mut running, mut stopped): (Vec<_>, Vec<_>) =
             reports.iter().partition(|(name, _)| instance(name).is_some());
         running.retain(|(name, _)| follows(name));

@@ -7,11 +7,15 @@ use crate::{
     State,
     apply::truncate_str,
     caps,
-    feed::event::EventKind,
+    feed::{
+        event::{EventKind, EventSubject},
+        receipt::{ConsumerAck, Receipt},
+    },
+    level::Level,
     name::CredentialName,
     resource::{
         consumer::{Channel, Consumer},
-        credential::VersionState,
+        credential::{Credential, VersionState},
     },
     time::Time,
 };
@@ -52,6 +56,39 @@ impl Consumer {
 }
 
 impl State {
+    /// Keeps the failures on the events that rotations wait for, from feature level 6 on.
+    pub(super) fn update_failures(&self, consumer: &mut Consumer, ack: &ConsumerAck, instance: &str) {
+        let covers =
+            |revision: &u64| ack.ranges.iter().any(|(first, last)| (first..=last).contains(&revision));
+        let rotations = self.announced.iter().filter_map(|id| self.rotations.get(id));
+        let awaited: Vec<u64> = rotations
+            .filter(|rotation| self.is_overlapping(rotation))
+            .filter_map(|rotation| self.awaited_revision(rotation, consumer))
+            .filter(|revision| !self.is_about_unsubscribed_credential(consumer, *revision))
+            .collect();
+        consumer.retain_failures(|name, failure| {
+            let has_recovered =
+                ack.receipt == Receipt::Enforced && name == instance && covers(&failure.revision);
+            awaited.contains(&failure.revision) && !has_recovered
+        });
+        if let Receipt::Failed { detail } = &ack.receipt
+            && consumer.instance_failures.len() < caps::MAX_INSTANCES
+        {
+            for revision in awaited.into_iter().filter(covers) {
+                let at =
+                    self.failure_of(consumer, instance, revision).map_or(self.now(), |failure| failure.at);
+                self.record_failure(consumer, instance, (revision, at), detail);
+            }
+        }
+    }
+
+    /// The credential and the version of an event, from feature level 5 on.
+    pub(super) fn version_in_event(&self, revision: u64) -> Option<(&Credential, u32)> {
+        let event = self.events.get(&revision).filter(|_| self.level() >= Level::FIFTH)?;
+        let EventSubject::Version { credential, version } = &event.about else { return None };
+        Some((self.credentials.get(credential)?, *version))
+    }
+
     /// The failure of an instance on the credential of an event.
     pub(super) fn failure_of<'a>(
         &self,

@@ -6,7 +6,10 @@
 //! - An instance that is not reported in time expires. It may have crashed, so it is still expected.
 //! - If the expiry timer fires late, the cluster was unavailable, so the instance is renewed instead.
 //!
-//! Running instances are tracked from feature level 4 on. Below it, and for waived events, only receipts count.
+//! Running instances are tracked from feature level 4 on. Below it, and for waived events, only receipts count. From
+//! level 6 on, [the restart budget](super::budget) decides whether an instance may expire.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,13 +17,18 @@ use crate::{
     Actor, State,
     apply::{Apply, check},
     caps,
-    feed::event::EventSubject,
+    feed::{
+        budget::{InstanceConnection, InstanceFleet, InstanceStatus},
+        event::EventSubject,
+        rollout::commands::ConnectInstance,
+    },
     level::Level,
     name::{ConsumerName, CredentialName},
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::consumer::Consumer,
     state::Timer,
+    stored,
     table::Row,
     time::Time,
 };
@@ -28,12 +36,30 @@ use crate::{
 pub(crate) type InstanceKey = (ConsumerName, String);
 
 /// An instance that is connected to the feed, or was a short time ago.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningInstance {
     /// When the instance counts as gone, unless it is reported again.
     pub expires: Time,
     /// The credentials that the instance follows. Empty means all of its consumer's.
     pub credentials: Vec<CredentialName>,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub status: InstanceStatus,
+    /// The version of each credential that it has reported to hold.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub versions: BTreeMap<CredentialName, u32>,
+    /// Why it is down, in its own words.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub problem: String,
+    /// Whether its program listens on a socket. A new replica of that program then has to do so before it serves.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub listens: bool,
+}
+
+impl RunningInstance {
+    #[must_use]
+    pub fn follows(&self, credential: &CredentialName) -> bool {
+        self.credentials.is_empty() || self.credentials.contains(credential)
+    }
 }
 
 impl Row for RunningInstance {
@@ -79,7 +105,12 @@ impl Apply for ReportInstance {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
+        if state.has_restart_budget() {
+            let connection = InstanceConnection::Polling;
+            return ConnectInstance { reader: self.clone(), connection, program: 0, replays_feed: false }
+                .apply(state, actor);
+        }
         check_instance_name(&self.instance)?;
         check::max_count("credentials", self.credentials.len(), caps::MAX_INSTANCE_CREDENTIALS)?;
         let consumer = state.require_consumer(&self.consumer)?;
@@ -116,10 +147,17 @@ impl Apply for RemoveInstance {
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check_instance_name(&self.instance)?;
-        let mut consumer = state.require_consumer(&self.consumer)?.clone();
-        if !state.drop_instance(&(self.consumer.clone(), self.instance.clone())) {
+        state.require_consumer(&self.consumer)?;
+        let key = (self.consumer.clone(), self.instance.clone());
+        if state.instances.get(&key).is_none_or(|row| row.status.has_exited()) {
             return Ok(CommandEffect::Unchanged);
         }
+        if state.has_restart_budget() {
+            state.update_instance(&key, InstanceFleet::leave);
+        } else {
+            state.drop_instance(&key);
+        }
+        let mut consumer = state.require_consumer(&self.consumer)?.clone();
         let running = state.running_instances(&self.consumer).count();
         consumer.departed = consumer.departed.saturating_add(1).min(consumer.vacancies(running));
         consumer.instance_enforced.remove(&self.instance);
@@ -129,7 +167,7 @@ impl Apply for RemoveInstance {
     }
 }
 
-fn check_instance_name(instance: &str) -> Result<(), Refusal> {
+pub(super) fn check_instance_name(instance: &str) -> Result<(), Refusal> {
     check::required_text("instance", instance, Code::TextRequired)?;
     check::max_length("instance", instance, caps::INSTANCE_BYTES)
 }
@@ -141,7 +179,7 @@ impl Consumer {
     }
 
     /// How many of the declared instances are not running.
-    fn vacancies(&self, running: usize) -> u32 {
+    pub(super) fn vacancies(&self, running: usize) -> u32 {
         self.instances.saturating_sub(u32::try_from(running).unwrap_or(u32::MAX))
     }
 }
@@ -152,9 +190,19 @@ impl State {
         &'a self,
         consumer: &ConsumerName,
     ) -> impl Iterator<Item = &'a str> + use<'a> {
+        self.instances_of(consumer).filter(|(_, row)| row.is_running()).map(|(name, _)| name)
+    }
+
+    /// A consumer's instances in the order of their names, including those that have exited and are expected back.
+    pub fn instances_of<'a>(
+        &'a self,
+        consumer: &ConsumerName,
+    ) -> impl Iterator<Item = (&'a str, &'a RunningInstance)> + use<'a> {
         let consumer = consumer.clone();
         let instances = self.instances.range((consumer.clone(), String::new())..);
-        instances.take_while(move |((owner, _), _)| *owner == consumer).map(|((_, name), _)| name.as_str())
+        instances
+            .take_while(move |((owner, _), _)| *owner == consumer)
+            .map(|((_, name), row)| (name.as_str(), row))
     }
 
     /// The number of instances that a consumer declares or runs, whichever is greater.
@@ -171,6 +219,7 @@ impl State {
         let is_due = |instance: &RunningInstance| {
             instance.expires.plus(caps::INSTANCE_REPORT_INTERVAL) <= now.plus(caps::INSTANCE_TTL)
                 || instance.credentials != report.credentials
+                || self.has_restart_budget() && (instance.status.is_gone(now) || !instance.is_running())
         };
         // Running instances are tracked from level 4 on.
         self.level() >= Level::FOURTH && running.is_none_or(is_due)
@@ -197,9 +246,7 @@ impl State {
         let subject = self.events.get(&revision).map(|event| &event.about);
         let Some(EventSubject::Version { credential, .. }) = subject else { return true };
         let running = self.instances.get(&(consumer.name.clone(), instance.to_owned()));
-        running.is_none_or(|instance| {
-            instance.credentials.is_empty() || instance.credentials.contains(credential)
-        })
+        running.is_none_or(|instance| instance.follows(credential))
     }
 
     /// Whether the receipt of `instance` alone settles an event for its consumer.
@@ -248,10 +295,15 @@ impl State {
     /// Expires an instance that was not reported in time. It may have crashed, so it is still expected, unlike one that
     /// shut down cleanly.
     pub(crate) fn expire_instance(&mut self, key: &InstanceKey) {
-        let Some(RunningInstance { expires, credentials }) = self.instances.get(key).cloned() else { return };
+        let Some(RunningInstance { expires, credentials, .. }) = self.instances.get(key).cloned() else {
+            return;
+        };
         // A late timer means that the cluster was unavailable, so the instance could not have connected.
         if self.now().since(expires) > caps::JOB_TIMER_LATE {
             return self.refresh_instance(key.clone(), credentials);
+        }
+        if self.has_restart_budget() {
+            return self.expire_unless_needed(key);
         }
         self.drop_instance(key);
         if let Some(consumer) = self.consumers.get(&key.0).cloned() {
@@ -260,17 +312,18 @@ impl State {
     }
 
     pub(crate) fn drop_instances_of(&mut self, consumer: &ConsumerName) {
-        for name in self.running_instances(consumer).map(str::to_owned).collect::<Vec<_>>() {
+        for name in self.instances_of(consumer).map(|(name, _)| name.to_owned()).collect::<Vec<_>>() {
             self.drop_instance(&(consumer.clone(), name));
         }
     }
 
-    fn refresh_instance(&mut self, key: InstanceKey, credentials: Vec<CredentialName>) {
-        let instance = RunningInstance { expires: self.now().plus(caps::INSTANCE_TTL), credentials };
+    pub(super) fn refresh_instance(&mut self, key: InstanceKey, credentials: Vec<CredentialName>) {
+        let old = self.instances.get(&key).cloned().unwrap_or_default();
+        let instance = RunningInstance { expires: self.now().plus(caps::INSTANCE_TTL), credentials, ..old };
         self.write_with_timer(Timer::Instance(key.clone()), |state| state.instances.put(key, instance));
     }
 
-    fn drop_instance(&mut self, key: &InstanceKey) -> bool {
-        self.write_with_timer(Timer::Instance(key.clone()), |state| state.instances.remove(key)).is_some()
+    pub(super) fn drop_instance(&mut self, key: &InstanceKey) {
+        self.write_with_timer(Timer::Instance(key.clone()), |state| state.instances.remove(key));
     }
 }

@@ -161,6 +161,7 @@ impl State {
         let deadline = now.plus(ack_within);
         let event =
             Event { revision, at: now, kind, about, target, reason, revocation, deadline, escalated: false };
+        self.require_reports_after(&event);
         self.write_with_timer(Timer::Event(revision), |state| state.events.put(revision, event));
         if let Some(old) = revision.checked_sub(caps::MAX_FEED_EVENTS).filter(|old| self.events.contains(old))
         {
@@ -262,7 +263,9 @@ impl State {
                 self.record_receiver_gone(consumer, detail, *reported_by_receiver)
             }
             Receipt::Received | Receipt::Enforced | Receipt::Failed { .. } => {
-                self.apply_receipt(consumer, ack, instance, announced)
+                self.apply_receipt(consumer, ack, instance, announced)?;
+                self.infer_state_from_receipt(&ack.consumer, instance, &ack.receipt);
+                Ok(())
             }
         }
     }
@@ -285,7 +288,11 @@ impl State {
         if let Receipt::Failed { detail } = &ack.receipt {
             check::optional_text("detail", detail)?;
         }
-        self.update_rollout(&mut consumer, ack, instance, announced.iter().map(|(revision, ..)| *revision));
+        if self.has_restart_budget() {
+            self.update_failures(&mut consumer, ack, instance);
+        } else {
+            self.update_rollout(&mut consumer, ack, instance, announced.iter().map(|it| it.0));
+        }
         for &(first, last) in &ack.ranges {
             self.record_ack_latency(&mut consumer, &ack.receipt, last);
             consumer.received.insert_range(first, last);

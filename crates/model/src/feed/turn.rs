@@ -1,4 +1,5 @@
-//! Rolling restarts: a consumer's instances take turns to switch to a new version, so that some stay available.
+//! The rules for rolling restarts at feature levels 3 to 5. They are frozen, so that those logs replay with the same
+//! result. From level 6 on, [the restart budget](super::budget) decides.
 //!
 //! - Turns apply only while the old version still works. Otherwise every instance switches at once, except to a version
 //!   that an abort has withdrawn, or that was revoked during its rollout.
@@ -12,6 +13,8 @@
 //!
 //! Halts exist from feature level 4 on, and the rules about other versions and missing instances from level 5 on.
 
+mod interruption;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -22,16 +25,16 @@ use crate::{
         event::{EventKind, EventSubject},
         failure::InstanceFailure,
         receipt::{ConsumerAck, Receipt},
+        rollout::{HaltCause, HaltingInstance},
     },
     level::Level,
-    mutations::{Mutation, is_mutated},
     name::ConsumerName,
     outcome::{CommandEffect, CommandOutcome},
     process::rotation::{Rotation, RotationStage},
     refusal::Code,
     resource::{
         consumer::Consumer,
-        credential::{Credential, Version, VersionState},
+        credential::{Version, VersionState},
     },
     time::Time,
 };
@@ -41,26 +44,6 @@ use crate::{
 pub struct Turn {
     pub revision: u64,
     pub since: Time,
-}
-
-/// An instance that halts a rollout.
-#[derive(Clone, Copy, Debug)]
-pub struct HaltingInstance<'a> {
-    pub consumer: &'a Consumer,
-    /// Empty if the consumer does not name its instances.
-    pub name: &'a str,
-    pub since: Time,
-    pub cause: HaltCause<'a>,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub enum HaltCause<'a> {
-    /// What the instance has reported.
-    Failed(&'a str),
-    /// It took its turn and never reported back.
-    Overdue,
-    /// The consumer declares it, but it is not running.
-    Missing,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +75,7 @@ impl Apply for TakeTurn {
         false
     }
 
-    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         check::required_text("instance", &self.instance, Code::TextRequired)?;
         if self.instance.len() > caps::INSTANCE_BYTES {
             let message = format!("`instance` is longer than {} bytes", caps::INSTANCE_BYTES);
@@ -101,6 +84,9 @@ impl Apply for TakeTurn {
         let mut consumer = state.require_consumer(&self.consumer)?.clone();
         if state.switch_permission(&consumer, &self.instance, self.revision) != SwitchPermission::WithTurn {
             return Ok(CommandEffect::Unchanged);
+        }
+        if state.has_restart_budget() {
+            return state.take_turn_from_budget(self, actor);
         }
         let since = state.now();
         consumer.turns.retain(|_, turn| state.is_turn_held(turn) || state.is_interrupted(turn.revision));
@@ -122,6 +108,9 @@ impl State {
     pub fn switch_permission(&self, consumer: &Consumer, instance: &str, revision: u64) -> SwitchPermission {
         if self.is_version_withdrawn(revision) || self.is_revoked_during_rollout(revision) {
             return SwitchPermission::Later;
+        }
+        if self.has_restart_budget() {
+            return self.turn_from_budget(consumer, instance, revision);
         }
         let is_for_event = |turn: &Turn| turn.revision == revision;
         if !self.is_in_overlap(revision) || consumer.turns.get(instance).is_some_and(is_for_event) {
@@ -149,7 +138,7 @@ impl State {
     }
 
     /// The instances of required consumers that keep the others from switching to a rotation's new version.
-    pub fn halting_instances<'a>(
+    pub(super) fn instances_halting_turns<'a>(
         &'a self,
         rotation: &'a Rotation,
         now: Time,
@@ -293,7 +282,6 @@ impl State {
         let credential = |revision| self.version_in_event(revision).map(|(credential, _)| &credential.name);
         failure.revision == revision
             || failure.revision < revision
-                && !is_mutated(Mutation::FailureForgotten)
                 && credential(revision).is_some_and(|name| credential(failure.revision) == Some(name))
     }
 
@@ -329,13 +317,6 @@ impl State {
         })
     }
 
-    /// The credential and the version of an event, for the rules of feature level 5.
-    pub(super) fn version_in_event(&self, revision: u64) -> Option<(&Credential, u32)> {
-        let event = self.events.get(&revision).filter(|_| self.level() >= Level::FIFTH)?;
-        let EventSubject::Version { credential, version } = &event.about else { return None };
-        Some((self.credentials.get(credential)?, *version))
-    }
-
     /// Whether the next rotation has taken over the event's rollout, and has not published its version, or was aborted.
     fn is_overtaken(&self, revision: u64) -> bool {
         self.version_in_event(revision).is_some_and(|(credential, number)| {
@@ -351,7 +332,7 @@ impl State {
     }
 
     /// Below feature level 4 a turn expires. From then on it is held for as long as the old version works.
-    fn is_turn_held(&self, turn: &Turn) -> bool {
+    pub(super) fn is_turn_held(&self, turn: &Turn) -> bool {
         if self.level() < Level::FOURTH {
             !turn.is_overdue(self.now())
         } else {

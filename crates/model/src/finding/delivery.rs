@@ -54,7 +54,10 @@ impl<'a> FindingSearch<'a> {
         let worst = failing.min_by_key(|instance| (!instance.report.is_locked_out, instance.report.since))?;
         // The finding `rollout-halted` already has this cause.
         let is_halting = self.open_rotation_of(credential).is_some_and(|rotation| {
-            self.state.halting_instances(rotation, self.now).any(|it| it.consumer.name == consumer.name)
+            self.state
+                .halting_instances(rotation, self.now)
+                .iter()
+                .any(|it| it.consumer.name == consumer.name)
         });
         let is_reported = is_halting && !worst.report.is_locked_out
             || self.state.lockouts_of(consumer).any(|lockout| *lockout.credential == credential.name);

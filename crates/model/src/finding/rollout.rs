@@ -3,7 +3,7 @@
 use super::{Finding, Kind, derive::FindingSearch, sanitize_line};
 use crate::{
     caps,
-    feed::{instance::AwaitedInstances, turn::HaltCause},
+    feed::{instance::AwaitedInstances, rollout::HaltCause},
     process::rotation::{Rotation, RotationOrder, RotationStage},
     resource::consumer::Consumer,
 };
@@ -13,8 +13,11 @@ const MAX_NAMED_INSTANCES: usize = 8;
 
 impl FindingSearch<'_> {
     pub(super) fn rollout_halted(self, rotation: &Rotation) -> Option<Finding> {
-        let halting =
-            self.state.halting_instances(rotation, self.now).min_by_key(|instance| instance.since)?;
+        let halting = self
+            .state
+            .halting_instances(rotation, self.now)
+            .into_iter()
+            .min_by_key(|instance| instance.since)?;
         let (id, credential, consumer) = (rotation.id, &rotation.credential, &halting.consumer.name);
         let instance = match halting.name {
             "" => format!("consumer `{consumer}`"),
@@ -23,13 +26,20 @@ impl FindingSearch<'_> {
         let cause = match halting.cause {
             HaltCause::Failed(detail) => format!("has failed on the new version: {}", sanitize_line(detail)),
             HaltCause::Overdue => format!("has not come back within {} of its restart", caps::TURN_TIMEOUT),
+            HaltCause::Down("") => "has not reported that it serves".to_owned(),
+            HaltCause::Down(problem) => format!("is down: {}", sanitize_line(problem)),
+            HaltCause::Gone => "has stopped or lost its connection".to_owned(),
+            HaltCause::Disconnected => "has lost its connection, and may still use the old login".to_owned(),
             HaltCause::Missing => "declares an instance that is not running".to_owned(),
         };
         let text = format!(
             "the rollout of `{credential}` has halted, and the old login keeps working: {instance} {cause}. It resumes when \
-             that instance or its replacement acknowledges the new version"
+             that instance or its replacement serves"
         );
         let next_step = match rotation.is_reverted() {
+            _ if matches!(halting.cause, HaltCause::Gone | HaltCause::Disconnected) => {
+                format!("revolve consumer forget {consumer} --reason REASON")
+            }
             true => format!("revolve rotation get {id}"),
             false => format!("revolve rotation abort {id} --reason REASON"),
         };

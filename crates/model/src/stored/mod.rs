@@ -22,7 +22,7 @@ use std::any::Any;
 use serde::{Serialize, de::DeserializeOwned};
 
 use types::added_fields::highest_level;
-pub(crate) use types::added_fields::{is_default, level_4, level_5};
+pub(crate) use types::added_fields::{is_default, level_4, level_5, level_6};
 
 pub(crate) use self::placement::{PackedPlacement, packed_path};
 use crate::level::Level;

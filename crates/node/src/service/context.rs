@@ -11,7 +11,7 @@ use workers::StepTools;
 
 use super::{
     call::ApiCall,
-    feed::{CheckpointCache, webhooks},
+    feed::{CheckpointCache, InstanceConnections, webhooks},
     feed_batches::FeedBatches,
     limits::{ConcurrencyLimit, ServiceLimits, ServiceLoad, StreamLimit},
     policy_evaluator::PolicyEvaluator,
@@ -74,6 +74,7 @@ pub struct ServiceParts {
     /// Serializes the commits of operators' declarations, which would otherwise keep invalidating each other.
     pub(crate) operator_commits: tokio::sync::Mutex<()>,
     pub feed_batches: FeedBatches,
+    pub(crate) connections: InstanceConnections,
     pub(crate) issuers: IssuerRegistry,
     pub policy_evaluator: PolicyEvaluator,
     pub(crate) checkpoints: CheckpointCache,
@@ -107,6 +108,7 @@ impl ServiceContext {
             ),
             feed_batches: FeedBatches::new(Arc::clone(&consensus), limits.feed_linger),
             checkpoints: CheckpointCache::default(),
+            connections: InstanceConnections::default(),
             issuers: IssuerRegistry::default(),
             policy_evaluator: PolicyEvaluator::default(),
             refusals: Arc::default(),
@@ -137,6 +139,7 @@ impl ServiceContext {
             self.refusals.run(Arc::clone(&self.consensus), self.shutdown.clone()),
             self.repeated_reads.run(&*self.consensus, &self.shutdown),
             self.feed_batches.run(&self.shutdown),
+            self.shutdown.run_until_cancelled(self.connections.run(&*self.consensus)),
             webhooks::run(self),
             self.shutdown.run_until_cancelled(self.authenticator.renew_used_tokens()),
             crate::features::run_background_tasks(self),

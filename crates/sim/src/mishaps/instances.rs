@@ -137,7 +137,11 @@ impl SimInstance {
             }
             SwitchPermission::WithTurn => {
                 let turn = TakeTurn { consumer: consumer(), instance: self.name.clone(), revision };
-                (propose(node, turn.into()).await? == CommandEffect::Changed).then_some(())
+                propose(node, turn.into()).await?;
+                let state = self.world.checker.reference();
+                let permission =
+                    state.switch_permission(state.consumers().get(&consumer())?, &self.name, revision);
+                (permission == SwitchPermission::Now).then_some(())
             }
         }
     }

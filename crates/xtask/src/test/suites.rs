@@ -63,6 +63,8 @@ pub const SUITES: &[Suite] = &[
         "Rotations, crashes, revocations, grants and leases at PostgreSQL; the README's quick start").core(),
     Suite::new("no-outage", E2E, &[tools::POSTGRES, tools::PSYCOPG, tools::JDBC, tools::CURL],
         "Real services under traffic through random rotations, aborts, crashes, scaling and a switchover").core(),
+    Suite::new("rollouts", &["e2e", "full"], &[tools::POSTGRES, tools::PSYCOPG, tools::JDBC, tools::CURL, tools::XZ, &[Tool::Releases]],
+        "Every disturbance at every moment of a rollout, larger models of the restart budget, and released agents"),
     Suite::new("mariadb", BOTH, &[tools::MARIADB], "The `mysql` kind at MariaDB").core(),
     Suite::new("redis", BOTH, &[tools::REDIS, tools::POSTGRES], "The `redis` kind, and a job that uses Redis and PostgreSQL").core(),
     Suite::new("gate", E2E, &[tools::POSTGRES, tools::PGBOUNCER, tools::CURL, tools::MCP, tools::GENERATORS],

@@ -18,7 +18,7 @@ const REPLICA: &str = r#"
 
 #[tokio::test]
 async fn undeclared_replicas_restart_in_turn_and_stopped_ones_leave() {
-    let env = start(2).await;
+    let env = start(1).await;
     // The replicas share a host and choose distinct names automatically.
     let mut replicas = ["a", "b", "c", "d", "e"].map(|name| replica(&env, name));
     wait_for_lines(&env, replicas.len()).await;
@@ -80,7 +80,7 @@ async fn a_crash_halts_the_rollout_until_an_abort_or_a_working_replacement() {
             env.stage.wait_for_rotation_stage(&id, "aborted").await;
             assert_eq!(wait_for_lines(&env, 1).await, [format!("{name} starts")]);
         } else {
-            send_snapshot_after_unrelated_event(&env).await;
+            send_snapshot_after_unrelated_event(&env, consumer()).await;
             replicas[crashed] = replica(&env, name);
             env.wait_until_settled(&id).await;
             let expected = [format!("{name} starts"), format!("{other} stops"), format!("{other} starts")];
@@ -90,10 +90,9 @@ async fn a_crash_halts_the_rollout_until_an_abort_or_a_working_replacement() {
 }
 
 /// Changes the subscription, so that the next event of any credential causes a snapshot. That must not end a halt.
-async fn send_snapshot_after_unrelated_event(env: &AgentEnv) {
+pub(super) async fn send_snapshot_after_unrelated_event(env: &AgentEnv, mut widened: v1::Consumer) {
     let timings = ["other", "unused"].map(|name| (name.to_owned(), schedule(policy()).timing.unwrap()));
     env.stage.declare(&timings).await;
-    let mut widened = consumer();
     widened.subscription.as_mut().unwrap().credentials.push("unused".into());
     env.stage.apply(vec![widened.into()]).await;
     let request = v1::TriggerScheduleRequest { name: "other".into() };
@@ -105,7 +104,7 @@ async fn start(instances: u32) -> AgentEnv {
     let env = AgentEnv::start().await;
     eventually("the cluster to track instances", WITHIN, async || {
         let status = env.stage.client.get_cluster(v1::GetClusterRequest {}).await;
-        status.is_ok_and(|status| status.feature_level >= 4)
+        status.is_ok_and(|status| status.feature_level >= 6)
     })
     .await;
     env.stage.apply(vec![v1::Consumer { instances, ..consumer() }.into()]).await;

@@ -169,9 +169,58 @@ fn rows_of_level_4_keep_their_numbers_and_fields() {
     };
     let failure = InstanceFailure { revision: 3, at: Time(4), detail: "d".into() };
     let address = ConsumerAddress { database: "b".into(), host: "h".into(), port: 5 };
-    let all = (server, failure, address, RunningInstance { expires: Time(6), credentials: vec![name("c")] });
+    let all = (
+        server,
+        failure,
+        address,
+        RunningInstance { expires: Time(6), credentials: vec![name("c")], ..Default::default() },
+    );
     // JSON shows the names that the tagged encoding stores.
     insta::assert_snapshot!("level-4-rows", serde_json::to_string(&all).unwrap());
+}
+
+#[test]
+fn rows_and_commands_of_level_6_keep_their_numbers_and_fields() {
+    use crate::feed::{
+        budget::{FleetRole as R, InstanceConnection as C, InstanceState as S, InstanceStatus, StateReport},
+        instance::RunningInstance,
+    };
+    let (consumer, instance, problem) = (|| name("edge"), || "a".to_owned(), || "p".to_owned());
+    let versions = || [(name("db"), 2)].into();
+    let reader = ReportInstance { consumer: consumer(), instance: instance(), credentials: Vec::new() };
+    let report = StateReport { sequence: 3, state: S::Down, wants_restart: true };
+    let commands: [Command; 4] = [
+        ConnectInstance { reader, connection: C::Stream(4), program: 5, replays_feed: true }.into(),
+        ConfirmConnections { connections: [(consumer(), vec![(instance(), C::Polling, true)])].into() }
+            .into(),
+        ReportInstanceState {
+            consumer: consumer(),
+            instance: instance(),
+            report,
+            versions: versions(),
+            problem: problem(),
+            listens: true,
+        }
+        .into(),
+        ForgetInstances { consumer: consumer(), reason: "r".into() }.into(),
+    ];
+    let mut text = String::new();
+    for command in commands {
+        let stamped = StampedCommand { at: Time(1), actor: "ann".into(), command };
+        writeln!(text, "{}", hex(&stamped.encode())).unwrap();
+        assert_eq!(StampedCommand::decode(&stamped.encode()), Ok(stamped));
+    }
+    let status = InstanceStatus::new(Time(6), true);
+    let row = RunningInstance {
+        status,
+        versions: versions(),
+        problem: problem(),
+        listens: true,
+        ..Default::default()
+    };
+    let states = [S::Starting, S::Serving, S::Restarting, S::Left, S::Crashed];
+    let rows = (row, states, [C::Closed, C::Unobserved], [R::Member, R::Replacement, R::Dismissed]);
+    insta::assert_snapshot!("level-6", text + &serde_json::to_string(&rows).unwrap());
 }
 
 #[test]

@@ -36,6 +36,11 @@ impl Rollout {
         Self::start_with(Machine::alternating(), Level::NEWEST, declared, running)
     }
 
+    /// With the rules of feature level 5.
+    pub(super) fn with_turns(declared: u32, running: &[&str]) -> Self {
+        Self::start_with(Machine::alternating(), Level::FIFTH, declared, running)
+    }
+
     pub(super) fn start_with(mut machine: Machine, level: Level, declared: u32, running: &[&str]) -> Self {
         machine.ok(RaiseLevel { to: level });
         machine.ok(PutConsumer { instances: declared, ..consumer("edge", true) });
@@ -61,7 +66,7 @@ impl Rollout {
         self.machine.ok(ReportInstance { consumer: name("edge"), instance: instance.into(), credentials });
     }
 
-    fn leave(&mut self, instance: &str) {
+    pub(super) fn leave(&mut self, instance: &str) {
         self.machine.ok(RemoveInstance { consumer: name("edge"), instance: instance.into() });
     }
 
@@ -99,7 +104,7 @@ impl Rollout {
             == SwitchPermission::Now
     }
 
-    fn may_switch(&mut self, instance: &str) -> bool {
+    pub(super) fn may_switch(&mut self, instance: &str) -> bool {
         self.gets_turn(instance, self.revision())
     }
 
@@ -107,7 +112,7 @@ impl Rollout {
         self.machine.rotation(self.id).is_acknowledged
     }
 
-    fn halted(&self) -> Vec<String> {
+    pub(super) fn halted(&self) -> Vec<String> {
         findings_of(&self.machine, Kind::RolloutHalted).into_iter().map(|finding| finding.text).collect()
     }
 }
@@ -152,7 +157,7 @@ fn a_declared_instance_is_expected_unless_it_has_left_cleanly() {
 
 #[test]
 fn a_replacement_is_expected_like_the_instance_that_it_replaces() {
-    let mut rollout = Rollout::start(2, &["a", "b"]);
+    let mut rollout = Rollout::with_turns(2, &["a", "b"]);
     rollout.leave("b");
     rollout.connect("c");
     rollout.enforce("a");
@@ -163,7 +168,7 @@ fn a_replacement_is_expected_like_the_instance_that_it_replaces() {
 
 #[test]
 fn an_undeclared_instance_that_vanishes_is_awaited_for_its_ttl_of_cluster_uptime() {
-    let mut rollout = Rollout::start(1, &["a", "b"]);
+    let mut rollout = Rollout::with_turns(1, &["a", "b"]);
     rollout.enforce("a");
     rollout.machine.wait(Span(2 * caps::INSTANCE_TTL.0));
     assert!(!rollout.is_acknowledged(), "the cluster was down, so `b` could not connect");
@@ -195,7 +200,7 @@ fn a_turn_expires_only_below_level_4() {
 #[test]
 fn a_failed_instance_halts_the_rollout_until_it_or_a_replacement_works() {
     for recovered in ["a", "replacement"] {
-        let mut rollout = Rollout::start(8, &["a", "b", "c", "d", "e", "f", "g", "h"]);
+        let mut rollout = Rollout::with_turns(8, &["a", "b", "c", "d", "e", "f", "g", "h"]);
         assert!(rollout.may_switch("a"));
         rollout.fail("a");
         assert!(!rollout.may_switch("b"), "although two of eight may switch at once");
@@ -235,7 +240,7 @@ fn a_crash_after_the_last_acknowledgement_holds_the_old_login_until_it_is_waived
 
 #[test]
 fn no_instance_gets_a_turn_while_a_declared_one_is_missing() {
-    let mut rollout = Rollout::start(2, &["a"]);
+    let mut rollout = Rollout::with_turns(2, &["a"]);
     assert!(!rollout.may_switch("a"));
     assert!(rollout.halted()[0].contains("declares an instance that is not running"));
     rollout.connect("b");
@@ -244,7 +249,7 @@ fn no_instance_gets_a_turn_while_a_declared_one_is_missing() {
 
 #[test]
 fn a_failed_instance_also_halts_the_rollout_of_the_next_version() {
-    let mut rollout = Rollout::start(2, &["a", "b"]);
+    let mut rollout = Rollout::with_turns(2, &["a", "b"]);
     assert!(rollout.may_switch("a"));
     rollout.fail("a");
     rollout.machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 2), ReasonCode::Superseded));
@@ -257,7 +262,7 @@ fn a_failed_instance_also_halts_the_rollout_of_the_next_version() {
 
 #[test]
 fn revoking_the_new_version_gives_no_waiting_instance_a_turn() {
-    let mut rollout = Rollout::start(2, &["a", "b"]);
+    let mut rollout = Rollout::with_turns(2, &["a", "b"]);
     let revision = rollout.revision();
     assert!(rollout.may_switch("a"));
     rollout.revoke(2);
@@ -271,7 +276,7 @@ fn waiting_instances_keep_running_until_those_that_a_revocation_or_hold_stopped_
     use ReasonCode::{Hold, KeyCompromise};
     for codes in [&[KeyCompromise][..], &[Hold], &[Hold, KeyCompromise]] {
         for [first, second] in [["a", "b"], ["b", "a"]] {
-            let mut rollout = Rollout::start(3, &["a", "b", "c"]);
+            let mut rollout = Rollout::with_turns(3, &["a", "b", "c"]);
             assert!(rollout.may_switch("a"));
             rollout.enforce("a");
             assert!(rollout.may_switch("b"));
@@ -305,7 +310,7 @@ fn waiting_instances_keep_running_until_those_that_a_revocation_or_hold_stopped_
 #[test]
 fn a_failure_outlasts_the_replacements_of_revoked_values_until_the_instance_works() {
     for recovers in [false, true] {
-        let mut rollout = Rollout::start(2, &["a", "b"]);
+        let mut rollout = Rollout::with_turns(2, &["a", "b"]);
         rollout.enforce("a");
         rollout.enforce("b");
         rollout.machine.run(rollout.id);

@@ -16,6 +16,7 @@ use crate::{
         EventKind::{CredentialRevoked, CredentialRotated, CredentialStaged},
         ReasonCode, RevocationSubject,
     },
+    feed::turn::SwitchPermission,
     finding::Kind,
     ledger::LedgerChainError,
     level::Level,
@@ -214,8 +215,10 @@ fn instances_take_turns_for_a_staged_key_even_after_the_phase_has_ended() {
     let (mut machine, _) = distributing(TOKENS);
     acknowledge(&mut machine, "verifier");
     let turn = |instance: &str| TakeTurn { consumer: name("signer"), instance: instance.into(), revision: 1 };
-    assert_eq!(machine.ok(turn("a")), CommandEffect::Changed);
-    assert_eq!(machine.ok(turn("b")), CommandEffect::Unchanged);
+    for (instance, expected) in [("a", SwitchPermission::Now), ("b", SwitchPermission::Later)] {
+        machine.ok(turn(instance));
+        assert_eq!(machine.state.switch_permission(&machine.consumer("signer"), instance, 1), expected);
+    }
 }
 
 #[test]

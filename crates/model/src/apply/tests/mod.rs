@@ -6,6 +6,7 @@ mod approval;
 mod audit;
 mod audit_stream;
 mod breakglass;
+mod budget;
 mod by_hand;
 mod calls;
 mod certificate;

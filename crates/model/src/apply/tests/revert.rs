@@ -61,7 +61,7 @@ fn the_aborted_version_works_until_every_instance_has_switched_back() {
 
 #[test]
 fn no_instance_switches_to_a_version_that_is_being_aborted_and_they_switch_back_in_turn() {
-    let mut rollout = Rollout::start(3, &["a", "b", "c"]);
+    let mut rollout = Rollout::with_turns(3, &["a", "b", "c"]);
     let announced = rollout.revision();
     assert!(rollout.gets_turn("a", announced));
     rollout.fail("a");

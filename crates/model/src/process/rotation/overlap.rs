@@ -12,6 +12,7 @@
 
 use crate::{
     State, caps,
+    feed::rollout::HaltCause,
     level::Level,
     name::{CredentialName, RotationId},
     process::{
@@ -66,7 +67,10 @@ impl State {
     pub(crate) fn overlap_end_of(&self, rotation: &Rotation) -> OverlapEndAction {
         match rotation.policy.on_overlap_end {
             OverlapEndAction::Retire
-                if self.halting_instances(rotation, self.now()).next().is_some()
+                if self
+                    .halting_instances(rotation, self.now())
+                    .iter()
+                    .any(|it| it.cause != HaltCause::Disconnected)
                     || self.awaits_first_use(rotation) =>
             {
                 OverlapEndAction::Hold

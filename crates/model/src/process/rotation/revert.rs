@@ -38,9 +38,14 @@ impl State {
         if rotation.ring.is_some() {
             return self.may_sign_with_candidate(rotation) && self.version_in_use(rotation).is_some();
         }
+        // Some targets keep both passwords of a single user, which replicas need in order to switch back in turn.
+        let has_replicas = |consumer: &Consumer| self.running_instances(&consumer.name).nth(1).is_some();
+        let restarts_in_turn = self.has_restart_budget()
+            && self.keeps_old_value(credential)
+            && self.required_consumers_of(rotation).any(has_replicas);
         // Below feature level 4, an abort always retires the new version immediately.
         self.level() >= Level::FOURTH
-            && credential.strategy.has_overlap()
+            && (credential.strategy.has_overlap() || restarts_in_turn)
             && rotation.completed_stages.contains(RotationStage::Verify)
             && self.version_in_use(rotation).is_some()
             && (!credential.stores.is_empty()

@@ -3,7 +3,7 @@
 use api::v1;
 use document::{FieldError, kind::Kind};
 use model::{
-    command::{ReplayConsumer, ReportReencryption},
+    command::{ForgetInstances, ReplayConsumer, ReportReencryption},
     name::ConsumerName,
     refusal::Code,
 };
@@ -18,6 +18,16 @@ pub(super) async fn replay_consumer(
     let name = document::parse("name", &request.name)?;
     call.propose(ReplayConsumer { name, after: request.after_revision }).await?;
     Ok(v1::ReplayConsumerResponse {})
+}
+
+pub(super) async fn forget_instances(
+    call: &ApiCall,
+    request: v1::ForgetInstancesRequest,
+) -> Result<v1::ForgetInstancesResponse, CallError> {
+    call.record_object(Kind::Consumer.as_str(), &request.name);
+    let consumer = document::parse("name", &request.name)?;
+    call.propose(ForgetInstances { consumer, reason: request.reason }).await?;
+    Ok(v1::ForgetInstancesResponse {})
 }
 
 pub(super) async fn report_reencryption(

@@ -5,18 +5,21 @@ use std::{convert::Infallible, time::Duration};
 use api::v1;
 use model::{
     caps,
-    command::{ConsumerAck, RemoveInstance, ReportInstance},
+    command::{ConnectInstance, ConsumerAck, RemoveInstance, ReportInstance},
+    feed::budget::InstanceConnection,
     level::Level,
     name::CredentialName,
 };
+use tokio::{sync::Notify, time::sleep};
 use tonic::Request;
 
 use super::{caller_consumer, view::FeedView};
 use crate::{error::CallError, service::call::ApiCall};
 
-/// How often an open stream checks whether its instance is due to be reported.
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// How often an open stream checks that the state knows it.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the first events wait for the connection to be recorded.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the instance name from the request's metadata, or an empty string.
 pub(super) fn instance_name<M>(request: &Request<M>) -> String {
@@ -68,23 +71,70 @@ pub(super) async fn report_instance(call: &ApiCall, reader: &ReportInstance) -> 
     call.propose(reader.clone()).await.map(drop)
 }
 
-/// Reports an instance for as long as its stream is open. A failure must not close the stream, because it carries
+/// Builds the command that records a new stream. Returns `None` unless the reader is a named instance.
+pub(super) fn new_stream(request: &Request<v1::WatchRequest>, view: &FeedView) -> Option<ConnectInstance> {
+    let program = request.metadata().get(api::INSTANCE_PROGRAM).and_then(|it| it.to_str().ok()?.parse().ok());
+    let connection = InstanceConnection::Stream(rand::random());
+    Some(ConnectInstance {
+        reader: instance_report(request, view)?,
+        connection,
+        replays_feed: request.get_ref().after_revision == 0,
+        program: program.unwrap_or(0),
+    })
+}
+
+/// Keeps an instance recorded as connected while `events` runs. A failure must not close the stream, because it carries
 /// revocations.
-pub(super) async fn keep_reporting(call: &ApiCall, reader: Option<ReportInstance>) -> Infallible {
-    let Some(reader) = reader else { return std::future::pending().await };
+pub(super) async fn while_connected<T>(
+    call: &ApiCall,
+    stream: Option<ConnectInstance>,
+    events: impl Future<Output = T>,
+) -> T {
+    let Some(stream) = stream else { return events.await };
+    let _connection = call.context.connections.track(&stream.reader, stream.connection);
+    let attempted = Notify::new();
+    // The instance reacts to its first events at once, and should be known by then.
+    let events = async {
+        tokio::select! {
+            () = attempted.notified() => {}
+            () = sleep(RECORD_TIMEOUT) => {}
+        }
+        events.await
+    };
+    tokio::select! {
+        biased;
+        never = keep_recorded(call, stream, &attempted) => match never {},
+        end = events => end,
+    }
+}
+
+async fn keep_recorded(call: &ApiCall, mut stream: ConnectInstance, attempted: &Notify) -> Infallible {
+    let key = (stream.reader.consumer.clone(), stream.reader.instance.clone());
+    let (mut is_recorded, mut was_lost) = (false, false);
     loop {
-        let pause = match report_instance(call, &reader).await {
-            Ok(()) => CHECK_INTERVAL,
+        // An instance that has just left is about to close its stream, so a lost record is restored only at the next check.
+        let is_lost = call.local_state().instances().get(&key).is_none_or(|it| it.status.is_gone(call.now()));
+        is_recorded &= !(is_lost && was_lost);
+        was_lost = is_lost && is_recorded;
+        let result = if !call.local_state().has_restart_budget() {
+            report_instance(call, &stream.reader).await
+        } else if is_recorded {
+            Ok(())
+        } else {
+            call.propose(stream.clone()).await.map(|_| is_recorded = true)
+        };
+        attempted.notify_one();
+        // By the next attempt, its receipts may be its own.
+        stream.replays_feed = false;
+        match result {
+            Ok(()) => {}
             Err(error @ CallError::RefusedByModel(_)) => {
                 tracing::warn!(%error, "failed to record the instance as running");
                 return std::future::pending().await;
             }
-            Err(error) => {
-                tracing::debug!(%error, "failed to report an instance; retrying");
-                RETRY_DELAY
-            }
-        };
-        tokio::time::sleep(pause).await;
+            Err(error) => tracing::debug!(%error, "failed to report an instance; retrying"),
+        }
+        sleep(CHECK_INTERVAL).await;
     }
 }
 

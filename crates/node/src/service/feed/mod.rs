@@ -1,10 +1,12 @@
 //! The feed, which notifies consumers of changes and accepts their receipts.
 
 pub mod checkpoint;
+mod connections;
 mod cursor;
 mod delivery;
 mod instance;
 mod poll;
+mod restart;
 pub mod signals;
 mod signing_key;
 pub mod snapshot;
@@ -12,7 +14,6 @@ pub mod status_list;
 #[doc(hidden)]
 #[allow(clippy::unwrap_used, reason = "only tests use it")]
 pub mod test_receiver;
-mod turn;
 pub mod view;
 mod watch;
 pub(crate) mod webhooks;
@@ -22,9 +23,11 @@ use std::{sync::Arc, time::Duration};
 use api::v1;
 pub(crate) use checkpoint::CheckpointCache;
 pub use checkpoint::sign_snapshot;
+pub(crate) use connections::InstanceConnections;
 use document::FieldError;
 use model::{
-    access::token::Role, caps, command::ConsumerAck, evidence::AckBasis, name::ConsumerName, refusal::Code,
+    access::token::Role, caps, command::ConsumerAck, evidence::AckBasis, feed::budget::InstanceConnection,
+    name::ConsumerName, refusal::Code,
 };
 pub use poll::PollOptions;
 pub(crate) use poll::PollResult;
@@ -94,6 +97,8 @@ impl FeedHandler {
         // A long poll counts against the stream limit, not the call limit.
         let call = call.without_slot();
         let reader = instance::instance_report(&request, &view);
+        let _connection =
+            reader.as_ref().map(|it| self.context.connections.track(it, InstanceConnection::Polling));
         if let Some(reader) = &reader
             && let Err(error) = instance::report_instance(&call, reader).await
         {
@@ -170,7 +175,7 @@ impl FeedHandler {
         request: Request<v1::WatchRequest>,
     ) -> Result<Response<ResponseStream<v1::WatchResponse>>, Status> {
         let (call, view) = self.authorize_reader(&request, |watch| watch).await?;
-        let reader = instance::instance_report(&request, &view);
+        let reader = instance::new_stream(&request, &view);
         let renews_token = request.metadata().contains_key(api::RENEW_TOKEN);
         let request = request.into_inner();
         let heartbeat = match request.heartbeat_ms {
@@ -187,9 +192,8 @@ impl FeedHandler {
             );
             tokio::select! {
                 biased;
-                never = instance::keep_reporting(&call, reader) => match never {},
                 never = keep_extending_token(&call, heartbeat), if renews_token => match never {},
-                end = events => end,
+                end = instance::while_connected(&call, reader, events) => end,
             }
         })
     }
@@ -220,7 +224,7 @@ impl FeedHandler {
         request: Request<v1::TakeTurnRequest>,
     ) -> Result<Response<v1::TakeTurnResponse>, Status> {
         let call = self.context.authorize(&request, Action::Acknowledge).await?;
-        call.respond(turn::take_turn(&call, request.into_inner()).await)
+        call.respond(restart::take_turn(&call, request.into_inner()).await)
     }
 
     async fn handle_leave(

@@ -420,6 +420,41 @@ impl Move {
         .into()
     }
 
+    fn instance_state(&self, state: &State) -> Command {
+        use crate::{
+            command::{
+                ConfirmConnections, ConnectInstance, ForgetInstances, ReportInstance, ReportInstanceState,
+            },
+            feed::budget::{InstanceConnection, InstanceState as S, StateReport},
+        };
+        let connection = InstanceConnection::Stream(1);
+        let Some(((consumer, instance), row)) = state.instances.iter().nth(usize::from(self.b % 2)) else {
+            let (consumer, instance) = (chosen(&CONSUMERS, self.b), pick(&PODS, self.c).into());
+            let reader = ReportInstance { consumer, instance, credentials: Vec::new() };
+            return ConnectInstance { reader, connection, program: 1, replays_feed: true }.into();
+        };
+        let (consumer, instance, flag) = (consumer.clone(), instance.clone(), self.c > 127);
+        match self.c % 4 {
+            0 => ForgetInstances { consumer, reason: "gone".into() }.into(),
+            1 => ConfirmConnections { connections: [(consumer, vec![(instance, connection, flag)])].into() }
+                .into(),
+            _ => {
+                let state = pick(&[S::Starting, S::Serving, S::Down, S::Crashed], self.c / 4);
+                let report = StateReport { sequence: row.status.sequence, state, wants_restart: flag };
+                let versions = [(chosen(&CREDENTIALS, self.c), 1)].into();
+                ReportInstanceState {
+                    consumer,
+                    instance,
+                    report,
+                    versions,
+                    problem: String::new(),
+                    listens: flag,
+                }
+                .into()
+            }
+        }
+    }
+
     fn feed(&self, state: &State) -> Command {
         let who = || chosen(&CONSUMERS, self.b);
         let (first, last) = (u64::from(self.c % 8) + state.revision().saturating_sub(6), state.revision());
@@ -445,6 +480,7 @@ impl Move {
                 }
                 .into()
             }
+            10 if state.has_restart_budget() && self.a.is_multiple_of(2) => self.instance_state(state),
             10 => {
                 let (consumer, instance) = (who(), pick(&PODS, self.c).into());
                 match self.b % 4 {

@@ -1,4 +1,4 @@
-//! Rollouts whose new version is revoked or put on hold. These rules apply from feature level 5 on.
+//! Rollouts whose new version is revoked or put on hold. These rules apply at feature level 5.
 //!
 //! The instances that had switched stop, and start again without a turn once there is a usable version. The others
 //! must keep running until then. So each stopped instance keeps a turn for the interrupted event, which permits
@@ -16,6 +16,9 @@ impl State {
     /// Records the instances that have switched. Call it when the new version becomes unusable, because the others
     /// then acknowledge its event too.
     pub(crate) fn interrupt_rollout(&mut self, rotation: &Rotation) {
+        if self.has_restart_budget() {
+            return;
+        }
         let Some(revision) = rotation.published_revision.filter(|it| self.is_interrupted(*it)) else {
             return;
         };
@@ -40,7 +43,7 @@ impl State {
     }
 
     /// An instance that starts during a hold gets no value, so it counts as stopped too.
-    pub(super) fn join_held_rollout(&mut self, name: &ConsumerName, instance: &str) {
+    pub(in crate::feed) fn join_held_rollout(&mut self, name: &ConsumerName, instance: &str) {
         let Some(consumer) = self.consumers.get(name) else { return };
         let is_held = |revision: &u64| {
             !self.is_about_unsubscribed_credential(consumer, *revision)

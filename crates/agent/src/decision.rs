@@ -1,0 +1,63 @@
+//! What an instance does and reports, as pure functions of what it holds and what it should hold.
+
+use revolve_client::proto::InstanceState;
+
+/// What an application has of one credential.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct HeldValue {
+    pub progress: ValueProgress,
+    /// Whether the cluster has, or may have, another value for it.
+    pub is_outdated: bool,
+    /// Whether a change interrupts the application.
+    pub needs_restart: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum ValueProgress {
+    /// The value is missing or revoked, or the application has failed with it.
+    Unusable,
+    /// The application has not been notified yet, or has not passed its check.
+    Installing,
+    /// The application has the value, and its grace period is running.
+    InGracePeriod,
+    InUse,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InstallDecision {
+    Keep,
+    Install,
+    /// Install only if the cluster allows a restart.
+    AskFirst,
+}
+
+impl HeldValue {
+    #[must_use]
+    pub const fn decide(self) -> InstallDecision {
+        match self.progress {
+            // An application that does not work loses nothing by restarting.
+            ValueProgress::Unusable | ValueProgress::Installing => InstallDecision::Install,
+            ValueProgress::InGracePeriod | ValueProgress::InUse => {
+                match (self.is_outdated, self.needs_restart) {
+                    (false, _) => InstallDecision::Keep,
+                    (true, false) => InstallDecision::Install,
+                    (true, true) => InstallDecision::AskFirst,
+                }
+            }
+        }
+    }
+}
+
+/// An instance serves only if all of its values are in use.
+#[must_use]
+pub fn state_of(values: &[HeldValue]) -> InstanceState {
+    let has = |progress| values.iter().any(|value| value.progress == progress);
+    // A restart keeps its place in the budget for the whole grace period, even if another value is unusable.
+    if has(ValueProgress::Unusable) && !has(ValueProgress::InGracePeriod) {
+        InstanceState::Down
+    } else if values.iter().all(|value| value.progress == ValueProgress::InUse) {
+        InstanceState::Serving
+    } else {
+        InstanceState::Starting
+    }
+}

@@ -1,0 +1,89 @@
+//! Identifies an instance to the cluster: its name, and its program.
+
+use std::{
+    hash::{DefaultHasher, Hash, Hasher as _},
+    io,
+    num::NonZeroU32,
+    os::unix::net::UnixDatagram,
+};
+
+use sha2::{Digest as _, Sha256};
+
+pub struct InstanceName {
+    pub name: String,
+    /// Stop other programs on this host from choosing the name. The kernel releases them when this process exits.
+    _reservations: Vec<UnixDatagram>,
+}
+
+impl InstanceName {
+    /// Reserves `wanted`, or `wanted-2`, `wanted-3` and so on if another program of the consumer has it. Programs with the
+    /// same name would acknowledge for each other. A replacement reuses the freed name.
+    pub fn reserve(wanted: &str, addresses: &[String], consumer: &str, credentials: &[String]) -> Self {
+        let mut number = 1;
+        loop {
+            let name = if number == 1 { wanted.to_owned() } else { format!("{wanted}-{number}") };
+            // Release 0.5 reserves only the second of these, and may still run beside this one.
+            let sockets =
+                [bind_key((addresses, consumer, &name)), bind_key((addresses, consumer, credentials, &name))];
+            let is_taken = sockets
+                .iter()
+                .any(|it| it.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse));
+            if wanted.is_empty() || !is_taken {
+                // A sandbox may forbid Unix sockets.
+                return Self { name, _reservations: sockets.into_iter().flatten().collect() };
+            }
+            number += 1;
+        }
+    }
+}
+
+/// Summarizes the words that describe a program. Digits are left out, because replicas often differ in a port or an index.
+pub fn program_id<T: AsRef<[u8]>>(words: impl IntoIterator<Item = T>) -> NonZeroU32 {
+    let mut hasher = Sha256::new();
+    for word in words {
+        hasher.update(Vec::from_iter(
+            word.as_ref().iter().copied().filter(|it| !it.is_ascii_digit()).chain([0]),
+        ));
+    }
+    // Two bytes tell a consumer's programs apart, and are too few to reveal a secret in a command line.
+    let digest = hasher.finalize();
+    NonZeroU32::MIN.saturating_add(u16::from_be_bytes([digest[0], digest[1]]).into())
+}
+
+fn bind_key(key: impl Hash) -> io::Result<UnixDatagram> {
+    let mut hasher = DefaultHasher::new();
+    key.hash(&mut hasher);
+    bind_abstract(&format!("revolve-instance-{:x}", hasher.finish()))
+}
+
+#[cfg(target_os = "linux")]
+fn bind_abstract(name: &str) -> io::Result<UnixDatagram> {
+    use std::os::{linux::net::SocketAddrExt as _, unix::net::SocketAddr};
+    UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn bind_abstract(_: &str) -> io::Result<UnixDatagram> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn programs_of_one_consumer_get_distinct_names_whatever_their_credentials() {
+        let cluster = [std::process::id().to_string()];
+        let reserve = |consumer, credential: &str| {
+            InstanceName::reserve("host", &cluster, consumer, &[credential.into()])
+        };
+        let names = [reserve("shop", "db"), reserve("shop", "cache"), reserve("blog", "db")];
+        assert_eq!(names.each_ref().map(|it| it.name.as_str()), ["host", "host-2", "host"]);
+    }
+
+    #[test]
+    fn replicas_that_differ_in_a_number_run_the_same_program() {
+        assert_eq!(program_id(["web", "--port=8001"]), program_id(["web", "--port=8002"]));
+        assert_ne!(program_id(["web"]), program_id(["worker"]));
+    }
+}

@@ -1,0 +1,246 @@
+//! The restart budget in the whole state: with rotations, findings, timers and the agents of earlier releases.
+
+use super::{
+    Machine,
+    instances::Rollout,
+    machine::{adopt, consumer, credential, identity, revoke, schedule, single, target},
+    name,
+};
+use crate::{
+    caps,
+    command::{
+        AbortRotation, ConfirmConnections, ConnectInstance, ForgetInstances, LiftRevocation, PutConsumer,
+        PutCredential, PutTarget, RaiseLevel, ReportInstance, ReportInstanceState,
+    },
+    feed::{
+        budget::{
+            InstanceConnection,
+            InstanceState::{self, Crashed, Serving, Starting},
+            InstanceStatus, StateReport,
+        },
+        event::{ReasonCode, RevocationSubject},
+    },
+    level::Level,
+    name::{RevocationId, RotationId},
+    refusal::Code,
+    time::Span,
+};
+
+const WEB: u32 = 1;
+const WORKER: u32 = 2;
+const STREAM: InstanceConnection = InstanceConnection::Stream(1);
+
+impl Rollout {
+    /// Instances that serve with version 1, before any rotation.
+    fn serving(mut machine: Machine, declared: u32, instances: &[&str]) -> Self {
+        machine.ok(RaiseLevel { to: Level::NEWEST });
+        machine.ok(PutConsumer { instances: declared, ..consumer("edge", true) });
+        let mut rollout = Self { machine, id: RotationId(0) };
+        instances.iter().for_each(|instance| rollout.join(instance, WEB, 1));
+        rollout
+    }
+
+    fn rotating(declared: u32, instances: &[&str]) -> Self {
+        let mut rollout = Self::serving(Machine::alternating(), declared, instances);
+        rollout.publish(instances);
+        rollout
+    }
+
+    fn of_single_user(provider: &str) -> Self {
+        let mut machine = Machine::new();
+        machine.ok(identity("orders"));
+        machine.ok(PutTarget { provider: provider.into(), ..target("db") });
+        machine.ok(PutCredential { adopt: Some(adopt(&single())), ..credential("orders-db", single()) });
+        machine.ok(schedule("nightly", "orders-db"));
+        let mut rollout = Self::serving(machine, 2, &["a", "b"]);
+        rollout.publish(&["a", "b"]);
+        rollout
+    }
+
+    fn publish(&mut self, serving: &[&str]) {
+        self.id = self.machine.trigger();
+        self.machine.run(self.id);
+        self.machine.deliver("edge");
+        serving.iter().for_each(|instance| self.report(instance, Serving, 1, false));
+    }
+
+    fn join(&mut self, instance: &str, program: u32, version: u32) {
+        self.machine.wait(Span(1));
+        let reader =
+            ReportInstance { consumer: name("edge"), instance: instance.into(), credentials: Vec::new() };
+        self.machine.ok(ConnectInstance { reader, connection: STREAM, program, replays_feed: true });
+        self.report(instance, Serving, version, false);
+    }
+
+    fn status(&self, instance: &str) -> InstanceStatus {
+        self.machine.state.instances().get(&(name("edge"), instance.into())).unwrap().status
+    }
+
+    fn report(&mut self, instance: &str, state: InstanceState, version: u32, wants_restart: bool) {
+        self.machine.ok(ReportInstanceState {
+            consumer: name("edge"),
+            instance: instance.into(),
+            report: StateReport { sequence: self.status(instance).sequence, state, wants_restart },
+            versions: [(name("orders-db"), version)].into(),
+            problem: String::new(),
+            listens: false,
+        });
+    }
+
+    fn may_restart(&mut self, instance: &str) -> bool {
+        self.report(instance, Serving, 1, true);
+        self.status(instance).may_restart()
+    }
+
+    fn confirm(&mut self, instances: &[&str], is_open: bool) {
+        let connections = instances.iter().map(|it| ((*it).to_owned(), STREAM, is_open)).collect();
+        self.machine.ok(ConfirmConnections { connections: [(name("edge"), connections)].into() });
+    }
+
+    fn outlast_ttl(&mut self, connected: &[&str]) {
+        for _ in 0..=caps::INSTANCE_TTL.0 / 60_000 {
+            self.machine.wait(Span::minutes(1));
+            self.confirm(connected, true);
+        }
+    }
+}
+
+fn forget() -> ForgetInstances {
+    ForgetInstances { consumer: name("edge"), reason: "decommissioned".into() }
+}
+
+#[test]
+fn an_instance_that_goes_during_a_rollout_halts_it_until_it_is_back_replaced_or_forgotten() {
+    let departures: [fn(&mut Rollout); 3] =
+        [|it| it.confirm(&["a"], false), |it| it.leave("a"), |it| it.report("a", Crashed, 1, false)];
+    let remedies: [fn(&mut Rollout); 3] =
+        [|it| it.join("a", WEB, 2), |it| it.join("c", WEB, 2), |it| drop(it.machine.ok(forget()))];
+    for (depart, remedy) in departures.into_iter().flat_map(|it| remedies.map(|remedy| (it, remedy))) {
+        let mut rollout = Rollout::rotating(0, &["a", "b"]);
+        rollout.machine.refused(Code::InvalidRequest, forget());
+        depart(&mut rollout);
+        assert!(!rollout.may_restart("b"));
+        assert!(rollout.halted()[0].contains("instance `a`"));
+        rollout.join("worker", WORKER, 2);
+        rollout.outlast_ttl(&["b", "worker"]);
+        assert!(!rollout.may_restart("b"), "neither time nor another program replaces it");
+        remedy(&mut rollout);
+        assert!(rollout.may_restart("b") && rollout.halted().is_empty());
+    }
+}
+
+#[test]
+fn outside_a_rollout_a_fleet_shrinks_by_itself_but_declared_replicas_never_count_as_one() {
+    for (declared, may_restart) in [(0, true), (2, false)] {
+        let mut rollout = Rollout::serving(Machine::alternating(), declared, &["a", "b", "c"]);
+        rollout.leave("c");
+        rollout.confirm(&["b"], false);
+        rollout.outlast_ttl(&["a"]);
+        rollout.publish(&["a"]);
+        assert_eq!((rollout.may_restart("a"), rollout.halted().is_empty()), (may_restart, may_restart));
+    }
+}
+
+#[test]
+fn a_quarter_restarts_at_a_time_but_never_all_replicas_of_one_program() {
+    let web = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    let mut rollout = Rollout::rotating(0, &web);
+    assert_eq!(web.iter().filter(|it| rollout.may_restart(it)).count(), 2);
+    let mut rollout = Rollout::rotating(0, &web);
+    ["x", "y"].iter().for_each(|it| rollout.join(it, WORKER, 1));
+    assert!(rollout.may_restart("x") && !rollout.may_restart("y") && rollout.may_restart("a"));
+}
+
+#[test]
+fn an_instance_serves_only_with_a_report_since_the_event_and_a_confirmed_stream() {
+    let mut rollout = Rollout::serving(Machine::alternating(), 0, &["a", "b"]);
+    rollout.publish(&[]);
+    assert!(!rollout.may_restart("a"));
+    rollout.report("b", Starting, 1, false);
+    assert!(!rollout.may_restart("a"));
+    rollout.report("b", Serving, 1, false);
+    rollout.machine.wait(Span(caps::STREAM_CONFIRMED_FOR.0 + 1));
+    assert!(!rollout.may_restart("a"));
+    rollout.confirm(&["b"], true);
+    assert!(rollout.may_restart("a"));
+}
+
+#[test]
+fn instances_restart_together_only_if_their_value_has_ended() {
+    for (provider, is_together) in [("postgres", true), ("redis", false), ("mysql", false)] {
+        let mut rollout = Rollout::of_single_user(provider);
+        assert_eq!((rollout.may_restart("a"), rollout.may_restart("b")), (true, is_together), "{provider}");
+        rollout
+            .machine
+            .ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+        assert!(rollout.may_restart("b"));
+    }
+}
+
+#[test]
+fn an_abort_keeps_the_new_password_of_a_single_user_where_both_work() {
+    for (provider, is_kept) in [("postgres", false), ("redis", true)] {
+        let Rollout { machine, id } = &mut Rollout::of_single_user(provider);
+        machine.ok(AbortRotation { id: *id, reason: "test".into() });
+        machine.run(*id);
+        assert_eq!(machine.version_state(2).is_live(), is_kept, "{provider}");
+    }
+}
+
+#[test]
+fn an_earlier_addition_replaces_a_lost_instance_only_if_it_is_not_the_last_one() {
+    for (added, may_restart) in [(&["b"][..], false), (&["b", "c"], true)] {
+        let mut rollout = Rollout::serving(Machine::alternating(), 0, &["a"]);
+        rollout.machine.wait(Span::minutes(2));
+        added.iter().for_each(|it| rollout.join(it, WEB, 1));
+        rollout.confirm(&["a"], false);
+        rollout.publish(added);
+        assert_eq!(rollout.may_restart("b"), may_restart);
+    }
+}
+
+#[test]
+fn the_old_value_is_kept_for_an_instance_that_returns_with_it_after_the_last_acknowledgement() {
+    let mut rollout = Rollout::rotating(0, &["a"]);
+    rollout.report("a", Serving, 2, false);
+    rollout.enforce("a");
+    assert!(rollout.is_acknowledged());
+    rollout.join("b", WEB, 1);
+    assert!(!rollout.is_acknowledged());
+    rollout.report("b", Serving, 2, false);
+    assert!(rollout.is_acknowledged());
+}
+
+#[test]
+fn a_released_agent_serves_once_it_asks_or_acknowledges_and_not_while_its_version_is_on_hold() {
+    let mut rollout = Rollout::start(2, &["a", "b"]);
+    assert!(!rollout.may_switch("a"), "`b` may be starting");
+    assert!(rollout.may_switch("b") && !rollout.may_switch("a"));
+    rollout.enforce("b");
+    let reader = ReportInstance { consumer: name("edge"), instance: "b".into(), credentials: Vec::new() };
+    rollout.machine.ok(ConnectInstance { reader, connection: STREAM, program: 0, replays_feed: true });
+    assert!(!rollout.may_switch("a"), "`b` is a new process");
+    rollout.enforce("b");
+    rollout.machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 2), ReasonCode::Hold));
+    assert!(!rollout.may_switch("a"));
+    rollout.machine.ok(LiftRevocation { id: RevocationId(1), reason: "test".into() });
+    rollout.machine.deliver("edge");
+    assert!(!rollout.may_switch("a"));
+    rollout.enforce("b");
+    assert!(rollout.may_switch("a"));
+}
+
+#[test]
+fn a_turn_and_a_failure_outlast_the_upgrade_to_level_6() {
+    for has_failed in [false, true] {
+        let mut rollout = Rollout::start_with(Machine::alternating(), Level::FIFTH, 2, &["a", "b"]);
+        assert!(rollout.may_switch("a"));
+        if has_failed {
+            rollout.fail("a");
+        }
+        rollout.machine.ok(RaiseLevel { to: Level::SIXTH });
+        assert_eq!((rollout.may_switch("b"), rollout.halted().len()), (false, has_failed.into()));
+        rollout.enforce("a");
+        assert!(rollout.may_switch("b"));
+    }
+}

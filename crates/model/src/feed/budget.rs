@@ -1,0 +1,365 @@
+//! The restart budget: which of a consumer's instances may restart. These are pure functions of the instances' states.
+//!
+//! - An instance serves only after it has reported so, and only while its connection lives. It has to report so again
+//!   after each new connection, and whenever one of its credentials changes.
+//! - A serving instance may restart only if none of the others has failed or is gone, and enough of them serve.
+//! - During a rollout, an instance that is gone stays in the fleet until it returns, is replaced or is forgotten.
+//! - A report applies only to the status that its sender has seen, so a late or repeated one changes nothing.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    caps,
+    mutations::{Mutation, is_mutated},
+    time::{Span, Time},
+};
+
+/// Instances that start within this time of each other belong to one deployment, so neither replaces the other.
+const SAME_DEPLOYMENT: Span = Span::minutes(1);
+
+/// The instances of one consumer at one moment. Methods name an instance by its index.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct InstanceFleet {
+    pub instances: Vec<InstanceStatus>,
+    /// How many instances are expected even if fewer are known.
+    pub minimum: usize,
+    pub is_rolling_out: bool,
+    pub now: Time,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct InstanceStatus {
+    pub state: InstanceState,
+    /// When it entered that state.
+    pub since: Time,
+    /// Whether it has asked to restart, and was refused.
+    pub is_waiting: bool,
+    /// Changes whenever earlier reports become outdated.
+    pub sequence: u64,
+    pub connection: InstanceConnection,
+    /// When it was first connected, and when it was last known to be connected.
+    pub joined: Time,
+    pub seen: Time,
+    /// Whether it was connected during the current rollout.
+    pub saw_rollout: bool,
+    /// Equal for the replicas of one program. It is 0 for a client that does not report its state.
+    pub program: u32,
+    pub role: FleetRole,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum InstanceState {
+    #[default]
+    Unknown,
+    /// It runs, but has no evidence yet that it serves.
+    Starting,
+    Serving,
+    /// It was allowed to restart, and is not back yet.
+    Restarting,
+    /// It has no usable value, or has failed with its value.
+    Down,
+    /// Its program was shut down.
+    Left,
+    /// Its program has exited by itself.
+    Crashed,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum InstanceConnection {
+    #[default]
+    Polling,
+    /// An open stream, with the random id that its node gave it.
+    Stream(u64),
+    Closed,
+    /// The client reads the feed without a name, as release 0.3 did.
+    Unobserved,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum FleetRole {
+    #[default]
+    Member,
+    /// It joined during a rollout and has never served, so it takes no capacity with it when it goes.
+    Added,
+    /// A member that has replaced another one, which it can do only once.
+    Replacement,
+    /// It is gone, and the fleet does not need it back.
+    Dismissed,
+}
+
+/// What an instance says about itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct StateReport {
+    /// The last [`InstanceStatus::sequence`] that the instance has received.
+    pub sequence: u64,
+    pub state: InstanceState,
+    pub wants_restart: bool,
+}
+
+/// The condition of the values that an instance holds. All but the first are exceptions to the budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ValueCondition {
+    Working,
+    AboutToExpire,
+    Ended,
+}
+
+impl InstanceStatus {
+    /// An instance that has just appeared. Its sequence differs from those of earlier instances with the same name.
+    #[must_use]
+    pub fn new(now: Time, is_rolling_out: bool) -> Self {
+        let role = if is_rolling_out { FleetRole::Added } else { FleetRole::Member };
+        Self { since: now, joined: now, seen: now, sequence: now.0, role, ..Self::default() }
+    }
+
+    /// Whether its program is known to have ended, so that it holds no value.
+    #[must_use]
+    pub const fn has_exited(&self) -> bool {
+        matches!(self.state, InstanceState::Left | InstanceState::Crashed)
+    }
+
+    #[must_use]
+    pub fn is_gone(&self, now: Time) -> bool {
+        self.has_exited()
+            || match self.connection {
+                InstanceConnection::Closed => true,
+                InstanceConnection::Unobserved => false,
+                InstanceConnection::Polling | InstanceConnection::Stream(_) => {
+                    now.since(self.seen) > caps::INSTANCE_GONE_AFTER
+                }
+            }
+    }
+
+    #[must_use]
+    pub fn serves(&self, now: Time) -> bool {
+        // A node that dies together with the instance cannot report that the stream has closed.
+        let is_unconfirmed = matches!(self.connection, InstanceConnection::Stream(_))
+            && now.since(self.seen) > caps::STREAM_CONFIRMED_FOR;
+        self.state == InstanceState::Serving && !self.is_gone(now) && !is_unconfirmed
+    }
+
+    /// Whether no serving instance may restart because of this one.
+    #[must_use]
+    pub fn halts_rollout(&self, now: Time) -> bool {
+        let is_overdue =
+            self.state == InstanceState::Restarting && now.since(self.since) > caps::TURN_TIMEOUT;
+        self.role != FleetRole::Dismissed
+            && (self.is_gone(now) || self.state == InstanceState::Down || is_overdue)
+    }
+
+    /// Whether its last request to restart was granted.
+    #[must_use]
+    pub fn may_restart(&self) -> bool {
+        self.state == InstanceState::Restarting && !self.is_waiting
+    }
+
+    /// Discards its evidence, and the reports that are on their way.
+    pub fn require_new_report(&mut self, now: Time) {
+        self.sequence += 1;
+        if self.state == InstanceState::Serving {
+            self.enter(InstanceState::Unknown, now);
+        }
+    }
+
+    fn enter(&mut self, state: InstanceState, now: Time) {
+        if self.state != state {
+            (self.state, self.since) = (state, now);
+        }
+        if state == InstanceState::Serving && self.role == FleetRole::Added {
+            self.role = FleetRole::Member;
+        }
+    }
+
+    /// A replacement runs the same program, and starts after the other instance has gone. If that one was healthy and enough
+    /// others remain, it may also start shortly before, as in a rolling deployment.
+    fn can_replace(&self, gone: &Self, do_enough_remain: bool) -> bool {
+        let overlaps = do_enough_remain
+            && matches!(gone.state, InstanceState::Serving | InstanceState::Unknown)
+            && self.joined.since(gone.joined) > SAME_DEPLOYMENT
+            && gone.seen.since(self.joined) < caps::INSTANCE_TTL;
+        (self.program == gone.program || is_mutated(Mutation::AnyInstanceReplaces))
+            && (self.joined > gone.seen || overlaps)
+    }
+}
+
+impl InstanceFleet {
+    /// A new connection may come from a new process, so it proves nothing about the application.
+    pub fn connect(&mut self, index: usize, connection: InstanceConnection, program: u32) {
+        let instance = &mut self.instances[index];
+        if instance.has_exited() {
+            instance.enter(InstanceState::Unknown, self.now);
+        }
+        if instance.role == FleetRole::Dismissed {
+            instance.role = FleetRole::Member;
+        }
+        instance.require_new_report(self.now);
+        (instance.connection, instance.program) = (connection, program);
+        self.confirm(index, connection, true);
+    }
+
+    /// Records that a connection is still open, or has just closed. One that was superseded is ignored.
+    pub fn confirm(&mut self, index: usize, connection: InstanceConnection, is_open: bool) {
+        let instance = &mut self.instances[index];
+        if instance.connection == connection && !instance.has_exited() {
+            (instance.seen, instance.saw_rollout) = (self.now, self.is_rolling_out);
+            if !is_open {
+                (instance.connection, instance.is_waiting) = (InstanceConnection::Closed, false);
+            } else if instance.role == FleetRole::Dismissed {
+                instance.role = FleetRole::Member;
+            }
+        }
+    }
+
+    /// Whether a report is about the instance's present status.
+    #[must_use]
+    pub fn accepts(&self, index: usize, report: StateReport) -> bool {
+        let instance = &self.instances[index];
+        // A crash is reported after the feed has closed.
+        let is_connected =
+            instance.connection != InstanceConnection::Closed || report.state == InstanceState::Crashed;
+        is_connected
+            && !instance.has_exited()
+            && (report.sequence == instance.sequence || is_mutated(Mutation::LateReportAccepted))
+    }
+
+    /// Records a report, and decides on its request to restart.
+    pub fn report(&mut self, index: usize, report: StateReport, values: ValueCondition) {
+        use InstanceState::{Restarting, Serving, Starting, Unknown};
+        if !self.accepts(index, report) {
+            return;
+        }
+        let before = self.instances[index];
+        let state = match (before.state, report.state) {
+            (Restarting, Starting | Unknown) => Restarting,
+            (_, Serving) if values == ValueCondition::Ended => Unknown,
+            (_, reported) => reported,
+        };
+        self.instances[index].enter(state, self.now);
+        let is_granted = report.wants_restart && self.has_budget_for(index, values);
+        let instance = &mut self.instances[index];
+        instance.is_waiting = report.wants_restart && !is_granted;
+        if is_granted {
+            (instance.state, instance.since) = (Restarting, self.now);
+        }
+        if is_granted || *instance != before {
+            instance.sequence += 1;
+            (instance.seen, instance.saw_rollout) = (self.now, self.is_rolling_out);
+        }
+    }
+
+    /// The one rule.
+    fn has_budget_for(&self, index: usize, values: ValueCondition) -> bool {
+        let (own, now) = (&self.instances[index], self.now);
+        if values == ValueCondition::Ended {
+            return true;
+        }
+        // Waiting for a failed instance would save nothing here, so it waits only for those that are restarting.
+        if values == ValueCondition::AboutToExpire || own.state == InstanceState::Down {
+            let is_restarting =
+                |it: &InstanceStatus| it.state == InstanceState::Restarting && !it.halts_rollout(now);
+            return fits_budget(self.others(index), |it| !is_restarting(it));
+        }
+        // Instances without evidence may well serve already. The one that started last is the least likely to.
+        let is_available = |other: &InstanceStatus| {
+            other.serves(now)
+                || own.state != InstanceState::Serving
+                    && other.state == InstanceState::Starting
+                    && other.since <= own.since
+        };
+        self.missing() == 0
+            && !self.others(index).any(|other| other.halts_rollout(now))
+            && fits_budget(self.others(index), is_available)
+            && fits_budget(self.others(index).filter(|other| other.program == own.program), is_available)
+    }
+
+    /// How many of the expected instances are not known at all.
+    #[must_use]
+    pub fn missing(&self) -> usize {
+        self.minimum
+            .saturating_sub(self.instances.iter().filter(|it| it.role != FleetRole::Dismissed).count())
+    }
+
+    /// Records a clean shutdown. During a rollout, that may be a deployment or a failed health check, so it counts as
+    /// scaling down only if enough instances remain.
+    pub fn leave(&mut self, index: usize) {
+        let is_scaled_down = match self.instances[index].state {
+            InstanceState::Serving | InstanceState::Unknown => true,
+            InstanceState::Starting | InstanceState::Restarting => self.minimum > 1,
+            InstanceState::Down | InstanceState::Left | InstanceState::Crashed => false,
+        };
+        let is_dismissed = is_scaled_down && self.can_do_without(index);
+        let instance = &mut self.instances[index];
+        instance.enter(InstanceState::Left, self.now);
+        (instance.seen, instance.saw_rollout, instance.is_waiting) = (self.now, self.is_rolling_out, false);
+        if is_dismissed {
+            instance.role = FleetRole::Dismissed;
+        }
+    }
+
+    /// Dismisses the instances that are gone and no longer needed. Call it after every change.
+    pub fn dismiss_replaced(&mut self) {
+        for index in 0..self.instances.len() {
+            self.instances[index].saw_rollout &= self.is_rolling_out;
+            let gone = self.instances[index];
+            if !gone.is_gone(self.now) || gone.role == FleetRole::Dismissed {
+                continue;
+            }
+            let (was_added, do_enough_remain) = (gone.role == FleetRole::Added, self.can_do_without(index));
+            // A one-off command that has failed is never replaced.
+            let was_one_off = was_added
+                && self.others(index).next().is_some()
+                && self.others(index).all(|it| it.program != gone.program);
+            let replacement = self.instances.iter_mut().find(|it| {
+                it.serves(self.now)
+                    && it.can_replace(&gone, do_enough_remain)
+                    && (was_added || it.role == FleetRole::Member)
+            });
+            match replacement {
+                _ if gone.state == InstanceState::Left && (was_added || !self.is_rolling_out) => {}
+                _ if gone.has_exited() && was_one_off => {}
+                Some(_) if was_added => {}
+                Some(replacement) => replacement.role = FleetRole::Replacement,
+                None => continue,
+            }
+            self.instances[index].role = FleetRole::Dismissed;
+        }
+    }
+
+    /// Whether an instance that has not been seen for [`caps::INSTANCE_TTL`] may be removed.
+    #[must_use]
+    pub fn may_expire(&self, index: usize) -> bool {
+        let instance = &self.instances[index];
+        let is_needed = instance.saw_rollout || self.has_waiting_instance() && !self.can_do_without(index);
+        !(self.is_rolling_out && is_needed)
+            || instance.role == FleetRole::Dismissed
+            || is_mutated(Mutation::TimeFreesCapacity)
+    }
+
+    #[must_use]
+    pub fn has_waiting_instance(&self) -> bool {
+        self.instances.iter().any(|it| it.is_waiting && !it.is_gone(self.now))
+    }
+
+    /// Whether the others can still restart in turn without this instance.
+    fn can_do_without(&self, index: usize) -> bool {
+        let remaining =
+            || self.others(index).filter(|it| !it.is_gone(self.now) && it.role != FleetRole::Added);
+        remaining().count() >= self.minimum.max(2)
+            && remaining().filter(|it| it.program == self.instances[index].program).count() != 1
+    }
+
+    fn others(&self, index: usize) -> impl Iterator<Item = &InstanceStatus> {
+        let others = self.instances[..index].iter().chain(&self.instances[index + 1..]);
+        others.filter(|other| other.role != FleetRole::Dismissed)
+    }
+}
+
+/// Whether one more instance may be unavailable beside the `others`.
+fn fits_budget<'a>(
+    others: impl Iterator<Item = &'a InstanceStatus>,
+    is_available: impl Fn(&InstanceStatus) -> bool,
+) -> bool {
+    let (all, unavailable) =
+        others.fold((1, 1), |(all, unavailable), it| (all + 1, unavailable + u32::from(!is_available(it))));
+    unavailable <= u32::max(1, all / caps::INSTANCES_PER_TURN)
+}

@@ -1,0 +1,331 @@
+//! Connects [the restart budget](super::budget) to the state: loads a consumer's fleet, stores it, and says what halts
+//! a rollout. This applies from feature level 6 on.
+
+mod adapter;
+pub mod commands;
+
+use super::{
+    budget::{FleetRole, InstanceConnection, InstanceFleet, InstanceState, InstanceStatus, ValueCondition},
+    event::{Event, EventSubject},
+    instance::{InstanceKey, RunningInstance},
+};
+use crate::{
+    State, caps,
+    level::Level,
+    mutations::{Mutation, is_mutated},
+    name::{ConsumerName, CredentialName},
+    process::{
+        attempt::Job,
+        rotation::{Rotation, RotationStage},
+    },
+    resource::{
+        consumer::Consumer,
+        credential::{Credential, VersionState},
+    },
+    state::Timer,
+    time::Time,
+};
+
+/// An instance that halts a rollout.
+#[derive(Clone, Copy, Debug)]
+pub struct HaltingInstance<'a> {
+    pub consumer: &'a Consumer,
+    /// Empty if the consumer does not name its instances.
+    pub name: &'a str,
+    pub since: Time,
+    pub cause: HaltCause<'a>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HaltCause<'a> {
+    /// What the instance has reported about the new version.
+    Failed(&'a str),
+    /// Why it does not serve, if it has said so.
+    Down(&'a str),
+    /// It was allowed to restart, and has not reported back.
+    Overdue,
+    /// It has exited or lost its connection, and the others cannot restart without it.
+    Gone,
+    /// It has lost its connection and may still use the old version. No other instance waits for it.
+    Disconnected,
+    /// The consumer declares it, but it is not running.
+    Missing,
+}
+
+impl State {
+    #[must_use]
+    pub fn has_restart_budget(&self) -> bool {
+        self.level() >= Level::SIXTH
+    }
+
+    /// Whether some of a consumer's instances have yet to switch to another version.
+    #[must_use]
+    pub fn is_rolling_out(&self, consumer: &Consumer) -> bool {
+        self.rollouts_of(consumer).next().is_some()
+            || self
+                .instances_of(&consumer.name)
+                .any(|(_, it)| it.status.is_waiting && !it.status.is_gone(self.now()))
+    }
+
+    /// The instances of required consumers that keep a rotation's new version from being rolled out.
+    #[must_use]
+    pub fn halting_instances<'a>(&'a self, rotation: &'a Rotation, now: Time) -> Vec<HaltingInstance<'a>> {
+        if !self.has_restart_budget() {
+            return self.instances_halting_turns(rotation, now).collect();
+        }
+        let mut halting = Vec::new();
+        if !self.is_overlapping(rotation) {
+            return halting;
+        }
+        for consumer in self.awaited_consumers(rotation) {
+            let Some(revision) = self.awaited_revision(rotation, consumer) else { continue };
+            let mut add = |name, since, cause| halting.push(HaltingInstance { consumer, name, since, cause });
+            let failures = || consumer.failures().filter(|(_, failure)| failure.revision == revision);
+            for (name, failure) in failures() {
+                add(name.as_str(), failure.at, HaltCause::Failed(&failure.detail));
+            }
+            let fleet = self.fleet_of(consumer, now);
+            let (is_waited_for, began) = (fleet.has_waiting_instance(), rotation.stage_entered_at());
+            let awaited = self.awaited_instances(consumer, revision).running;
+            for ((name, row), status) in self.instances_of(&consumer.name).zip(&fleet.instances) {
+                if let Some(cause) = halt_cause(status, &row.problem, is_waited_for, now)
+                    && (is_waited_for || awaited.contains(&name))
+                    && failures().all(|(failed, _)| failed != name)
+                {
+                    let since = if status.is_gone(now) { status.seen } else { status.since };
+                    add(name, since.max(began), cause);
+                }
+            }
+            if is_waited_for && fleet.missing() > 0 {
+                add("", began, HaltCause::Missing);
+            }
+        }
+        halting
+    }
+
+    /// Whether an instance has reported that it holds a version that the rotation is waiting to retire.
+    pub(crate) fn holds_retiring_version(&self, consumer: &Consumer, rotation: &Rotation) -> bool {
+        let is_waived = rotation.published_revision.is_some_and(|it| consumer.waived.contains(&it));
+        let mut held =
+            self.instances_of(&consumer.name).filter_map(|(_, it)| it.versions.get(&rotation.credential));
+        rotation.ring.is_none()
+            && rotation.stage == RotationStage::Drain
+            && !is_waived
+            && held.any(|version| rotation.retiring.contains(version))
+    }
+
+    /// Whether the rotation waits for consumers while the old version works.
+    pub(super) fn is_overlapping(&self, rotation: &Rotation) -> bool {
+        let credential = self.credentials.get(&rotation.credential);
+        if rotation.ring.is_some() {
+            return rotation.from.is_some() && credential.is_some_and(|it| it.current.is_some());
+        }
+        matches!(rotation.stage, RotationStage::Drain | RotationStage::Quarantined)
+            && credential.is_some_and(|it| self.keeps_old_value(it))
+    }
+
+    /// What is known to serve may stop doing so when one of its credentials changes, so it has to report again.
+    pub(super) fn require_reports_after(&mut self, event: &Event) {
+        let EventSubject::Version { credential, .. } = &event.about else { return };
+        if !self.has_restart_budget() {
+            return;
+        }
+        let is_affected = |((consumer, _), row): &(&InstanceKey, &RunningInstance)| {
+            // Leaving out those with nothing to discard keeps a mass revocation cheap.
+            (row.status.state != InstanceState::Unknown || row.versions.contains_key(credential))
+                && row.follows(credential)
+                && self.consumers.get(consumer).is_some_and(|it| it.is_recipient_of(event))
+        };
+        let affected = Vec::from_iter(self.instances.iter().filter(is_affected).map(|(key, _)| key.clone()));
+        for key in affected {
+            self.instances.update(&key, |row| {
+                row.status.require_new_report(event.at);
+                if is_mutated(Mutation::FailureForgotten) {
+                    row.status.state = InstanceState::Serving;
+                }
+            });
+        }
+    }
+
+    /// The fleet, in the order of [`State::instances_of`].
+    pub(super) fn fleet_of(&self, consumer: &Consumer, now: Time) -> InstanceFleet {
+        let instances =
+            self.instances_of(&consumer.name).map(|(name, row)| self.inferred_status(consumer, name, row));
+        // A fleet may shrink below its declared size, but one that is declared with replicas never counts as a single one.
+        let minimum = consumer.expected_instances().max(if consumer.instances > 1 { 2 } else { 1 });
+        let is_untracked =
+            |name: &&String| !self.instances.contains(&(consumer.name.clone(), (*name).clone()));
+        InstanceFleet {
+            instances: instances.collect(),
+            minimum: minimum.saturating_sub(consumer.instance_enforced.keys().filter(is_untracked).count()),
+            is_rolling_out: self.is_rolling_out(consumer),
+            now,
+        }
+    }
+
+    /// Changes a consumer's fleet. `change` also gets the sorted names of the instances.
+    pub(super) fn update_fleet(
+        &mut self,
+        name: &ConsumerName,
+        change: impl FnOnce(&mut InstanceFleet, &[String]),
+    ) {
+        let Some(consumer) = self.consumers.get(name) else { return };
+        let names = Vec::from_iter(self.instances_of(name).map(|(name, _)| name.to_owned()));
+        let mut fleet = self.fleet_of(consumer, self.now());
+        let before = Vec::from_iter(self.instances_of(name).map(|(_, row)| row.status));
+        change(&mut fleet, &names);
+        fleet.dismiss_replaced();
+        let mut dismissed = Vec::new();
+        for ((instance, status), before) in names.into_iter().zip(fleet.instances).zip(before) {
+            if status == before {
+                continue;
+            }
+            let key = (name.clone(), instance);
+            self.write_with_timer(Timer::Instance(key.clone()), |state| {
+                state.instances.update(&key, |row| row.set_status(status))
+            });
+            if status.role == FleetRole::Dismissed {
+                dismissed.push((key.1, status.has_exited()));
+            }
+        }
+        self.release_instances(name, &dismissed);
+    }
+
+    /// Like [`State::update_fleet`], for one instance. Does nothing if it is not known.
+    pub(super) fn update_instance(
+        &mut self,
+        key: &InstanceKey,
+        change: impl FnOnce(&mut InstanceFleet, usize),
+    ) {
+        self.update_fleet(&key.0, |fleet, names| {
+            if let Ok(index) = names.binary_search(&key.1) {
+                change(fleet, index);
+            }
+        });
+    }
+
+    /// Removes an instance that was not seen in time, unless a rollout needs it.
+    pub(super) fn expire_unless_needed(&mut self, key: &InstanceKey) {
+        let mut may_expire = false;
+        self.update_instance(key, |fleet, index| {
+            fleet.dismiss_replaced();
+            may_expire = fleet.may_expire(index);
+        });
+        if may_expire {
+            self.release_instances(&key.0, &[(key.1.clone(), true)]);
+        } else if let Some(row) = self.instances.get(key) {
+            self.refresh_instance(key.clone(), row.credentials.clone());
+        }
+    }
+
+    /// Clears the failures of these instances, and removes those that are paired with `true`. The others may still hold
+    /// a value, so they stay until they expire.
+    fn release_instances(&mut self, name: &ConsumerName, instances: &[(String, bool)]) {
+        if instances.is_empty() {
+            return;
+        }
+        let Some(mut consumer) = self.consumers.get(name).cloned() else { return };
+        for (instance, is_removed) in instances {
+            consumer.retain_failures(|failed, _| failed != instance);
+            if *is_removed {
+                consumer.instance_enforced.remove(instance);
+                self.drop_instance(&(name.clone(), instance.clone()));
+            }
+        }
+        self.recount_instances(consumer);
+    }
+
+    /// The open rotations for which some of the consumer's instances have yet to switch.
+    fn rollouts_of<'a>(&'a self, consumer: &'a Consumer) -> impl Iterator<Item = &'a Rotation> {
+        // Rotations sort before grants.
+        let open =
+            self.open.iter().map_while(|job| if let Job::Rotation(id) = job { Some(id) } else { None });
+        open.filter_map(|id| self.rotations.get(id)).filter(move |rotation| {
+            let Some(credential) = self.credentials.get(&rotation.credential) else { return false };
+            let is_unsettled =
+                |revision| !consumer.has_settled(revision) || consumer.has_failed_instance(revision);
+            // The new version was revoked or put on hold, and the old one is still in use.
+            let is_interrupted =
+                || !self.is_readable(credential) && self.old_versions(credential).next().is_some();
+            consumer.subscription.covers_credential(&credential.name, &credential.target)
+                && (self.awaited_revision(rotation, consumer).is_some_and(is_unsettled) || is_interrupted())
+        })
+    }
+
+    fn condition_of(&self, name: &CredentialName, number: u32) -> ValueCondition {
+        let Some(credential) = self.credentials.get(name) else { return ValueCondition::Working };
+        let (is_replaced, is_ring) = (credential.current != Some(number), self.has_key_ring(credential));
+        // Signers have no key until every verifier has the next one.
+        if is_ring && credential.current.is_none() {
+            return ValueCondition::Ended;
+        }
+        // A restore may have lost a version that still works.
+        let Some(version) = self.versions.get(&(name.clone(), number)) else {
+            return ValueCondition::Working;
+        };
+        let is_overwritten = is_replaced && !self.keeps_old_value(credential);
+        // A ring keeps working in part when one of its keys ends, so its instances still restart in turn.
+        if !is_ring && (!version.state.is_live() || self.is_held(name, number) || is_overwritten) {
+            ValueCondition::Ended
+        } else if !version.state.is_live() || is_replaced && version.is_about_to_expire(self.now()) {
+            ValueCondition::AboutToExpire
+        } else {
+            ValueCondition::Working
+        }
+    }
+
+    /// Whether a replaced version works until it is retired.
+    pub(crate) fn keeps_old_value(&self, credential: &Credential) -> bool {
+        credential.strategy.has_overlap()
+            || self.targets.get(&credential.target).is_some_and(|target| target.keeps_replaced_password())
+    }
+
+    fn is_readable(&self, credential: &Credential) -> bool {
+        credential
+            .current
+            .is_some_and(|it| self.is_live(&credential.name, it) && !self.is_held(&credential.name, it))
+    }
+
+    /// The versions that were replaced and are not retired yet.
+    fn old_versions<'a>(&'a self, credential: &'a Credential) -> impl Iterator<Item = u32> {
+        self.versions_of(&credential.name).filter(|it| it.state == VersionState::Tainted).map(|it| it.number)
+    }
+}
+
+impl RunningInstance {
+    fn set_status(&mut self, status: InstanceStatus) {
+        self.status = status;
+        self.expires = self.expires.max(status.seen.plus(caps::INSTANCE_TTL));
+        if status.has_exited() {
+            self.versions.clear();
+        }
+    }
+
+    /// Whether rotations wait for its acknowledgement.
+    pub(super) fn is_running(&self) -> bool {
+        !self.status.has_exited() && self.status.connection != InstanceConnection::Unobserved
+    }
+}
+
+fn halt_cause<'a>(
+    status: &InstanceStatus,
+    problem: &'a str,
+    is_waited_for: bool,
+    now: Time,
+) -> Option<HaltCause<'a>> {
+    let is_restarting = status.state == InstanceState::Restarting;
+    if !status.halts_rollout(now) {
+        let is_silent = matches!(status.state, InstanceState::Unknown | InstanceState::Starting)
+            && status.role != FleetRole::Dismissed
+            && now.since(status.since) > caps::TURN_TIMEOUT;
+        (is_silent && is_waited_for).then_some(HaltCause::Down(""))
+    } else if status.is_gone(now) && (is_waited_for || is_restarting) {
+        Some(HaltCause::Gone)
+    } else if status.is_gone(now) {
+        status.saw_rollout.then_some(HaltCause::Disconnected)
+    } else if is_restarting {
+        Some(HaltCause::Overdue)
+    } else {
+        is_waited_for.then_some(HaltCause::Down(problem))
+    }
+}

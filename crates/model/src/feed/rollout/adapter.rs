@@ -1,0 +1,212 @@
+//! Derives the states of the instances that do not report them: the agents of releases 0.3 to 0.5, and the client
+//! libraries.
+//!
+//! - Such an agent asks for a turn only while its application works, so that request counts as a report that it serves.
+//! - An instance also serves once it has enforced all of its events, unless one of its credentials has no value to read.
+//! - It is down from a failed receipt until then.
+
+use crate::{
+    Actor, State,
+    apply::Apply as _,
+    caps,
+    feed::{
+        budget::{
+            InstanceConnection, InstanceFleet, InstanceState, InstanceStatus, StateReport, ValueCondition,
+        },
+        instance::{ReportInstance, RunningInstance},
+        receipt::Receipt,
+        rollout::commands::ConnectInstance,
+        turn::{SwitchPermission, TakeTurn},
+    },
+    name::ConsumerName,
+    outcome::{CommandEffect, CommandOutcome},
+    resource::{consumer::Consumer, credential::Credential},
+    time::Time,
+};
+
+impl State {
+    /// Converts turns and failures to states, when the cluster reaches feature level 6.
+    pub(crate) fn convert_turns_to_states(&mut self) {
+        for key in Vec::from_iter(self.instances.keys().cloned()) {
+            let Some(consumer) = self.consumers.get(&key.0) else { continue };
+            let state = if consumer.failures().any(|(name, _)| *name == key.1) {
+                InstanceState::Down
+            } else if consumer.turns.get(&key.1).is_some_and(|turn| self.is_turn_held(turn)) {
+                InstanceState::Restarting
+            } else {
+                InstanceState::Unknown
+            };
+            let saw_rollout = self.is_rolling_out(consumer);
+            let status = InstanceStatus {
+                state,
+                saw_rollout,
+                joined: Time(0),
+                ..InstanceStatus::new(self.now(), false)
+            };
+            self.instances.update(&key, |row| {
+                row.status = InstanceStatus {
+                    seen: Time(row.expires.0.saturating_sub(caps::INSTANCE_TTL.0)),
+                    ..status
+                };
+            });
+        }
+        let with_turns = self.consumers.values().filter(|consumer| !consumer.turns.is_empty());
+        for name in Vec::from_iter(with_turns.map(|consumer| consumer.name.clone())) {
+            self.consumers.update(&name, |consumer| consumer.turns.clear());
+        }
+    }
+
+    /// The answer to [`TakeTurn`]. [`SwitchPermission::WithTurn`] means that the command has something to record.
+    pub(in crate::feed) fn turn_from_budget(
+        &self,
+        consumer: &Consumer,
+        instance: &str,
+        revision: u64,
+    ) -> SwitchPermission {
+        let condition = self.condition_before(consumer, instance, revision);
+        if condition == ValueCondition::Ended {
+            return SwitchPermission::Now;
+        }
+        let mut rows = self.instances_of(&consumer.name).enumerate();
+        let Some((index, (_, row))) = rows.find(|(_, (name, _))| *name == instance) else {
+            return SwitchPermission::WithTurn;
+        };
+        if row.status.may_restart() {
+            return SwitchPermission::Now;
+        }
+        let mut fleet = self.fleet_of(consumer, self.now());
+        let before = fleet.instances[index];
+        request_turn(&mut fleet, index, condition);
+        if fleet.instances[index] == before { SwitchPermission::Later } else { SwitchPermission::WithTurn }
+    }
+
+    pub(in crate::feed) fn take_turn_from_budget(
+        &mut self,
+        turn: &TakeTurn,
+        actor: &Actor,
+    ) -> CommandOutcome {
+        let TakeTurn { consumer, instance, revision } = turn.clone();
+        let condition = self.condition_before(self.require_consumer(&consumer)?, &instance, revision);
+        let key = (consumer.clone(), instance.clone());
+        if !self.instances.contains(&key) {
+            let reader = ReportInstance { consumer, instance, credentials: Vec::new() };
+            ConnectInstance {
+                reader,
+                connection: InstanceConnection::Unobserved,
+                program: 0,
+                replays_feed: false,
+            }
+            .apply(self, actor)?;
+        }
+        self.update_instance(&key, |fleet, index| request_turn(fleet, index, condition));
+        Ok(CommandEffect::Changed)
+    }
+
+    /// Call it after the receipt was recorded.
+    pub(in crate::feed) fn infer_state_from_receipt(
+        &mut self,
+        name: &ConsumerName,
+        instance: &str,
+        receipt: &Receipt,
+    ) {
+        let key = (name.clone(), instance.to_owned());
+        let row = self.instances.get(&key).filter(|row| self.has_restart_budget() && row.status.program == 0);
+        let Some((consumer, row)) = self.consumers.get(name).zip(row) else { return };
+        let state = match receipt {
+            Receipt::Failed { .. } => InstanceState::Down,
+            Receipt::Enforced if self.is_up_to_date(consumer, instance, row) => InstanceState::Serving,
+            Receipt::Enforced | Receipt::Received | Receipt::Undelivered { .. } | Receipt::Gone { .. } => {
+                return;
+            }
+        };
+        self.update_instance(&key, |fleet, index| {
+            let InstanceStatus { sequence, connection, .. } = fleet.instances[index];
+            // A receipt is not repeated, so it counts even if it arrives between two streams.
+            fleet.instances[index].connection = InstanceConnection::Polling;
+            fleet.report(
+                index,
+                StateReport { sequence, state, wants_restart: false },
+                ValueCondition::Working,
+            );
+            fleet.instances[index].connection = connection;
+        });
+    }
+
+    /// An instance with nothing to acknowledge sends nothing, so its earlier receipts have to speak for it.
+    pub(super) fn inferred_status(
+        &self,
+        consumer: &Consumer,
+        instance: &str,
+        row: &RunningInstance,
+    ) -> InstanceStatus {
+        let is_unknown = row.status.program == 0 && row.status.state == InstanceState::Unknown;
+        if is_unknown && self.is_up_to_date(consumer, instance, row) {
+            InstanceStatus { state: InstanceState::Serving, is_waiting: false, ..row.status }
+        } else {
+            row.status
+        }
+    }
+
+    fn is_up_to_date(&self, consumer: &Consumer, instance: &str, row: &RunningInstance) -> bool {
+        let is_owed = |revision: u64| {
+            self.version_in_event(revision).is_some_and(|(credential, _)| row.follows(&credential.name))
+                && !has_enforced(consumer, instance, revision)
+        };
+        // It may never receive the events from before it joined, unless a rotation waits for them.
+        let recent = self.outstanding_events(consumer).filter(|event| event.at >= row.status.joined);
+        let mut followed = row.credentials.iter().filter_map(|name| self.credentials.get(name));
+        self.owed_credentials(consumer, instance).next().is_none()
+            && !recent.map(|event| event.revision).any(is_owed)
+            && followed.all(|credential| self.is_readable(credential) || self.has_key_ring(credential))
+            && consumer.failures().all(|(name, _)| name != instance)
+    }
+
+    /// The credentials whose rotations wait for a receipt of this instance.
+    fn owed_credentials<'a>(
+        &'a self,
+        consumer: &'a Consumer,
+        instance: &'a str,
+    ) -> impl Iterator<Item = &'a Credential> {
+        let owed = self.rollouts_of(consumer).filter(move |rotation| {
+            self.awaited_revision(rotation, consumer).is_some_and(|revision| {
+                !has_enforced(consumer, instance, revision)
+                    && self.follows_event(consumer, instance, revision)
+            })
+        });
+        owed.filter_map(|rotation| self.credentials.get(&rotation.credential))
+    }
+
+    /// The condition of the values that an instance wants to give up. After a snapshot, `revision` may be that of an
+    /// unrelated event, so it decides only if no rotation waits for the instance.
+    fn condition_before(&self, consumer: &Consumer, instance: &str, revision: u64) -> ValueCondition {
+        let condition = |credential: &Credential| {
+            let current_key = credential.current.filter(|_| self.has_key_ring(credential));
+            // The rotation has ended without this instance, whose key may have been retired.
+            if current_key.is_some() && credential.rotation.is_none() {
+                return ValueCondition::AboutToExpire;
+            }
+            let held = self.old_versions(credential).chain(current_key);
+            held.map(|number| self.condition_of(&credential.name, number))
+                .min()
+                .unwrap_or(ValueCondition::Ended)
+        };
+        let owed = self.owed_credentials(consumer, instance).map(condition).max();
+        owed.or_else(|| Some(condition(self.version_in_event(revision)?.0)))
+            .unwrap_or(ValueCondition::Working)
+    }
+}
+
+fn has_enforced(consumer: &Consumer, instance: &str, revision: u64) -> bool {
+    consumer.has_settled(revision)
+        || consumer.instance_enforced.get(instance).is_some_and(|it| it.contains(revision))
+}
+
+fn request_turn(fleet: &mut InstanceFleet, index: usize, condition: ValueCondition) {
+    let InstanceStatus { sequence, state, connection, .. } = fleet.instances[index];
+    if connection == InstanceConnection::Unobserved {
+        // Its peers cannot be seen before they ask, so none counts as missing.
+        fleet.minimum = 0;
+    }
+    let state = if state == InstanceState::Down { state } else { InstanceState::Serving };
+    fleet.report(index, StateReport { sequence, state, wants_restart: true }, condition);
+}

@@ -1,0 +1,255 @@
+//! The commands that record the connections and states of instances.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Actor, State,
+    access::scope::ChangeScope,
+    apply::{Apply, check, refuse, truncate_str},
+    caps,
+    feed::{
+        budget::{InstanceConnection, InstanceState, InstanceStatus, StateReport, ValueCondition},
+        instance::{InstanceKey, ReportInstance, RunningInstance, check_instance_name},
+    },
+    level::Level,
+    name::{ConsumerName, CredentialName},
+    outcome::{CommandEffect, CommandOutcome},
+    refusal::{Code, Refusal},
+};
+
+/// An instance has opened a stream of the feed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConnectInstance {
+    pub reader: ReportInstance,
+    pub connection: InstanceConnection,
+    /// See [`InstanceStatus::program`].
+    pub program: u32,
+    /// Whether it reads the feed from the beginning, as a new process does.
+    pub replays_feed: bool,
+}
+
+/// A node reports on many of its connections at once.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfirmConnections {
+    /// Each instance with its connection, and whether that is still open.
+    pub connections: BTreeMap<ConsumerName, Vec<(String, InstanceConnection, bool)>>,
+}
+
+/// An instance reports its state, and may ask to restart.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportInstanceState {
+    pub consumer: ConsumerName,
+    pub instance: String,
+    pub report: StateReport,
+    /// These three are stored in [`RunningInstance`].
+    pub versions: BTreeMap<CredentialName, u32>,
+    pub problem: String,
+    pub listens: bool,
+}
+
+/// A person declares that the instances that are not connected will not come back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForgetInstances {
+    pub consumer: ConsumerName,
+    pub reason: String,
+}
+
+impl Apply for ConnectInstance {
+    const SINCE: Level = Level::SIXTH;
+
+    fn object(&self) -> String {
+        self.reader.object()
+    }
+
+    fn is_audited(&self) -> bool {
+        false
+    }
+
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
+        let ReportInstance { consumer, instance, credentials } = &self.reader;
+        check_instance_name(instance)?;
+        check::max_count("credentials", credentials.len(), caps::MAX_INSTANCE_CREDENTIALS)?;
+        let (key, now) = ((consumer.clone(), instance.clone()), state.now());
+        state.add_instance(&key)?;
+        let has_receipts = state.require_consumer(consumer)?.instance_enforced.contains_key(instance);
+        state.instances.update(&key, |row| {
+            row.credentials.clone_from(credentials);
+            row.listens &= row.status.program == self.program;
+            if self.program == 0 {
+                row.versions.clear();
+                // The receipts of its predecessor do not show that this process serves.
+                if self.replays_feed && has_receipts {
+                    (row.status.state, row.status.since) = (InstanceState::Starting, now);
+                }
+            }
+        });
+        state.update_instance(&key, |fleet, index| {
+            let status = fleet.instances[index];
+            // Each poll is a request of its own, but not a new connection.
+            if status.connection == self.connection && !status.is_gone(fleet.now) {
+                fleet.confirm(index, self.connection, true);
+            } else {
+                fleet.connect(index, self.connection, self.program);
+            }
+        });
+        let running = state.running_instances(consumer).count();
+        state.consumers.update(consumer, |it| it.departed = it.departed.min(it.vacancies(running)));
+        state.update_delivery_checks();
+        Ok(CommandEffect::Changed)
+    }
+}
+
+impl Apply for ConfirmConnections {
+    const SINCE: Level = Level::SIXTH;
+
+    fn object(&self) -> String {
+        format!("{} consumers", self.connections.len())
+    }
+
+    fn is_audited(&self) -> bool {
+        false
+    }
+
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
+        for (consumer, connections) in &self.connections {
+            state.update_fleet(consumer, |fleet, names| {
+                for (name, connection, is_open) in connections {
+                    if let Ok(index) = names.binary_search(name) {
+                        fleet.confirm(index, *connection, *is_open);
+                    }
+                }
+            });
+        }
+        Ok(CommandEffect::Changed)
+    }
+}
+
+impl ReportInstanceState {
+    /// Whether it changes anything. Most reports repeat the last one, and need no log entry.
+    #[must_use]
+    pub fn is_news(&self, state: &State) -> bool {
+        let Some(consumer) = state.consumers.get(&self.consumer) else { return false };
+        let mut rows = state.instances_of(&self.consumer).enumerate();
+        let Some((index, (_, row))) = rows.find(|(_, (name, _))| *name == self.instance) else {
+            return false;
+        };
+        let mut fleet = state.fleet_of(consumer, state.now());
+        if !fleet.accepts(index, self.report) {
+            return false;
+        }
+        fleet.report(index, self.report, self.condition(state));
+        let mut updated = RunningInstance { status: fleet.instances[index], ..row.clone() };
+        self.copy_details_to(&mut updated);
+        updated != *row
+    }
+
+    /// The worst condition among the values that the instance holds.
+    #[must_use]
+    pub fn condition(&self, state: &State) -> ValueCondition {
+        let conditions = self.versions.iter().map(|(name, number)| state.condition_of(name, *number));
+        conditions.max().unwrap_or(ValueCondition::Working)
+    }
+
+    fn copy_details_to(&self, row: &mut RunningInstance) {
+        row.versions.clone_from(&self.versions);
+        row.problem = truncate_str(&self.problem, caps::PLACE_BYTES).to_owned();
+        // A new process has to live up to its predecessor.
+        row.listens = self.listens || row.listens && self.report.state != InstanceState::Serving;
+    }
+}
+
+impl Apply for ReportInstanceState {
+    const SINCE: Level = Level::SIXTH;
+
+    fn object(&self) -> String {
+        format!("consumer/{}", self.consumer)
+    }
+
+    /// The acknowledgement is audited instead.
+    fn is_audited(&self) -> bool {
+        false
+    }
+
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
+        check::max_count("versions", self.versions.len(), caps::MAX_LIST_ENTRIES)?;
+        check::optional_text("problem", &self.problem)?;
+        if !self.is_news(state) {
+            return Ok(CommandEffect::Unchanged);
+        }
+        let (key, condition) = ((self.consumer.clone(), self.instance.clone()), self.condition(state));
+        state.instances.update(&key, |row| self.copy_details_to(row));
+        state.update_instance(&key, |fleet, index| {
+            fleet.report(index, self.report, condition);
+            // New details outdate earlier reports too.
+            fleet.instances[index].sequence = self.report.sequence + 1;
+        });
+        match state.consumers.get(&self.consumer) {
+            Some(consumer) if !state.instances.get(&key).is_some_and(RunningInstance::is_running) => {
+                state.recount_instances(consumer.clone());
+            }
+            Some(_) | None => state.check_drains(),
+        }
+        Ok(CommandEffect::Changed)
+    }
+}
+
+impl Apply for ForgetInstances {
+    const SINCE: Level = Level::SIXTH;
+
+    fn object(&self) -> String {
+        format!("consumer/{}", self.consumer)
+    }
+
+    fn detail(&self) -> String {
+        self.reason.clone()
+    }
+
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
+        state.scopes_of_consumer(&self.consumer)
+    }
+
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
+        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        let (name, consumer) = (&self.consumer, state.require_consumer(&self.consumer)?);
+        let is_connected = |instance: &str| {
+            let row = state.instances.get(&(name.clone(), instance.to_owned()));
+            row.is_some_and(|row| row.is_running() && !row.status.is_gone(state.now()))
+        };
+        let failed = consumer.failures().map(|(instance, _)| instance.as_str()).filter(|it| !it.is_empty());
+        let known = BTreeSet::from_iter(state.instances_of(name).map(|(instance, _)| instance).chain(failed));
+        let gone =
+            Vec::from_iter(known.into_iter().filter(|it| !is_connected(it)).map(|it| (it.to_owned(), true)));
+        if gone.is_empty() {
+            let message = format!(
+                "all known instances of consumer `{name}` are connected; if it declares too many, lower its `instances`"
+            );
+            return refuse(Code::InvalidRequest, message);
+        }
+        let connected = state.running_instances(name).filter(|it| is_connected(it)).count();
+        state.consumers.update(name, |consumer| consumer.departed = consumer.vacancies(connected));
+        state.release_instances(name, &gone);
+        Ok(CommandEffect::Changed)
+    }
+}
+
+impl State {
+    /// Adds a row for an instance, unless it has one. A full fleet makes room by removing an instance that is gone.
+    fn add_instance(&mut self, key: &InstanceKey) -> Result<(), Refusal> {
+        let consumer = self.require_consumer(&key.0)?;
+        if self.instances.contains(key) {
+            return Ok(());
+        }
+        let status = InstanceStatus::new(self.now(), self.is_rolling_out(consumer));
+        let count = self.instances_of(&key.0).count() + 1;
+        if let Err(refusal) = check::max_count("instances", count, caps::MAX_INSTANCES) {
+            let gone = self.instances_of(&key.0).filter(|(_, row)| row.status.is_gone(self.now()));
+            let newest = gone.max_by_key(|(_, row)| row.status.joined).ok_or(refusal)?.0.to_owned();
+            self.release_instances(&key.0, &[(newest, true)]);
+        }
+        self.refresh_instance(key.clone(), Vec::new());
+        self.instances.update(key, |row| row.status = status);
+        Ok(())
+    }
+}

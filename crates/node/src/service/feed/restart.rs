@@ -1,0 +1,130 @@
+//! Records the states of a consumer's instances, and answers their requests to restart.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use api::v1;
+use model::{
+    command::{ReportInstanceState, TakeTurn},
+    feed::{
+        budget::{InstanceState, StateReport, ValueCondition},
+        turn::SwitchPermission,
+    },
+    level::Level,
+    name::ConsumerName,
+    outcome::CommandEffect,
+    refusal::Code,
+};
+use tonic::{Request, Response, Status};
+use v1::restart_service_server::{RestartService, RestartServiceServer};
+
+use super::{FeedHandler, MAX_REQUEST_BYTES, caller_consumer};
+use crate::{
+    auth::permission::Action,
+    error::CallError,
+    service::{call::ApiCall, context::ServiceContext},
+};
+
+impl RestartService for FeedHandler {
+    api::rpc_method!(FeedHandler::report_state(v1::ReportStateRequest) -> v1::ReportStateResponse = FeedHandler::handle_report_state);
+}
+
+impl FeedHandler {
+    #[must_use]
+    pub fn restart_grpc_server(context: Arc<ServiceContext>) -> RestartServiceServer<Self> {
+        RestartServiceServer::new(Self::new(context)).max_decoding_message_size(MAX_REQUEST_BYTES)
+    }
+
+    async fn handle_report_state(
+        &self,
+        request: Request<v1::ReportStateRequest>,
+    ) -> Result<Response<v1::ReportStateResponse>, Status> {
+        let call = self.context.authorize(&request, Action::Acknowledge).await?;
+        call.respond(report_state(&call, request.into_inner()).await)
+    }
+}
+
+pub(super) async fn take_turn(
+    call: &ApiCall,
+    request: v1::TakeTurnRequest,
+) -> Result<v1::TakeTurnResponse, CallError> {
+    let v1::TakeTurnRequest { instance, revision } = request;
+    let consumer = caller_consumer(&call.caller)?;
+    call.record_object("consumer", consumer.as_str());
+    let state = call.current_state().await?;
+    let Some(stored_consumer) = state.consumers().get(&consumer) else {
+        return Err(CallError::refused(Code::UnknownConsumer, format!("there is no consumer `{consumer}`")));
+    };
+    let wait = match state.switch_permission(stored_consumer, &instance, revision) {
+        SwitchPermission::Now => false,
+        SwitchPermission::Later => true,
+        // Older nodes do not support the command, so instances switch without taking turns.
+        SwitchPermission::WithTurn if state.level() < Level::THIRD => false,
+        // If another instance took the turn first, this one waits and asks again.
+        SwitchPermission::WithTurn => {
+            call.propose(TakeTurn { consumer: consumer.clone(), instance: instance.clone(), revision })
+                .await?;
+            let state = call.local_state();
+            let permission =
+                state.consumers().get(&consumer).map(|it| state.switch_permission(it, &instance, revision));
+            permission != Some(SwitchPermission::Now)
+        }
+    };
+    Ok(v1::TakeTurnResponse { wait })
+}
+
+async fn report_state(
+    call: &ApiCall,
+    request: v1::ReportStateRequest,
+) -> Result<v1::ReportStateResponse, CallError> {
+    let consumer = caller_consumer(&call.caller)?;
+    call.record_object("consumer", consumer.as_str());
+    let command = parse_report(consumer.clone(), request)?;
+    let (key, report) = ((consumer.clone(), command.instance.clone()), command.report);
+    let mut state = call.current_state().await?;
+    let mut response = v1::ReportStateResponse {
+        consumer: consumer.to_string(),
+        has_budget: state.has_restart_budget(),
+        ..Default::default()
+    };
+    if !response.has_budget {
+        return Ok(response);
+    }
+    let (mut is_recorded, can_serve) = (false, command.condition(&state) != ValueCondition::Ended);
+    if command.is_news(&state) {
+        is_recorded = call.propose(command).await? == CommandEffect::Changed;
+        state = call.local_state();
+    }
+    response.accepted = is_recorded;
+    if let Some((stored, row)) = state.consumers().get(&consumer).zip(state.instances().get(&key)) {
+        let others =
+            || state.instances_of(&consumer).filter(|(name, _)| *name != key.1).map(|(_, other)| other);
+        response.sequence = row.status.sequence;
+        response.accepted |= row.status.sequence == report.sequence && !row.status.is_gone(state.now());
+        response.may_restart = is_recorded && report.wants_restart && row.status.may_restart();
+        response.is_relied_on =
+            can_serve && others().next().is_some() && (report.wants_restart || state.is_rolling_out(stored));
+        response.should_listen =
+            row.listens || others().any(|it| it.listens && it.status.program == row.status.program);
+    }
+    Ok(response)
+}
+
+fn parse_report(
+    consumer: ConsumerName,
+    request: v1::ReportStateRequest,
+) -> Result<ReportInstanceState, CallError> {
+    let state = match request.state() {
+        v1::InstanceState::Unspecified => InstanceState::Unknown,
+        v1::InstanceState::Starting => InstanceState::Starting,
+        v1::InstanceState::Serving => InstanceState::Serving,
+        v1::InstanceState::Down => InstanceState::Down,
+        v1::InstanceState::Crashed => InstanceState::Crashed,
+    };
+    let v1::ReportStateRequest { instance, sequence, wants_restart, problem, listens, .. } = request;
+    let mut versions = BTreeMap::new();
+    for (credential, version) in &request.versions {
+        versions.insert(document::parse("versions", credential)?, *version);
+    }
+    let report = StateReport { sequence, state, wants_restart };
+    Ok(ReportInstanceState { consumer, instance, report, versions, problem, listens })
+}

@@ -1,0 +1,205 @@
+//! Every disturbance at every moment of a rollout over two replicas. A client sends requests throughout, and one of the
+//! replicas must always answer. The suite `rollouts` runs the whole table, and `no-outage` a sample.
+//!
+//! The tests need several threads, because a blocking request waits for the demo target, which runs in the same process.
+
+mod service;
+
+use harness::stage::{CREDENTIAL, WITHIN};
+use harness::{Child, eventually};
+
+use self::service::{Delivery, SECOND_CREDENTIAL, Service};
+use super::CONSUMER;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Moment {
+    BeforeFirstRestart,
+    DuringFirstRestart,
+    BetweenRestarts,
+    DuringLastRestart,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Disturbance {
+    Crash,
+    /// Its replacement has another name.
+    HostLoss,
+    Deployment,
+    /// `exec` or the agent is stopped. The agent's application keeps running.
+    Stop,
+    /// A host is lost, and another program of the consumer starts.
+    AddedWorker,
+    Abort,
+    Hold,
+    Revocation,
+    SecondRotation,
+    Snapshot,
+    NodeRestart,
+}
+
+async fn survive(delivery: Delivery, disturbance: Disturbance, moment: Moment) {
+    let mut service = Service::start(delivery, format!("{disturbance:?} {moment:?}")).await;
+    let (rotation, victim) = advance_to(&mut service, moment).await;
+    if moment == Moment::DuringLastRestart
+        && matches!(disturbance, Disturbance::Hold | Disturbance::Revocation)
+    {
+        // Both replicas have the version that ends, so both must stop.
+        service.expect_outage();
+    }
+    let _worker = disturb(&mut service, disturbance, victim).await;
+    // No application can finish starting yet, so a restart beyond the budget would leave the requests unanswered.
+    service.resume_replicas();
+    service.wait_for_requests(60).await;
+
+    service.allow_starts();
+    match disturbance {
+        Disturbance::Crash | Disturbance::Stop | Disturbance::AddedWorker => service.revive(victim, "web"),
+        Disturbance::HostLoss => {
+            service.revive(victim, "replacement");
+            service.wait_for_current_values().await;
+            // The lost host might still hold the old value, so the rotation would wait five more minutes.
+            service.run(&format!("consumer forget {CONSUMER} --reason lost"));
+        }
+        Disturbance::Hold => service.run("revocation lift rev-1 --reason test"),
+        Disturbance::Deployment
+        | Disturbance::Abort
+        | Disturbance::Revocation
+        | Disturbance::SecondRotation
+        | Disturbance::Snapshot
+        | Disturbance::NodeRestart => {}
+    }
+    let end = if disturbance == Disturbance::Abort { "aborted" } else { "settled" };
+    service.env.wait_for_rotation(&rotation, end, |it| it.stage == end).await;
+    service.wait_for_current_values().await;
+    service.wait_for_requests(2).await;
+}
+
+/// Starts a rotation and stops it at `moment`. Returns it, and the replica that the service can do without then.
+async fn advance_to(service: &mut Service, moment: Moment) -> (String, usize) {
+    service.block_starts();
+    if moment == Moment::BeforeFirstRestart {
+        (0..2).for_each(|replica| service.pause(replica));
+    }
+    let rotation = service.env.trigger().await;
+    service.env.wait_for_rotation(&rotation, "published", |it| it.stage == "drain").await;
+    if moment == Moment::BeforeFirstRestart {
+        return (rotation, 0);
+    }
+    let first =
+        eventually("the first restart", WITHIN, async || (0..2).find(|it| service.is_starting(*it))).await;
+    if moment == Moment::DuringFirstRestart {
+        return (rotation, first);
+    }
+    if moment == Moment::BetweenRestarts {
+        service.pause(1 - first);
+    }
+    service.allow_start(first);
+    service.env.wait_for_rotation(&rotation, "half done", |it| it.waiting_for_instances.len() == 1).await;
+    service.block_starts();
+    if moment == Moment::BetweenRestarts {
+        return (rotation, first);
+    }
+    eventually("the last restart", WITHIN, async || service.is_starting(1 - first)).await;
+    (rotation, 1 - first)
+}
+
+async fn disturb(service: &mut Service, disturbance: Disturbance, victim: usize) -> Option<Child> {
+    let revoke =
+        |code| format!("revocation create version {CREDENTIAL}@2 --reason-code {code} --reason test --yes");
+    match disturbance {
+        Disturbance::Crash => service.crash_application(victim).await,
+        Disturbance::HostLoss => service.kill_host(victim).await,
+        Disturbance::Deployment => {
+            service.stop(victim).await;
+            service.kill_application(victim);
+            service.revive(victim, "web");
+        }
+        Disturbance::Stop => service.stop(victim).await,
+        Disturbance::AddedWorker => {
+            service.kill_host(victim).await;
+            let mut command =
+                service.env.revolve(["exec", "--credential", CREDENTIAL, "--consumer", CONSUMER]);
+            command.args(["--grace", "10ms", "--", "sh", "-c", "while kill -0 $PPID; do sleep 1; done"]);
+            return Some(Child::spawn("worker", service.env.folder.path(), command));
+        }
+        Disturbance::Abort => service.run(&format!("rotation abort {CREDENTIAL} --reason test --yes")),
+        Disturbance::Hold => service.run(&revoke("hold")),
+        Disturbance::Revocation => service.run(&revoke("superseded")),
+        Disturbance::SecondRotation => service.run(&format!("schedule trigger {SECOND_CREDENTIAL}")),
+        Disturbance::Snapshot => {
+            super::rollout::send_snapshot_after_unrelated_event(&service.env, service::consumer()).await
+        }
+        Disturbance::NodeRestart => {
+            service.env.stage.cluster.kill_node(1);
+            service.env.stage.cluster.start_node(1);
+            service.env.stage.cluster.ready(1).await;
+        }
+    }
+    None
+}
+
+mod suite_no_outage {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn exec_survives_an_abort_during_the_last_restart() {
+        survive(Delivery::Exec, Disturbance::Abort, Moment::DuringLastRestart).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn exec_survives_the_loss_of_a_host_during_the_first_restart() {
+        survive(Delivery::Exec, Disturbance::HostLoss, Moment::DuringFirstRestart).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_agent_survives_a_crash_between_the_restarts() {
+        survive(Delivery::Agent, Disturbance::Crash, Moment::BetweenRestarts).await;
+    }
+}
+
+mod suite_rollouts {
+    use super::*;
+
+    async fn at_every_moment(delivery: Delivery, disturbance: Disturbance) {
+        for moment in [
+            Moment::BeforeFirstRestart,
+            Moment::DuringFirstRestart,
+            Moment::BetweenRestarts,
+            Moment::DuringLastRestart,
+        ] {
+            survive(delivery, disturbance, moment).await;
+        }
+    }
+
+    macro_rules! table {
+        ($($name:ident: $disturbance:ident,)*) => {$(
+            mod $name {
+                use super::*;
+
+                #[tokio::test(flavor = "multi_thread")]
+                async fn under_exec() {
+                    at_every_moment(Delivery::Exec, Disturbance::$disturbance).await;
+                }
+
+                #[tokio::test(flavor = "multi_thread")]
+                async fn under_the_agent() {
+                    at_every_moment(Delivery::Agent, Disturbance::$disturbance).await;
+                }
+            }
+        )*};
+    }
+
+    table! {
+        crash: Crash,
+        host_loss: HostLoss,
+        deployment: Deployment,
+        stop: Stop,
+        added_worker: AddedWorker,
+        abort: Abort,
+        hold: Hold,
+        revocation: Revocation,
+        second_rotation: SecondRotation,
+        snapshot: Snapshot,
+        node_restart: NodeRestart,
+    }
+}
