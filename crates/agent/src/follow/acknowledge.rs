@@ -122,6 +122,8 @@ impl<H: ValueSink> FeedFollower<H> {
                     tracing::warn!(%error, "failed to send the acknowledgement; will retry");
                     return Ok(false);
                 }
+                // A snapshot can replace a single event of another consumer, which needs no acknowledgement.
+                Err(Error::PermissionDenied(refusal)) if refusal.code == "not_subscribed" => {}
                 // A retry would be refused too.
                 Err(Error::Refused(refusal)) => {
                     tracing::warn!(
