@@ -1,9 +1,6 @@
 //! Carries out the restarts of a rollout, and notices when another controller undoes them.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::{
@@ -116,7 +113,7 @@ impl Restarter<'_> {
     async fn roll(&self, workload: &WorkloadSummary, params: &PatchParams) -> kube::Result<i64> {
         let rollout = self.rollout;
         let spec = if rollout.restarts_in_place(workload) || !workload.has_template {
-            json!({ "restartAt": (rollout.secret.updated + Duration::from_secs(1)).to_string() })
+            json!({ "restartAt": rollout.restart_time().to_string() })
         } else {
             json!({ "template": { "metadata": { "annotations": { &rollout.annotation: rollout.annotation_value() } } } })
         };

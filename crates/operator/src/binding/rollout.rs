@@ -104,7 +104,14 @@ impl SecretRollout {
 
     /// Whether the workload has been asked to replace its pods.
     pub fn is_rolled(&self, workload: &WorkloadSummary) -> bool {
-        self.is_annotated(&workload.rollouts) || workload.restart_at > Some(self.secret.updated)
+        // A restart that a user has scheduled for later replaces nothing yet.
+        let is_due = workload.restart_at <= Some(self.now.max(self.restart_time()));
+        self.is_annotated(&workload.rollouts) || is_due && workload.restart_at > Some(self.secret.updated)
+    }
+
+    /// The `restartAt` that makes Argo Rollouts replace every pod that may have the old value.
+    pub fn restart_time(&self) -> Timestamp {
+        self.secret.updated + Duration::from_secs(1)
     }
 
     fn state_of(&self, workload: &WorkloadPods<'_>) -> RolloutState {

@@ -266,6 +266,14 @@ fn unready_pods_without_a_login_do_not_wait_for_a_disruption_budget() {
 }
 
 #[test]
+fn an_argo_restart_that_is_scheduled_for_later_does_not_count() {
+    for (requested, now, rolls) in [(3_600, 30, true), (20, 30, false), (1, 0, false)] {
+        let argo = WorkloadSummary { replicas: 2, restart_at: Some(at(requested)), ..workload(ARGO_ROLLOUT) };
+        assert_plan(&rollout(now), &users(argo, &[pod(-9), pod(-9)]), "Progressing", rolls);
+    }
+}
+
+#[test]
 fn the_pods_that_a_cancelled_argo_restart_has_left_are_evicted() {
     let terminating = PodSummary { terminates_by: Some(at(60)), ..pod(-9) };
     for (requested, ended, pods, is_cancelled, evictions) in [
