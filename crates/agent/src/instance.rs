@@ -1,6 +1,7 @@
 //! Identifies an instance to the cluster: its name, and its program.
 
 use std::{
+    collections::BTreeSet,
     hash::{DefaultHasher, Hash, Hasher as _},
     io,
     num::NonZeroU32,
@@ -9,6 +10,10 @@ use std::{
 
 use sha2::{Digest as _, Sha256};
 
+/// How many consumers can use the same name on one host.
+const SLOTS_PER_NAME: u8 = 64;
+
+/// A name that no other program of the consumer has on this host, until it is dropped.
 pub struct InstanceName {
     pub name: String,
     /// Stop other programs on this host from choosing the name. The kernel releases them when this process exits.
@@ -18,22 +23,28 @@ pub struct InstanceName {
 impl InstanceName {
     /// Reserves `wanted`, or `wanted-2`, `wanted-3` and so on if another program of the consumer has it. Programs with the
     /// same name would acknowledge for each other. A replacement reuses the freed name.
+    ///
+    /// An empty `consumer` is unknown. It could be any consumer, so it shares its name with none.
     pub fn reserve(wanted: &str, addresses: &[String], consumer: &str, credentials: &[String]) -> Self {
         let mut number = 1;
         loop {
             let name = if number == 1 { wanted.to_owned() } else { format!("{wanted}-{number}") };
-            // Release 0.5 reserves only the second of these, and may still run beside this one.
-            let sockets =
-                [bind_key((addresses, consumer, &name)), bind_key((addresses, consumer, credentials, &name))];
-            let is_taken = sockets
-                .iter()
-                .any(|it| it.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse));
-            if wanted.is_empty() || !is_taken {
+            let sockets = bind_name(&name, addresses, consumer, credentials);
+            if wanted.is_empty() || !is_taken(&sockets) {
                 // A sandbox may forbid Unix sockets.
-                return Self { name, _reservations: sockets.into_iter().flatten().collect() };
+                return Self { name, _reservations: sockets.unwrap_or_default() };
             }
             number += 1;
         }
+    }
+
+    /// Like [`Self::reserve`], and logs a warning if `wanted` is taken.
+    pub fn reserve_with_warning(wanted: &str, addresses: &[String], consumer: &str) -> Self {
+        let reserved = Self::reserve(wanted, addresses, consumer, &[]);
+        if reserved.name != wanted {
+            tracing::warn!("another program on this host is named `{wanted}`; using `{}`", reserved.name);
+        }
+        reserved
     }
 }
 
@@ -48,6 +59,30 @@ pub fn program_id<T: AsRef<[u8]>>(words: impl IntoIterator<Item = T>) -> NonZero
     // Two bytes tell a consumer's programs apart, and are too few to reveal a secret in a command line.
     let digest = hasher.finalize();
     NonZeroU32::MIN.saturating_add(u16::from_be_bytes([digest[0], digest[1]]).into())
+}
+
+/// The slots of a name work like a read-write lock: a known consumer takes one, and an unknown consumer takes all.
+fn bind_name(
+    name: &str,
+    addresses: &[String],
+    consumer: &str,
+    credentials: &[String],
+) -> io::Result<Vec<UnixDatagram>> {
+    let cluster: BTreeSet<&String> = addresses.iter().collect();
+    let mut slots = (0..SLOTS_PER_NAME).map(|slot| bind_key((&cluster, name, slot)));
+    if consumer.is_empty() {
+        return slots.collect();
+    }
+    Ok(vec![
+        bind_key((&cluster, consumer, name))?,
+        // Release 0.5 reserves only this key, and may still run beside this one.
+        bind_key((addresses, consumer, credentials, name))?,
+        slots.find(|slot| !is_taken(slot)).unwrap_or_else(|| Err(io::ErrorKind::AddrInUse.into()))?,
+    ])
+}
+
+fn is_taken<T>(bound: &io::Result<T>) -> bool {
+    bound.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
 }
 
 fn bind_key(key: impl Hash) -> io::Result<UnixDatagram> {
@@ -79,6 +114,23 @@ mod tests {
         };
         let names = [reserve("shop", "db"), reserve("shop", "cache"), reserve("blog", "db")];
         assert_eq!(names.each_ref().map(|it| it.name.as_str()), ["host", "host-2", "host"]);
+    }
+
+    #[test]
+    fn an_unknown_consumer_shares_its_name_with_no_other() {
+        for consumers in [["", "shop"], ["shop", ""], ["", ""]] {
+            let cluster = [format!("{} {consumers:?}", std::process::id())];
+            let names = consumers.map(|consumer| InstanceName::reserve("host", &cluster, consumer, &[]));
+            assert_eq!(names.map(|it| it.name), ["host", "host-2"], "{consumers:?}");
+        }
+    }
+
+    #[test]
+    fn the_order_of_the_addresses_does_not_matter() {
+        let mut cluster = [std::process::id().to_string(), "other".to_owned()];
+        let _first = InstanceName::reserve("host", &cluster, "shop", &[]);
+        cluster.reverse();
+        assert_eq!(InstanceName::reserve("host", &cluster, "shop", &[]).name, "host-2");
     }
 
     #[test]

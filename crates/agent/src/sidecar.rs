@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use revolve_client::proto::ReportStateRequest;
+use revolve_client::{Client, Error, proto::ReportStateRequest};
 
 use crate::{
     AgentError, Connector,
@@ -12,7 +12,9 @@ use crate::{
     installer::FileInstaller,
     instance::{InstanceName, program_id},
     maintain_cluster_access,
+    pending::backoff,
     state::StateDir,
+    value_sink::ValueSink,
 };
 
 const CONNECT_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -53,7 +55,7 @@ impl Agent {
     /// on the agent yet.
     pub async fn run(&mut self, connector: &impl Connector) -> Result<Infallible, AgentError> {
         let deliver = async {
-            let _reservation = self.reserve_name(connector).await;
+            let _reservation = self.reserve_name(connector.addresses(), || connector.connect()).await;
             tokio::select! {
                 result = self.follower.run(|| connector.connect()) => result,
                 never = report_trial_writes(&self.config, connector) => match never {},
@@ -71,27 +73,82 @@ impl Agent {
     }
 
     /// Names are unique within a consumer, and only the cluster knows which consumer a token belongs to.
-    async fn reserve_name(&mut self, connector: &impl Connector) -> Option<InstanceName> {
+    async fn reserve_name(
+        &mut self,
+        addresses: &[String],
+        connect: impl Fn() -> Result<Client, AgentError>,
+    ) -> InstanceName {
+        let mut failures = 0;
         let consumer = loop {
-            match async { Ok(connector.connect()?.report_state(ReportStateRequest::default()).await?) }.await
-            {
-                Ok(response) if !response.consumer.is_empty() => break response.consumer,
+            let mut wait = CONNECT_RETRY_DELAY;
+            match async { Ok(connect()?.report_state(ReportStateRequest::default()).await?) }.await {
+                // An older cluster leaves it empty.
+                Ok(response) => break response.consumer,
                 Err(AgentError::Client(error)) if error.is_transient() => self.follower.log_silence(),
-                // An older cluster does not say. Any other error also occurs in the feed, which reports it.
-                Ok(_) | Err(_) => return None,
+                Err(error) if needs_new_access(&error) && self.follower.sink.is_serving() => {
+                    failures += 1;
+                    wait = backoff(failures);
+                    tracing::error!(%error, "cannot follow the feed; keeping the current values and retrying in {wait:?}");
+                }
+                // The feed may still work, and reports the error if it does not.
+                Err(_) => break String::new(),
             }
-            tokio::time::sleep(CONNECT_RETRY_DELAY).await;
+            tokio::time::sleep(wait).await;
         };
-        let reserved = InstanceName::reserve(&self.config.instance, connector.addresses(), &consumer, &[]);
-        if reserved.name != self.config.instance {
-            tracing::warn!(
-                "another program on this host is named `{}`; using `{}`",
-                self.config.instance,
-                reserved.name
-            );
-            self.config.instance.clone_from(&reserved.name);
-            self.follower.options.instance.clone_from(&reserved.name);
-        }
-        Some(reserved)
+        let reserved = InstanceName::reserve_with_warning(&self.config.instance, addresses, &consumer);
+        self.config.instance.clone_from(&reserved.name);
+        self.follower.options.instance.clone_from(&reserved.name);
+        reserved
+    }
+}
+
+/// Whether every call fails until the token or a certificate is replaced.
+const fn needs_new_access(error: &AgentError) -> bool {
+    matches!(
+        error,
+        AgentError::Connector(_) | AgentError::Client(Error::Unauthenticated(_) | Error::Certificate { .. })
+    )
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+    use crate::{
+        FileFormat,
+        config::{CredentialConfig, OutputFile},
+        secret_file::FileAccess,
+        value::tests::value,
+    };
+
+    #[tokio::test]
+    async fn an_agent_that_cannot_learn_its_consumer_takes_an_unused_name_or_waits_for_its_token() {
+        let dir = tempfile::tempdir().unwrap();
+        let credentials = vec![CredentialConfig {
+            name: "orders-db".into(),
+            files: vec![OutputFile {
+                path: dir.path().join("db.env"),
+                format: FileFormat::Env,
+                template: String::new(),
+                access: FileAccess { mode: 0o600, ..FileAccess::default() },
+            }],
+            notify: NotifyMethod::None,
+            check: Vec::new(),
+            check_timeout: Duration::ZERO,
+            grace: Some(Duration::ZERO),
+        }];
+        let config =
+            AgentConfig { instance: "host".into(), state_dir: dir.path().join("state"), credentials };
+        let mut agent = Agent::create_follower(&config, || {}).unwrap();
+        let cluster = [dir.path().display().to_string()];
+        let connect = || Err(AgentError::Connector("the token file is missing".into()));
+
+        let _other = InstanceName::reserve("host", &cluster, "shop", &[]);
+        agent.reserve_name(&cluster, connect).await;
+        assert_eq!(agent.follower.options.instance, "host-2");
+
+        agent.follower.sink.install(&value("s3cret-word")).await.unwrap();
+        assert!(agent.reserve_name(&cluster, connect).now_or_never().is_none());
     }
 }

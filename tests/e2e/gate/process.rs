@@ -78,6 +78,19 @@ async fn rotations_wait_for_transactions_and_holds_close_connections() {
     assert!(calls.contains("COMMIT"), "{calls}");
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_gates_on_one_host_count_as_two_instances() {
+    let env = GateEnv::start().await;
+    let (_first, second) = (env.gate(ORDERS).await, env.gate(ORDERS).await);
+    second.wait_for_log("another program on this host is named").await;
+    env.apply(
+        "apiVersion: revolve/v1\nkind: Consumer\nmetadata: {name: gate-1}\n\
+         spec: {owner: team-platform, gate: true, instances: 2, subscription: {all: true}}\n",
+    );
+    env.rotate().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_connections_wait_out_a_single_user_rotation() {
     let env = GateEnv::start().await;

@@ -1,8 +1,12 @@
 //! Runs the gate as a process, and handles its signals and its access to the cluster.
 
-use std::{path::Path, pin::pin, sync::Arc};
+use std::{
+    path::Path,
+    pin::pin,
+    sync::{Arc, OnceLock},
+};
 
-use agent::{RenewedFiles, maintain_cluster_access};
+use agent::{InstanceName, RenewedFiles, maintain_cluster_access};
 use anyhow::Context as _;
 use futures::{FutureExt as _, future::Fuse};
 use gate::{
@@ -53,6 +57,11 @@ pub async fn run(flags: &GlobalFlags, args: GateArgs) -> CommandResult {
         }
         None => (Gate::bind(config, options, login).await.map_err(to_command_error)?, None),
     };
+    // The closure owns the reservation, so the name stays reserved for as long as the gate exists.
+    let (addresses, reserved) = (app.settings.addresses.clone(), OnceLock::<InstanceName>::new());
+    gate.reserve_name_with(Box::new(move |wanted: &str, consumer: &str| {
+        reserved.get_or_init(|| InstanceName::reserve_with_warning(wanted, &addresses, consumer)).name.clone()
+    }));
     let should_drain = proof.is_none();
     let serving = async {
         match proof {

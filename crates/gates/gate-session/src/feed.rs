@@ -44,8 +44,12 @@ pub async fn follow_feed(gate: Arc<GateContext>, verify: VerifyLogin) -> Infalli
         return std::future::pending().await;
     }
     gate.wait_for_first_review().await;
-    let follower =
-        GateFeedFollower { gate: &gate, pending: Mutex::default(), is_caught_up: watch::Sender::new(false) };
+    let follower = GateFeedFollower {
+        gate: &gate,
+        instance: gate.reserve_instance_name(),
+        pending: Mutex::default(),
+        is_caught_up: watch::Sender::new(false),
+    };
     let fetching =
         join_all(gate.credentials.values().map(|credential| follower.run_fetch_loop(credential, &verify)));
     let (never, ..) = tokio::join!(follower.run_subscription(), follower.run_ack_loop(), fetching);
@@ -54,6 +58,8 @@ pub async fn follow_feed(gate: Arc<GateContext>, verify: VerifyLogin) -> Infalli
 
 struct GateFeedFollower<'a> {
     gate: &'a GateContext,
+    /// None for a gate that acknowledges nothing.
+    instance: Option<String>,
     pending: Mutex<PendingAcks>,
     /// Fetches wait for this, because until then the feed replays holds that were lifted long ago.
     is_caught_up: watch::Sender<bool>,
@@ -181,7 +187,7 @@ impl GateFeedFollower<'_> {
                 continue;
             };
             let ranges = || [revisions.clone()];
-            let outcome = match &self.gate.instance {
+            let outcome = match &self.instance {
                 Some(name) => {
                     let send = |client: Client| async move {
                         client.acknowledge_as(name, ReceiptStage::Enforced, ranges(), "pool-closed").await
@@ -212,7 +218,7 @@ impl GateFeedFollower<'_> {
     /// in `revolve status`.
     async fn report_failure(&self) {
         let failed = lock(&self.pending).unreported_failure(self.gate, Instant::now());
-        let (Some(name), Some((revisions, detail))) = (&self.gate.instance, failed) else { return };
+        let (Some(name), Some((revisions, detail))) = (&self.instance, failed) else { return };
         let send = |client: Client| {
             let (ranges, detail) = ([revisions.clone()], &detail);
             async move { client.acknowledge_as(name, ReceiptStage::Failed, ranges, detail).await }

@@ -41,7 +41,7 @@ pub use login::{UpstreamLogin, VerifyLoginError};
 pub use password::{FixedPasswords, UNTRACKED_PASSWORDS_WARNING};
 pub use proof::CallerProof;
 pub use review::run_reviews;
-pub use shared::GateContext;
+pub use shared::{GateContext, ReserveName};
 pub use switch::VerifyLogin;
 use tokio::{sync::watch, time::Instant};
 

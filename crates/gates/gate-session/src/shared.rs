@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -40,10 +40,15 @@ const MAX_CONCURRENT_CALLS: usize = 32;
 /// Extra age allowed for the feed, which confirms that it is up to date less often than reviews do.
 const FEED_SLACK: Duration = Duration::from_secs(10);
 
+/// Takes the configured instance name and the gate's consumer, and returns the name to acknowledge with.
+pub type ReserveName = Box<dyn Fn(&str, &str) -> String + Send + Sync>;
+
 pub struct GateContext {
     pub link: ClusterLink,
     pub recorder: CallRecorder,
     pub stopping: CancellationToken,
+    /// If unset, the configured name is used as it is.
+    pub reserve_name: OnceLock<ReserveName>,
     /// None for a gate that acknowledges nothing.
     pub(super) instance: Option<String>,
     pub(super) credentials: BTreeMap<String, TrackedCredential>,
@@ -95,6 +100,7 @@ impl GateContext {
             link,
             recorder,
             stopping: CancellationToken::new(),
+            reserve_name: OnceLock::new(),
             instance,
             credentials: credentials
                 .map(|name| (name.to_owned(), TrackedCredential::new(name, &progress)))
@@ -145,6 +151,13 @@ impl GateContext {
 
     pub(super) async fn wait_for_first_review(&self) {
         drop(self.last_review.subscribe().wait_for(Option::is_some).await);
+    }
+
+    /// Returns the name to acknowledge with. Call it after the first review, which names the consumer.
+    pub(super) fn reserve_instance_name(&self) -> Option<String> {
+        let wanted = self.instance.as_deref()?;
+        let consumer = self.last_review.borrow().as_ref()?.gate.clone();
+        Some(self.reserve_name.get().map_or_else(|| wanted.to_owned(), |reserve| reserve(wanted, &consumer)))
     }
 
     pub(super) fn sessions(&self) -> MutexGuard<'_, SessionRegistry> {

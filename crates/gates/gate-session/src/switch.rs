@@ -134,6 +134,29 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_new_gate_acknowledges_only_after_its_first_login_has_worked() {
+        let (fixture, mut pending) = (TestGate::new(listener()), PendingAcks::default());
+        let (gate, credential) = (&fixture.gate, fixture.gate.credential(CREDENTIAL));
+        pending.apply_snapshot(gate, &v1::Snapshot { revision: 1, ..Default::default() });
+        pending.apply_event(gate, &event(2, CredentialRotated, 2));
+        let generation = credential.wait_until_stale().await;
+        let hangs: VerifyLogin = Box::new(|_, _| std::future::pending().boxed());
+        assert!(
+            switch_when_verified(gate, credential, &hangs, generation, secret(2)).now_or_never().is_none()
+        );
+        assert_eq!(pending.next_enforced_range(gate), None);
+
+        // Without a previous version, the gate uses the failing one.
+        let failure = VerifyLoginError { message: "no entry".into(), works_elsewhere: false };
+        credential.reject_version(generation, failure, Some(secret(2)));
+        assert_eq!(pending.next_enforced_range(gate), None);
+
+        let works: VerifyLogin = Box::new(|_, _| std::future::ready(Ok(())).boxed());
+        switch_when_verified(gate, credential, &works, generation, secret(2)).await;
+        assert_eq!(pending.next_enforced_range(gate), Some(1..=2));
+    }
+
+    #[tokio::test]
     async fn only_a_replaced_login_ends_at_overlap_max() {
         let fixture = TestGate::ready(listener()).await;
         let session = fixture.admit().await.unwrap();

@@ -135,6 +135,11 @@ impl Gate {
         Self::new(config, ClusterLink::new(options, login)?, false, BoundSockets::default())
     }
 
+    /// Lets `reserve` choose the instance name when the gate learns its consumer. Call it once, before [`Gate::run`].
+    pub fn reserve_name_with(&self, reserve: session::ReserveName) {
+        self.0.shared.reserve_name.get_or_init(|| reserve);
+    }
+
     /// Commits the calls recorded so far within a second, for a user who is waiting to see them.
     pub fn commit_soon(&self) {
         self.0.shared.recorder.seal_soon();
