@@ -1,6 +1,10 @@
 //! Golden encodings: what is persisted keeps its numbers. A change here is a change of format.
+//!
+//! The tests with snapshots are in this module, because a snapshot is named after the module of its test.
 
 mod commands;
+mod fields;
+mod numbers;
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
@@ -71,85 +75,6 @@ use crate::{
     time::{Span, Time},
     timing::Timing,
 };
-
-#[test]
-fn tables_keep_their_numbers() {
-    let tags = [
-        StateCounters::TAG,
-        crate::access::worker::WorkerNetwork::TAG,
-        Identity::TAG,
-        Target::TAG,
-        Store::TAG,
-        Credential::TAG,
-        Version::TAG,
-        Schedule::TAG,
-        Rotation::TAG,
-        Event::TAG,
-        Revocation::TAG,
-        Consumer::TAG,
-        Grant::TAG,
-        Token::TAG,
-        Node::TAG,
-        AuditRecord::TAG,
-        Certificate::TAG,
-        RevokedNode::TAG,
-        Membership::TAG,
-        JoinToken::TAG,
-        LedgerHead::TAG,
-        RestoreRecord::TAG,
-        LostSecret::TAG,
-        DataKey::TAG,
-        RootKey::TAG,
-        LastBackup::TAG,
-        LoginCheck::TAG,
-        Notification::TAG,
-        SigningKey::TAG,
-        LeaseTemplate::TAG,
-        Policy::TAG,
-        SignIn::TAG,
-        Task::TAG,
-        IdentityActivity::TAG,
-        Departure::TAG,
-        finding::RecordedFinding::TAG,
-        RecordedRequest::TAG,
-        crate::features::misuse::WatchedAccount::TAG,
-        crate::features::misuse::LeaseRate::TAG,
-        crate::process::consumer_job::ConsumerJob::TAG,
-        crate::features::people::person::Person::TAG,
-        crate::resource::freeze::Freeze::TAG,
-        crate::features::leases::origin::RequestOrigin::TAG,
-    ];
-    assert_eq!(
-        tags,
-        [
-            0, 110, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29,
-            30, 40, 33, 71, 72, 73, 74, 75, 76, 77, 78, 79, 80, 105, 90, 100, 140
-        ]
-    );
-}
-
-#[test]
-fn readers_keep_their_number_and_fields() {
-    use crate::resource::consumer::CredentialReaders;
-    let row = CredentialReaders { consumers: [(name("c"), vec![("a".into(), Time(2))])].into() };
-    assert_eq!((CredentialReaders::TAG, &*hex(&postcard::to_stdvec(&row).unwrap())), (150, "01016301016102"));
-}
-
-#[test]
-fn controls_of_legacy_keys_keep_their_fields() {
-    let (networks, privileges, unverified) = (vec!["n".into()], vec!["p".into()], "u".into());
-    let controls = crate::resource::credential::CompensatingControls {
-        networks,
-        privileges,
-        report_use: true,
-        unverified,
-    };
-    assert_eq!(hex(&postcard::to_stdvec(&controls).unwrap()), "01016e010170010175");
-    let (clients, excess) = (["h".into()].into(), Some(("e".into(), Time(3))));
-    let row = crate::features::misuse::ControlWatch { since: Time(1), seen: Some(Time(2)), clients, excess };
-    assert_eq!(hex(&postcard::to_stdvec(&row).unwrap()), "01010201016801016503");
-    assert_eq!(crate::features::misuse::ControlWatch::TAG, 120);
-}
 
 #[test]
 fn rows_of_level_4_keep_their_numbers_and_fields() {
@@ -223,257 +148,12 @@ fn rows_and_commands_of_level_6_keep_their_numbers_and_fields() {
     insta::assert_snapshot!("level-6", text + &serde_json::to_string(&rows).unwrap());
 }
 
-#[test]
-fn rows_and_commands_of_level_5_keep_their_numbers_and_fields() {
-    use crate::resource::{
-        if_unchanged::AuthorizationBasis,
-        provenance::{Provenance, Reservation},
-    };
-    assert_eq!([Provenance::TAG, Reservation::TAG, AuthorizationBasis::TAG], [251, 252, 253]);
-    let provenance = Provenance { operator: Some("ci".into()), needs_approval: true };
-    let record = RecordProvenance { resources: [("store/a".into(), (2, provenance))].into() };
-    assert_eq!(
-        serde_json::to_string(&(&record, Reservation { target: Some(name("t")) })).unwrap(),
-        r#"[{"resources":{"store/a":[2,{"operator":"ci","needs_approval":true}]}},{"target":"t"}]"#
-    );
-    let removal = Box::new(RemoveStore { name: name("a") }.into());
-    let command =
-        Box::new(IfGeneration { resource: "store/a".into(), generation: 2, command: removal }.into());
-    let conditional =
-        IfUnchanged { basis: AuthorizationBasis { request: 1, declarations: [7; 32] }, command };
-    let nested = IfUnchanged { command: Box::new(conditional.clone().into()), ..conditional.clone() };
-    for (command, tag, decodes) in
-        [(record.into(), 721, true), (conditional.into(), 720, true), (nested.into(), 720, false)]
-    {
-        let stamped = StampedCommand { at: START, actor: "ann".into(), command };
-        assert_eq!((stamped.command.tag(), stamped.command.level()), (tag, Level::FIFTH));
-        assert_eq!(StampedCommand::decode(&stamped.encode()).ok(), decodes.then_some(stamped));
-    }
-}
-
-#[test]
-fn a_report_of_revived_logins_keeps_its_form() {
-    let login = EndedLogin { credential: name("c"), version: 2, principal: "p".into() };
-    let record = RecordRevivedLogins { logins: vec![login] };
-    assert_eq!(postcard::to_stdvec(&record).unwrap(), b"\x01\x01c\x02\x01p");
-    let command = Command::from(record);
-    assert_eq!((command.tag(), command.level()), (722, Level::FIFTH));
-    assert_numbered(&AckBasis::ALL);
-    assert_numbered(&[
-        RefusalControl::AcceptsCurrent,
-        RefusalControl::AcceptedBefore(START),
-        RefusalControl::IssuerStatement,
-    ]);
-}
-
-#[test]
-fn the_expiry_of_an_access_and_recorded_rights_keep_their_form() {
-    use crate::resource::{
-        access_expiry::{AccessExpiry, RecordAccessExpiry},
-        credential::ManagedSystem,
-    };
-    let record = RecordAccessExpiry { system: ManagedSystem::Store(name("s")), expires: Some(Time(5)) };
-    assert_eq!(postcard::to_stdvec(&record).unwrap(), b"\x01\x01s\x01\x05");
-    let command = Command::from(record);
-    assert_eq!((command.tag(), command.level()), (723, Level::FIFTH));
-    assert_eq!(postcard::to_stdvec(&AccessExpiry { expires: Time(5), recorded: Time(1) }).unwrap(), [5, 1]);
-    let rights = crate::evidence::KeyRights([("a".into(), "1".into())].into());
-    assert_eq!(postcard::to_stdvec(&rights).unwrap(), b"\x01\x01a\x011");
-}
-
-#[test]
-fn leaked_admin_secrets_and_revocations_at_an_issuer_keep_their_form() {
-    use crate::{
-        cluster::key::RootKeyId,
-        features::leaks::{
-            fingerprint::LeakSubject,
-            incident::{AdminSecret, RecordIssuerRevocation},
-        },
-        sealed::SecretLocation,
-    };
-    let stored = |secret| postcard::to_stdvec(&LeakSubject::Admin(secret)).unwrap();
-    assert_eq!(stored(AdminSecret::Sealed(SecretLocation::Store(name("s")))), b"\x04\x00\x01\x01s");
-    assert_eq!(stored(AdminSecret::RootKey(RootKeyId(*b"12345678"))), b"\x04\x0112345678");
-    let record = RecordIssuerRevocation { recipe: "r".into(), detail: "d".into() };
-    assert_eq!(postcard::to_stdvec(&record).unwrap(), b"\x01r\x01d");
-    let command = Command::from(record);
-    assert_eq!((command.tag(), command.level()), (726, Level::FIFTH));
-}
-
-#[test]
-fn delivery_reports_keep_their_form() {
-    use crate::{command::ReportDelivery, feed::delivery::DeliveryReport, process::rotation::DeliveryCheck};
-    let (consumer, credential) = (name("c"), name("d"));
-    let report = ReportDelivery {
-        consumer,
-        instance: "i".into(),
-        credential,
-        problem: "p".into(),
-        is_locked_out: true,
-    };
-    assert_eq!(postcard::to_stdvec(&report).unwrap(), b"\x01c\x01i\x01d\x01p\x01");
-    let command = Command::from(report);
-    assert_eq!((command.tag(), command.level()), (725, Level::FIFTH));
-    let stored = DeliveryReport { at: Time(2), problem: "p".into(), since: Time(1), is_locked_out: false };
-    assert_eq!(postcard::to_stdvec(&stored).unwrap(), b"\x02\x01p\x01\x00");
-    assert_numbered(&[
-        DeliveryCheck::NotStarted,
-        DeliveryCheck::Waiting { since: Time(1), until: None },
-        DeliveryCheck::Passed(Time(1)),
-        DeliveryCheck::Skipped,
-    ]);
-}
-
 /// Asserts that postcard writes the values as 0, 1, 2 … in this order.
 fn assert_numbered<T: Serialize>(values: &[T]) {
     for (number, value) in values.iter().enumerate() {
         let bytes = postcard::to_stdvec(value).unwrap();
         assert_eq!(usize::from(bytes[0]), number, "of {}", std::any::type_name::<T>());
     }
-}
-
-#[test]
-fn plain_enums_keep_their_numbers() {
-    use RotationStage as S;
-    assert_numbered(&[
-        S::Prepare,
-        S::Install,
-        S::Uncertain,
-        S::Verify,
-        S::Publish,
-        S::Drain,
-        S::Retire,
-        S::Sever,
-    ]);
-    let stages = [S::ProveRefused, S::Rollback, S::Quarantined, S::Settled, S::Aborted];
-    assert_eq!(stages.map(|stage| stage as u8), [8, 9, 10, 11, 12]);
-    assert_eq!([S::Prepare, S::Drain].map(|stage| stage as u8), [0, 5], "also the bits of `CompletedStages`");
-    use GrantStage as G;
-    assert_numbered(&[G::Requested, G::Prepare, G::Install, G::Uncertain, G::Active, G::Retire, G::Sever]);
-    let stages =
-        [G::ProveRefused, G::Remove, G::AwaitingReview, G::Reviewed, G::Denied, G::Lapsed, G::Scheduled];
-    assert_eq!(stages.map(|stage| stage as u8), [7, 8, 9, 10, 11, 12, 13]);
-    use Step as T;
-    assert_numbered(&[T::Prepare, T::Install, T::Probe, T::Verify, T::Publish, T::Retire, T::Sever]);
-    assert_eq!([T::ProveRefused, T::Rollback, T::Remove].map(|step| step as u8), [7, 8, 9]);
-    use VersionState as V;
-    assert_numbered(&[V::Prepared, V::Active, V::Tainted, V::Revoked, V::Destroyed]);
-    use EventKind as E;
-    assert_numbered(&[
-        E::CredentialRotated,
-        E::CredentialRevoked,
-        E::CredentialRestored,
-        E::HoldLifted,
-        E::GrantEnded,
-    ]);
-    use FailureClass as F;
-    assert_numbered(&[F::Retryable, F::RejectedByTarget, F::WrongCredential, F::Unreachable, F::Permanent]);
-    assert_numbered(&[Liveness::Live, Liveness::Refused, Liveness::Absent, Liveness::Unknown]);
-    assert_numbered(&[RotationOrder::OverlapFirst, RotationOrder::RevokeFirst, RotationOrder::RevokeOnly]);
-    assert_numbered(&[MisfirePolicy::RunOnce, MisfirePolicy::Skip]);
-    assert_numbered(&[OverlapEndAction::Retire, OverlapEndAction::Hold, OverlapEndAction::Abort]);
-    assert_numbered(&[Alphabet::Alphanumeric, Alphabet::UrlSafe, Alphabet::Symbols]);
-    assert_numbered(&Role::ALL);
-    assert_numbered(&ReasonCode::ALL);
-    assert_numbered(&Autonomy::ALL);
-    assert_numbered(&RiskLevel::ALL);
-    assert_numbered(&[DataKeyState::Active, DataKeyState::Retiring, DataKeyState::Destroyed]);
-    use RootKeyState as K;
-    assert_numbered(&[K::Held, K::Active, K::Leaving, K::Retired]);
-    use ReasonCode as R;
-    let first = [R::Unspecified, R::KeyCompromise, R::AffiliationChanged, R::Superseded];
-    let last = [R::CessationOfOperation, R::Hold, R::PrivilegeWithdrawn, R::BreakGlassEnded];
-    assert_eq!(R::ALL, [first, last].concat()[..]);
-}
-
-#[test]
-fn enums_with_content_keep_their_numbers() {
-    let user = || "u".to_owned();
-    assert_numbered(&[
-        Strategy::SingleUser { username: user() },
-        Strategy::AlternatingUsers { usernames: [user(), user()] },
-        Strategy::Overlapping { username: user() },
-    ]);
-    assert_numbered(&[Job::Rotation(RotationId(1)), Job::Grant(GrantId(1))]);
-    assert_numbered(&[
-        CertificateSubject::Certificate("ab".parse().unwrap()),
-        CertificateSubject::Node(NodeId(1)),
-    ]);
-    assert_numbered(&[
-        prepared_for("u"),
-        StepOutcome::Done { note: user() },
-        failed(FailureClass::Retryable, Span(1)),
-        unknown(),
-        probed(Liveness::Live),
-        still_live(),
-    ]);
-    assert_numbered(&[
-        RotationCause::Due { schedule: name("s"), at: Time(1) },
-        RotationCause::Triggered { schedule: name("s") },
-        RotationCause::Revoked,
-        RotationCause::Departure,
-        RotationCause::Leak,
-    ]);
-    assert_numbered(&[
-        RevocationSubject::Credential(name("c")),
-        RevocationSubject::Version(name("c"), 1),
-        RevocationSubject::Identity(name("i")),
-        RevocationSubject::Grant(GrantId(1)),
-    ]);
-    assert_numbered(&[
-        SecretLocation::Target(name("t")),
-        SecretLocation::Store(name("s")),
-        SecretLocation::Version(name("c"), 1),
-        SecretLocation::Grant(GrantId(1)),
-        SecretLocation::Notification(name("n")),
-        SecretLocation::Stream(name("c")),
-        SecretLocation::SigningKey(1),
-        SecretLocation::SignIn(name("s")),
-    ]);
-    assert_numbered(&StreamStatus::ALL);
-    assert_numbered(&[DeferredBy::Window, DeferredBy::Stagger, DeferredBy::Freeze(name("f"))]);
-    let webhook = Webhook { url: user(), sign_with: Some(name("c")) };
-    assert_numbered(&[Channel::Feed, Channel::Webhook(webhook)]);
-    assert_numbered(&stream_changes());
-    assert_numbered(&finding::Kind::ALL);
-    assert_numbered(&[
-        EventSubject::Version { credential: name("c"), version: 1 },
-        EventSubject::Grant(GrantId(1)),
-    ]);
-    assert_numbered(&[
-        GrantEnd::Expired,
-        GrantEnd::Ended { by: user() },
-        GrantEnd::Revoked,
-        GrantEnd::ActivationFailed,
-        GrantEnd::Opened,
-    ]);
-    assert_numbered(&[
-        Receipt::Received,
-        Receipt::Enforced,
-        Receipt::Failed { detail: user() },
-        Receipt::Undelivered { detail: user() },
-        Receipt::Gone { detail: user(), reported_by_receiver: true },
-    ]);
-}
-
-#[test]
-fn timings_and_effects_keep_their_numbers() {
-    let user = || "u".to_owned();
-    assert_numbered(&[
-        Timing::Every { period: Span(1), phase: Span(0) },
-        Timing::Cron { expression: user(), zone: user() },
-    ]);
-    assert_numbered(&[
-        CommandEffect::Changed,
-        CommandEffect::Unchanged,
-        CommandEffect::Started(RotationId(1)),
-        CommandEffect::Begun { fence: 1 },
-        CommandEffect::Revoked { id: RevocationId(1), revisions: vec![1] },
-        CommandEffect::Requested(GrantId(1)),
-        CommandEffect::Acknowledged { refused: vec![(0, Refusal::new(Code::TextRequired, "x"))] },
-        CommandEffect::Admitted(NodeId(1)),
-        CommandEffect::Reported(crate::name::LeakId(1)),
-    ]);
 }
 
 #[test]
@@ -503,15 +183,6 @@ fn commands_keep_their_numbers_their_fields_and_their_order() {
         writeln!(text, "  {}", hex(&bytes)).unwrap();
     }
     insta::assert_snapshot!("commands", text);
-}
-
-#[test]
-fn an_envelope_keeps_its_fields_and_their_order() {
-    use crate::process::grant::{Envelope, EnvelopeKeyHolder};
-    let holders = vec![EnvelopeKeyHolder { name: "a".into(), key: "b".into(), fingerprint: "c".into() }];
-    let (printed, drilled) = (Some(Time(3)), Some(Time(4)));
-    let envelope = Envelope { threshold: 2, holders, printed, drilled, last_tested_at: Time(5) };
-    assert_eq!(hex(&postcard::to_stdvec(&envelope).unwrap()), "02010161016201630103010405");
 }
 
 /// Snapshots a state with a row of each table, including field order, the digest and the hash chain.
