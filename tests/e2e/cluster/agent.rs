@@ -2,6 +2,7 @@
 
 mod disturbances;
 mod rollout;
+mod shutdown;
 
 use std::fs;
 use std::os::unix::{fs::PermissionsExt as _, net::UnixDatagram};
@@ -163,11 +164,11 @@ async fn a_rotation_reaches_the_running_program_before_it_is_acknowledged() {
 async fn exec_restarts_its_command_with_the_new_value_at_each_rotation() {
     let env = AgentEnv::start().await;
     let script = r#"
+        trap 'exit 7' USR1
         exec 3<>"/dev/tcp/$ORDERS_DB_HOST/$ORDERS_DB_PORT"
         echo "LOGIN $ORDERS_DB_USERNAME $MINE" >&3
         read -r answer <&3
         echo "$answer $(printf %s "$MINE" | sha256sum)" >using
-        trap 'exit 7' USR1
         while kill -0 $PPID; do sleep 1 & wait $!; done
     "#;
     let mut command = env.revolve(["exec", "--credential", CREDENTIAL, "--consumer", CONSUMER]);
@@ -320,7 +321,8 @@ impl AgentEnv {
         }
         command.env("REVOLVE_ADDR", nodes.collect::<Vec<_>>().join(","));
         command.env("REVOLVE_TOKEN_FILE", self.path("token")).env("XDG_CONFIG_HOME", self.folder.path());
-        command.current_dir(self.folder.path());
+        // An agent in a pod leaves when it is stopped, and the tests themselves may run in one.
+        command.env_remove("KUBERNETES_SERVICE_HOST").current_dir(self.folder.path());
         command
     }
 

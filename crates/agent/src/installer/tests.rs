@@ -1,4 +1,4 @@
-use std::{fs, path::Path};
+use std::{env, fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 
 use super::super::value::tests::ring;
 use super::super::value::tests::value;
@@ -151,4 +151,59 @@ async fn an_application_is_restarted_again_only_if_it_still_fails_its_check() {
     installer.credentials[0].check_timeout = Duration::from_secs(60);
     installer.install(&value("first")).await.unwrap();
     assert_eq!(fs::read(&starts).unwrap().len(), 2);
+}
+
+/// Logs its arguments, and the passwords that the unit would start with.
+const FAKE_SYSTEMCTL: &str = r#"#!/bin/sh
+. ./orders-db && . ./cache && echo "$* $ORDERS_DB_PASSWORD $CACHE_PASSWORD" >>calls
+"#;
+
+/// A test cannot safely change its own `PATH`, so this one runs itself in a process that finds only the fake.
+#[tokio::test]
+async fn a_unit_restarts_once_for_credentials_that_change_together() {
+    const DIR_VARIABLE: &str = "FAKE_SYSTEMCTL_DIR";
+    if let Some(dir) = env::var_os(DIR_VARIABLE) {
+        return install_credentials_of_one_unit(Path::new(&dir)).await;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    fs::write(dir.join("systemctl"), FAKE_SYSTEMCTL).unwrap();
+    fs::set_permissions(dir.join("systemctl"), fs::Permissions::from_mode(0o700)).unwrap();
+    let mut test = Command::new(env::current_exe().unwrap());
+    test.arg("a_unit_restarts_once_for_credentials_that_change_together").current_dir(dir);
+    let output = test.env("PATH", dir).env(DIR_VARIABLE, dir).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let expected = ["one one", "two two", "two three"]
+        .map(|passwords| format!("--no-ask-password restart shop {passwords}\n"));
+    assert_eq!(fs::read_to_string(dir.join("calls")).unwrap(), expected.concat());
+}
+
+/// Changes both credentials twice, and then only the second.
+async fn install_credentials_of_one_unit(dir: &Path) {
+    let names = ["orders-db", "cache"];
+    let credentials = names.map(|name| CredentialConfig {
+        name: name.into(),
+        notify: NotifyMethod::Systemd { unit: "shop".into(), action: UnitAction::Restart },
+        ..credential(dir, &[(name, FileFormat::Env)], "")
+    });
+    let (state_dir, state) = StateDir::open(&dir.join("state")).unwrap();
+    let mut installer = FileInstaller::new(credentials.into(), state_dir, state, || {});
+    for (number, password, changed) in
+        [(1, "one", &names[..]), (2, "two", &names[..]), (3, "three", &names[1..])]
+    {
+        let values = Vec::from_iter(changed.iter().map(|name| {
+            let mut value = version(number, password);
+            value.credential = String::from(*name);
+            value
+        }));
+        installer.stage(&values.iter().collect::<Vec<_>>()).await.unwrap();
+        for value in &values {
+            installer.install(value).await.unwrap();
+            assert_eq!(
+                installer.installed(&value.credential),
+                Some(InstalledValue { version: number, is_in_use: true })
+            );
+        }
+    }
 }

@@ -189,7 +189,10 @@ impl Service {
             process.wait(WITHIN).await;
         } else if was_serving {
             eventually("a failed check", WITHIN, async || {
-                process.stderr().contains("no longer passes its check")
+                // On a busy host, a check may also have timed out before the last restart.
+                let log = process.stderr();
+                log.rsplit_once("acknowledged")
+                    .is_some_and(|(_, rest)| rest.contains("no longer passes its check"))
             })
             .await;
             self.wait_for_requests(20).await;
