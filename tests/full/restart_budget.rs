@@ -15,10 +15,8 @@ const KEEPS_BUDGET: &str = "no restart goes below the budget";
 const KEEPS_VALUES: &str = "no value ends while it is held";
 const FINISHES: &str = "the rollout finishes once the faults stop";
 
-#[derive(Clone, Copy, Debug)]
 struct Exploration {
-    instances: usize,
-    faults: u8,
+    starts: Vec<World>,
 }
 
 impl Model for Exploration {
@@ -26,8 +24,7 @@ impl Model for Exploration {
     type Action = Action;
 
     fn init_states(&self) -> Vec<World> {
-        // Declaring `instances` only makes the rule stricter, so the consumer declares none.
-        vec![World::new(self.instances, self.faults)]
+        self.starts.clone()
     }
 
     fn actions(&self, world: &World, actions: &mut Vec<Action>) {
@@ -49,14 +46,14 @@ impl Model for Exploration {
 }
 
 /// Returns the first property that is violated, with the actions that lead there.
-fn explore(instances: usize, faults: u8, bug: Option<Mutation>) -> Option<(&'static str, Vec<Action>)> {
+fn explore(starts: Vec<World>, bug: Option<Mutation>) -> Option<(&'static str, Vec<Action>)> {
     // A planted bug affects the whole process.
     static ALONE: Mutex<()> = Mutex::new(());
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     activate(bug);
-    let exploration = Exploration { instances, faults };
+    let exploration = Exploration { starts };
     let checker = exploration.checker().finish_when(HasDiscoveries::Any).spawn_bfs().join();
-    println!("{exploration:?}: {} states", checker.unique_state_count());
+    println!("{} states", checker.unique_state_count());
     let violation = checker.discoveries().into_iter().next().map(|(name, path)| (name, path.into_actions()));
     activate(None);
     violation
@@ -65,8 +62,9 @@ fn explore(instances: usize, faults: u8, bug: Option<Mutation>) -> Option<(&'sta
 #[test]
 fn small_fleets_survive_any_fault() {
     for instances in [2, 3] {
-        assert_eq!(explore(instances, 1, None), None);
+        assert_eq!(explore(vec![World::new(instances, 1)], None), None);
     }
+    assert_eq!(explore(World::with_vacancy(0), None), None);
 }
 
 #[test]
@@ -77,7 +75,7 @@ fn planted_bugs_are_caught() {
         (Mutation::AnyInstanceReplaces, 2),
     ] {
         assert_eq!(
-            explore(2, faults, Some(bug)).map(|(property, _)| property),
+            explore(vec![World::new(2, faults)], Some(bug)).map(|(property, _)| property),
             Some(KEEPS_BUDGET),
             "{bug:?}"
         );
@@ -85,10 +83,13 @@ fn planted_bugs_are_caught() {
 }
 
 mod suite_rollouts {
+    use super::*;
+
     #[test]
     fn larger_fleets_survive_more_faults() {
         for (instances, faults) in [(2, 2), (4, 1)] {
-            assert_eq!(super::explore(instances, faults, None), None);
+            assert_eq!(explore(vec![World::new(instances, faults)], None), None);
         }
+        assert_eq!(explore(World::with_vacancy(1), None), None);
     }
 }

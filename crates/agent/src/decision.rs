@@ -52,12 +52,33 @@ impl HeldValue {
 #[must_use]
 pub fn state_of(values: &[HeldValue]) -> InstanceState {
     let has = |progress| values.iter().any(|value| value.progress == progress);
+    // An application may still serve without a value that it reloads, so that earns it no restart beyond the budget.
+    let may_serve = values.iter().any(|value| value.decide() == InstallDecision::AskFirst)
+        && !values.iter().any(|value| value.needs_restart && value.progress == ValueProgress::Unusable);
     // A restart keeps its place in the budget for the whole grace period, even if another value is unusable.
-    if has(ValueProgress::Unusable) && !has(ValueProgress::InGracePeriod) {
+    if has(ValueProgress::Unusable) && !has(ValueProgress::InGracePeriod) && !may_serve {
         InstanceState::Down
     } else if values.iter().all(|value| value.progress == ValueProgress::InUse) {
         InstanceState::Serving
     } else {
         InstanceState::Starting
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_value_that_is_only_reloaded_does_not_justify_a_restart() {
+        for (needs_restart, is_outdated, state) in [
+            (true, true, InstanceState::Down),
+            (false, false, InstanceState::Down),
+            (false, true, InstanceState::Starting),
+        ] {
+            let missing = HeldValue { progress: ValueProgress::Unusable, is_outdated: false, needs_restart };
+            let working = HeldValue { progress: ValueProgress::InUse, is_outdated, needs_restart: true };
+            assert_eq!(state_of(&[missing, working]), state);
+        }
     }
 }

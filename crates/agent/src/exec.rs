@@ -91,11 +91,13 @@ pub async fn run_service(
         never = warn_if_slow(&has_started) => match never {},
         Err(error) = follower.run(connect) => Err(error),
     };
+    follower.has_finished =
+        outcome.as_ref().is_ok_and(|exit| exit.code == 0) && !*follower.is_stopping.borrow();
     let failure = match &outcome {
         // Many programs log that they cannot connect, and exit with code 0.
-        Ok(exit) if exit.code == 0 && !*follower.is_stopping.borrow() && follower.is_restarting() => {
-            Some("the program exited with code 0 before it served".to_owned())
-        }
+        Ok(_) if follower.has_finished && follower.is_restarting_service() => Some(
+            "the program exited with code 0 before it served (if it is meant to end, use `--job`)".to_owned(),
+        ),
         Ok(exit) => exit.failure.clone(),
         // An invalid command line is not the fault of the credential version.
         Err(error) => has_started.load(Ordering::Relaxed).then(|| error.chain()),

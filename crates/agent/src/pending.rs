@@ -25,6 +25,10 @@ pub struct PendingWork {
     pub revoked_keys: BTreeSet<u32>,
     /// The installed version, if it is newer than all in the last snapshot. It was revoked, or a restore has lost it.
     pub unlisted_version: Option<u32>,
+    /// Whether the installed version is invalid only because the last snapshot does not list it.
+    pub is_missing_from_snapshot: bool,
+    /// Whether the cluster has said, since the last event, that a restore has lost the installed version.
+    pub is_lost: bool,
     /// The `credential-staged` events among `revisions`.
     pub staged_revisions: BTreeSet<u64>,
     /// Whether the key ring was read and installed after the last event.
@@ -106,6 +110,8 @@ impl PendingWork {
         let is_valid =
             |installed: &u32| versions().any(|entry| entry.version == *installed && entry.state != "held");
         self.invalid_versions = installed.into_iter().filter(|installed| !is_valid(installed)).collect();
+        self.is_missing_from_snapshot =
+            installed.is_some_and(|it| versions().all(|entry| entry.version != it));
         self.unlisted_version =
             installed.filter(|installed| versions().all(|entry| entry.version < *installed));
     }
@@ -128,7 +134,7 @@ impl PendingWork {
     }
 
     fn reset_retries(&mut self) {
-        (self.is_ring_current, self.awaits_restart, self.failure) = (false, false, None);
+        (self.is_ring_current, self.awaits_restart, self.is_lost, self.failure) = (false, false, false, None);
         (self.has_new_event, self.failed_value, self.failures, self.acknowledged_failure) =
             (true, None, 0, None);
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use model::{
     State,
     command::{Command, PutConsumer, Receipt, RemoveConsumer},
-    feed::silence::SilencePolicy,
+    feed::{budget::InstanceState, silence::SilencePolicy},
     name::ConsumerName,
     refusal::Code,
     resource::{
@@ -152,6 +152,9 @@ document! {
         /// The named instances that are connected, or were within the last five minutes
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         running_instances: Vec<String>,
+        /// The state of each known instance and the versions that it holds, in words
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        instance_states: BTreeMap<String, String>,
     }
 }
 
@@ -257,9 +260,34 @@ pub fn to_wire(state: &State, consumer: &Consumer, now: Time) -> v1::Consumer {
         suspended: state.suspending_event(consumer, now).is_some(),
         excused_until_ms: or_zero(consumer.waived_until.values().max().copied()),
         running_instances: state.running_instances(&consumer.name).map(str::to_owned).collect(),
+        instance_states: describe_instances(state, consumer, now),
         unenforced: state.unenforced_credentials(consumer).into_iter().map(ToString::to_string).collect(),
         ..v1::Consumer::from_row(consumer)
     }
+}
+
+fn describe_instances(state: &State, consumer: &Consumer, now: Time) -> BTreeMap<String, String> {
+    if !state.has_restart_budget() {
+        return BTreeMap::new();
+    }
+    let instances = state.instances_of(&consumer.name).zip(state.fleet_of(consumer, now).instances);
+    let described = instances.map(|((name, row), status)| {
+        let word = match status.state {
+            InstanceState::Left | InstanceState::Finished => "stopped",
+            InstanceState::Crashed => "crashed",
+            _ if status.is_gone(now) => "disconnected",
+            InstanceState::Unknown => "not known to serve",
+            InstanceState::Starting => "starting",
+            InstanceState::Serving => "serving",
+            InstanceState::Restarting => "restarting",
+            InstanceState::Down => "down",
+        };
+        let mut parts = vec![word.to_owned()];
+        parts.extend(status.is_waiting.then(|| "waiting to restart".to_owned()));
+        parts.extend(row.versions.iter().map(|(credential, number)| format!("holds {credential}@{number}")));
+        (name.to_owned(), parts.join(", "))
+    });
+    described.collect()
 }
 
 impl ResourceMessage for v1::Consumer {

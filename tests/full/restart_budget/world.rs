@@ -20,6 +20,7 @@ pub struct World {
     replicas: Vec<Replica>,
     /// How many web replicas the service should have.
     size: usize,
+    declared: usize,
     /// It advances only when an instance is added, which is all that the order of joining needs.
     now: Time,
     faults_left: u8,
@@ -134,7 +135,9 @@ impl Replica {
             proto::InstanceState::Starting => InstanceState::Starting,
             proto::InstanceState::Serving => InstanceState::Serving,
             proto::InstanceState::Down => InstanceState::Down,
-            other @ (proto::InstanceState::Unspecified | proto::InstanceState::Crashed) => {
+            other @ (proto::InstanceState::Unspecified
+            | proto::InstanceState::Crashed
+            | proto::InstanceState::Finished) => {
                 panic!("{other:?}")
             }
         };
@@ -166,19 +169,42 @@ impl Replica {
 }
 
 impl World {
+    /// Web replicas of a consumer that does not declare their number.
     pub fn new(size: usize, faults: u8) -> Self {
+        Self::serving(&vec![WEB; size], 0, faults).rotated()
+    }
+
+    /// Two declared web replicas and a worker. One replica has crashed or shut down, just now or long ago.
+    pub fn with_vacancy(faults: u8) -> Vec<Self> {
+        let (crash, shut_down) = (Action::Fault(Fault::Crash(0)), Action::Fault(Fault::ShutDown(0)));
+        let (notice, expire) = (Action::NoticeDisconnect(0), Action::Expire(0));
+        let histories: [&[Action]; 4] =
+            [&[crash, notice], &[crash, notice, expire], &[shut_down], &[shut_down, expire]];
+        Vec::from(histories.map(|history| {
+            let mut world = Self::serving(&[WEB, WEB, WORKER], 2, faults + 1);
+            history.iter().for_each(|action| world.perform(*action));
+            world.rotated()
+        }))
+    }
+
+    fn serving(programs: &[u32], declared: usize, faults: u8) -> Self {
         let mut world = Self {
             credentials: [Versions { current: 1, ..Versions::default() }; 2],
-            replicas: vec![Replica::absent(WEB); size],
-            size,
+            replicas: programs.iter().copied().map(Replica::absent).collect(),
+            size: programs.iter().filter(|it| **it == WEB).count(),
+            declared,
             now: Time(0),
             faults_left: faults,
             has_broken_budget: false,
             has_ended_held_value: false,
         };
         assert!(world.run_without_faults());
-        world.publish(0, Versions { current: 2, is_current_on_hold: false, old: Some(1) });
         world
+    }
+
+    fn rotated(mut self) -> Self {
+        self.publish(0, Versions { current: 2, is_current_on_hold: false, old: Some(1) });
+        self
     }
 
     pub fn ordinary_actions(&self) -> Vec<Action> {
@@ -280,7 +306,7 @@ impl World {
             }
             Action::Expire(index) => {
                 let mut may_expire = false;
-                self.update(index, |fleet, row| may_expire = fleet.may_expire(row));
+                self.update(index, |fleet, row| may_expire = fleet.expire(row));
                 let replica = &mut self.replicas[index];
                 // An instance that was replaced, and has then stayed away for five minutes, is taken for dead.
                 if replica.status.take_if(|_| may_expire).is_some_and(|it| it.role == FleetRole::Dismissed) {
@@ -417,8 +443,13 @@ impl World {
             return;
         }
         let instances = self.replicas.iter().filter_map(|it| it.status).collect();
-        let mut fleet =
-            InstanceFleet { instances, minimum: 1, is_rolling_out: self.is_rolling_out(), now: self.now };
+        let mut fleet = InstanceFleet {
+            instances,
+            minimum: self.declared.max(1),
+            declared: self.declared,
+            is_rolling_out: self.is_rolling_out(),
+            now: self.now,
+        };
         change(&mut fleet, self.replicas[..index].iter().filter(|it| it.status.is_some()).count());
         fleet.dismiss_replaced();
         for (replica, status) in

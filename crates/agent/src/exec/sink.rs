@@ -56,8 +56,10 @@ pub struct ProgramSink {
     is_running: bool,
     /// Whether the program was stopped for a revocation, and has not been started since.
     is_suspended: bool,
-    /// The values that the program has received. Empty while a request to the supervisor is in flight.
+    /// The values that the program has received, or is being started with.
     delivered: BTreeMap<String, CredentialValue>,
+    /// The supervisor's answer to the last request. It is kept here, because an urgent event cancels the wait for it.
+    completion: Option<oneshot::Receiver<()>>,
     in_use: BTreeMap<String, u32>,
     /// The key rings whose signing key the program has received.
     signing_rings: BTreeSet<String>,
@@ -75,6 +77,7 @@ impl ProgramSink {
             is_running: false,
             is_suspended: false,
             delivered: BTreeMap::new(),
+            completion: None,
             in_use: BTreeMap::new(),
             signing_rings: BTreeSet::new(),
             ready_at: None,
@@ -101,6 +104,10 @@ impl ProgramSink {
         if !self.has_all_values() {
             self.restart_or_signal().await?;
         }
+        if self.completion.is_some() {
+            self.wait_for_completion().await?;
+            self.ready_at = Some(Instant::now() + self.delivery.grace);
+        }
         if self.listening.until_back().await? {
             // A server may bind its port before it has loaded the application.
             self.ready_at = Some(Instant::now() + self.delivery.grace);
@@ -117,10 +124,26 @@ impl ProgramSink {
 
     /// Sends `action` to the supervisor and waits for it to complete. If the program exits instead, so does this
     /// process.
-    pub async fn request_action(&self, action: ChildAction) -> Result<(), SinkError> {
+    pub async fn request_action(&mut self, action: ChildAction) -> Result<(), SinkError> {
+        self.send_action(action).await?;
+        self.wait_for_completion().await
+    }
+
+    async fn send_action(&mut self, action: ChildAction) -> Result<(), SinkError> {
         let (done, completed) = oneshot::channel();
         self.requests.send((action, done)).await.map_err(|_| SinkError::ProgramExited)?;
-        completed.await.map_err(|_| SinkError::ProgramExited)
+        self.completion = Some(completed);
+        Ok(())
+    }
+
+    async fn wait_for_completion(&mut self) -> Result<(), SinkError> {
+        let Some(completed) = &mut self.completion else { return Ok(()) };
+        let result = completed.await;
+        self.completion = None;
+        result.map_err(|_| {
+            self.delivered.clear();
+            SinkError::ProgramExited
+        })
     }
 
     fn is_complete(&self) -> bool {
@@ -172,13 +195,11 @@ impl ProgramSink {
             (OnRotation::Signal(signal), true) => Some(ChildAction::Signal(signal)),
             (OnRotation::Nothing, true) => None,
         };
-        // Aborting the rotation cancels this future but not the request, so the restored value must be delivered again.
-        self.delivered.clear();
         if matches!(action, Some(ChildAction::Start(_))) {
             self.remember_ports();
         }
         if let Some(action) = action {
-            self.request_action(action).await?;
+            self.send_action(action).await?;
         }
         self.ready_at = Some(Instant::now() + self.delivery.grace);
         if std::mem::take(&mut self.is_suspended) {
@@ -388,88 +409,4 @@ impl ValueSink for ProgramSink {
 }
 
 #[cfg(test)]
-mod tests {
-    use futures::FutureExt as _;
-    use tokio::task::JoinHandle;
-
-    use super::*;
-    use crate::{config::DEFAULT_GRACE, value::tests::version};
-
-    /// Returns a sink, and a task that yields the `URL` variable of each start once the sink is dropped.
-    fn start(files: Option<FieldFiles>) -> (ProgramSink, JoinHandle<Vec<String>>) {
-        let (sender, mut requests) = mpsc::channel::<ChildRequest>(1);
-        let delivery = ValueDelivery {
-            credentials: vec!["orders-db".into()],
-            on_rotation: OnRotation::Restart,
-            files,
-            mappings: vec!["URL={{url}}/shop".parse().unwrap()],
-            check: Vec::new(),
-            grace: DEFAULT_GRACE,
-            awaits_ports: false,
-        };
-        let program = tokio::spawn(async move {
-            let mut urls = Vec::new();
-            while let Some((action, done)) = requests.recv().await {
-                if let ChildAction::Start(variables) = action {
-                    urls.push(variables.last().unwrap().1.expose_secret().to_owned());
-                }
-                // The sink may have been cancelled.
-                let _ = done.send(());
-            }
-            urls
-        });
-        (ProgramSink::new(delivery, sender), program)
-    }
-
-    fn url(password: &str) -> String {
-        format!("postgresql://app_a:{password}@db.example:5432/shop")
-    }
-
-    #[tokio::test]
-    async fn a_program_that_is_not_running_is_not_reported_as_alive_or_checked() {
-        let (mut sink, _starts) = start(None);
-        assert_eq!(sink.ack_basis("orders-db"), AckBasis::GraceElapsed);
-        sink.delivery.check = vec!["true".into()];
-        assert_eq!(sink.ack_basis("orders-db"), AckBasis::GraceElapsed);
-    }
-
-    #[tokio::test]
-    async fn the_program_is_restarted_only_when_the_fields_change() {
-        let (mut sink, program) = start(None);
-        // After a restore, a version number may be reused with another password.
-        for (number, password) in [(1, "one"), (1, "one"), (2, "one"), (2, "two")] {
-            sink.install(&version(number, password)).await.unwrap();
-            assert_eq!(
-                sink.installed("orders-db"),
-                Some(InstalledValue { version: number, is_in_use: true })
-            );
-        }
-        assert!(!sink.remaining_grace("orders-db").is_zero());
-        drop(sink);
-        assert_eq!(program.await.unwrap(), ["one", "two"].map(url));
-    }
-
-    #[tokio::test]
-    async fn aborting_during_a_restart_restores_the_old_value() {
-        let (mut sink, program) = start(None);
-        sink.install(&version(1, "one")).await.unwrap();
-        assert!(sink.install(&version(2, "two")).now_or_never().is_none());
-        sink.install(&version(1, "one")).await.unwrap();
-        drop(sink);
-        assert_eq!(program.await.unwrap(), ["one", "two", "one"].map(url));
-    }
-
-    #[tokio::test]
-    async fn revocation_removes_template_files() {
-        let dir = tempfile::tempdir().unwrap();
-        let files = FieldFiles::create(dir.path(), &["orders-db".into()]).unwrap();
-        let path = files.computed_path("URL");
-        let (mut sink, program) = start(Some(files));
-        sink.install(&version(1, "one")).await.unwrap();
-        assert_eq!(std::fs::read_to_string(&path).unwrap(), url("one"));
-        sink.withdraw("orders-db").await.unwrap();
-        assert!(!std::fs::exists(&path).unwrap());
-        drop(sink);
-        assert_eq!(program.await.unwrap(), [path]);
-    }
-}
+mod tests;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use revolve_client::{Client, Error, ReceiptStage, SubscribeOptions};
+use revolve_client::{Client, Error, ReceiptStage, SubscribeOptions, proto::InstanceState};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{FeedFollower, ValueSink};
@@ -35,8 +35,9 @@ impl VersionAnnouncement {
 }
 
 impl<H: ValueSink> FeedFollower<H> {
-    pub(crate) const fn is_restarting(&self) -> bool {
-        self.reports.is_restarting
+    /// Whether the application served before its restart, and has not served since.
+    pub(crate) const fn is_restarting_service(&self) -> bool {
+        self.reports.is_restarting && self.reports.has_served
     }
 
     /// Whether the cluster knows this process as an instance.
@@ -53,12 +54,18 @@ impl<H: ValueSink> FeedFollower<H> {
             return;
         }
         let request = async {
+            let client = connect()?;
             if self.credentials.values().any(has_failed) {
-                return Ok(self.report_exit(&connect()?).await?);
+                return Ok(self.report_exit(&client, InstanceState::Crashed, "").await?);
             }
-            Ok(connect()?.leave_as(&self.options.instance).await?)
+            if self.has_finished {
+                self.report_exit(&client, InstanceState::Finished, "").await?;
+            }
+            Ok(client.leave_as(&self.options.instance).await?)
         };
-        send_before_exit("the shutdown", LEAVE_TIMEOUT, request).await;
+        // During a rollout, a shutdown that is not reported halts the other instances.
+        let limit = if self.reports.last_response.is_relied_on { FAILURE_TIMEOUT } else { LEAVE_TIMEOUT };
+        send_before_exit("the shutdown", limit, request).await;
     }
 
     /// Reports that the application has crashed, and blames a version to which it has recently switched.
@@ -82,7 +89,7 @@ impl<H: ValueSink> FeedFollower<H> {
                 }
             }
             if self.is_named() {
-                self.report_exit(&client).await?;
+                self.report_exit(&client, InstanceState::Crashed, detail).await?;
             }
             Ok(())
         };

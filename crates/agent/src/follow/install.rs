@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use revolve_client::{Client, Error};
+use revolve_client::{Client, Error, proto::ReportStateRequest};
+use tokio::time::timeout;
 
 use super::{FeedFollower, ValueSink};
 use crate::{
@@ -114,14 +115,34 @@ impl<H: ValueSink> FeedFollower<H> {
         Ok(fetched)
     }
 
+    /// A snapshot omits both revoked versions and those that a restore has lost. Only the cluster can tell which it is,
+    /// and without its answer the version counts as revoked.
+    pub(super) async fn identify_lost_versions(&mut self, client: &Client) {
+        let doubtful = self
+            .credentials
+            .iter()
+            .filter(|(name, it)| it.is_missing_from_snapshot && self.has_revoked_value(name, it));
+        let versions =
+            doubtful.filter_map(|(name, _)| Some((name.clone(), self.sink.installed(name)?.version)));
+        // A request without an instance records nothing.
+        let request = ReportStateRequest { versions: versions.collect(), ..Default::default() };
+        if request.versions.is_empty() || !self.is_named() {
+            return;
+        }
+        if let Ok(Ok(response)) = timeout(REVOKED_FETCH_TIMEOUT, client.report_state(request)).await {
+            for (_, pending) in self.credentials.iter_mut().filter(|(name, _)| response.lost.contains(name)) {
+                (pending.is_lost, pending.needs_refetch) = (true, true);
+            }
+        }
+    }
+
     /// A key that leaves its ring in an ordinary rotation does not count, because the rest of the ring must keep working.
     pub(super) fn has_revoked_value(&self, name: &str, pending: &PendingWork) -> bool {
         match self.sink.installed_ring(name) {
             Some(ring) => ring.iter().any(|version| pending.revoked_keys.contains(version)),
-            None => self
-                .sink
-                .installed(name)
-                .is_some_and(|installed| pending.invalid_versions.contains(&installed.version)),
+            None => self.sink.installed(name).is_some_and(|installed| {
+                !pending.is_lost && pending.invalid_versions.contains(&installed.version)
+            }),
         }
     }
 

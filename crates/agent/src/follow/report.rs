@@ -21,7 +21,7 @@ const DOWN_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct ReportProgress {
-    last_response: ReportStateResponse,
+    pub last_response: ReportStateResponse,
     pub next_at: Option<Instant>,
     checked_at: Option<Instant>,
     /// How long the last repeated check took, if it passed.
@@ -30,6 +30,7 @@ pub(super) struct ReportProgress {
     failing_since: Option<Instant>,
     /// Whether the application was allowed to restart, and has not served since.
     pub is_restarting: bool,
+    pub has_served: bool,
 }
 
 impl<H: ValueSink> FeedFollower<H> {
@@ -74,9 +75,14 @@ impl<H: ValueSink> FeedFollower<H> {
         }
     }
 
-    /// Reports that the program has exited, so that it holds no value and is still expected.
-    pub(super) async fn report_exit(&self, client: &Client) -> Result<(), Error> {
-        let mut request = self.describe(InstanceState::Crashed);
+    /// Reports how the program has exited.
+    pub(super) async fn report_exit(
+        &self,
+        client: &Client,
+        state: InstanceState,
+        problem: &str,
+    ) -> Result<(), Error> {
+        let mut request = ReportStateRequest { problem: sanitize_detail(problem), ..self.describe(state) };
         let response = client.report_state(request.clone()).await?;
         if response.has_budget && !response.accepted {
             request.sequence = response.sequence;
@@ -101,6 +107,7 @@ impl<H: ValueSink> FeedFollower<H> {
             let is_done = response.accepted || !response.has_budget;
             let is_steady = is_done && !response.is_relied_on && state != InstanceState::Starting;
             self.reports.next_at = (!is_steady).then(|| Instant::now() + REPORT_INTERVAL);
+            self.reports.has_served |= state == InstanceState::Serving;
             self.reports.is_restarting &= state != InstanceState::Serving;
             self.reports.is_restarting |= response.may_restart;
             self.reports.last_response = response;

@@ -12,6 +12,7 @@ use revolve_client::{Client, Error};
 use super::{non_empty, resource};
 use crate::{
     app::App,
+    confirm::confirm,
     exit::{CommandResult, ExitKind},
     show::change::prefixed_notes,
 };
@@ -42,7 +43,8 @@ pub enum ConsumerCommand {
     },
     /// Stop waiting for the instances that are not connected
     ///
-    /// A halted rollout then continues without them. If one of their applications still runs, it loses its login.
+    /// A halted rollout then continues without them. If one of their applications still runs, it loses its login. If only
+    /// one instance remains, its restart interrupts the service.
     Forget {
         /// The consumer
         #[arg(value_parser = non_empty())]
@@ -50,6 +52,9 @@ pub enum ConsumerCommand {
         /// Reason, for the audit log
         #[arg(long, value_parser = non_empty())]
         reason: String,
+        /// Skip confirmation
+        #[arg(long)]
+        yes: bool,
     },
     /// Resend events to a consumer's webhook, with the same ids
     Replay {
@@ -158,7 +163,12 @@ pub async fn run(app: &App, verb: ConsumerCommand) -> CommandResult {
             app.client()?.report_reencryption(request).await?;
             app.output.print_note(&note);
         }
-        ConsumerCommand::Forget { name, reason } => {
+        ConsumerCommand::Forget { name, reason, yes } => {
+            let question = format!(
+                "forgetting the disconnected instances of `{name}` (those that still run lose their login, and a last \
+                 remaining instance is restarted)"
+            );
+            confirm(&app.output, yes, &question, &name)?;
             app.client()?.forget_instances(ForgetInstancesRequest { name: name.clone(), reason }).await?;
             app.output
                 .print_note(&format!("rotations no longer wait for the disconnected instances of `{name}`"));

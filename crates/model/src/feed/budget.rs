@@ -6,16 +6,15 @@
 //! - During a rollout, an instance that is gone stays in the fleet until it returns, is replaced or is forgotten.
 //! - A report applies only to the status that its sender has seen, so a late or repeated one changes nothing.
 
+mod membership;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
     caps,
     mutations::{Mutation, is_mutated},
-    time::{Span, Time},
+    time::Time,
 };
-
-/// Instances that start within this time of each other belong to one deployment, so neither replaces the other.
-const SAME_DEPLOYMENT: Span = Span::minutes(1);
 
 /// The instances of one consumer at one moment. Methods name an instance by its index.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -23,6 +22,8 @@ pub struct InstanceFleet {
     pub instances: Vec<InstanceStatus>,
     /// How many instances are expected even if fewer are known.
     pub minimum: usize,
+    /// The consumer's `instances`. Unlike `minimum`, it does not shrink when instances shut down.
+    pub declared: usize,
     pub is_rolling_out: bool,
     pub now: Time,
 }
@@ -60,8 +61,10 @@ pub enum InstanceState {
     Down,
     /// Its program was shut down.
     Left,
-    /// Its program has exited by itself.
+    /// Its program has failed.
     Crashed,
+    /// Its program has exited successfully by itself, and it is about to leave.
+    Finished,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -161,6 +164,10 @@ impl InstanceStatus {
         }
     }
 
+    fn runs_another_program_than(&self, program: u32) -> bool {
+        self.program != program && self.program != 0 && program != 0
+    }
+
     fn enter(&mut self, state: InstanceState, now: Time) {
         if self.state != state {
             (self.state, self.since) = (state, now);
@@ -169,28 +176,20 @@ impl InstanceStatus {
             self.role = FleetRole::Member;
         }
     }
-
-    /// A replacement runs the same program, and starts after the other instance has gone. If that one was healthy and enough
-    /// others remain, it may also start shortly before, as in a rolling deployment.
-    fn can_replace(&self, gone: &Self, do_enough_remain: bool) -> bool {
-        let overlaps = do_enough_remain
-            && matches!(gone.state, InstanceState::Serving | InstanceState::Unknown)
-            && self.joined.since(gone.joined) > SAME_DEPLOYMENT
-            && gone.seen.since(self.joined) < caps::INSTANCE_TTL;
-        (self.program == gone.program || is_mutated(Mutation::AnyInstanceReplaces))
-            && (self.joined > gone.seen || overlaps)
-    }
 }
 
 impl InstanceFleet {
     /// A new connection may come from a new process, so it proves nothing about the application.
     pub fn connect(&mut self, index: usize, connection: InstanceConnection, program: u32) {
         let instance = &mut self.instances[index];
-        if instance.has_exited() {
+        if instance.has_exited() || instance.state == InstanceState::Finished {
             instance.enter(InstanceState::Unknown, self.now);
         }
         if instance.role == FleetRole::Dismissed {
             instance.role = FleetRole::Member;
+        }
+        if instance.runs_another_program_than(program) {
+            instance.joined = self.now;
         }
         instance.require_new_report(self.now);
         (instance.connection, instance.program) = (connection, program);
@@ -214,9 +213,9 @@ impl InstanceFleet {
     #[must_use]
     pub fn accepts(&self, index: usize, report: StateReport) -> bool {
         let instance = &self.instances[index];
-        // A crash is reported after the feed has closed.
-        let is_connected =
-            instance.connection != InstanceConnection::Closed || report.state == InstanceState::Crashed;
+        // An exit is reported after the feed has closed.
+        let is_connected = instance.connection != InstanceConnection::Closed
+            || matches!(report.state, InstanceState::Crashed | InstanceState::Finished);
         is_connected
             && !instance.has_exited()
             && (report.sequence == instance.sequence || is_mutated(Mutation::LateReportAccepted))
@@ -279,73 +278,9 @@ impl InstanceFleet {
             .saturating_sub(self.instances.iter().filter(|it| it.role != FleetRole::Dismissed).count())
     }
 
-    /// Records a clean shutdown. During a rollout, that may be a deployment or a failed health check, so it counts as
-    /// scaling down only if enough instances remain.
-    pub fn leave(&mut self, index: usize) {
-        let is_scaled_down = match self.instances[index].state {
-            InstanceState::Serving | InstanceState::Unknown => true,
-            InstanceState::Starting | InstanceState::Restarting => self.minimum > 1,
-            InstanceState::Down | InstanceState::Left | InstanceState::Crashed => false,
-        };
-        let is_dismissed = is_scaled_down && self.can_do_without(index);
-        let instance = &mut self.instances[index];
-        instance.enter(InstanceState::Left, self.now);
-        (instance.seen, instance.saw_rollout, instance.is_waiting) = (self.now, self.is_rolling_out, false);
-        if is_dismissed {
-            instance.role = FleetRole::Dismissed;
-        }
-    }
-
-    /// Dismisses the instances that are gone and no longer needed. Call it after every change.
-    pub fn dismiss_replaced(&mut self) {
-        for index in 0..self.instances.len() {
-            self.instances[index].saw_rollout &= self.is_rolling_out;
-            let gone = self.instances[index];
-            if !gone.is_gone(self.now) || gone.role == FleetRole::Dismissed {
-                continue;
-            }
-            let (was_added, do_enough_remain) = (gone.role == FleetRole::Added, self.can_do_without(index));
-            // A one-off command that has failed is never replaced.
-            let was_one_off = was_added
-                && self.others(index).next().is_some()
-                && self.others(index).all(|it| it.program != gone.program);
-            let replacement = self.instances.iter_mut().find(|it| {
-                it.serves(self.now)
-                    && it.can_replace(&gone, do_enough_remain)
-                    && (was_added || it.role == FleetRole::Member)
-            });
-            match replacement {
-                _ if gone.state == InstanceState::Left && (was_added || !self.is_rolling_out) => {}
-                _ if gone.has_exited() && was_one_off => {}
-                Some(_) if was_added => {}
-                Some(replacement) => replacement.role = FleetRole::Replacement,
-                None => continue,
-            }
-            self.instances[index].role = FleetRole::Dismissed;
-        }
-    }
-
-    /// Whether an instance that has not been seen for [`caps::INSTANCE_TTL`] may be removed.
-    #[must_use]
-    pub fn may_expire(&self, index: usize) -> bool {
-        let instance = &self.instances[index];
-        let is_needed = instance.saw_rollout || self.has_waiting_instance() && !self.can_do_without(index);
-        !(self.is_rolling_out && is_needed)
-            || instance.role == FleetRole::Dismissed
-            || is_mutated(Mutation::TimeFreesCapacity)
-    }
-
     #[must_use]
     pub fn has_waiting_instance(&self) -> bool {
         self.instances.iter().any(|it| it.is_waiting && !it.is_gone(self.now))
-    }
-
-    /// Whether the others can still restart in turn without this instance.
-    fn can_do_without(&self, index: usize) -> bool {
-        let remaining =
-            || self.others(index).filter(|it| !it.is_gone(self.now) && it.role != FleetRole::Added);
-        remaining().count() >= self.minimum.max(2)
-            && remaining().filter(|it| it.program == self.instances[index].program).count() != 1
     }
 
     fn others(&self, index: usize) -> impl Iterator<Item = &InstanceStatus> {

@@ -44,8 +44,9 @@ pub enum HaltCause<'a> {
     Down(&'a str),
     /// It was allowed to restart, and has not reported back.
     Overdue,
-    /// It has exited or lost its connection, and the others cannot restart without it.
-    Gone,
+    /// It has exited or lost its connection, and the others cannot restart without it. The text says how it
+    /// has crashed, if it has.
+    Gone(&'a str),
     /// It has lost its connection and may still use the old version. No other instance waits for it.
     Disconnected,
     /// The consumer declares it, but it is not running.
@@ -79,28 +80,54 @@ impl State {
         }
         for consumer in self.awaited_consumers(rotation) {
             let Some(revision) = self.awaited_revision(rotation, consumer) else { continue };
-            let mut add = |name, since, cause| halting.push(HaltingInstance { consumer, name, since, cause });
             let failures = || consumer.failures().filter(|(_, failure)| failure.revision == revision);
-            for (name, failure) in failures() {
-                add(name.as_str(), failure.at, HaltCause::Failed(&failure.detail));
-            }
-            let fleet = self.fleet_of(consumer, now);
-            let (is_waited_for, began) = (fleet.has_waiting_instance(), rotation.stage_entered_at());
+            halting.extend(failures().map(|(name, failure)| HaltingInstance {
+                consumer,
+                name,
+                since: failure.at,
+                cause: HaltCause::Failed(&failure.detail),
+            }));
             let awaited = self.awaited_instances(consumer, revision).running;
-            for ((name, row), status) in self.instances_of(&consumer.name).zip(&fleet.instances) {
-                if let Some(cause) = halt_cause(status, &row.problem, is_waited_for, now)
-                    && (is_waited_for || awaited.contains(&name))
-                    && failures().all(|(failed, _)| failed != name)
-                {
-                    let since = if status.is_gone(now) { status.seen } else { status.since };
-                    add(name, since.max(began), cause);
-                }
-            }
-            if is_waited_for && fleet.missing() > 0 {
-                add("", began, HaltCause::Missing);
-            }
+            let unavailable =
+                self.unavailable_instances(consumer, &awaited, rotation.stage_entered_at(), now);
+            halting
+                .extend(unavailable.into_iter().filter(|it| failures().all(|(failed, _)| failed != it.name)));
         }
         halting
+    }
+
+    /// The instances that keep another one from restarting, or that are `awaited` and cannot acknowledge.
+    pub(crate) fn unavailable_instances<'a>(
+        &'a self,
+        consumer: &'a Consumer,
+        awaited: &[&str],
+        began: Time,
+        now: Time,
+    ) -> Vec<HaltingInstance<'a>> {
+        let fleet = self.fleet_of(consumer, now);
+        let (is_waited_for, mut halting) = (fleet.has_waiting_instance(), Vec::new());
+        for ((name, row), status) in self.instances_of(&consumer.name).zip(&fleet.instances) {
+            if let Some(cause) = halt_cause(status, &row.problem, is_waited_for, now)
+                && (is_waited_for || awaited.contains(&name))
+            {
+                let since = if status.is_gone(now) { status.seen } else { status.since };
+                halting.push(HaltingInstance { consumer, name, since: since.max(began), cause });
+            }
+        }
+        if is_waited_for && fleet.missing() > 0 {
+            halting.push(HaltingInstance { consumer, name: "", since: began, cause: HaltCause::Missing });
+        }
+        halting
+    }
+
+    /// Whether a version is unknown because a restore has lost it, and may still work. Revoking the restored
+    /// version before it ends that doubt.
+    #[must_use]
+    pub fn is_lost_version(&self, name: &CredentialName, number: u32) -> bool {
+        !self.versions.contains(&(name.clone(), number))
+            && self
+                .versions_of(name)
+                .any(|it| it.number < number && it.state.is_live() && !self.is_held(name, it.number))
     }
 
     /// Whether an instance has reported that it holds a version that the rotation is waiting to retire.
@@ -148,7 +175,8 @@ impl State {
     }
 
     /// The fleet, in the order of [`State::instances_of`].
-    pub(super) fn fleet_of(&self, consumer: &Consumer, now: Time) -> InstanceFleet {
+    #[must_use]
+    pub fn fleet_of(&self, consumer: &Consumer, now: Time) -> InstanceFleet {
         let instances =
             self.instances_of(&consumer.name).map(|(name, row)| self.inferred_status(consumer, name, row));
         // A fleet may shrink below its declared size, but one that is declared with replicas never counts as a single one.
@@ -158,6 +186,7 @@ impl State {
         InstanceFleet {
             instances: instances.collect(),
             minimum: minimum.saturating_sub(consumer.instance_enforced.keys().filter(is_untracked).count()),
+            declared: usize::try_from(consumer.instances).unwrap_or(usize::MAX),
             is_rolling_out: self.is_rolling_out(consumer),
             now,
         }
@@ -209,12 +238,16 @@ impl State {
         let mut may_expire = false;
         self.update_instance(key, |fleet, index| {
             fleet.dismiss_replaced();
-            may_expire = fleet.may_expire(index);
+            may_expire = fleet.expire(index);
         });
         if may_expire {
             self.release_instances(&key.0, &[(key.1.clone(), true)]);
         } else if let Some(row) = self.instances.get(key) {
+            let stopped = self.consumers.get(&key.0).filter(|_| row.status.has_exited()).cloned();
             self.refresh_instance(key.clone(), row.credentials.clone());
+            if let Some(consumer) = stopped {
+                self.recount_instances(consumer);
+            }
         }
     }
 
@@ -259,9 +292,14 @@ impl State {
         if is_ring && credential.current.is_none() {
             return ValueCondition::Ended;
         }
-        // A restore may have lost a version that still works.
         let Some(version) = self.versions.get(&(name.clone(), number)) else {
-            return ValueCondition::Working;
+            return match self.is_lost_version(name, number) {
+                _ if is_ring => ValueCondition::Working,
+                // A later rotation may have overwritten it.
+                true if credential.current > Some(number) => ValueCondition::AboutToExpire,
+                true => ValueCondition::Working,
+                false => ValueCondition::Ended,
+            };
         };
         let is_overwritten = is_replaced && !self.keeps_old_value(credential);
         // A ring keeps working in part when one of its keys ends, so its instances still restart in turn.
@@ -320,7 +358,7 @@ fn halt_cause<'a>(
             && now.since(status.since) > caps::TURN_TIMEOUT;
         (is_silent && is_waited_for).then_some(HaltCause::Down(""))
     } else if status.is_gone(now) && (is_waited_for || is_restarting) {
-        Some(HaltCause::Gone)
+        Some(HaltCause::Gone(if status.state == InstanceState::Crashed { problem } else { "" }))
     } else if status.is_gone(now) {
         status.saw_rollout.then_some(HaltCause::Disconnected)
     } else if is_restarting {

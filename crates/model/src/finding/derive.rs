@@ -81,7 +81,7 @@ impl<'a> FindingSearch<'a> {
             }
             Kind::RolloutHalted => {
                 let halted = self.open_rotations().filter_map(move |rotation| self.rollout_halted(rotation));
-                Box::new(halted.chain(self.consumers_locked_out()))
+                Box::new(halted.chain(self.restarts_halted()).chain(self.consumers_locked_out()))
             }
             Kind::ReplacementMissing => {
                 Box::new(self.open_rotations().filter_map(move |rotation| self.replacement_missing(rotation)))

@@ -1,9 +1,14 @@
 //! Findings about applications that cannot switch to a new login, or have none.
 
+use std::collections::BTreeMap;
+
 use super::{Finding, Kind, derive::FindingSearch, sanitize_line};
 use crate::{
     caps,
-    feed::{instance::AwaitedInstances, rollout::HaltCause},
+    feed::{
+        instance::AwaitedInstances,
+        rollout::{HaltCause, HaltingInstance},
+    },
     process::rotation::{Rotation, RotationOrder, RotationStage},
     resource::consumer::Consumer,
 };
@@ -19,26 +24,16 @@ impl FindingSearch<'_> {
             .into_iter()
             .min_by_key(|instance| instance.since)?;
         let (id, credential, consumer) = (rotation.id, &rotation.credential, &halting.consumer.name);
-        let instance = match halting.name {
-            "" => format!("consumer `{consumer}`"),
-            name => format!("instance `{}` of consumer `{consumer}`", sanitize_line(name)),
-        };
-        let cause = match halting.cause {
-            HaltCause::Failed(detail) => format!("has failed on the new version: {}", sanitize_line(detail)),
-            HaltCause::Overdue => format!("has not come back within {} of its restart", caps::TURN_TIMEOUT),
-            HaltCause::Down("") => "has not reported that it serves".to_owned(),
-            HaltCause::Down(problem) => format!("is down: {}", sanitize_line(problem)),
-            HaltCause::Gone => "has stopped or lost its connection".to_owned(),
-            HaltCause::Disconnected => "has lost its connection, and may still use the old login".to_owned(),
-            HaltCause::Missing => "declares an instance that is not running".to_owned(),
-        };
         let text = format!(
-            "the rollout of `{credential}` has halted, and the old login keeps working: {instance} {cause}. It resumes when \
-             that instance or its replacement serves"
+            "the rollout of `{credential}` has halted, and the old login keeps working: {}",
+            describe_halt(halting)
         );
         let next_step = match rotation.is_reverted() {
-            _ if matches!(halting.cause, HaltCause::Gone | HaltCause::Disconnected) => {
+            _ if matches!(halting.cause, HaltCause::Gone(_) | HaltCause::Disconnected) => {
                 format!("revolve consumer forget {consumer} --reason REASON")
+            }
+            _ if halting.cause == HaltCause::Missing && self.state.has_restart_budget() => {
+                format!("revolve consumer get {consumer}")
             }
             true => format!("revolve rotation get {id}"),
             false => format!("revolve rotation abort {id} --reason REASON"),
@@ -54,6 +49,37 @@ impl FindingSearch<'_> {
             )
             .with_owners(owners),
         )
+    }
+
+    /// Reports the refused restarts that no rotation waits for, such as those after a restore or of an optional consumer.
+    pub(super) fn restarts_halted(self) -> Vec<Finding> {
+        let rows = self.state.instances.iter().filter(|(_, row)| row.status.is_waiting);
+        let mut waiting = BTreeMap::from_iter(rows.map(|((consumer, _), row)| (consumer, row)));
+        for rotation in self.open_rotations() {
+            if waiting.is_empty() {
+                break;
+            }
+            for reported in self.state.halting_instances(rotation, self.now) {
+                waiting.remove(&reported.consumer.name);
+            }
+        }
+        let findings = waiting.into_iter().filter_map(|(name, row)| {
+            let consumer = self.state.consumers.get(name)?;
+            let owner = row
+                .credentials
+                .iter()
+                .chain(row.versions.keys())
+                .find_map(|it| self.selected_owner_of(it))?;
+            let halting =
+                *self.state.unavailable_instances(consumer, &[], row.status.since, self.now).first()?;
+            let text =
+                format!("the rollout of a new value to `{name}` has halted: {}", describe_halt(halting));
+            let (object, next_step) =
+                (format!("consumer/{name}/rollout"), format!("revolve consumer get {name}"));
+            let finding = Finding::new(Kind::RolloutHalted, object, halting.since, text, next_step);
+            Some(finding.with_owners([owner, consumer.owner.clone()]))
+        });
+        findings.collect()
     }
 
     /// Reports that a revocation disabled the last login, and an attempt to create its replacement failed.
@@ -112,4 +138,23 @@ impl FindingSearch<'_> {
         }
         if names.is_empty() { String::new() } else { format!("; awaited instances: {}", names.join(", ")) }
     }
+}
+
+fn describe_halt(halting: HaltingInstance<'_>) -> String {
+    let consumer = &halting.consumer.name;
+    let instance = match halting.name {
+        "" => format!("consumer `{consumer}`"),
+        name => format!("instance `{}` of consumer `{consumer}`", sanitize_line(name)),
+    };
+    let cause = match halting.cause {
+        HaltCause::Failed(detail) => format!("has failed on the new version: {}", sanitize_line(detail)),
+        HaltCause::Overdue => format!("has not come back within {} of its restart", caps::TURN_TIMEOUT),
+        HaltCause::Down("") => "has not reported that it serves".to_owned(),
+        HaltCause::Down(problem) => format!("is down: {}", sanitize_line(problem)),
+        HaltCause::Gone("") => "has stopped or lost its connection".to_owned(),
+        HaltCause::Gone(problem) => format!("has stopped: {}", sanitize_line(problem)),
+        HaltCause::Disconnected => "has lost its connection, and may still use the old login".to_owned(),
+        HaltCause::Missing => "declares an instance that is not running".to_owned(),
+    };
+    format!("{instance} {cause}. It resumes when that instance or its replacement serves")
 }

@@ -9,7 +9,7 @@ use harness::stage::{CREDENTIAL, WITHIN};
 use harness::{Child, eventually};
 
 use self::service::{Delivery, SECOND_CREDENTIAL, Service};
-use super::CONSUMER;
+use super::{CONSUMER, rollout::instances_with};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Moment {
@@ -58,7 +58,7 @@ async fn survive(delivery: Delivery, disturbance: Disturbance, moment: Moment) {
             service.revive(victim, "replacement");
             service.wait_for_current_values().await;
             // The lost host might still hold the old value, so the rotation would wait five more minutes.
-            service.run(&format!("consumer forget {CONSUMER} --reason lost"));
+            service.run(&format!("consumer forget {CONSUMER} --reason lost --yes"));
         }
         Disturbance::Hold => service.run("revocation lift rev-1 --reason test"),
         Disturbance::Deployment
@@ -70,6 +70,35 @@ async fn survive(delivery: Delivery, disturbance: Disturbance, moment: Moment) {
     }
     let end = if disturbance == Disturbance::Abort { "aborted" } else { "settled" };
     service.env.wait_for_rotation(&rotation, end, |it| it.stage == end).await;
+    service.wait_for_current_values().await;
+    service.wait_for_requests(2).await;
+}
+
+/// The cluster is restored from a backup that lacks the version that both replicas use, so both have to switch back.
+async fn survive_restore(delivery: Delivery) {
+    let mut service = Service::start(delivery, "a restore".into()).await;
+    let folder = service.env.stage.cluster.folder().display().to_string();
+    service.run(&format!("cluster snapshot save {folder}/backup --reason test"));
+    advance_to(&mut service, Moment::DuringLastRestart).await;
+    service.env.stage.cluster.kill_node(1);
+    service.allow_starts();
+
+    std::fs::remove_dir_all(format!("{folder}/node-1")).unwrap();
+    let restore = format!(
+        "cluster snapshot restore {folder}/backup --config {folder}/node-1.toml --accept-loss --reason test --yes"
+    );
+    let output = service.env.stage.cluster.cli(restore.split(' '));
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    service.env.stage.cluster.start_node(1);
+    service.env.stage.cluster.ready(1).await;
+    let count = async |words| instances_with(&service.env, words).await.len();
+    eventually("both replicas to report", WITHIN, async || count(&["serving", "@2"][..]).await == 2).await;
+
+    service.block_starts();
+    service.run("cluster snapshot confirm --reason test --yes");
+    eventually("a replica to wait", WITHIN, async || count(&["waiting to restart"]).await == 1).await;
+    service.wait_for_requests(20).await;
+    service.allow_starts();
     service.wait_for_current_values().await;
     service.wait_for_requests(2).await;
 }
@@ -169,6 +198,12 @@ mod suite_rollouts {
         ] {
             survive(delivery, disturbance, moment).await;
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn replicas_switch_back_in_turn_after_a_restore() {
+        survive_restore(Delivery::Exec).await;
+        survive_restore(Delivery::Agent).await;
     }
 
     macro_rules! table {

@@ -22,6 +22,7 @@ async fn undeclared_replicas_restart_in_turn_and_stopped_ones_leave() {
     // The replicas share a host and choose distinct names automatically.
     let mut replicas = ["a", "b", "c", "d", "e"].map(|name| replica(&env, name));
     wait_for_lines(&env, replicas.len()).await;
+    wait_until_serving(&env, replicas.len()).await;
 
     env.rotate_to(2).await;
     let log = take_log(&env);
@@ -54,6 +55,7 @@ async fn a_crash_halts_the_rollout_until_an_abort_or_a_working_replacement() {
     wait_for_lines(&env, names.len()).await;
 
     for aborts in [true, false] {
+        wait_until_serving(&env, names.len()).await;
         env.write("broken", "", 0o600);
         let id = env.trigger().await;
         let crashed = eventually("a replica to crash", WITHIN, async || {
@@ -89,6 +91,20 @@ async fn a_crash_halts_the_rollout_until_an_abort_or_a_working_replacement() {
     }
 }
 
+#[tokio::test]
+async fn a_command_that_finishes_after_its_restart_does_not_halt_the_rollout() {
+    let env = start(1).await;
+    let _replica = replica(&env, "a");
+    wait_until_serving(&env, 1).await;
+    let mut command = env.revolve(["exec", "--credential", CREDENTIAL, "--consumer", CONSUMER]);
+    let script = "[ ! -e ran ] || exit 0; touch ran; while kill -0 $PPID; do sleep 0.2; done";
+    command.args(["--grace", "10m", "--", "bash", "-c", script]);
+    let mut job = Child::spawn("job", env.folder.path(), command);
+    eventually("the command to start", WITHIN, async || env.path("ran").exists()).await;
+    env.rotate_to(2).await;
+    assert!(job.wait(WITHIN).await.success());
+}
+
 /// Changes the subscription, so that the next event of any credential causes a snapshot. That must not end a halt.
 pub(super) async fn send_snapshot_after_unrelated_event(env: &AgentEnv, mut widened: v1::Consumer) {
     let timings = ["other", "unused"].map(|name| (name.to_owned(), schedule(policy()).timing.unwrap()));
@@ -116,6 +132,23 @@ fn replica(env: &AgentEnv, name: &str) -> Child {
     let mut command = env.revolve(["exec", "--credential", CREDENTIAL, "--consumer", CONSUMER]);
     command.args(["--grace", "100ms", "--", "bash", "-c", REPLICA, name]);
     Child::spawn(name, env.folder.path(), command)
+}
+
+/// Waits until the cluster counts exactly `count` instances as serving.
+async fn wait_until_serving(env: &AgentEnv, count: usize) {
+    eventually("the instances to serve", WITHIN, async || {
+        instances_with(env, &["serving"]).await.len() == count
+    })
+    .await;
+}
+
+/// The instances whose state contains all of `words`.
+pub(super) async fn instances_with(env: &AgentEnv, words: &[&str]) -> Vec<String> {
+    let request = v1::GetResourceRequest { kind: v1::ResourceKind::Consumer.into(), name: CONSUMER.into() };
+    let resource = env.stage.client.get_resource(request).await.unwrap().resource.unwrap();
+    let Some(v1::resource::Kind::Consumer(consumer)) = resource.kind else { panic!("not a consumer") };
+    let states = consumer.instance_states.into_iter();
+    states.filter(|(_, state)| words.iter().all(|it| state.contains(it))).map(|(name, _)| name).collect()
 }
 
 async fn wait_for_lines(env: &AgentEnv, count: usize) -> Vec<String> {

@@ -15,8 +15,8 @@ use crate::{
     feed::{
         budget::{
             InstanceConnection,
-            InstanceState::{self, Crashed, Serving, Starting},
-            InstanceStatus, StateReport,
+            InstanceState::{self, Crashed, Finished, Serving, Starting},
+            InstanceStatus, StateReport, ValueCondition,
         },
         event::{ReasonCode, RevocationSubject},
     },
@@ -29,6 +29,9 @@ use crate::{
 const WEB: u32 = 1;
 const WORKER: u32 = 2;
 const STREAM: InstanceConnection = InstanceConnection::Stream(1);
+/// The ways in which instance `a` can go.
+const DEPARTURES: [fn(&mut Rollout); 3] =
+    [|it| it.confirm(&["a"], false), |it| it.leave("a"), |it| it.report("a", Crashed, 1, false)];
 
 impl Rollout {
     /// Instances that serve with version 1, before any rotation.
@@ -111,11 +114,9 @@ fn forget() -> ForgetInstances {
 
 #[test]
 fn an_instance_that_goes_during_a_rollout_halts_it_until_it_is_back_replaced_or_forgotten() {
-    let departures: [fn(&mut Rollout); 3] =
-        [|it| it.confirm(&["a"], false), |it| it.leave("a"), |it| it.report("a", Crashed, 1, false)];
     let remedies: [fn(&mut Rollout); 3] =
         [|it| it.join("a", WEB, 2), |it| it.join("c", WEB, 2), |it| drop(it.machine.ok(forget()))];
-    for (depart, remedy) in departures.into_iter().flat_map(|it| remedies.map(|remedy| (it, remedy))) {
+    for (depart, remedy) in DEPARTURES.into_iter().flat_map(|it| remedies.map(|remedy| (it, remedy))) {
         let mut rollout = Rollout::rotating(0, &["a", "b"]);
         rollout.machine.refused(Code::InvalidRequest, forget());
         depart(&mut rollout);
@@ -139,6 +140,126 @@ fn outside_a_rollout_a_fleet_shrinks_by_itself_but_declared_replicas_never_count
         rollout.publish(&["a"]);
         assert_eq!((rollout.may_restart("a"), rollout.halted().is_empty()), (may_restart, may_restart));
     }
+}
+
+#[test]
+fn another_program_never_takes_the_place_of_a_declared_replica() {
+    for (depart, is_long_ago) in DEPARTURES.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        // A job on the replica's host gets the name that has become free.
+        for job in ["job", "a"] {
+            let mut rollout = Rollout::serving(Machine::alternating(), 2, &["a", "b"]);
+            depart(&mut rollout);
+            if is_long_ago {
+                rollout.outlast_ttl(&["b"]);
+            }
+            rollout.join(job, WORKER, 1);
+            rollout.publish(&["b", job]);
+            assert!(!rollout.may_restart("b"));
+            assert!(rollout.halted()[0].contains("instance `a"));
+            rollout.join("c", WEB, 2);
+            assert!(rollout.may_restart("b"));
+        }
+    }
+}
+
+#[test]
+fn two_declared_programs_without_replicas_restart_after_a_deployment_or_its_rollback() {
+    for (depart, [old, new]) in DEPARTURES[..2].iter().flat_map(|it| [(it, ["a", "b"]), (it, ["b", "a"])]) {
+        let mut rollout = Rollout::serving(Machine::alternating(), 2, &[old]);
+        rollout.join("worker", WORKER, 1);
+        rollout.outlast_ttl(&[old, "worker"]);
+        rollout.join(new, WEB, 1);
+        depart(&mut rollout);
+        rollout.outlast_ttl(&["b", "worker"]);
+        rollout.publish(&["b", "worker"]);
+        assert!(rollout.may_restart("b"));
+    }
+}
+
+#[test]
+fn a_job_or_a_spare_replica_that_went_before_the_rollout_does_not_halt_it() {
+    for (depart, (program, declared)) in
+        DEPARTURES.into_iter().flat_map(|it| [(it, (WEB, 2)), (it, (WORKER, 0))])
+    {
+        let mut rollout = Rollout::serving(Machine::alternating(), declared, &["b", "c"]);
+        rollout.join("a", program, 1);
+        depart(&mut rollout);
+        rollout.publish(&["b", "c"]);
+        assert!(rollout.may_restart("b") && !rollout.may_restart("c") && rollout.halted().is_empty());
+    }
+}
+
+#[test]
+fn a_program_that_ends_by_itself_halts_the_rollout_only_if_it_was_a_replica() {
+    for (program, is_before) in [(WEB, true), (WEB, false), (WORKER, true), (WORKER, false)] {
+        let mut rollout = Rollout::serving(Machine::alternating(), 0, &["b"]);
+        rollout.join("a", program, 1);
+        if is_before {
+            rollout.report("a", Crashed, 1, false);
+            rollout.publish(&["b"]);
+        } else {
+            rollout.publish(&["a", "b"]);
+            assert!(rollout.may_restart("a"));
+            rollout.report("a", Finished, 2, false);
+            rollout.leave("a");
+        }
+        assert_eq!(rollout.may_restart("b"), program == WORKER);
+    }
+}
+
+#[test]
+fn a_command_that_has_finished_on_every_host_is_not_awaited_unless_it_had_failed() {
+    for has_failed in [false, true] {
+        let mut rollout = Rollout::serving(Machine::alternating(), 0, &["b"]);
+        ["x", "y"].iter().for_each(|it| rollout.join(it, WORKER, 1));
+        rollout.publish(&["b"]);
+        if has_failed {
+            rollout.fail("x");
+        }
+        for job in ["x", "y"] {
+            rollout.report(job, Finished, 1, false);
+            rollout.leave(job);
+        }
+        assert_eq!(rollout.may_restart("b"), !has_failed);
+    }
+}
+
+#[test]
+fn a_rollout_continues_once_every_replica_runs_the_changed_program() {
+    let mut rollout = Rollout::rotating(2, &["a", "b"]);
+    for instance in ["a", "b"] {
+        rollout.confirm(&[instance], false);
+        rollout.join(instance, WORKER, 1);
+        assert_eq!(rollout.may_restart("b"), instance == "b");
+    }
+}
+
+#[test]
+fn a_version_that_a_restore_has_lost_is_replaced_in_turn_and_a_halt_is_reported_without_a_rotation() {
+    let mut rollout = Rollout::serving(Machine::alternating(), 0, &["a", "b"]);
+    ["a", "b"].iter().for_each(|it| rollout.report(it, Serving, 2, true));
+    assert!(rollout.status("a").may_restart() && rollout.halted().is_empty());
+    rollout.report("a", Crashed, 1, false);
+    assert!(!rollout.status("b").may_restart() && rollout.halted()[0].contains("instance `a`"));
+    rollout.machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+    rollout.report("b", Serving, 2, true);
+    assert!(rollout.status("b").may_restart());
+}
+
+#[test]
+fn an_expiring_value_overrides_a_halt_but_not_a_restart_in_progress() {
+    let mut rollout = Rollout::rotating(0, &["a", "b", "c"]);
+    rollout.report("a", Crashed, 1, false);
+    assert!(!rollout.may_restart("b"));
+    let state = &rollout.machine.state;
+    let mut fleet = state.fleet_of(state.consumers().get(&name("edge")).unwrap(), state.now());
+    let granted = [1, 2].map(|index| {
+        let report =
+            StateReport { sequence: fleet.instances[index].sequence, state: Serving, wants_restart: true };
+        fleet.report(index, report, ValueCondition::AboutToExpire);
+        fleet.instances[index].may_restart()
+    });
+    assert_eq!(granted, [true, false]);
 }
 
 #[test]

@@ -143,7 +143,7 @@ fn rows_and_commands_of_level_6_keep_their_numbers_and_fields() {
         listens: true,
         ..Default::default()
     };
-    let states = [S::Starting, S::Serving, S::Restarting, S::Left, S::Crashed];
+    let states = [S::Starting, S::Serving, S::Restarting, S::Left, S::Crashed, S::Finished];
     let rows = (row, states, [C::Closed, C::Unobserved], [R::Member, R::Replacement, R::Dismissed]);
     insta::assert_snapshot!("level-6", text + &serde_json::to_string(&rows).unwrap());
 }

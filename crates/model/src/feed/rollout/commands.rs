@@ -19,6 +19,8 @@ use crate::{
     refusal::{Code, Refusal},
 };
 
+const DISPLACED_SUFFIX: &str = " (previous program)";
+
 /// An instance has opened a stream of the feed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConnectInstance {
@@ -72,6 +74,7 @@ impl Apply for ConnectInstance {
         check_instance_name(instance)?;
         check::max_count("credentials", credentials.len(), caps::MAX_INSTANCE_CREDENTIALS)?;
         let (key, now) = ((consumer.clone(), instance.clone()), state.now());
+        state.keep_displaced_instance(&key, self.program);
         state.add_instance(&key)?;
         let has_receipts = state.require_consumer(consumer)?.instance_enforced.contains_key(instance);
         state.instances.update(&key, |row| {
@@ -180,8 +183,15 @@ impl Apply for ReportInstanceState {
         }
         let (key, condition) = ((self.consumer.clone(), self.instance.clone()), self.condition(state));
         state.instances.update(&key, |row| self.copy_details_to(row));
+        let mut report = self.report;
+        // A supervisor has started a failed program again, and it has still not served.
+        if report.state == InstanceState::Finished
+            && state.require_consumer(&self.consumer)?.failures().any(|(name, _)| *name == self.instance)
+        {
+            report.state = InstanceState::Crashed;
+        }
         state.update_instance(&key, |fleet, index| {
-            fleet.report(index, self.report, condition);
+            fleet.report(index, report, condition);
             // New details outdate earlier reports too.
             fleet.instances[index].sequence = self.report.sequence + 1;
         });
@@ -235,6 +245,32 @@ impl Apply for ForgetInstances {
 }
 
 impl State {
+    /// Programs on one host reuse each other's names. This moves a stopped instance that is still needed to another name.
+    fn keep_displaced_instance(&mut self, key: &InstanceKey, program: u32) {
+        let row = self.instances.get(key).filter(|row| row.status.program != program).cloned();
+        let Some((consumer, row)) = self.consumers.get(&key.0).zip(row) else { return };
+        let index = self.instances_of(&key.0).take_while(|(name, _)| *name != key.1).count();
+        if !self.fleet_of(consumer, self.now()).is_displaced_by(index, program) {
+            // The last replica now runs another program too, so the change was a deployment.
+            let peers = self
+                .instances_of(&key.0)
+                .filter(|(name, it)| *name != key.1 && it.status.program == row.status.program);
+            let peers = Vec::from_iter(peers.map(|(name, _)| (name.to_owned(), true)));
+            if peers.iter().all(|(name, _)| name.ends_with(DISPLACED_SUFFIX)) {
+                self.release_instances(&key.0, &peers);
+            }
+            return;
+        }
+        let name = truncate_str(&key.1, caps::INSTANCE_BYTES - DISPLACED_SUFFIX.len());
+        let moved = (key.0.clone(), format!("{name}{DISPLACED_SUFFIX}"));
+        let state = if row.status.has_exited() { row.status.state } else { InstanceState::Crashed };
+        self.drop_instance(key);
+        self.refresh_instance(moved.clone(), row.credentials);
+        self.instances.update(&moved, |it| {
+            (it.status, it.problem) = (InstanceStatus { state, ..row.status }, row.problem);
+        });
+    }
+
     /// Adds a row for an instance, unless it has one. A full fleet makes room by removing an instance that is gone.
     fn add_instance(&mut self, key: &InstanceKey) -> Result<(), Refusal> {
         let consumer = self.require_consumer(&key.0)?;

@@ -89,6 +89,8 @@ async fn report_state(
     if !response.has_budget {
         return Ok(response);
     }
+    let lost = command.versions.iter().filter(|(name, number)| state.is_lost_version(name, **number));
+    response.lost = lost.map(|(name, _)| name.to_string()).collect();
     let (mut is_recorded, can_serve) = (false, command.condition(&state) != ValueCondition::Ended);
     if command.is_news(&state) {
         is_recorded = call.propose(command).await? == CommandEffect::Changed;
@@ -119,6 +121,7 @@ fn parse_report(
         v1::InstanceState::Serving => InstanceState::Serving,
         v1::InstanceState::Down => InstanceState::Down,
         v1::InstanceState::Crashed => InstanceState::Crashed,
+        v1::InstanceState::Finished => InstanceState::Finished,
     };
     let v1::ReportStateRequest { instance, sequence, wants_restart, problem, listens, .. } = request;
     let mut versions = BTreeMap::new();

@@ -195,7 +195,12 @@ impl Service {
                     .is_some_and(|(_, rest)| rest.contains("no longer passes its check"))
             })
             .await;
-            self.wait_for_requests(20).await;
+            eventually("the agent's report", WITHIN, async || {
+                !agent::rollout::instances_with(&self.env, &["serving"])
+                    .await
+                    .contains(&format!("web-{replica}"))
+            })
+            .await;
         }
     }
 

@@ -1,0 +1,158 @@
+//! Decides which of the instances that are gone the fleet still needs. Those halt a rollout.
+
+use std::collections::BTreeMap;
+
+use super::{FleetRole, InstanceFleet, InstanceState, InstanceStatus};
+use crate::{
+    caps,
+    mutations::{Mutation, is_mutated},
+    time::Span,
+};
+
+/// Instances that start within this time of each other belong to one deployment, so neither replaces the other.
+const SAME_DEPLOYMENT: Span = Span::minutes(1);
+/// A program without replicas that fails within this time is taken for a one-off command.
+const SHORT_RUN: Span = Span::minutes(1);
+
+impl InstanceStatus {
+    /// A replacement runs the same program, and starts after the other instance has gone. If that one was healthy, it
+    /// may also start shortly before, as in a rolling deployment.
+    fn can_replace(&self, gone: &Self, do_enough_remain: bool) -> bool {
+        let was_deployed_over = gone.state == InstanceState::Left && !gone.saw_rollout
+            || do_enough_remain && matches!(gone.state, InstanceState::Serving | InstanceState::Unknown);
+        let overlaps = was_deployed_over
+            && self.joined.since(gone.joined) > SAME_DEPLOYMENT
+            && gone.seen.since(self.joined) < caps::INSTANCE_TTL;
+        (self.program == gone.program || is_mutated(Mutation::AnyInstanceReplaces))
+            && (self.joined > gone.seen || overlaps)
+    }
+}
+
+impl InstanceFleet {
+    /// Records a clean shutdown. During a rollout, that may be a deployment or a failed health check, so it counts as
+    /// scaling down only if enough instances remain.
+    pub fn leave(&mut self, index: usize) {
+        let is_scaled_down = self.is_rolling_out && self.can_do_without(index);
+        let InstanceStatus { state, program, .. } = self.instances[index];
+        // A command may run on several hosts at once. When its last run has ended, none of them is expected back.
+        if state == InstanceState::Finished && self.peers_of(index).all(|it| it.state == InstanceState::Left)
+        {
+            let runs = self.instances.iter_mut().filter(|it| it.program == program);
+            runs.for_each(|it| it.role = FleetRole::Dismissed);
+        }
+        let is_dismissed = match state {
+            InstanceState::Serving | InstanceState::Unknown => is_scaled_down,
+            InstanceState::Starting | InstanceState::Restarting | InstanceState::Finished => {
+                is_scaled_down && self.minimum > 1
+            }
+            InstanceState::Down | InstanceState::Left | InstanceState::Crashed => false,
+        };
+        let instance = &mut self.instances[index];
+        instance.enter(InstanceState::Left, self.now);
+        (instance.seen, instance.saw_rollout, instance.is_waiting) = (self.now, self.is_rolling_out, false);
+        if is_dismissed {
+            instance.role = FleetRole::Dismissed;
+        }
+    }
+
+    /// Dismisses the instances that are gone and no longer needed. Call it after every change.
+    pub fn dismiss_replaced(&mut self) {
+        for index in 0..self.instances.len() {
+            self.instances[index].saw_rollout &= self.is_rolling_out;
+            let gone = self.instances[index];
+            if !gone.is_gone(self.now) || gone.role == FleetRole::Dismissed {
+                continue;
+            }
+            let (was_added, do_enough_remain) = (gone.role == FleetRole::Added, self.can_do_without(index));
+            let replacement = self.instances.iter().position(|it| {
+                it.serves(self.now)
+                    && it.can_replace(&gone, do_enough_remain)
+                    && (was_added || it.role == FleetRole::Member)
+            });
+            match replacement {
+                Some(replacement) if !was_added => self.instances[replacement].role = FleetRole::Replacement,
+                None if self.needs_replacement(index) => continue,
+                Some(_) | None => {}
+            }
+            self.instances[index].role = FleetRole::Dismissed;
+        }
+    }
+
+    /// Handles an instance that has not been seen for [`caps::INSTANCE_TTL`]. Returns whether to remove it.
+    pub fn expire(&mut self, index: usize) -> bool {
+        let instance = self.instances[index];
+        if instance.role == FleetRole::Dismissed || is_mutated(Mutation::TimeFreesCapacity) {
+            return true;
+        }
+        let is_needed = instance.saw_rollout || self.has_waiting_instance() && !self.can_do_without(index);
+        if self.is_rolling_out && is_needed {
+            return false;
+        }
+        // Its place stays vacant, or else any job would make up the declared number.
+        let is_declared =
+            self.leaves_last_replica(index) && (self.is_rolling_out || self.is_among_declared(index));
+        if is_declared {
+            self.instances[index].enter(InstanceState::Left, self.now);
+        }
+        !is_declared
+    }
+
+    /// Whether an instance is gone and still needed, so that another `program` that takes its name must not take its place.
+    #[must_use]
+    pub fn is_displaced_by(&self, index: usize, program: u32) -> bool {
+        let instance = &self.instances[index];
+        instance.runs_another_program_than(program)
+            && instance.is_gone(self.now)
+            && instance.role != FleetRole::Dismissed
+            && self.replicas_of(index) > 0
+    }
+
+    fn needs_replacement(&self, index: usize) -> bool {
+        let gone = &self.instances[index];
+        let was_added = gone.role == FleetRole::Added;
+        if gone.state == InstanceState::Left {
+            return !was_added && (gone.saw_rollout || self.leaves_last_replica(index));
+        }
+        let was_alone = self.peers_of(index).next().is_none() && self.others(index).next().is_some();
+        let was_brief = was_added || !gone.saw_rollout && gone.seen.since(gone.joined) < SHORT_RUN;
+        let was_spare = self.minimum > 1 && self.replicas_of(index) > 1;
+        let has_shrunk = !gone.saw_rollout && self.can_do_without(index) && (was_alone || was_spare);
+        !(has_shrunk || gone.has_exited() && was_alone && was_brief)
+    }
+
+    /// Whether the others can still restart in turn without this instance.
+    fn can_do_without(&self, index: usize) -> bool {
+        self.remaining(index).count() >= self.minimum.max(2) && self.replicas_of(index) != 1
+    }
+
+    /// Whether the consumer declares several instances, and this one's program is still in use but lacks a second replica.
+    fn leaves_last_replica(&self, index: usize) -> bool {
+        self.declared > 1
+            && self.instances[index].program != 0
+            && self.replicas_of(index) <= 1
+            && self.peers_of(index).any(|it| it.state != InstanceState::Left || it.saw_rollout)
+    }
+
+    /// The other instances of the same program, including those that are gone or have yet to serve.
+    fn peers_of(&self, index: usize) -> impl Iterator<Item = &InstanceStatus> {
+        self.others(index).filter(move |it| it.program == self.instances[index].program)
+    }
+
+    fn replicas_of(&self, index: usize) -> usize {
+        self.remaining(index).filter(|it| it.program == self.instances[index].program).count()
+    }
+
+    /// False if the declared number was complete before this instance was added, or is met by other programs' replicas.
+    fn is_among_declared(&self, index: usize) -> bool {
+        let joined = self.instances[index].joined;
+        let earlier = self.remaining(index).filter(|it| joined.since(it.joined) > SAME_DEPLOYMENT).count();
+        let mut replicas = BTreeMap::<u32, usize>::new();
+        self.remaining(index).for_each(|it| *replicas.entry(it.program).or_default() += 1);
+        let replicated: usize = replicas.into_values().filter(|count| *count > 1).sum();
+        earlier.max(replicated + 1) < self.declared
+    }
+
+    fn remaining(&self, index: usize) -> impl Iterator<Item = &InstanceStatus> {
+        self.others(index).filter(|it| !it.is_gone(self.now) && it.role != FleetRole::Added)
+    }
+}
