@@ -1,7 +1,12 @@
 //! Supervises the child of `revolve exec`: starts it, stops it and forwards signals to it.
+//!
+//! A signal goes to the program's first process alone, which knows how to let its workers finish. A process that outlives
+//! its parent gets SIGTERM then, and whatever remains at the time limit is killed.
 
 use std::{
+    collections::BTreeSet,
     ffi::OsString,
+    fs::File,
     io::{self, IsTerminal as _},
     os::unix::process::ExitStatusExt as _,
     process::ExitStatus,
@@ -29,14 +34,14 @@ use crate::{AgentError, SupervisorError};
 const DEFAULT_KILL_AFTER: Duration = Duration::from_secs(30);
 /// How long to wait for killed processes. Without a limit, a zombie that is never reaped would block forever.
 const KILL_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A program that survives Ctrl-C this long has handled it, as `psql` does, so rotations restart it again.
+/// A program that survives Ctrl-C or SIGQUIT this long has handled it, as `psql` does, so rotations restart it again.
 const INTERRUPT_HANDLED_AFTER: Duration = Duration::from_secs(30);
 /// Polling is needed because only our own children notify us when they exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A program that cannot use a value usually exits immediately, so one that runs this long counts as started.
 const STARTED_AFTER: Duration = Duration::from_secs(1);
 /// Signals forwarded to the child.
-const FORWARDED_SIGNALS: [Signal; 7] = [
+const FORWARDED_SIGNALS: [Signal; 8] = [
     Signal::SIGTERM,
     Signal::SIGINT,
     Signal::SIGQUIT,
@@ -44,7 +49,10 @@ const FORWARDED_SIGNALS: [Signal; 7] = [
     Signal::SIGUSR1,
     Signal::SIGUSR2,
     Signal::SIGWINCH,
+    Signal::SIGALRM,
 ];
+/// Forwarded only without a terminal, which uses them for job control. Servers use them to pause or to scale their workers.
+const JOB_CONTROL_SIGNALS: [Signal; 4] = [Signal::SIGTSTP, Signal::SIGCONT, Signal::SIGTTIN, Signal::SIGTTOU];
 /// Signals after which the child is not restarted.
 const SHUTDOWN_SIGNALS: [Signal; 3] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT];
 
@@ -80,6 +88,7 @@ impl SignalStreams {
             |signal: Signal| Ok((signal, tokio::signal::unix::signal(SignalKind::from_raw(signal as i32))?));
         FORWARDED_SIGNALS
             .into_iter()
+            .chain(JOB_CONTROL_SIGNALS.into_iter().filter(|_| !has_terminal()))
             .chain([Signal::SIGCHLD])
             .map(listen)
             .collect::<io::Result<_>>()
@@ -199,7 +208,7 @@ impl<'a> ChildSupervisor<'a> {
         }
     }
 
-    /// Sends SIGTERM to the program's whole process group and waits for it. A start script usually exits at once,
+    /// Sends SIGTERM to the program and waits for all of its processes. A start script usually exits at once,
     /// while its server still finishes requests and holds its port.
     pub async fn stop(&mut self) -> Result<(), SupervisorError> {
         // Many servers treat a second signal as a request to drop in-flight work.
@@ -207,11 +216,13 @@ impl<'a> ChildSupervisor<'a> {
             self.send_signal(Signal::SIGTERM);
         }
         let kill_after = self.program.kill_after.unwrap_or(DEFAULT_KILL_AFTER);
-        if self.wait_for_exit(kill_after, None).await? {
+        // The time that the first process took to shut down counts too.
+        let deadline = self.shutdown_deadline.filter(|_| self.shutdown_signal == Some(Signal::SIGTERM));
+        if self.wait_for_exit(deadline.unwrap_or(Instant::now() + kill_after), Signal::SIGTERM).await? {
             return Ok(());
         }
-        tracing::warn!("the program did not exit within {kill_after:?}; killing it");
-        if !self.wait_for_exit(KILL_WAIT_TIMEOUT, Some(Signal::SIGKILL)).await? {
+        warn_of_kill(kill_after);
+        if !self.wait_for_exit(Instant::now() + KILL_WAIT_TIMEOUT, Signal::SIGKILL).await? {
             tracing::warn!("some processes of the program still exist after SIGKILL");
             (self.child, self.group) = (None, None);
         }
@@ -257,26 +268,25 @@ impl<'a> ChildSupervisor<'a> {
     /// Handles a program that is still running at the shutdown deadline.
     fn handle_shutdown_timeout(&mut self) {
         self.shutdown_deadline = None;
-        if self.shutdown_signal.is_some_and(is_from_terminal) {
-            self.shutdown_signal = None;
-            self.is_stopping.send_replace(false);
-        } else {
-            tracing::warn!("the program did not exit in time; killing it");
-            self.send_signal(Signal::SIGKILL);
+        match self.program.kill_after.filter(|_| !self.shutdown_signal.is_some_and(is_from_terminal)) {
+            Some(kill_after) => {
+                warn_of_kill(kill_after);
+                self.signal_all(Signal::SIGKILL);
+            }
+            None => {
+                self.shutdown_signal = None;
+                self.is_stopping.send_replace(false);
+            }
         }
     }
 
-    /// Forwards signals until every process has exited. Returns `false` if `limit` elapses first.
-    /// `repeat_signal` is sent at every poll, so that it also reaches newly forked processes.
-    async fn wait_for_exit(
-        &mut self,
-        limit: Duration,
-        repeat_signal: Option<Signal>,
-    ) -> Result<bool, SupervisorError> {
-        let deadline = Instant::now() + limit;
+    /// Forwards signals until every process has exited. Returns `false` if `deadline` comes first. SIGTERM is sent once
+    /// to each process that is left behind. SIGKILL is repeated, so that it also reaches newly forked processes.
+    async fn wait_for_exit(&mut self, deadline: Instant, signal: Signal) -> Result<bool, SupervisorError> {
+        let mut terminated = BTreeSet::new();
         loop {
-            if let Some(signal) = repeat_signal {
-                self.send_signal(signal);
+            if signal == Signal::SIGKILL {
+                self.signal_all(signal);
             }
             if let Some(child) = &mut self.child
                 && child.try_wait().map_err(SupervisorError::Wait)?.is_some()
@@ -285,6 +295,10 @@ impl<'a> ChildSupervisor<'a> {
             }
             if self.child.is_none() {
                 self.group = self.group.take().filter(ProcessGroup::has_processes);
+                let orphans = self.group.iter().flat_map(ProcessGroup::orphans);
+                orphans
+                    .filter(|id| terminated.insert(*id))
+                    .for_each(|id| process_group::signal_process(id, signal));
             }
             let has_exited = self.child.is_none() && self.group.is_none();
             if has_exited || Instant::now() >= deadline {
@@ -297,6 +311,18 @@ impl<'a> ChildSupervisor<'a> {
     }
 
     fn send_signal(&self, signal: Signal) {
+        match self.child.as_ref().and_then(pid_of) {
+            Some(child) => process_group::signal_process(child, signal),
+            // `wait_for_exit` sends SIGTERM to the processes that are left behind.
+            None if signal == Signal::SIGTERM => {}
+            None => {
+                let orphans = self.group.iter().flat_map(ProcessGroup::orphans);
+                orphans.for_each(|id| process_group::signal_process(id, signal));
+            }
+        }
+    }
+
+    fn signal_all(&self, signal: Signal) {
         if let Some(group) = &self.group {
             group.signal(signal, self.child.as_ref().and_then(pid_of));
         }
@@ -312,15 +338,32 @@ impl<'a> ChildSupervisor<'a> {
             let limit = if is_from_terminal(signal) {
                 Some(INTERRUPT_HANDLED_AFTER)
             } else {
-                self.program.kill_after
+                self.program.kill_after.or((!*self.is_stopping.borrow()).then_some(INTERRUPT_HANDLED_AFTER))
             };
             (self.shutdown_signal, self.shutdown_deadline) =
                 (Some(signal), limit.map(|limit| Instant::now() + limit));
         }
-        if !is_from_terminal(signal) {
+        if is_from_terminal(signal) {
+            return;
+        }
+        // Ctrl-C is meant for all processes, but does not reach those of a program whose input is redirected.
+        if signal == Signal::SIGINT && has_terminal() {
+            self.signal_all(signal);
+        } else {
             self.send_signal(signal);
         }
     }
+}
+
+fn warn_of_kill(limit: Duration) {
+    tracing::warn!(
+        "the program did not exit within {limit:?}; killing it, so its unfinished work is lost. Give it more time with \
+         `--kill-after`"
+    );
+}
+
+fn has_terminal() -> bool {
+    File::open("/dev/tty").is_ok()
 }
 
 /// Whether the signal came from the terminal, in which case the program has received it too.

@@ -1,6 +1,6 @@
 //! Finds, signals and reaps the processes that belong to the program of `revolve exec`.
 
-use std::fs;
+use std::{collections::BTreeSet, fs};
 
 use nix::{
     errno::Errno,
@@ -32,19 +32,31 @@ impl ProcessGroup {
 
     /// `child` is the program's first process, unless it has been reaped.
     pub fn signal(&self, signal: Signal, child: Option<Pid>) {
-        let results = match self {
+        match self {
             // The id cannot be reused until the child is reaped and its group is empty.
-            Self::Own(group) => vec![killpg(*group, signal)],
+            Self::Own(group) => signal_process(Pid::from_raw(-group.as_raw()), signal),
             // An interactive shell moves itself to another group.
             Self::Shared { unrelated } => {
-                let others = find_descendants(unrelated).into_iter().filter(|id| Some(*id) != child);
-                child.into_iter().chain(others).map(|id| kill(id, signal)).collect()
+                let others =
+                    find_descendants(unrelated).into_iter().map(|it| it.id).filter(|id| Some(*id) != child);
+                child.into_iter().chain(others).for_each(|id| signal_process(id, signal));
             }
-        };
-        if let Some(error) = results.into_iter().filter_map(Result::err).find(|error| *error != Errno::ESRCH)
-        {
-            tracing::warn!(%error, "failed to send {signal} to the program");
         }
+    }
+
+    /// The processes whose parent has exited. Where processes cannot be listed, it is the whole group as a negative id.
+    pub fn orphans(&self) -> Vec<Pid> {
+        let members = match self {
+            Self::Own(group) if read_process(getpid().as_raw()).is_none() => {
+                return vec![Pid::from_raw(-group.as_raw())];
+            }
+            Self::Own(group) => {
+                list_processes().into_iter().filter(|it| it.group == *group && !it.is_zombie).collect()
+            }
+            Self::Shared { unrelated } => find_descendants(unrelated),
+        };
+        let ids = BTreeSet::from_iter(members.iter().map(|it| it.id));
+        members.iter().filter(|it| !ids.contains(&it.parent)).map(|it| it.id).collect()
     }
 
     /// Whether any process remains. Call this only after the first process has been reaped.
@@ -56,6 +68,16 @@ impl ProcessGroup {
                 killpg(*group, None) != Err(Errno::ESRCH)
             }
             Self::Shared { unrelated } => !find_descendants(unrelated).is_empty(),
+        }
+    }
+}
+
+/// A negative id names a process group.
+pub fn signal_process(id: Pid, signal: Signal) {
+    // A suspended process would not see the request to exit.
+    for signal in [signal].into_iter().chain((signal == Signal::SIGTERM).then_some(Signal::SIGCONT)) {
+        if let Some(error) = kill(id, signal).err().filter(|error| *error != Errno::ESRCH) {
+            tracing::warn!(%error, "failed to send {signal} to the program");
         }
     }
 }
@@ -92,9 +114,8 @@ pub fn all_descendants() -> Vec<Pid> {
 }
 
 /// Returns our running descendants in our own process group, parents first.
-fn find_descendants(unrelated: &[Pid]) -> Vec<Pid> {
-    let in_group = list_descendants(unrelated).into_iter().filter(|process| process.group == getpgrp());
-    in_group.map(|process| process.id).collect()
+fn find_descendants(unrelated: &[Pid]) -> Vec<ProcessInfo> {
+    list_descendants(unrelated).into_iter().filter(|process| process.group == getpgrp()).collect()
 }
 
 fn list_descendants(unrelated: &[Pid]) -> Vec<ProcessInfo> {

@@ -52,6 +52,11 @@ pub trait ValueSink {
         false
     }
 
+    /// Whether the application has just started and may be a short command, which a restart would run twice.
+    fn may_finish_soon(&self) -> bool {
+        false
+    }
+
     /// What an acknowledgement of the installed value rests on.
     fn ack_basis(&self, credential: &str) -> AckBasis;
 

@@ -62,6 +62,58 @@ async fn restart_and_stop_a_start_script(stdin: &str) {
     assert!(!directory.path().join("lock").exists());
 }
 
+/// The worker has no signal handlers. It ends its task once the main process has handled a signal.
+const SERVER_WITH_WORKER: &str = r#"
+[ ! -e result ] || exit 0
+trap 'touch signalled' TERM HUP
+sh -c 'touch busy; while [ -e busy ] && [ ! -e signalled ]; do sleep 0.02; done; echo done >task' &
+while kill -0 $! 2>/dev/null; do wait $!; done
+cat task >result
+"#;
+
+#[tokio::test]
+async fn a_signal_spares_the_workers_of_a_server_even_behind_a_start_script() {
+    let stage = DemoStage::with_credential(Setup::default()).await;
+    let (direct, wrapped) = (r#"exec sh -c "$0""#, r#"sh -c "$0"; exit 0"#);
+    for (start, signal) in [
+        (direct, Some(Signal::SIGHUP)),
+        (direct, Some(Signal::SIGTERM)),
+        (wrapped, Some(Signal::SIGTERM)),
+        (wrapped, None),
+    ] {
+        let (directory, mut exec) =
+            spawn(&stage, exec_command(&["--", "sh", "-c", start, SERVER_WITH_WORKER]));
+        eventually("the task to start", WITHIN, async || directory.path().join("busy").exists()).await;
+        match signal {
+            Some(signal) => exec.signal(signal),
+            None => drop(stage.trigger().await),
+        }
+        exec.wait(WITHIN).await;
+        assert_eq!(
+            fs::read_to_string(directory.path().join("result")).unwrap(),
+            "done\n",
+            "{start} {signal:?}"
+        );
+        let restarts = exec.stderr().matches("restarting the program to switch to version 2").count();
+        assert_eq!(restarts, usize::from(signal.is_none()), "{}", exec.tail());
+    }
+}
+
+#[tokio::test]
+async fn a_short_command_acknowledges_only_if_it_succeeds() {
+    let stage = DemoStage::with_credential(Setup::default()).await;
+    let token = stage.consumer_token("orders").await;
+    let rotation = stage.trigger().await;
+    for (program, code) in [("false", 1), ("true", 0)] {
+        stage.wait_for_rotation_stage(&rotation, "drain").await;
+        let mut command = exec_command(&["--consumer", "orders", "--", program]);
+        command.env("REVOLVE_TOKEN", token.expose_secret());
+        let (_directory, mut exec) = spawn(&stage, command);
+        assert_eq!((exec.wait(WITHIN).await.code(), exec.stderr()), (Some(code), String::new()));
+    }
+    stage.wait_for_rotation_stage(&rotation, "settled").await;
+}
+
 #[tokio::test]
 async fn a_revocation_kills_a_worker_of_a_job_that_ignores_sigterm() {
     let stage = DemoStage::with_credential(Setup::default()).await;
@@ -77,6 +129,7 @@ async fn a_revocation_kills_a_worker_of_a_job_that_ignores_sigterm() {
     revoke(&stage, "key-compromise", 0).await;
     assert_eq!(exec.wait(WITHIN).await.code(), Some(5), "{}", exec.tail());
     assert!(kill(Pid::from_raw(worker), None).is_err(), "the worker has outlived `exec`");
+    assert!(exec.stderr().contains("more time with `--kill-after`"), "{}", exec.tail());
 }
 
 #[tokio::test]

@@ -65,6 +65,7 @@ pub struct ProgramSink {
     signing_rings: BTreeSet<String>,
     /// When the grace period ends.
     ready_at: Option<Instant>,
+    first_started_at: Option<Instant>,
     listening: ListeningWait,
 }
 
@@ -81,6 +82,7 @@ impl ProgramSink {
             in_use: BTreeMap::new(),
             signing_rings: BTreeSet::new(),
             ready_at: None,
+            first_started_at: None,
             listening: ListeningWait::default(),
         }
     }
@@ -207,9 +209,16 @@ impl ProgramSink {
             tracing::warn!("the program was started again with a new value");
         }
         if std::mem::replace(&mut self.is_running, true) {
-            let versions: Vec<String> = self.values.values().map(|value| format!("{value:?}")).collect();
-            tracing::info!("the program now uses {}", versions.join(", "));
+            let verb = match self.delivery.on_rotation {
+                OnRotation::Restart => "restarting the program".to_owned(),
+                OnRotation::Signal(signal) => format!("sending {signal} to the program"),
+                OnRotation::Nothing => "leaving it to the program".to_owned(),
+            };
+            let changed = self.values.values().filter(|value| self.is_changed_by(value));
+            let versions = Vec::from_iter(changed.map(|value| format!("{value:?}"))).join(" and ");
+            tracing::info!("{verb} to switch to {versions}");
         }
+        self.first_started_at.get_or_insert_with(Instant::now);
         self.delivered = self.values.clone();
         Ok(())
     }
@@ -390,6 +399,12 @@ impl ValueSink for ProgramSink {
 
     fn has_listened(&self) -> bool {
         self.listening.has_listened
+    }
+
+    fn may_finish_soon(&self) -> bool {
+        self.delivery.awaits_ports
+            && !self.listening.has_listened
+            && self.first_started_at.is_some_and(|at| at.elapsed() < self.delivery.grace)
     }
 
     fn ack_basis(&self, credential: &str) -> AckBasis {

@@ -11,6 +11,7 @@ use crate::{
     AgentError,
     limits::{ACK_RANGES, TEXT_BYTES},
     pending::{PendingWork, to_ranges},
+    value_sink::AckBasis,
 };
 
 /// A crash within this time after the acknowledgement is still blamed on the new version.
@@ -56,16 +57,44 @@ impl<H: ValueSink> FeedFollower<H> {
         let request = async {
             let client = connect()?;
             if self.credentials.values().any(has_failed) {
-                return Ok(self.report_exit(&client, InstanceState::Crashed, "").await?);
+                self.report_exit(&client, InstanceState::Crashed, "").await?;
+                return Ok(());
             }
             if self.has_finished {
-                self.report_exit(&client, InstanceState::Finished, "").await?;
+                let response = self.report_exit(&client, InstanceState::Finished, "").await?;
+                if response.may_acknowledge && !self.reports.is_restarting {
+                    self.acknowledge_finished_run(&client).await?;
+                }
             }
             Ok(client.leave_as(&self.options.instance).await?)
         };
         // During a rollout, a shutdown that is not reported halts the other instances.
         let limit = if self.reports.last_response.is_relied_on { FAILURE_TIMEOUT } else { LEAVE_TIMEOUT };
         send_before_exit("the shutdown", limit, request).await;
+    }
+
+    /// A command that has run successfully has used its values, even if it ended before its grace period.
+    async fn acknowledge_finished_run(&self, client: &Client) -> Result<(), AgentError> {
+        let has_used_newest = |(name, pending): (&String, &PendingWork)| {
+            let installed = self.sink.installed(name).map(|it| it.version);
+            installed.is_some()
+                && pending.current.is_none_or(|it| installed == Some(it))
+                && !pending.awaits_restart
+                && !self.has_revoked_value(name, pending)
+        };
+        if !self.credentials.iter().all(has_used_newest) {
+            return Ok(());
+        }
+        // A check that was asked for has to pass first.
+        if self.credentials.keys().any(|name| self.sink.ack_basis(name) == AckBasis::CheckPassed) {
+            return Ok(());
+        }
+        let revisions =
+            self.credentials.values().flat_map(|pending| &pending.revisions).chain(&self.unrelated_revisions);
+        let ranges =
+            Vec::from_iter(self.snapshot_range.into_iter().chain(to_ranges(&revisions.copied().collect())));
+        self.acknowledge(client, ReceiptStage::Enforced, &ranges, AckBasis::ProcessAlive.as_str()).await?;
+        Ok(())
     }
 
     /// Reports that the application has crashed, and blames a version to which it has recently switched.

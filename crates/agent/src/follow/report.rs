@@ -44,7 +44,7 @@ impl<H: ValueSink> FeedFollower<H> {
         self.reports.next_at = None;
         let request = async {
             let response = self.report_state(client, true, REPORT_TIMEOUT).await?;
-            if response.has_budget {
+            if response.has_budget || self.sink.may_finish_soon() {
                 return Ok(if response.may_restart { outdated.to_vec() } else { Vec::new() });
             }
             // Below feature level 6, each event has its own turns.
@@ -81,14 +81,14 @@ impl<H: ValueSink> FeedFollower<H> {
         client: &Client,
         state: InstanceState,
         problem: &str,
-    ) -> Result<(), Error> {
+    ) -> Result<ReportStateResponse, Error> {
         let mut request = ReportStateRequest { problem: sanitize_detail(problem), ..self.describe(state) };
         let response = client.report_state(request.clone()).await?;
         if response.has_budget && !response.accepted {
             request.sequence = response.sequence;
-            client.report_state(request).await?;
+            return client.report_state(request).await;
         }
-        Ok(())
+        Ok(response)
     }
 
     async fn report_state(
@@ -100,7 +100,8 @@ impl<H: ValueSink> FeedFollower<H> {
         // The first report after an event or a new connection only learns the sequence number.
         for _ in 0..2 {
             let state = self.observe_state().await;
-            let wants_restart = wants_restart && state != InstanceState::Unspecified;
+            let wants_restart =
+                wants_restart && state != InstanceState::Unspecified && !self.sink.may_finish_soon();
             let request = ReportStateRequest { wants_restart, ..self.describe(state) };
             let timed_out = |_| Error::Unknown { message: format!("no response within {limit:?}") };
             let response = timeout(limit, client.report_state(request)).await.map_err(timed_out)??;

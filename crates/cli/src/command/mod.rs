@@ -260,8 +260,10 @@ impl Cli {
             Command::Agent(args) => args.wants_log(),
             Command::Gate(args) => args.wants_log(),
             Command::Worker(args) => args.wants_log(),
-            // Log only warnings, because the lines are interleaved with the child process's output.
-            Command::Exec(_) => return self.flags.log_filter().or_else(|| Some("warn".to_owned())),
+            // Log only warnings and restarts, because the lines are interleaved with the child process's output.
+            Command::Exec(_) => {
+                return self.flags.log_filter().or_else(|| Some("warn,revolve_agent::exec=info".to_owned()));
+            }
             Command::Client(command) if command.is_unattended() => {
                 return self.flags.log_filter().or_else(|| Some("warn".to_owned()));
             }

@@ -34,9 +34,11 @@ impl InstanceFleet {
     pub fn leave(&mut self, index: usize) {
         let is_scaled_down = self.is_rolling_out && self.can_do_without(index);
         let InstanceStatus { state, program, .. } = self.instances[index];
+        let has_ended = |it: &InstanceStatus| {
+            it.state == InstanceState::Left || it.has_exited() && it.role == FleetRole::Added
+        };
         // A command may run on several hosts at once. When its last run has ended, none of them is expected back.
-        if state == InstanceState::Finished && self.peers_of(index).all(|it| it.state == InstanceState::Left)
-        {
+        if state == InstanceState::Finished && self.peers_of(index).all(has_ended) {
             let runs = self.instances.iter_mut().filter(|it| it.program == program);
             runs.for_each(|it| it.role = FleetRole::Dismissed);
         }

@@ -10,7 +10,7 @@ use crate::{
     apply::{Apply, check, refuse, truncate_str},
     caps,
     feed::{
-        budget::{InstanceConnection, InstanceState, InstanceStatus, StateReport, ValueCondition},
+        budget::{FleetRole, InstanceConnection, InstanceState, InstanceStatus, StateReport, ValueCondition},
         instance::{InstanceKey, ReportInstance, RunningInstance, check_instance_name},
     },
     level::Level,
@@ -184,8 +184,9 @@ impl Apply for ReportInstanceState {
         let (key, condition) = ((self.consumer.clone(), self.instance.clone()), self.condition(state));
         state.instances.update(&key, |row| self.copy_details_to(row));
         let mut report = self.report;
-        // A supervisor has started a failed program again, and it has still not served.
+        // A supervisor has started a failed service again, and it has still not served.
         if report.state == InstanceState::Finished
+            && state.instances.get(&key).is_some_and(|row| row.status.role != FleetRole::Added)
             && state.require_consumer(&self.consumer)?.failures().any(|(name, _)| *name == self.instance)
         {
             report.state = InstanceState::Crashed;

@@ -107,6 +107,7 @@ async fn report_state(
             can_serve && others().next().is_some() && (report.wants_restart || state.is_rolling_out(stored));
         response.should_listen =
             row.listens || others().any(|it| it.listens && it.status.program == row.status.program);
+        response.may_acknowledge = row.status.state == InstanceState::Finished && !response.should_listen;
     }
     Ok(response)
 }
