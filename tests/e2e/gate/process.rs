@@ -82,13 +82,21 @@ async fn rotations_wait_for_transactions_and_holds_close_connections() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_gates_on_one_host_count_as_two_instances() {
     let env = GateEnv::start().await;
-    let (_first, second) = (env.gate(ORDERS).await, env.gate(ORDERS).await);
+    let (_first, mut second) = (env.gate(ORDERS).await, env.gate(ORDERS).await);
     second.wait_for_log("another program on this host is named").await;
     env.apply(
         "apiVersion: revolve/v1\nkind: Consumer\nmetadata: {name: gate-1}\n\
          spec: {owner: team-platform, gate: true, instances: 2, subscription: {all: true}}\n",
     );
     env.rotate().await;
+    let running = || {
+        let output = env.cluster.cli(["consumer", "get", "gate-1", "-o", "json"]);
+        let consumer: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        consumer["status"]["runningInstances"].as_array().map_or(0, Vec::len)
+    };
+    assert_eq!(running(), 2);
+    assert!(second.stop().await.success());
+    assert_eq!(running(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -117,7 +117,7 @@ impl GateFeedFollower<'_> {
     async fn read_updates(&self, client: &Client, position: &mut u64) -> Error {
         let options =
             SubscribeOptions { after: *position, heartbeat: HEARTBEAT, ..SubscribeOptions::default() };
-        let mut feed = client.subscribe(options);
+        let mut feed = client.subscribe_as(self.instance.as_deref().unwrap_or_default(), options);
         loop {
             match feed.next().await {
                 Ok(Update::CaughtUp { .. }) => {

@@ -160,6 +160,14 @@ impl GateContext {
         Some(self.reserve_name.get().map_or_else(|| wanted.to_owned(), |reserve| reserve(wanted, &consumer)))
     }
 
+    /// Reports a clean shutdown, so that rotations stop waiting for this gate. Call it after the feed has closed.
+    pub async fn leave(&self) -> Result<(), revolve_client::Error> {
+        match self.reserve_instance_name() {
+            Some(name) => self.link.client().leave_as(&name).await,
+            None => Ok(()),
+        }
+    }
+
     pub(super) fn sessions(&self) -> MutexGuard<'_, SessionRegistry> {
         lock(&self.sessions)
     }

@@ -29,6 +29,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long shutdown waits for the leases to be revoked, and for the records to be committed.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a draining gate checks whether its callers have disconnected.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -307,6 +308,12 @@ impl Gate {
         if !committed {
             tracing::warn!(
                 "the last records were not committed in time; they will be committed at the next start"
+            );
+        }
+        background.shutdown().await;
+        if outcome.is_ok() && !matches!(timeout(LEAVE_TIMEOUT, shared.leave()).await, Ok(Ok(()))) {
+            tracing::warn!(
+                "failed to report the shutdown to the cluster, so rotations may wait for this gate"
             );
         }
         outcome
