@@ -18,6 +18,8 @@ use crate::{
 };
 
 const CONNECT_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Tells the cluster that the application keeps running when the agent stops.
+const SIDECAR_BIT: u32 = 1 << 31;
 
 pub struct Agent {
     follower: FeedFollower<FileInstaller>,
@@ -42,7 +44,8 @@ impl Agent {
         let options = FollowerOptions {
             instance: config.instance.clone(),
             acknowledges: true,
-            program: program_id(config.credentials.iter().map(|it| format!("{} {:?}", it.name, it.notify))),
+            program: program_id(config.credentials.iter().map(|it| format!("{} {:?}", it.name, it.notify)))
+                | SIDECAR_BIT,
             consumer: None,
             startup_timeout: None,
         };

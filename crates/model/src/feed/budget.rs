@@ -10,6 +10,7 @@ mod membership;
 
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::membership::SHORT_RUN;
 use crate::{
     caps,
     mutations::{Mutation, is_mutated},
@@ -265,7 +266,10 @@ impl InstanceFleet {
                     && other.state == InstanceState::Starting
                     && other.since <= own.since
         };
+        // An earlier agent does not name its program, so it may be the only replica of any newer one.
+        let may_be_only_replica = |other: &&InstanceStatus| (other.program == 0) != (own.program == 0);
         self.missing() == 0
+            && self.others(index).filter(may_be_only_replica).all(is_available)
             && !self.others(index).any(|other| other.halts_rollout(now))
             && fits_budget(self.others(index), is_available)
             && fits_budget(self.others(index).filter(|other| other.program == own.program), is_available)

@@ -3,6 +3,7 @@
 
 mod adapter;
 pub mod commands;
+mod reused_names;
 
 use super::{
     budget::{FleetRole, InstanceConnection, InstanceFleet, InstanceState, InstanceStatus, ValueCondition},

@@ -208,10 +208,11 @@ fn a_program_that_ends_by_itself_halts_the_rollout_only_if_it_was_a_replica() {
 }
 
 #[test]
-fn a_command_that_has_finished_on_every_host_is_not_awaited_unless_it_had_failed() {
-    for has_failed in [false, true] {
+fn a_command_that_has_finished_on_every_host_is_not_awaited_unless_it_was_a_failed_service() {
+    for (has_failed, minutes) in [(false, 2), (true, 0), (true, 2)] {
         let mut rollout = Rollout::serving(Machine::alternating(), 0, &["b"]);
         ["x", "y"].iter().for_each(|it| rollout.join(it, WORKER, 1));
+        rollout.machine.wait(Span::minutes(minutes));
         rollout.publish(&["b"]);
         if has_failed {
             rollout.fail("x");
@@ -220,7 +221,7 @@ fn a_command_that_has_finished_on_every_host_is_not_awaited_unless_it_had_failed
             rollout.report(job, Finished, 1, false);
             rollout.leave(job);
         }
-        assert_eq!(rollout.may_restart("b"), !has_failed);
+        assert_eq!(rollout.may_restart("b"), !has_failed || minutes == 0);
     }
 }
 
@@ -232,6 +233,37 @@ fn a_rollout_continues_once_every_replica_runs_the_changed_program() {
         rollout.join(instance, WORKER, 1);
         assert_eq!(rollout.may_restart("b"), instance == "b");
     }
+}
+
+#[test]
+fn a_job_that_takes_the_name_of_a_stopped_agent_does_not_acknowledge_for_its_application() {
+    let agent = WEB | (1 << 31);
+    let mut rollout = Rollout::serving(Machine::alternating(), 0, &[]);
+    rollout.join("a", agent, 1);
+    rollout.publish(&["a"]);
+    for program in [WORKER, agent] {
+        rollout.confirm(&["a"], false);
+        rollout.join("a", program, 2);
+        rollout.enforce("a");
+        assert_eq!(rollout.is_acknowledged(), program == agent);
+    }
+}
+
+#[test]
+fn overlapping_runs_of_a_job_that_ended_before_the_rollout_do_not_halt_it() {
+    let mut rollout = Rollout::serving(Machine::alternating(), 2, &["a", "b"]);
+    ["x", "y"].iter().for_each(|it| rollout.join(it, WORKER, 1));
+    rollout.leave("x");
+    rollout.report("y", Crashed, 1, false);
+    rollout.publish(&["a", "b"]);
+    assert!(rollout.may_restart("a"));
+}
+
+#[test]
+fn a_new_agent_never_restarts_together_with_a_released_one() {
+    let mut rollout = Rollout::rotating(0, &["a", "b", "c", "d", "e", "f", "g", "h"]);
+    rollout.join("old", 0, 1);
+    assert!(rollout.may_switch("old") && !rollout.may_restart("a"));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::{
 /// Instances that start within this time of each other belong to one deployment, so neither replaces the other.
 const SAME_DEPLOYMENT: Span = Span::minutes(1);
 /// A program without replicas that fails within this time is taken for a one-off command.
-const SHORT_RUN: Span = Span::minutes(1);
+pub(crate) const SHORT_RUN: Span = Span::minutes(1);
 
 impl InstanceStatus {
     /// A replacement runs the same program, and starts after the other instance has gone. If that one was healthy, it
@@ -115,7 +115,8 @@ impl InstanceFleet {
         if gone.state == InstanceState::Left {
             return !was_added && (gone.saw_rollout || self.leaves_last_replica(index));
         }
-        let was_alone = self.peers_of(index).next().is_none() && self.others(index).next().is_some();
+        let was_alone = self.peers_of(index).all(InstanceStatus::has_exited)
+            && self.others(index).any(|it| !it.has_exited());
         let was_brief = was_added || !gone.saw_rollout && gone.seen.since(gone.joined) < SHORT_RUN;
         let was_spare = self.minimum > 1 && self.replicas_of(index) > 1;
         let has_shrunk = !gone.saw_rollout && self.can_do_without(index) && (was_alone || was_spare);

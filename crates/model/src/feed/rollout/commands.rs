@@ -10,7 +10,7 @@ use crate::{
     apply::{Apply, check, refuse, truncate_str},
     caps,
     feed::{
-        budget::{FleetRole, InstanceConnection, InstanceState, InstanceStatus, StateReport, ValueCondition},
+        budget::{InstanceConnection, InstanceState, InstanceStatus, SHORT_RUN, StateReport, ValueCondition},
         instance::{InstanceKey, ReportInstance, RunningInstance, check_instance_name},
     },
     level::Level,
@@ -18,8 +18,6 @@ use crate::{
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
 };
-
-const DISPLACED_SUFFIX: &str = " (previous program)";
 
 /// An instance has opened a stream of the feed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -185,10 +183,7 @@ impl Apply for ReportInstanceState {
         state.instances.update(&key, |row| self.copy_details_to(row));
         let mut report = self.report;
         // A supervisor has started a failed service again, and it has still not served.
-        if report.state == InstanceState::Finished
-            && state.instances.get(&key).is_some_and(|row| row.status.role != FleetRole::Added)
-            && state.require_consumer(&self.consumer)?.failures().any(|(name, _)| *name == self.instance)
-        {
+        if report.state == InstanceState::Finished && state.is_failed_service(&key) {
             report.state = InstanceState::Crashed;
         }
         state.update_instance(&key, |fleet, index| {
@@ -246,30 +241,13 @@ impl Apply for ForgetInstances {
 }
 
 impl State {
-    /// Programs on one host reuse each other's names. This moves a stopped instance that is still needed to another name.
-    fn keep_displaced_instance(&mut self, key: &InstanceKey, program: u32) {
-        let row = self.instances.get(key).filter(|row| row.status.program != program).cloned();
-        let Some((consumer, row)) = self.consumers.get(&key.0).zip(row) else { return };
-        let index = self.instances_of(&key.0).take_while(|(name, _)| *name != key.1).count();
-        if !self.fleet_of(consumer, self.now()).is_displaced_by(index, program) {
-            // The last replica now runs another program too, so the change was a deployment.
-            let peers = self
-                .instances_of(&key.0)
-                .filter(|(name, it)| *name != key.1 && it.status.program == row.status.program);
-            let peers = Vec::from_iter(peers.map(|(name, _)| (name.to_owned(), true)));
-            if peers.iter().all(|(name, _)| name.ends_with(DISPLACED_SUFFIX)) {
-                self.release_instances(&key.0, &peers);
-            }
-            return;
-        }
-        let name = truncate_str(&key.1, caps::INSTANCE_BYTES - DISPLACED_SUFFIX.len());
-        let moved = (key.0.clone(), format!("{name}{DISPLACED_SUFFIX}"));
-        let state = if row.status.has_exited() { row.status.state } else { InstanceState::Crashed };
-        self.drop_instance(key);
-        self.refresh_instance(moved.clone(), row.credentials);
-        self.instances.update(&moved, |it| {
-            (it.status, it.problem) = (InstanceStatus { state, ..row.status }, row.problem);
-        });
+    /// Whether an instance has failed on a new version after running for longer than a short command does.
+    fn is_failed_service(&self, key: &InstanceKey) -> bool {
+        self.consumers.get(&key.0).zip(self.instances.get(key)).is_some_and(|(consumer, row)| {
+            consumer
+                .failures()
+                .any(|(name, it)| *name == key.1 && it.at.since(row.status.joined) >= SHORT_RUN)
+        })
     }
 
     /// Adds a row for an instance, unless it has one. A full fleet makes room by removing an instance that is gone.
