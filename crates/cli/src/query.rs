@@ -20,6 +20,13 @@ pub async fn fetch_all_resources(client: &Client, kind: Kind) -> Result<Vec<v1::
     }
 }
 
+pub async fn fetch_schedules(client: &Client) -> Result<Vec<v1::Schedule>, CommandError> {
+    let schedules = fetch_all_resources(client, Kind::Schedule).await?.into_iter().filter_map(|resource| {
+        if let Some(v1::resource::Kind::Schedule(schedule)) = resource.kind { Some(schedule) } else { None }
+    });
+    Ok(schedules.collect())
+}
+
 /// Returns the only item of a list that matched `name`, for nouns that the API can only list.
 pub fn single_match<T>(
     noun: &str,

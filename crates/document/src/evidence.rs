@@ -55,6 +55,13 @@ string_enum! {
 }
 
 impl TestResult {
+    /// Whether the version was seen in use. `None` if this test does not show that.
+    #[must_use]
+    pub fn is_seen_in_use(&self) -> Option<bool> {
+        let is_seen = self.result == TestVerdict::Seen.as_str();
+        (is_seen || self.result == TestVerdict::NotSeen.as_str()).then_some(is_seen)
+    }
+
     /// Such a test shows what the issuer and the servers do, and not what clients accept.
     #[must_use]
     pub fn is_of_certificate(&self) -> bool {

@@ -305,7 +305,11 @@ impl ResourceMessage for v1::Schedule {
 
     fn of_row(state: &State, schedule: &Schedule, now: Time) -> Self {
         let (next, deferral) = state.next_start(schedule, now).unzip();
-        let deferred_by = deferral.flatten().map(|deferral| deferral.to_string()).unwrap_or_default();
+        let deferred_by = if state.is_withdrawn(&schedule.credential) {
+            "a revocation without a replacement, until you run `revolve rotate`".to_owned()
+        } else {
+            deferral.flatten().map(|deferral| deferral.to_string()).unwrap_or_default()
+        };
         Self {
             paused: schedule.paused.is_some(),
             paused_reason: schedule.paused.clone().unwrap_or_default(),

@@ -109,7 +109,7 @@ codes! {
     TokenDead = "token_dead", "ask an admin for a new one";
     LastAdmin = "last_admin", "issue another admin token first";
     DataKeyExists = "data_key_exists", "nothing needs to be done";
-    Unauthenticated = "unauthenticated", "provide a valid token in REVOLVE_TOKEN or REVOLVE_TOKEN_FILE; if all admin tokens are lost: `revolve help recover`";
+    Unauthenticated = "unauthenticated", "provide a valid token with `export REVOLVE_TOKEN_FILE=FILE` or in REVOLVE_TOKEN; for a development cluster, copy the `export` line that `revolve dev` printed";
     PermissionDenied = "permission_denied", "ask someone whose role allows it";
     InvalidRequest = "invalid_request", "correct the request and send it again";
     NoSecret = "no_secret", "lift any hold shown by `revolve revocation list`; otherwise start a rotation with `revolve schedule trigger`, or wait for one";

@@ -145,11 +145,14 @@ impl State {
         let unproven = self.versions.values().filter(|version| !is_proven_invalid(version));
         let unproven: BTreeSet<u64> = unproven.filter_map(|version| version.revoked_revision).collect();
         let is_needed = hooks::needed_revocations(self);
+        let withdrawals: BTreeSet<RevocationId> =
+            self.credentials.keys().filter_map(|name| self.withdrawal_of(name)).map(|it| it.id).collect();
         let excess = self.revocations.len().saturating_sub(caps::MAX_KEPT_REVOCATIONS);
         let prunable = self.revocations.values().enumerate().filter(|(index, revocation)| {
             (*index < excess || is_past_retention(last_change(revocation), now))
                 && !revocation.revisions.iter().any(|revision| unproven.contains(revision))
                 && !is_needed(revocation)
+                && !withdrawals.contains(&revocation.id)
                 && !self.is_revocation_in_use(revocation)
                 && self.is_acked(revocation)
         });

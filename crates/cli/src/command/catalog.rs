@@ -16,27 +16,24 @@ use super::Cli;
 /// The headings of `revolve help`, and their commands in the order shown. A test finds commands that are in no group.
 #[rustfmt::skip]
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Everyday", &[
-        "adopt", "unadopt", "rotate", "revoke", "leak", "status", "exec", "agent", "secret", "rotation", "revocation", "finding",
-        "ui", "dev",
-    ]),
+    ("Everyday", SHORT_HELP_COMMANDS),
     ("Resources", &[
-        "apply", "plan", "export", "credential", "target", "identity", "schedule", "freeze", "consumer", "store",
+        "plan", "export", "secret", "target", "identity", "schedule", "freeze", "consumer", "store",
         "notification", "job", "feed", "listen",
     ]),
     ("Access", &[
         "login", "token", "certificate", "breakglass", "lease", "template", "task", "gate", "approval", "policy",
-        "sign-in", "owner",
+        "sign-in", "owner", "revocation",
     ]),
     ("Audit", &["audit", "report", "receipt", "ledger"]),
-    ("Cluster", &["cluster", "server", "worker", "operator", "key", "doctor", "health", "debug"]),
+    ("Cluster", &["cluster", "server", "worker", "operator", "key", "health", "debug"]),
     ("Command line", &["context", "completion", "schema", "man", "version", "help"]),
 ];
 
 #[rustfmt::skip]
 const SHORT_HELP_COMMANDS: &[&str] = &[
-    "dev", "adopt", "apply", "exec", "agent", "rotate", "revoke", "leak", "status", "credential", "rotation", "finding",
-    "doctor", "ui",
+    "dev", "adopt", "unadopt", "apply", "exec", "agent", "rotate", "revoke", "leak", "status", "credential", "rotation",
+    "finding", "doctor", "ui",
 ];
 
 const USAGE: &str = "{usage-heading} {usage}";

@@ -11,7 +11,7 @@ use super::non_empty;
 use crate::{
     app::App,
     exit::{CommandError, CommandResult, ExitKind},
-    query::fetch_all_resources,
+    query::{fetch_all_resources, fetch_schedules},
     show::{self, resource::ResourceRow},
 };
 
@@ -85,6 +85,11 @@ pub async fn run(app: &App, kind: Kind, filter: &ListFilter) -> CommandResult {
     } else {
         None
     };
+    let mut next_rotations = BTreeMap::<String, u64>::new();
+    if kind == Kind::Credential && !app.output.is_machine_readable() {
+        next_rotations
+            .extend(fetch_schedules(&client).await?.into_iter().map(|it| (it.credential, it.next_ms)));
+    }
     let now = app.output.now();
     let rows = resources.iter().filter_map(|message| {
         let resource = Resource::of(message)?;
@@ -99,11 +104,16 @@ pub async fn run(app: &App, kind: Kind, filter: &ListFilter) -> CommandResult {
             return None;
         }
         let ResourceRelations { owners, created_ms, rotated_ms, .. } = related.unwrap_or_default();
-        Some(ResourceRow::new(
+        let mut row = ResourceRow::new(
             resource,
             owners.into_iter().collect(),
             (created_ms.unwrap_or_default(), rotated_ms),
-        ))
+        );
+        if let Some(Wire::Credential(credential)) = &message.kind {
+            let next_ms = next_rotations.get(&credential.name).copied().unwrap_or_default();
+            row.set_credential_times(credential, next_ms, now);
+        }
+        Some(row)
     });
     app.output.print_list(&rows.collect::<Vec<_>>())?;
     Ok(ExitKind::Done)

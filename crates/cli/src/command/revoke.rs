@@ -58,10 +58,13 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
     let client = app.client()?;
     let before = query::fetch_credential(&client, credential).await?;
     dependents::print_dependents(app, &client, yes, |other| other.name == credential).await;
+    let is_replaced = reason_code.parse().is_ok_and(ReasonCode::needs_replacement);
     if !yes {
-        app.output.print_note(
-            "Applications that use this login lose their access until they have a replacement. `revolve rotate` avoids that.",
-        );
+        app.output.print_note(if is_replaced {
+            "Applications that use this login lose their access until they have a replacement. `revolve rotate` avoids that."
+        } else {
+            "Applications that use this login lose their access. Unless another version remains, they get no replacement."
+        });
     }
     confirm(&app.output, yes, &format!("revoking `{name}`"), &name)?;
     let request = CreateRevocationRequest { subject, reason_code, reason, ack_within_ms: 0 };
@@ -80,8 +83,29 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
     let after = query::fetch_credential(&client, credential).await?;
     let (sentence, exit) = conclude(&name, &status, &before, &after);
     app.output.print_text(&status, &format!("{sentence}\n"))?;
+    if is_left_without_version(&status, &after) {
+        note_schedule(app, &client, credential).await;
+    }
     holds::note_holds(app, &client, Some(&after)).await;
     Ok(if note_partial_publications(app, &client, &status).await? { ExitKind::Attention } else { exit })
+}
+
+fn is_left_without_version(status: &RevocationStatus, credential: &v1::Credential) -> bool {
+    !status.revocation.reason_code.parse().is_ok_and(ReasonCode::needs_replacement)
+        && credential.versions.iter().all(|version| matches!(version.state.as_str(), "revoked" | "destroyed"))
+}
+
+/// Says whether the schedule brings the login back, as it does below feature level 6.
+async fn note_schedule(app: &App, client: &Client, credential: &str) {
+    let Ok(schedules) = query::fetch_schedules(client).await else { return };
+    let Some(schedule) = schedules.iter().find(|schedule| schedule.credential == credential) else { return };
+    let is_stopped = schedule.next_ms == 0 && !schedule.deferred_by.is_empty();
+    let name = &schedule.name;
+    app.output.print_note(&if is_stopped {
+        format!("Its schedule creates no new login until you run `revolve rotate {credential}`.")
+    } else {
+        format!("warning: its schedule creates a new login unless it is paused: `revolve schedule pause {name} --reason REASON`")
+    });
 }
 
 async fn fetch_status(client: &Client, id: &str) -> Result<RevocationStatus, CommandError> {
@@ -188,6 +212,7 @@ fn conclude(
     let replacement = match active {
         Some(number) if number == before.current_version => format!("version {number} stays current"),
         Some(number) => format!("version {number} replaces it"),
+        None if is_left_without_version(status, after) => "there is no replacement".to_owned(),
         None => "there is no replacement yet".to_owned(),
     };
     let sentence = format!("`{name}` is revoked: {proof}, and {replacement}");

@@ -6,7 +6,10 @@ use document::{
     kind::{Kind, ResourceMessage as _},
     wording,
 };
-use model::{features::gates::gate_password::PasswordEvidence, process::attempt::PlaceStatus, time::Time};
+use model::{
+    evidence::describe_login_use, features::gates::gate_password::PasswordEvidence,
+    process::attempt::PlaceStatus, time::Time,
+};
 use revolve_client::Client;
 
 use super::{non_empty, rotation::note_wait};
@@ -51,14 +54,7 @@ pub async fn run(app: &App, args: RotateArgs) -> CommandResult {
 
 /// Returns the schedule of the credential `name`, or else the schedule of that name.
 async fn find_schedule(client: &Client, name: &str) -> Result<String, CommandError> {
-    let schedules = query::fetch_all_resources(client, Kind::Schedule).await?;
-    let schedules: Vec<v1::Schedule> =
-        schedules
-            .into_iter()
-            .filter_map(|resource| {
-                if let Some(Message::Schedule(schedule)) = resource.kind { Some(schedule) } else { None }
-            })
-            .collect();
+    let schedules = query::fetch_schedules(client).await?;
     let of_credential = schedules.iter().find(|schedule| schedule.credential == name);
     if let Some(schedule) = of_credential.or_else(|| schedules.iter().find(|schedule| schedule.name == name))
     {
@@ -278,14 +274,19 @@ fn describe_fixed_passwords(tests: &[TestResult]) -> String {
     format!(" Its value still works as {}.", listeners.join(" and "))
 }
 
-/// The old version is in use, and no delivered one ever was.
-fn describe_ignored_login(rotation: &v1::Rotation) -> String {
+/// Names the clients of the old login, and says whether the new one was seen too.
+fn describe_old_login_use(rotation: &v1::Rotation, is_new_login_seen: Option<bool>) -> String {
     let v1::Rotation { id, credential: name, from_version: old, to_version: new, used_by, .. } = rotation;
+    let seen = describe_login_use(is_new_login_seen, used_by);
+    let advice = if is_new_login_seen == Some(true) {
+        "Move that client to the new login, or stop it"
+    } else {
+        "Make sure that this client reads the login that Revolve delivers"
+    };
     format!(
-        "`{name}` has version {new}, but version {old} keeps working because it is still in use ({used_by}), and no \
-         application has been seen with the new login. Make sure that the application reads the login that Revolve \
-         delivers; the rotation then continues. Or end the old login with `revolve revoke {name}@{old} --reason-code \
-         superseded`, or go back with `revolve rotation abort {id} --reason REASON`."
+        "`{name}` has version {new}, and version {old} keeps working: {seen}. {advice}; the rotation then continues. \
+         Or lock the client out with `revolve revoke {name}@{old} --reason-code superseded`, or go back with \
+         `revolve rotation abort {id} --reason REASON`."
     )
 }
 
@@ -295,12 +296,13 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
     let rotated = format!("`{name}` now uses version {new}");
     let until = format_utc(Time(rotation.drain_until_ms));
     let details = format!("see `revolve rotation get {id}`");
+    let is_new_login_seen = Rotation::from(rotation).evidence.iter().find_map(TestResult::is_seen_in_use);
     match rotation.stage.as_str() {
         "settled" if *old == 0 => (format!("{rotated}."), ExitKind::Done),
         "settled" => {
             (format!("{rotated}, {}", describe_proof(rotation, credential, &details)), ExitKind::Done)
         }
-        "drain" if !rotation.first_use_advice.is_empty() => {
+        "drain" if !rotation.first_use_advice.is_empty() && rotation.used_by.is_empty() => {
             (format!("`{name}` has version {new}, but {}.", rotation.first_use_advice), ExitKind::Attention)
         }
         "quarantined" => (
@@ -326,7 +328,9 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
             format!("{rotated}, and version {old} keeps working during the overlap, at most until {until}."),
             ExitKind::Done,
         ),
-        "drain" if rotation.switch_unconfirmed => (describe_ignored_login(rotation), ExitKind::Attention),
+        "drain" if rotation.switch_unconfirmed || is_new_login_seen.is_some() => {
+            (describe_old_login_use(rotation, is_new_login_seen), ExitKind::Attention)
+        }
         "drain" => (
             format!(
                 "{rotated}, and version {old} keeps working because it is still in use ({}).",
@@ -346,7 +350,26 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
 
 #[cfg(test)]
 mod tests {
-    use super::{TestResult, describe_fixed_passwords, v1};
+    use super::{TestResult, conclude, describe_fixed_passwords, v1};
+
+    #[test]
+    fn a_waiting_rotation_says_only_what_was_seen() {
+        for (result, expected) in [
+            ("seen in use", "has switched"),
+            ("not seen in use", "no application has been seen"),
+            ("acknowledged", "not known"),
+        ] {
+            let rotation = v1::Rotation {
+                stage: "drain".into(),
+                used_by: "psql".into(),
+                switch_unconfirmed: result != "seen in use",
+                evidence: vec![v1::TestResult { result: result.into(), ..Default::default() }],
+                ..Default::default()
+            };
+            let (sentence, _) = conclude(&rotation, &v1::Credential::default());
+            assert!(sentence.contains(expected) && sentence.contains("(psql)"), "{sentence}");
+        }
+    }
 
     #[test]
     fn every_listener_that_accepts_the_old_value_is_named() {

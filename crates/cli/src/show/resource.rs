@@ -1,5 +1,6 @@
 //! Renders resources of any kind.
 
+use api::v1;
 use document::{Resource, Summary};
 use model::time::Time;
 use serde::Serialize;
@@ -18,12 +19,28 @@ pub struct ResourceRow {
     created_ms: u64,
     #[serde(skip)]
     rotated_ms: u64,
+    /// Replaces the last column.
+    #[serde(skip)]
+    when: Option<String>,
 }
 
 impl ResourceRow {
     /// The two times are those of the oldest and the newest version among its related credentials.
     pub const fn new(resource: Resource, owners: Vec<String>, (created_ms, rotated_ms): (u64, u64)) -> Self {
-        Self { resource, owners, created_ms, rotated_ms }
+        Self { resource, owners, created_ms, rotated_ms, when: None }
+    }
+
+    /// Shows the age of the current version and the next rotation, which is 0 if none is planned.
+    pub fn set_credential_times(&mut self, credential: &v1::Credential, next_ms: u64, now: Time) {
+        let current = credential.versions.iter().find(|version| version.number == credential.current_version);
+        let age = current
+            .map(|version| format!("{} old, ", format_age(version.created_ms, now)))
+            .unwrap_or_default();
+        self.when = Some(if next_ms == 0 {
+            format!("{age}no rotation planned")
+        } else {
+            format!("{age}rotates {}", time_format::format_with_relative(next_ms, now))
+        });
     }
 }
 
@@ -37,13 +54,15 @@ impl TableRow for ResourceRow {
     }
 
     fn cells(&self, now: Time) -> Vec<TableCell> {
-        self.resource.cells(now)
+        let mut cells = self.resource.cells(now);
+        if let (Some(cell), Some(when)) = (cells.last_mut(), &self.when) {
+            *cell = when.clone().into();
+        }
+        cells
     }
 
     fn wide_cells(&self, now: Time) -> Vec<TableCell> {
-        let age =
-            if self.created_ms == 0 { String::new() } else { now.since(Time(self.created_ms)).to_string() };
-        let age = age.split(' ').next().unwrap_or_default();
+        let age = if self.created_ms == 0 { String::new() } else { format_age(self.created_ms, now) };
         let last_rotation = if self.rotated_ms == 0 {
             String::new()
         } else {
@@ -80,6 +99,11 @@ impl TableRow for Resource {
 
 pub fn state_text(resource: &Resource, now: Time) -> String {
     format!("{} {}", resource.summary.state, time_cell(&resource.summary, now).text())
+}
+
+/// Formats an age with only its largest unit.
+fn format_age(created_ms: u64, now: Time) -> String {
+    now.since(Time(created_ms)).to_string().split(' ').next().unwrap_or_default().to_owned()
 }
 
 fn time_cell(summary: &Summary, now: Time) -> TableCell {

@@ -3,7 +3,7 @@
 use std::io;
 
 use api::v1;
-use document::{Rotation, wording};
+use document::{Rotation, TestResult, wording};
 use model::time::Time;
 
 use super::evidence::render_tests;
@@ -134,8 +134,13 @@ fn wait_reason(rotation: &Rotation) -> String {
         return "a conclusive test that an old, revoked value is refused".to_owned();
     }
     match &rotation.used_by {
+        Some(users) if rotation.first_use_advice.is_some() => {
+            format!("{awaited}, users of the old login ({})", escape_line(users))
+        }
         Some(users) if awaited.is_empty() && rotation.stage == "drain" => {
-            format!("users of the old login ({})", escape_line(users))
+            let has_switched = rotation.evidence.iter().find_map(TestResult::is_seen_in_use) == Some(true);
+            let switched = if has_switched { "; an application has switched to the new one" } else { "" };
+            format!("users of the old login ({}){switched}", escape_line(users))
         }
         Some(_) | None => awaited,
     }

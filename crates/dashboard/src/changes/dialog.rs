@@ -9,11 +9,14 @@ use model::{State, feed::event::ReasonCode};
 use super::offer::{is_offered, render_secret_instructions};
 use crate::{change_kind::Change, components::labelled_field, forms::capitalize, request::PageRequest};
 
+const NO_REPLACEMENT: &str =
+    "Revolve creates no replacement, even on schedule, until you rotate it yourself.";
+
 /// The kinds of revocation that the form offers, with their effects.
 const REVOCATION_KINDS: [(ReasonCode, &str); 4] = [
     (ReasonCode::KeyCompromise, "Revolve creates a replacement."),
-    (ReasonCode::CessationOfOperation, "Revolve creates no replacement."),
-    (ReasonCode::AffiliationChanged, "Revolve creates no replacement."),
+    (ReasonCode::CessationOfOperation, NO_REPLACEMENT),
+    (ReasonCode::AffiliationChanged, NO_REPLACEMENT),
     (
         ReasonCode::Hold,
         "The target still accepts it, but applications lose it until you lift the hold. Supervised programs are stopped.",

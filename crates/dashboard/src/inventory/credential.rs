@@ -77,7 +77,7 @@ fn render_summary(request: &PageRequest, state: &State, credential: &Credential)
             div {
                 dt { "Next rotation" }
                 dd {
-                    (credentials::render_next_rotation(schedule, request.now))
+                    (credentials::render_next_rotation(state, schedule, request.now))
                     @if let Some(schedule) = schedule {
                         @if let Some(reason) = &schedule.paused { " " q { (reason) } }
                         @else if schedule.pending_early_run().is_some() { " (early because the key expires)" }

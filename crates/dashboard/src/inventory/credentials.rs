@@ -175,7 +175,7 @@ fn render_table(
                 }
                 td { (render_status(state, &holds, credential)) }
                 td { (render_age(state, credential, request.now)) }
-                td { (render_next_rotation(schedule, request.now)) }
+                td { (render_next_rotation(state, schedule, request.now)) }
                 td {
                     @if let Some(identity) = state.identities().get(&credential.identity) {
                         div { (identity.owner) small.below { (identity.environment) } }
@@ -249,10 +249,11 @@ fn round_down(span: Span) -> Span {
     Span(span.0 - span.0 % unit.0)
 }
 
-pub(super) fn render_next_rotation(schedule: Option<&Schedule>, now: Time) -> Markup {
+pub(super) fn render_next_rotation(state: &State, schedule: Option<&Schedule>, now: Time) -> Markup {
     html! {
         @match schedule {
             None => "no schedule",
+            Some(schedule) if state.is_withdrawn(&schedule.credential) => "only on request",
             Some(schedule) if schedule.paused.is_some() => (badge(Tone::Warn, "paused")),
             Some(schedule) => span { (render_time(schedule.fires_at().map_or(0, |at| at.0), now)) },
         }

@@ -12,6 +12,7 @@ use document::{TestResult, kind::Kind};
 use maud::{Markup, html};
 use model::{
     State,
+    evidence::describe_login_use,
     process::{
         attempt::Job,
         rotation::{Rotation, RotationOrder, RotationStage},
@@ -211,12 +212,18 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
             p { "The previous version is published again. Gates and the readers of a store may get the full overlap to switch back." }
         } @else if rotation.stage == RotationStage::Drain && state.required_consumers_of(rotation).next().is_none() {
             p { "The new version is published. No required consumer can confirm the switch, so the full overlap applies." }
-        } @else if state.awaits_first_use(rotation) {
+        } @else if state.awaits_first_use(rotation) && rotation.used_by.is_empty() {
             p { "Waiting for an application to be seen with the new login." }
         } @else if rotation.stage == RotationStage::Drain {
             p { "Every required consumer has acknowledged the switch." @if rotation.used_by.is_empty() { " The old version is revoked after the minimum overlap." } }
         }
-        @if is_draining && !rotation.used_by.is_empty() { p { "The old login is still used: " (rotation.used_by) } }
+        @if is_draining && !rotation.used_by.is_empty() {
+            @if let Some(is_seen) = rotation.is_new_login_seen() {
+                p { (render_message(&capitalize(&describe_login_use(Some(is_seen), &rotation.used_by)))) "." }
+            } @else {
+                p { "The old login is still used: " (render_message(&rotation.used_by)) }
+            }
+        }
         @for job in jobs { p { "Waiting for job " (job.name) " of " (resource_link(Kind::Consumer, &job.consumer)) "." } }
         @if state.pending_manual_step(Job::Rotation(rotation.id)).is_some() {
             p { "Waiting for a manual step: " (render_message(&document::rotation::to_wire(state, rotation).by_hand)) "." }

@@ -350,6 +350,7 @@ impl ForecastSimulation<'_> {
             return false;
         };
         if *period == Span(0)
+            || self.state.is_withdrawn(&schedule.credential)
             || schedule.active_deferral().is_some()
             || self.state.may_defer(schedule, self.now)
         {

@@ -20,7 +20,7 @@ pub use self::{
     grant::{GrantEvidence, TestedPlaces},
     revival::{EndedLogin, RecordRevivedLogins},
     rights::KeyRights,
-    switch::{AckBasis, SwitchEvidence, UseCheck, UseCheckResult},
+    switch::{AckBasis, SwitchEvidence, UseCheck, UseCheckResult, describe_login_use},
 };
 use crate::{
     State,

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State, caps,
+    State,
+    apply::truncate_str,
+    caps,
     name::{ConsumerName, CredentialName},
     process::{
         attempt::{PlaceStatus, StepOutcome},
@@ -92,6 +94,17 @@ pub enum UseCheckResult {
     Unsupported,
 }
 
+/// Says what the target has shown while the old login is in use, given [`Rotation::is_new_login_seen`].
+#[must_use]
+pub fn describe_login_use(is_new_login_seen: Option<bool>, used_by: &str) -> String {
+    let old_use = format!("still uses the old login ({used_by})");
+    match is_new_login_seen {
+        Some(true) => format!("an application has switched to the new login, but another client {old_use}"),
+        Some(false) => format!("a client {old_use}, and no application has been seen with the new login yet"),
+        None => format!("a client {old_use}, and it is not known whether any uses the new one"),
+    }
+}
+
 impl Rotation {
     pub fn acknowledgements(&self) -> impl Iterator<Item = (&ConsumerName, AckBasis, Time)> {
         let all = self.switch.iter().flat_map(|switch| &switch.acknowledgements);
@@ -101,6 +114,20 @@ impl Rotation {
     #[must_use]
     pub fn use_check(&self) -> Option<&UseCheck> {
         self.switch.as_ref()?.use_check.as_ref()
+    }
+
+    /// Whether the new version was seen in use. `None` if the target has not been asked, or cannot show it.
+    #[must_use]
+    pub fn is_new_login_seen(&self) -> Option<bool> {
+        // After an abort, the check is about the version that is being retired.
+        if self.reverting.is_some() {
+            return None;
+        }
+        match self.use_check()?.result {
+            UseCheckResult::Seen(_) => Some(true),
+            UseCheckResult::NotSeen => Some(false),
+            UseCheckResult::Unsupported => None,
+        }
     }
 
     /// Returns a message suffix with the basis of the acknowledgements that state one.
@@ -215,6 +242,13 @@ impl State {
             seen.map_or(UseCheckResult::NotSeen, |place| {
                 UseCheckResult::Seen(place.observation.truncated().note)
             })
+        } else if let StepOutcome::InUse { new_use: Some(result), .. } = outcome {
+            match result {
+                UseCheckResult::Seen(clients) => {
+                    UseCheckResult::Seen(truncate_str(clients, caps::TEXT_BYTES).to_owned())
+                }
+                UseCheckResult::NotSeen | UseCheckResult::Unsupported => result.clone(),
+            }
         } else if matches!(outcome, StepOutcome::Done { .. }) {
             UseCheckResult::Unsupported
         } else {

@@ -9,6 +9,7 @@ use super::{
     sanitize_line,
 };
 use crate::{
+    evidence::describe_login_use,
     features::hooks,
     name::TargetName,
     process::{
@@ -154,7 +155,7 @@ impl<'a> FindingSearch<'a> {
             .map_or_else(String::new, |end| format!("; {action} at {}", format_to_second(end)));
         let end = match rotation.last_used {
             Some(_) => format!(
-                "{end}, unless it is idle for {} before",
+                "{end}, unless it has been idle for {} by then",
                 self.state.overlap_quiet_of(&rotation.credential)
             ),
             None => end,
@@ -168,9 +169,8 @@ impl<'a> FindingSearch<'a> {
             let seen = format_to_second(rotation.last_used.unwrap_or_else(|| rotation.stage_entered_at()));
             format!("at {seen}, not every address served the current certificate of `{name}`: {users}")
         } else {
-            format!(
-                "every consumer of `{name}` reports that it has switched, but the old login is still used{end}: {users}"
-            )
+            let seen = describe_login_use(rotation.is_new_login_seen(), &users);
+            format!("`{name}`: {seen}. The old login keeps working{end}")
         };
         let next_step = format!("revolve rotation get {}", rotation.id);
         let object = format!("rotation/{}/used", rotation.id);

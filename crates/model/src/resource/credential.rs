@@ -5,6 +5,7 @@ mod controls;
 mod leak_action;
 mod removal;
 mod strategy;
+mod withdrawal;
 
 use std::collections::BTreeMap;
 

@@ -71,7 +71,7 @@ impl State {
             EventSubject::Version { credential, version } => {
                 let key = (credential.clone(), *version);
                 affected.credentials.insert(credential.clone());
-                self.ensure_version_row(&key);
+                let is_live = self.ensure_version_row(&key).state.is_live();
                 match event.kind {
                     EventKind::CredentialRotated | EventKind::CredentialRestored => {
                         self.replay_activation(&key)
@@ -79,7 +79,12 @@ impl State {
                     EventKind::CredentialRevoked if event.reason == ReasonCode::Hold => {
                         self.replay_hold(key, event, holds);
                     }
-                    EventKind::CredentialRevoked => self.replay_revocation(&key, Some(event.revision)),
+                    EventKind::CredentialRevoked => {
+                        if is_live && self.is_withdrawal_reason(event.reason) {
+                            self.write_revocation_of_event(&key, event);
+                        }
+                        self.replay_revocation(&key, Some(event.revision));
+                    }
                     EventKind::HoldLifted => self.replay_hold_lift(&key, holds),
                     EventKind::CredentialStaged | EventKind::GrantEnded => {}
                 }
@@ -154,12 +159,17 @@ impl State {
         if !self.credentials.contains(&key.0) || self.is_held(&key.0, key.1) {
             return;
         }
+        let id = self.write_revocation_of_event(&key, event);
+        holds.insert(key, id);
+    }
+
+    fn write_revocation_of_event(&mut self, key: &VersionKey, event: &Event) -> RevocationId {
         let unused_id = event.revocation.filter(|id| !self.revocations.contains(id));
         let id = unused_id.unwrap_or_else(|| self.next_revocation_id());
-        let hold = Revocation {
+        let revocation = Revocation {
             id,
             subject: RevocationSubject::Version(key.0.clone(), key.1),
-            code: ReasonCode::Hold,
+            code: event.reason,
             reason: "a consumer was told so".to_owned(),
             by: RESTORE_ACTOR.to_owned(),
             at: event.at,
@@ -167,8 +177,8 @@ impl State {
             deadline: event.deadline,
             lifted: None,
         };
-        self.write_revocation(hold);
-        holds.insert(key, id);
+        self.write_revocation(revocation);
+        id
     }
 
     /// Lifts a hold that is known only from consumers' records. Only a person can lift a hold from the ledger.

@@ -445,8 +445,9 @@ impl State {
     fn restart_retirement(&mut self, credential: &CredentialName, retiring: Vec<u32>) {
         let Some(stored) = self.credentials.get(credential).filter(|_| !retiring.is_empty()) else { return };
         let needs_repair = |number: &u32| self.revocation_reason_of(credential, *number).needs_replacement();
-        let needs_new_version =
-            stored.current.is_none() && (self.lost.contains(credential) || retiring.iter().any(needs_repair));
+        let needs_new_version = stored.current.is_none()
+            && !self.is_withdrawn(credential)
+            && (self.lost.contains(credential) || retiring.iter().any(needs_repair));
         let order = if needs_new_version { RotationOrder::RevokeFirst } else { RotationOrder::RevokeOnly };
         let policy = self.rotation_policy_of(credential);
         let id = self.start_rotation(credential, RotationCause::Revoked, order, policy);

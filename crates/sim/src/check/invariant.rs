@@ -69,7 +69,7 @@ invariants! {
     TicksLeaveNothing = "ticks-leave-nothing";
     /// A finished process never changes.
     EndsAreFinal = "ends-are-final";
-    /// A revoked version never becomes live again.
+    /// A revoked version never becomes live again, and no schedule replaces a withdrawn one.
     RevokedStayDead = "revoked-stay-dead";
     /// Unless it is revoked or has expired, a version ends only after its successor was verified, or as a rolled-back candidate.
     RetiredAfterVerified = "retired-after-verified";

@@ -149,6 +149,9 @@ fn check_rotations(history: &mut CheckerHistory, before: &State, after: &State) 
             if let RotationCause::Due { schedule, at } = &new.cause {
                 let is_first = history.fired_schedules.insert((schedule.clone(), *at));
                 ensure(is_first, Invariant::OneEffectPerInstant, || format!("`{schedule}` at {at} again"))?;
+                ensure(!before.is_withdrawn(&new.credential), Invariant::RevokedStayDead, || {
+                    format!("`{schedule}` rotates a withdrawn credential")
+                })?;
             }
             let others = after.rotations().values().filter(|row| {
                 row.credential == new.credential && !row.stage.is_terminal() && follow_up != Some(row.id)

@@ -38,7 +38,7 @@ pub(super) async fn watch(rotation: &RotationContext, provider: &dyn Provider) -
         let by = behind.join("; ");
         for version in &rotation.retiring {
             if !has_expired(version, provider).await? {
-                return Ok(StepOutcome::InUse { by, retry_after: caps::WATCH_INTERVAL });
+                return Ok(StepOutcome::InUse { by, retry_after: caps::WATCH_INTERVAL, new_use: None });
             }
         }
         // Waiting longer protects nothing, and would hold up the next renewal for the other addresses.

@@ -3,6 +3,7 @@
 use futures::future::join;
 use model::{
     caps,
+    evidence::UseCheckResult,
     process::attempt::{PlaceObservation, PlaceStatus, StepOutcome, VersionObservation},
     time::Span,
 };
@@ -23,6 +24,17 @@ pub(super) async fn watch(
     };
     let (old_use, new_use) = join(find_old_use(rotation, origin, provider), new_use).await;
     let outcome = old_use?;
+    if let StepOutcome::InUse { by, retry_after, .. } = outcome {
+        // A failed search for the new version must not hide the users of the old one.
+        let new_use = new_use.ok().flatten().map(|(_, place)| {
+            if place.observation.found == PlaceStatus::Works {
+                UseCheckResult::Seen(place.observation.note)
+            } else {
+                UseCheckResult::NotSeen
+            }
+        });
+        return Ok(StepOutcome::InUse { by, retry_after, new_use });
+    }
     let StepOutcome::Done { note } = &outcome else { return Ok(outcome) };
     if let Some(waiting) = await_reports(rotation, tools.key_rules(&task.target)) {
         return Ok(waiting);
@@ -102,7 +114,9 @@ async fn find_old_use(
         }
     }
     Ok(match (users.is_empty(), is_reported, rotation.last_used) {
-        (false, _, _) => StepOutcome::InUse { by: users.join("; "), retry_after: caps::WATCH_INTERVAL },
+        (false, _, _) => {
+            StepOutcome::InUse { by: users.join("; "), retry_after: caps::WATCH_INTERVAL, new_use: None }
+        }
         (true, _, Some(last_used)) => done(format!("the old version has been idle since {last_used}")),
         (true, true, None) => done("the target shows no further use of the old version"),
         (true, false, None) => done("the target does not report who uses the old version"),

@@ -3,6 +3,7 @@
 use super::{
     findings::finding_objects,
     machine::{Machine, alternating, consumer, credential, name, overlapping, revoke, schedule},
+    places::finding_texts,
     workers::{backup, restored},
 };
 use crate::{
@@ -10,7 +11,7 @@ use crate::{
     command::{
         AbortRotation, AcknowledgeEvents, ConsumerAck, PutSchedule, RaiseLevel, Receipt, ReleaseCredential,
     },
-    evidence::{AckBasis, PlaceTest, RecordRevivedLogins, RefusalControl},
+    evidence::{AckBasis, PlaceTest, RecordRevivedLogins, RefusalControl, UseCheckResult},
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
@@ -156,6 +157,26 @@ fn staying_alive_does_not_end_the_old_login_until_a_delivered_one_is_seen_in_use
     assert_eq!(machine.stage(id), RotationStage::Settled);
     let next = publish_and_acknowledge(&mut machine, AckBasis::ProcessAlive);
     assert!(!machine.state.awaits_first_use(&machine.rotation(next)), "the application is known now");
+}
+
+#[test]
+fn the_new_login_is_seen_while_another_client_uses_the_old_one() {
+    let (mut machine, id) = acknowledged(true, AckBasis::ProcessAlive);
+    let in_use =
+        |new_use| StepOutcome::InUse { by: "psql".into(), retry_after: caps::WATCH_INTERVAL, new_use };
+    let seen = in_use(Some(UseCheckResult::Seen("shop".into())));
+    for (outcome, expected) in [
+        (seen.clone().downgrade_to(Level::FIFTH), "not known"),
+        (in_use(Some(UseCheckResult::NotSeen)), "no application has been seen"),
+        (seen, "has switched"),
+    ] {
+        machine.wait_for_retry(id);
+        machine.attempt(Job::Rotation(id), Step::Watch, outcome);
+        let texts = finding_texts(&machine, Kind::OldLoginUsed);
+        assert!(texts[0].contains(expected) && texts[0].contains("(psql)"), "{texts:?}");
+    }
+    assert_eq!(machine.stage(id), RotationStage::Drain);
+    assert!(!machine.state.is_switch_in_doubt(&machine.rotation(id)));
 }
 
 #[test]

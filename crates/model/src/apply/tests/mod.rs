@@ -76,6 +76,7 @@ mod usage;
 mod watch;
 mod webhook;
 mod windows;
+mod withdrawal;
 mod workers;
 
 use machine::{Machine, name};

@@ -44,7 +44,7 @@ fn revoke_partially(machine: &mut Machine) -> RotationId {
     id
 }
 
-fn finding_texts(machine: &Machine, kind: Kind) -> Vec<String> {
+pub(super) fn finding_texts(machine: &Machine, kind: Kind) -> Vec<String> {
     let found = machine.state.findings_of_kinds(
         [kind],
         &ResourceSelector::default(),
@@ -142,7 +142,8 @@ fn use_of_the_old_login_extends_the_drain_despite_acknowledgements() {
     machine.enforce("app", machine.state.revision());
     assert_eq!(machine.stage(id), RotationStage::Drain, "the target is queried first");
     let end = machine.rotation(id).drain_until;
-    let in_use = || StepOutcome::InUse { by: "5 from 10.0.0.7".into(), retry_after: Span::seconds(5) };
+    let in_use =
+        || StepOutcome::InUse { by: "5 from 10.0.0.7".into(), retry_after: Span::seconds(5), new_use: None };
     for _ in 0..2 {
         machine.wait_for_retry(id);
         machine.attempt(Job::Rotation(id), Step::Watch, in_use());
@@ -171,7 +172,8 @@ fn an_overlap_ends_by_its_policy_though_the_old_login_is_used() {
     machine.perform(id, &RENEWAL);
     machine.deliver("app");
     machine.enforce("app", machine.state.revision());
-    let in_use = StepOutcome::InUse { by: "5 from 10.0.0.7".into(), retry_after: Span::seconds(5) };
+    let in_use =
+        StepOutcome::InUse { by: "5 from 10.0.0.7".into(), retry_after: Span::seconds(5), new_use: None };
     machine.attempt(Job::Rotation(id), Step::Watch, in_use);
     machine.wait_until(machine.rotation(id).drain_until.unwrap());
     let rotation = machine.rotation(id);

@@ -354,6 +354,7 @@ impl State {
         let is_blocked = self.schedule_of(name).is_some_and(|schedule| schedule.paused.is_some())
             || credential.unrotated.as_ref().is_some_and(|exception| exception.ends > self.now())
             || self.is_held(name, self.next_version(name))
+            || self.is_withdrawn(name)
             || self.is_observing();
         match self.blocking_rotation(name) {
             Some(id) => self.resume_deferred_rotation(id),

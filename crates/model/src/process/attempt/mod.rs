@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     caps,
+    evidence::UseCheckResult,
     level::Level,
     name::NodeId,
     sealed::Ciphertext,
@@ -255,6 +256,9 @@ pub enum StepOutcome {
         by: String,
         /// How long to wait before the next check.
         retry_after: Span,
+        /// What the same check has shown of the new version, if anything.
+        #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+        new_use: Option<UseCheckResult>,
     },
     Unfinished(UnfinishedStep),
 }
@@ -288,6 +292,9 @@ impl StepOutcome {
             }
             Self::Unfinished(unfinished) if level < Level::FOURTH => unfinished.to_failure(),
             Self::Observed { note, places } if level < Level::FIFTH => place::downgrade(note, places, level),
+            Self::InUse { by, retry_after, .. } if level < Level::SIXTH => {
+                Self::InUse { by, retry_after, new_use: None }
+            }
             Self::Prepared { .. }
             | Self::Done { .. }
             | Self::Failed { .. }

@@ -131,6 +131,9 @@ impl State {
     /// once the rotation is due.
     #[must_use]
     pub fn next_start(&self, schedule: &Schedule, now: Time) -> Option<(Time, Option<DeferredBy>)> {
+        if self.is_withdrawn(&schedule.credential) {
+            return None;
+        }
         let fires_at = schedule.fires_at()?;
         let constraints =
             StartConstraints::new(self, &mut TimingCache::new(self.cron_rules()), schedule, now);

@@ -121,6 +121,7 @@ impl State {
     fn skip_reason(&self, credential: &CredentialName) -> Option<String> {
         match self.blocking_rotation(credential) {
             Some(rotation) => Some(format!("{rotation} is under way")),
+            None if self.is_withdrawn(credential) => Some("it was revoked without a replacement".to_owned()),
             // No consumer could read the new value, and the old one would be retired.
             None => (self.level() >= Level::SECOND
                 && self.is_held(credential, self.next_version(credential)))

@@ -72,7 +72,7 @@ impl State {
                 starts: RecentStarts::for_target(self, target, &simulated, now),
                 ..TargetSimulation::default()
             };
-            for schedule in simulated {
+            for schedule in simulated.into_iter().filter(|it| !self.is_withdrawn(&it.credential)) {
                 let from = horizon.from.max(now);
                 let Some((nominal, ready)) = first_due(schedule, rules, now, from) else { continue };
                 let jitter = jitter(schedule.name.as_str(), schedule.jitter);

@@ -182,7 +182,7 @@ impl Move {
                     self.observed(state, job)
                 }
                 Step::Watch if self.c.is_multiple_of(3) => {
-                    StepOutcome::InUse { by: "somebody".into(), retry_after: wait }
+                    StepOutcome::InUse { by: "somebody".into(), retry_after: wait, new_use: None }
                 }
                 Step::Install
                 | Step::Verify

@@ -1,0 +1,52 @@
+//! A credential is withdrawn when a revocation that creates no replacement has left it without a live version. From
+//! feature level 6 on, only a person's request gives it a new one.
+//!
+//! The revocation itself is the record. The ledger has it, no declaration changes it, earlier releases wrote it too, and
+//! it is not pruned while it has this effect.
+
+use crate::{
+    State,
+    feed::event::{ReasonCode, Revocation, RevocationSubject},
+    level::Level,
+    name::CredentialName,
+    process::rotation::RotationOrder,
+};
+
+impl State {
+    /// Whether the credential is withdrawn, and no rotation is about to give it a new version.
+    #[must_use]
+    pub fn is_withdrawn(&self, name: &CredentialName) -> bool {
+        let open = self.credentials.get(name).and_then(|row| self.rotations.get(&row.rotation?));
+        open.is_none_or(|rotation| rotation.order == RotationOrder::RevokeOnly)
+            && self.withdrawal_of(name).is_some()
+    }
+
+    /// The revocation that has withdrawn the credential.
+    pub(crate) fn withdrawal_of(&self, name: &CredentialName) -> Option<&Revocation> {
+        let credential = self.credentials.get(name)?;
+        if self.versions_of(name).rev().any(|version| version.state.is_live()) {
+            return None;
+        }
+        // A candidate that was rolled back before any consumer knew it does not count.
+        let last_ended =
+            self.versions_of(name).max_by_key(|it| (it.revoked_revision.is_some(), it.revoked))?;
+        let covers_last = |revocation: &Revocation| {
+            let is_later = revocation.at >= last_ended.created;
+            match &revocation.subject {
+                RevocationSubject::Version(other, number) => other == name && *number == last_ended.number,
+                RevocationSubject::Credential(other) => is_later && other == name,
+                RevocationSubject::Credentials(names) => is_later && names.contains(name),
+                RevocationSubject::Identity(identity) => is_later && *identity == credential.identity,
+                RevocationSubject::Grant(_) => false,
+            }
+        };
+        let withdrawal =
+            self.revocations.values().rfind(|it| self.is_withdrawal_reason(it.code) && covers_last(it))?;
+        // A version that a later restore has lost was still wanted after the revocation.
+        self.lost.get(name).is_none_or(|lost| lost.since < withdrawal.at).then_some(withdrawal)
+    }
+
+    pub(crate) fn is_withdrawal_reason(&self, code: ReasonCode) -> bool {
+        code != ReasonCode::Hold && !code.needs_replacement() && self.level() >= Level::SIXTH
+    }
+}
