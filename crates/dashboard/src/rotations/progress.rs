@@ -164,6 +164,13 @@ fn render_key_waits(request: &PageRequest, state: &State, rotation: &Rotation) -
     }
 }
 
+fn describe_old_login_use(rotation: &Rotation) -> String {
+    match rotation.is_new_login_seen() {
+        Some(is_seen) => capitalize(&describe_login_use(Some(is_seen), &rotation.used_by)),
+        None => format!("The old login is still used: {}", rotation.used_by),
+    }
+}
+
 /// Describes what an unfinished rotation is waiting for.
 pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
     let is_draining = !rotation.stage.is_terminal() && effective_stage(rotation) == RotationStage::Drain;
@@ -217,13 +224,7 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
         } @else if rotation.stage == RotationStage::Drain {
             p { "Every required consumer has acknowledged the switch." @if rotation.used_by.is_empty() { " The old version is revoked after the minimum overlap." } }
         }
-        @if is_draining && !rotation.used_by.is_empty() {
-            @if let Some(is_seen) = rotation.is_new_login_seen() {
-                p { (render_message(&capitalize(&describe_login_use(Some(is_seen), &rotation.used_by)))) "." }
-            } @else {
-                p { "The old login is still used: " (render_message(&rotation.used_by)) }
-            }
-        }
+        @if is_draining && !rotation.used_by.is_empty() { p { (render_message(&describe_old_login_use(rotation))) "." } }
         @for job in jobs { p { "Waiting for job " (job.name) " of " (resource_link(Kind::Consumer, &job.consumer)) "." } }
         @if state.pending_manual_step(Job::Rotation(rotation.id)).is_some() {
             p { "Waiting for a manual step: " (render_message(&document::rotation::to_wire(state, rotation).by_hand)) "." }
