@@ -8,8 +8,13 @@ const MAX_VALUE_BYTES: usize = 8 << 10;
 /// Skips the lines that assign nothing. A later line overrides an earlier one.
 pub(crate) fn read_variables(text: &str) -> BTreeMap<String, String> {
     let mut variables = BTreeMap::new();
-    for line in text.split(['\n', '\r']).map(str::trim) {
-        let Some((name, value)) = line.strip_prefix("export ").unwrap_or(line).split_once('=') else {
+    for line in text.split(['\n', '\r']) {
+        // An indented `KEY: value` belongs to a YAML file, in which several services may use the same key.
+        let with_colon = line.split_once(": ").filter(|(name, _)| !name.contains(['=', ' ', '\t']));
+        let line = line.trim();
+        let Some((name, value)) =
+            with_colon.or_else(|| line.strip_prefix("export ").unwrap_or(line).split_once('='))
+        else {
             continue;
         };
         let (name, value) = (name.trim(), value.trim_start());

@@ -19,7 +19,10 @@ use provider_sdk::{
 };
 use secrecy::{ExposeSecret as _, SecretString};
 
-use crate::{AdoptError, choose_name, exec_command, parse_resources, to_target, unique_target_name, yaml};
+use crate::{
+    AdoptError, Application, application::LoginRecord, choose_name, default_name, parse_resources, to_target,
+    unique_target_name, yaml,
+};
 
 /// The key to take over, and what the user chose for it.
 pub struct KeyRequest {
@@ -30,6 +33,8 @@ pub struct KeyRequest {
     pub key: SecretString,
     /// The name of the identity, credential, schedule and consumer. The default is the account's name.
     pub name: Option<String>,
+    /// The application that gets this login in addition to its others. Otherwise a consumer is created.
+    pub application: Option<Application>,
     pub owner: String,
     pub environment: String,
     /// The interval between rotations, such as `30d`.
@@ -51,7 +56,8 @@ pub struct KeyAdoption {
     pub resources: Vec<v1::Resource>,
     /// What the user must know about the coming rotations.
     pub schedule_note: String,
-    changes_username: bool,
+    /// The application with all of its logins. It gets this key in `API_KEY`.
+    pub application: Application,
 }
 
 impl KeyAdoption {
@@ -60,10 +66,22 @@ impl KeyAdoption {
         let KeyRequest { kind, accounts, owner, environment, every, .. } = request;
         let target = describe_target(request, existing)?;
         let strategy = choose_strategy(*kind, &target, accounts)?;
-        let name = choose_name(request.name.as_deref(), strategy.next_username(None), existing)?;
+        let joined = request.application.as_ref();
+        joined.map(|application| application.check_accepts(owner, environment)).transpose()?;
+        let default = default_name(joined, &[Some(strategy.next_username(None))], &target.provider);
+        let name = choose_name(request.name.as_deref(), &default, existing)?;
+        let change =
+            kind.key_rules(&target).username_change(kind.capabilities(&target).origin, accounts.len());
+        let has_two_users = change == Some(UsernameChange::AlternatingUsers);
+        let changes_username = change.is_some();
+        let mut env = vec!["API_KEY=password".to_owned()];
+        env.extend(changes_username.then(|| "API_USER=username".to_owned()));
+        let record = LoginRecord { credential: name.clone(), env, file: None };
+        let application = Application::with_login(joined, record);
         let is_new = matches!(request.target, KeyTarget::New { .. });
         let yaml = yaml::Declarations {
             name: &name,
+            application: &application,
             target: target.name.as_str(),
             new_target: is_new.then_some((&target.provider, &target.params)),
             created: Some(crate::undo::CREATED_TARGET),
@@ -90,12 +108,9 @@ impl KeyAdoption {
                 request.key.expose_secret().clone_into(&mut credential.adopt_password);
             }
         }
-        let change =
-            kind.key_rules(&target).username_change(kind.capabilities(&target).origin, accounts.len());
-        let has_two_users = change == Some(UsernameChange::AlternatingUsers);
-        let changes_username = change.is_some();
+        resources.extend(application.updated_consumer());
         let schedule = if yaml::has_overlap(&strategy) {
-            format!("Revolve rotates the key every {every}, the first time within that period.")
+            format!("Revolve rotates the key every {every}.")
         } else {
             "A rotation ends this key at once, so it has no schedule yet, and cannot be rotated. When the application gets the \
              key from Revolve, first apply the schedule at the end of the YAML."
@@ -107,7 +122,7 @@ impl KeyAdoption {
             has_two_users.then_some("The first rotation overwrites the password of the other account."),
         ];
         let schedule_note = Vec::from_iter(notes.into_iter().flatten()).join(" ");
-        Ok(Self { name, yaml, resources, schedule_note, changes_username })
+        Ok(Self { name, yaml, resources, schedule_note, application })
     }
 
     /// Refuses a key that the dry run could not test, which `apply` only notes.
@@ -115,13 +130,6 @@ impl KeyAdoption {
         let mut notes = changes.iter().flat_map(|change| coded_notes(&change.notes, &change.note_codes));
         let Some((_, note)) = notes.find(|(code, _)| *code == NoteCode::UntestedValue) else { return Ok(()) };
         Err(AdoptError::Untested(note.split_once(": ").map_or(note, |(_, reason)| reason).to_owned()))
-    }
-
-    /// The command line that starts the application with the key in `API_KEY`.
-    #[must_use]
-    pub fn exec_command(&self, token_file: &str) -> String {
-        let username = if self.changes_username { " --env API_USER=username" } else { "" };
-        exec_command(&self.name, token_file, &format!("API_KEY=password{username}"))
     }
 }
 
@@ -195,6 +203,7 @@ mod tests {
                 accounts: accounts.split(' ').map(str::to_owned).collect(),
                 key: "value".into(),
                 name: None,
+                application: None,
                 owner: "team".into(),
                 environment: "test".into(),
                 every: "30d".into(),
@@ -218,11 +227,13 @@ mod tests {
                 accounts: accounts.split(' ').map(str::to_owned).collect(),
                 key: "value".into(),
                 name: None,
+                application: None,
                 owner: "team".into(),
                 environment: "test".into(),
                 every: "30d".into(),
             };
-            let command = KeyAdoption::plan(&request, &[], Time(0)).unwrap().exec_command("token");
+            let command =
+                KeyAdoption::plan(&request, &[], Time(0)).unwrap().application.exec_command("token");
             assert_eq!(command.contains("--env API_USER=username"), has_username, "{command}");
         }
     }

@@ -6,17 +6,20 @@
 //!    whether the cluster will accept the owner and the caller's token.
 //! 4. [`Adoption::run_statements`] creates the administrative user and the application's second user.
 //! 5. The caller applies each of [`Adoption::batches`], issues [`token_request`], and shows
-//!    [`Adoption::exec_command`].
+//!    [`Application::exec_command`]. An application that has a login already keeps its token.
 //!
 //! None of these steps changes the application's login. [`KeyAdoption`] takes over a key at a service that a recipe
 //! describes, which needs no preparation. [`stored_secret`] and [`StoredCredential`] take over a login in a store.
 //! [`UndoPlan`] is the way back.
 
+mod application;
 mod env_file;
+mod first_rotation;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod key;
 mod login_url;
+mod server;
 mod stored_credential;
 pub mod stored_secret;
 mod undo;
@@ -25,11 +28,14 @@ mod yaml;
 use std::collections::BTreeMap;
 
 use api::v1::{self, resource::Kind as Message};
-use document::{Declaration, FromRequest, ResourceExt as _, SecretRef, kind::Kind};
+pub use application::Application;
+use application::LoginRecord;
+use document::{Declaration, ResourceExt as _, SecretRef, kind::Kind};
+pub use first_rotation::first_rotation_note;
 pub use key::{KeyAdoption, KeyRequest, KeyTarget, choose_strategy, find_recipe};
 pub use login_url::{LoginUrl, LoginUrlError};
 use model::{
-    command::PutTarget,
+    caps::USERNAME_BYTES,
     level::Level,
     name::{CredentialName, NameError},
     resource::{
@@ -39,17 +45,16 @@ use model::{
     time::Time,
 };
 use provider_sdk::{
-    Fault, Login, NodeSettings, Password, Probe,
+    Fault, Login, Password,
     adoption::{AdminUser, ServerSetup, SetupRequest},
     params::ParamError,
-    provider::check_wrong_password_refused,
-    shell::shell_quote,
     target::StrategyError,
 };
 use secrecy::{ExposeSecret as _, SecretString};
+use server::{describe_server, refuse_managed_login, targets_for_server, test_login, to_target};
 pub use stored_credential::{RotationTiming, StoredCredential, static_role_target_yaml};
 pub use undo::UndoPlan;
-pub use yaml::{YAML_HEADER, first_review_date, quote_yaml, unique_resource_name};
+pub use yaml::{YAML_HEADER, first_review_date, quote_yaml, remove_declarations, unique_resource_name};
 
 /// The kinds of the resources that [`Adoption::inspect`] must be given.
 pub const DECLARED_KINDS: [Kind; 5] =
@@ -73,6 +78,8 @@ pub struct AdoptRequest {
     pub planned_admin: Option<Login>,
     /// The name of the identity, credential, schedule and consumer. The default is the database's or the user's name.
     pub name: Option<String>,
+    /// The application that gets this login in addition to its others. Otherwise a consumer is created.
+    pub application: Option<Application>,
     pub owner: String,
     pub environment: String,
     /// The interval between rotations, such as `30d`.
@@ -102,6 +109,12 @@ pub enum AdoptError {
     UndeclaredAddress { variable: String, address: String, replicas_param: &'static str },
     #[error("failed to inspect the server: {0}")]
     Inspection(Fault),
+    #[error("the server cannot be prepared: {0}")]
+    SetupImpossible(Fault),
+    #[error("the user name `{0}` is longer than {max} bytes", max = USERNAME_BYTES)]
+    LongUserName(String),
+    #[error("the login cannot be added to consumer `{name}`: {reason}")]
+    UnsuitableConsumer { name: String, reason: String },
     #[error("failed to prepare the server: {0}")]
     Setup(Fault),
     #[error("expected a connection URL or the name of a recipe: {advice}")]
@@ -127,7 +140,7 @@ pub struct Adoption {
     /// Whether the administrative user was created for this adoption, now or by hand after an earlier attempt.
     is_admin_new: bool,
     setup: ServerSetup,
-    env_argument: String,
+    application: Application,
     yaml: String,
     /// The resources of `yaml`, without secrets.
     resources: Vec<v1::Resource>,
@@ -140,6 +153,13 @@ impl Adoption {
         existing: &[v1::Resource],
         now: Time,
     ) -> Result<Self, AdoptError> {
+        let users = [Some(&request.url.user), request.planned_admin.as_ref().map(|admin| &admin.principal)];
+        if let Some(user) = users.into_iter().flatten().find(|user| user.len() > USERNAME_BYTES) {
+            return Err(AdoptError::LongUserName(user.clone()));
+        }
+        if let Some(application) = &request.application {
+            application.check_accepts(&request.owner, &request.environment)?;
+        }
         let mut first_error = None;
         for url in request.url.with_each_host_first() {
             match Self::inspect_first_host(AdoptRequest { url, ..request.clone() }, existing, now).await {
@@ -162,8 +182,9 @@ impl Adoption {
         let server = describe_server(&url, &request.params, &inspector.principal)?;
         let targets = targets_for_server(&url, &server, existing);
         refuse_managed_login(&url.user, &targets, existing)?;
-        let name =
-            choose_name(request.name.as_deref(), url.database.as_ref().unwrap_or(&url.user), existing)?;
+        let names = [url.database.as_deref(), Some(url.user.as_str()), url.directory.as_deref()];
+        let default = default_name(request.application.as_ref(), &names, url.provider());
+        let name = choose_name(request.name.as_deref(), &default, existing)?;
         test_login(&url, &server, &login).await?;
         let generate = || Login::new(DEFAULT_ADMIN_USER, Password::generate(&SecretPolicy::default()));
         let admin = match &request.admin {
@@ -178,13 +199,20 @@ impl Adoption {
             inspector,
             admin,
             setup: ServerSetup::default(),
-            env_argument: String::new(),
+            application: Application::default(),
             yaml: String::new(),
             resources: Vec::new(),
         };
         let reused = adoption.plan_setup(&targets).await.map_err(AdoptError::Inspection)?;
         let is_pooled = adoption.request.params.keys().any(|name| name.starts_with("consumer_"));
-        adoption.env_argument = url.env_arguments(&server, reused.unwrap_or(&server), is_pooled)?;
+        let env = url.env_arguments(&server, reused.unwrap_or(&server), is_pooled)?;
+        let record = LoginRecord { credential: adoption.name.clone(), env, file: url.file.clone() };
+        adoption.application = Application::with_login(adoption.request.application.as_ref(), record);
+        if adoption.can_run_statements() && !adoption.statements().is_empty() {
+            let checked =
+                url.adoptable.check_setup(&server.params, &adoption.inspector, &adoption.setup).await;
+            checked.map_err(AdoptError::SetupImpossible)?;
+        }
         adoption.setup.warnings.extend(url.stale_variable_warning(login.password()));
         adoption.yaml = adoption.write_yaml(reused, existing, now);
         adoption.resources = parse_resources(&adoption.yaml)?;
@@ -249,7 +277,7 @@ impl Adoption {
             && (superuser.is_some() || !self.setup.is_provisional)
     }
 
-    /// The name of the identity, credential, schedule and consumer.
+    /// The name of the identity, credential and schedule.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -339,13 +367,14 @@ impl Adoption {
             }
             others.push(resource);
         }
+        others.extend(self.application.updated_consumer());
         [targets, others].into_iter().filter(|batch| !batch.is_empty()).collect()
     }
 
-    /// The command line that starts the application, with `YOUR-APPLICATION` in place of its command.
+    /// The application with all of its logins, including this one.
     #[must_use]
-    pub fn exec_command(&self, token_file: &str) -> String {
-        exec_command(&self.name, token_file, &self.env_argument)
+    pub const fn application(&self) -> &Application {
+        &self.application
     }
 
     async fn set_up(
@@ -375,6 +404,7 @@ impl Adoption {
             reused.and_then(|target| url.kind.address(target).ok()).map(|address| address.database);
         yaml::Declarations {
             name: &self.name,
+            application: &self.application,
             target: &target,
             new_target: reused.is_none().then_some((url.provider(), &params)),
             created: match self.is_admin_new {
@@ -432,67 +462,18 @@ pub fn token_request(consumer: &str, is_taken: impl Fn(&str) -> bool) -> v1::Iss
     }
 }
 
-fn exec_command(name: &str, token_file: &str, env: &str) -> String {
-    let token_file = shell_quote(token_file);
-    format!(
-        "revolve exec --token-file {token_file} --credential {name} --consumer {name} --env {env} -- YOUR-APPLICATION"
-    )
+/// Names a login after its application, or else after the first of `names` that says something about it.
+fn default_name(application: Option<&Application>, names: &[Option<&str>], provider: &str) -> String {
+    match application {
+        Some(application) => format!("{}-{provider}", application.name),
+        None => {
+            names.iter().flatten().copied().find(|name| *name != "default").unwrap_or(provider).to_owned()
+        }
+    }
 }
 
 fn unique_target_name(text: &str, existing: &[v1::Resource]) -> String {
     unique_resource_name(text, |name| existing.iter().any(|other| other.key() == Some((Kind::Target, name))))
-}
-
-/// Returns a target for the URL's server, which `admin_user` connects to.
-fn describe_server(
-    url: &LoginUrl,
-    overrides: &BTreeMap<String, String>,
-    admin_user: &str,
-) -> Result<Target, AdoptError> {
-    let mut params = url.params();
-    params.extend(overrides.clone());
-    params.insert("admin_user".to_owned(), admin_user.to_owned());
-    let provider = url.provider().to_owned();
-    let server =
-        to_target(v1::Target { name: "adopted".to_owned(), provider, params, ..v1::Target::default() })?;
-    url.kind.check(&server)?;
-    Ok(server)
-}
-
-fn to_target(message: v1::Target) -> Result<Target, AdoptError> {
-    PutTarget::from_request(message).map_err(|error| AdoptError::InvalidResources(error.to_string()))
-}
-
-/// Returns the declared targets that lead to the same server, directly or through their address for consumers.
-fn targets_for_server(url: &LoginUrl, server: &Target, existing: &[v1::Resource]) -> Vec<Target> {
-    let wanted =
-        (server.server_key().1, url.kind.server_address(server).ok().and_then(|address| address.port));
-    let messages = existing.iter().filter_map(|resource| {
-        if let Some(Message::Target(target)) = &resource.kind { Some(target.clone()) } else { None }
-    });
-    let targets = messages.filter_map(|message| to_target(message).ok());
-    let is_same_server = |target: &Target| {
-        let port = url.kind.server_address(target).ok().and_then(|address| address.port);
-        let consumers = url.kind.address(target).unwrap_or_default();
-        (target.server_key().1, port) == wanted
-            || (consumers.host.as_ref() == Some(&url.host) && consumers.port == wanted.1)
-    };
-    targets.filter(|target| target.provider == server.provider && is_same_server(target)).collect()
-}
-
-fn refuse_managed_login(user: &str, targets: &[Target], existing: &[v1::Resource]) -> Result<(), AdoptError> {
-    for resource in existing {
-        if let Some(Message::Credential(credential)) = &resource.kind
-            && targets.iter().any(|target| target.name.as_str() == credential.target)
-            && credential.usernames.iter().any(|name| name == user)
-        {
-            return Err(AdoptError::AlreadyManaged {
-                user: user.to_owned(),
-                credential: credential.name.clone(),
-            });
-        }
-    }
-    Ok(())
 }
 
 fn choose_name(chosen: Option<&str>, default: &str, existing: &[v1::Resource]) -> Result<String, AdoptError> {
@@ -506,24 +487,6 @@ fn choose_name(chosen: Option<&str>, default: &str, existing: &[v1::Resource]) -
         Some(name) if is_taken(name) => Err(AdoptError::NameTaken(name.to_owned())),
         Some(name) => Ok(name.parse::<CredentialName>()?.to_string()),
         None => Ok(unique_resource_name(default, is_taken)),
-    }
-}
-
-/// Checks that the application's password works, and that a wrong one does not.
-async fn test_login(url: &LoginUrl, server: &Target, login: &Login) -> Result<(), AdoptError> {
-    let mut server = server.clone();
-    server.params.insert("admin_user".to_owned(), login.principal.clone());
-    let provider = url
-        .kind
-        .connect(&server, login.material.clone(), &NodeSettings::default())
-        .map_err(AdoptError::Inspection)?;
-    let wrong = Login::new(login.principal.clone(), Password::generate(&SecretPolicy::default()));
-    match provider.probe(login).await {
-        Probe::Live => check_wrong_password_refused(&*provider, &wrong).await.map_err(AdoptError::Inspection),
-        Probe::Refused(reason) | Probe::Admitted(reason) | Probe::Untestable(reason) => {
-            Err(AdoptError::LoginRefused { user: login.principal.clone(), reason })
-        }
-        Probe::Unknown(fault) => Err(AdoptError::Inspection(fault)),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Reads the connection string that an application uses. It may contain a password, so no error quotes it.
 
+mod separate;
 #[cfg(test)]
 mod tests;
 
@@ -10,16 +11,16 @@ use provider_sdk::{
     TargetAddress,
     adoption::{Adoptable, UrlConventions, find_adoptable},
     connection_string::{ConnectionString, ConnectionSyntax, HIDDEN_HOST, parse_host, replace_ranges},
-    shell::shell_quote,
     target::{TargetKind, target_kinds},
 };
 use secrecy::{ExposeSecret as _, SecretString};
 use text::placeholder::{percent_encode, quote_ado, quote_libpq};
 
+use self::separate::VariableGroup;
 use crate::{AdoptError, env_file::read_variables};
 
 /// Stands in the printed command for the value of an option that is another secret.
-const OTHER_SECRET: &str = "REPLACE-ME";
+pub(crate) const OTHER_SECRET: &str = "REPLACE-ME";
 /// A shorter password is likely to be a part of an unrelated value.
 const MIN_EMBEDDED_PASSWORD_BYTES: usize = 6;
 
@@ -33,12 +34,18 @@ pub struct LoginUrl {
     pub host: String,
     /// The database that the driver uses, also if the string names none.
     pub database: Option<String>,
+    /// The path of its `.env` file, which the caller sets.
+    pub file: Option<String>,
+    /// The name of that file's directory, which is usually the application's.
+    pub directory: Option<String>,
     pub(crate) kind: &'static dyn TargetKind,
     pub(crate) adoptable: &'static dyn Adoptable,
     text: SecretString,
     parsed: ConnectionString,
     /// The environment variable that holds it, if that is known.
     variable: Option<String>,
+    /// Set if the login is in separate variables. `variable` then holds only the password.
+    user_variable: Option<String>,
     /// The other variables of its `.env` file, which may repeat the login.
     other_variables: BTreeMap<String, SecretString>,
 }
@@ -72,9 +79,14 @@ pub enum LoginUrlError {
     LoneUser,
     #[error("the file has no variable `{0}`")]
     UnknownVariable(String),
-    #[error("no variable of the file holds a connection string for PostgreSQL, MySQL, MariaDB or Redis")]
+    #[error("the file has no variable `{name}`: set it to {purpose}")]
+    MissingVariable { name: String, purpose: &'static str },
+    #[error(
+        "the file has no login for PostgreSQL, MySQL, MariaDB or Redis: it needs a line such as `DATABASE_URL=postgres://…`, \
+         or variables such as `DB_HOST`, `DB_USER` and `DB_PASSWORD`"
+    )]
     NoVariable,
-    #[error("several variables hold a connection string: choose one of {0}, as in `FILE#VARIABLE`")]
+    #[error("the file has several logins: adopt {0} one after the other, as in `FILE#VARIABLE`")]
     SeveralVariables(String),
 }
 
@@ -92,9 +104,11 @@ impl LoginUrl {
         }
     }
 
-    /// Reads a variable of a `.env` file. The default is the only one that holds a connection string.
+    /// Reads a variable of a `.env` file. The default is the only one that holds a connection string, or else
+    /// the only one that holds a database's password.
     pub fn from_env_file(text: &str, variable: Option<&str>) -> Result<Self, LoginUrlError> {
-        let mut variables = read_variables(text);
+        let all = read_variables(text);
+        let mut variables = all.clone();
         variables.retain(|name, value| match variable {
             Some(wanted) => name == wanted,
             None => match ConnectionString::parse(value) {
@@ -102,6 +116,12 @@ impl LoginUrl {
                 None => value.split_once("://").is_some_and(|(scheme, _)| find_adoptable(scheme).is_some()),
             },
         });
+        if variables.is_empty() && variable.is_none() {
+            variables.clone_from(&all);
+            variables.retain(|name, _| {
+                VariableGroup::of_password(&all, name).is_some_and(|group| group.is_database())
+            });
+        }
         if variables.len() > 1 {
             return Err(LoginUrlError::SeveralVariables(Vec::from_iter(variables.into_keys()).join(", ")));
         }
@@ -112,9 +132,13 @@ impl LoginUrl {
         if value.contains("${") {
             return Err(LoginUrlError::UnknownReference);
         }
-        let others = read_variables(text).into_iter().filter(|(other, _)| *other != name);
+        let parsed = match (Self::parse_value(&value), VariableGroup::of_password(&all, &name)) {
+            (Err(_), Some(group)) => group.to_url()?,
+            (parsed, _) => parsed?,
+        };
+        let others = all.into_iter().filter(|(other, _)| *other != name);
         let other_variables = others.map(|(other, text)| (other, SecretString::from(text))).collect();
-        let url = Self { variable: Some(name), other_variables, ..Self::parse_value(&value)? };
+        let url = Self { variable: Some(name), other_variables, ..parsed };
         // Some Redis clients take a lone user for the password, which must then not be shown as a name.
         if url.conventions().default_user.is_some()
             && url.parsed.passwords.is_empty()
@@ -148,7 +172,10 @@ impl LoginUrl {
             adoptable,
             text: text.into(),
             parsed,
+            file: None,
+            directory: None,
             variable: None,
+            user_variable: None,
             other_variables: BTreeMap::new(),
         })
     }
@@ -169,6 +196,10 @@ impl LoginUrl {
     pub fn has_other_secret(&self) -> bool {
         self.parsed.options.iter().any(|(name, _)| is_secret_option(name))
             || self.copies().values().any(Self::has_other_secret)
+    }
+
+    pub(crate) fn has_other_variable(&self, name: &str) -> bool {
+        self.other_variables.contains_key(name)
     }
 
     /// Names the other variables that hold the password, and that the printed command does not set.
@@ -210,7 +241,7 @@ impl LoginUrl {
         copies
     }
 
-    /// What follows `revolve exec --env` to keep this variable and its copies current. `server` describes this string,
+    /// The values of `revolve exec --env` that keep this variable and its copies current. `server` describes this string,
     /// and `target` is the credential's. If `is_pooled`, the user has named another address for the application.
     ///
     /// A copy must lead to an address that the target declares. Any other may be a pooler, which needs the new login, or
@@ -220,7 +251,7 @@ impl LoginUrl {
         server: &Target,
         target: &Target,
         is_pooled: bool,
-    ) -> Result<String, AdoptError> {
+    ) -> Result<Vec<String>, AdoptError> {
         let mut without_port = target.clone();
         without_port.params.remove("port");
         let default_port = self.kind.server_address(&without_port)?.port;
@@ -233,7 +264,7 @@ impl LoginUrl {
         servers.extend(replicas.map(|host| host_and_port(&parse_host(host), primary.port)));
         servers.extend(self.parsed.hosts.iter().map(|host| locate(host.as_str())));
 
-        let (mut options, mut has_pooled_copy) = (String::new(), false);
+        let (mut options, mut has_pooled_copy) = (Vec::new(), false);
         for (variable, copy) in self.copies() {
             for host in copy.parsed.hosts.iter().filter(|host| !servers.contains(&locate(host.as_str()))) {
                 if locate(host.as_str()) != pooler {
@@ -245,13 +276,16 @@ impl LoginUrl {
                 }
                 has_pooled_copy = true;
             }
-            options.push_str(" --env ");
-            options.push_str(&shell_quote(&format!("{variable}={}", copy.template())));
+            options.push(format!("{variable}={}", copy.template()));
         }
         // An application that has both addresses needs the direct one too, for example for migrations.
         let direct = self.kind.server_address(server)?;
         let own = if is_pooled && !has_pooled_copy { &consumers } else { &direct };
-        Ok(format!("{}{options}", self.env_argument(own, &consumers)))
+        let first = match self.user_variable.as_ref().zip(self.variable.as_ref()) {
+            Some((user, password)) => vec![format!("{user}=username"), format!("{password}=password")],
+            None => vec![self.env_argument(own, &consumers)],
+        };
+        Ok([first, options].concat())
     }
 
     /// The same string with each of its hosts in front, because any of them may be the primary.
@@ -276,7 +310,7 @@ impl LoginUrl {
         params.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
     }
 
-    /// The shell word for `revolve exec --env` that gives the application the string that it had, with the current login.
+    /// The value of `revolve exec --env` that gives the application the string that it had, with the current login.
     /// `server` is where this string leads, and `consumers` is the address that the credential gives out.
     pub(crate) fn env_argument(&self, server: &TargetAddress, consumers: &TargetAddress) -> String {
         let (text, parsed) = (self.text.expose_secret(), &self.parsed);
@@ -288,7 +322,7 @@ impl LoginUrl {
         if is_plain && is_same_address && (self.database.is_some() || parsed.database.is_none()) {
             return format!("{variable}=url");
         }
-        shell_quote(&format!("{variable}={}", self.template()))
+        format!("{variable}={}", self.template())
     }
 
     fn template(&self) -> String {
@@ -347,6 +381,10 @@ impl LoginUrl {
             (Some("verifyfull" | "verifyidentity"), _) => Some("verify-full"),
             _ => None,
         };
+        // Separate variables have no scheme that could allow plain text.
+        if self.user_variable.is_some() {
+            return from_options;
+        }
         from_options
             .or_else(|| self.conventions().schemes.iter().find(|(name, _)| *name == self.parsed.scheme)?.1)
     }

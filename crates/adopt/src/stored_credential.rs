@@ -6,7 +6,8 @@ use api::v1;
 use model::time::{Span, Time};
 
 use crate::{
-    AdoptError, first_review_date, parse_resources, quote_yaml, undo::PURPOSE_PREFIX, yaml::document,
+    AdoptError, first_review_date, first_rotation::phase_field, parse_resources, quote_yaml,
+    undo::PURPOSE_PREFIX, yaml::document,
 };
 
 /// It declares no consumer, because the readers of a store do not acknowledge rotations.
@@ -61,7 +62,9 @@ impl StoredCredential<'_> {
             );
         }
         let timing = match self.timing {
-            RotationTiming::Every(period) => format!("every: {}", document::Span(period.0)),
+            RotationTiming::Every(period) => {
+                format!("every: {}{}", document::Span(period.0), phase_field(self.name, period, self.now))
+            }
             RotationTiming::Cron(cron) => format!("cron: {}, timeZone: UTC", quote_yaml(cron)),
         };
         let mut schedule = format!("  credential: {name}\n  timing: {{{timing}}}\n");

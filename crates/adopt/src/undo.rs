@@ -11,7 +11,7 @@ use provider_sdk::{
     target::find_target_kind,
 };
 
-use crate::{AdoptError, to_target};
+use crate::{AdoptError, Application, to_target};
 
 /// The label of a target that an adoption has declared. Its value records whether that also created the admin user.
 pub(crate) const CREATED_LABEL: &str = "created-by-adopt";
@@ -28,6 +28,8 @@ pub struct UndoPlan {
     /// What stays, and why.
     pub notes: Vec<String>,
     pub schedule: Option<String>,
+    /// The application's consumer. It stays if it has other logins.
+    pub consumer: Option<String>,
     target: Target,
     adoptable: Option<&'static dyn Adoptable>,
     second_user: Option<String>,
@@ -41,9 +43,13 @@ pub struct UndoPlan {
 impl UndoPlan {
     /// `existing` holds the cluster's resources of the [`crate::DECLARED_KINDS`], and its lease templates.
     pub fn new(credential: &v1::Credential, existing: &[v1::Resource]) -> Result<Self, AdoptError> {
-        let (name, mut removals, mut notes) = (&credential.name, Vec::new(), Vec::new());
+        let (name, mut removals) = (&credential.name, Vec::new());
         let (mut others, mut schedule, mut target, mut template) = (Vec::new(), None, None, None);
         let mut is_identity_ours = false;
+        let (consumer, has_other_logins) = find_consumer(credential, existing).unzip();
+        if has_other_logins == Some(false) {
+            removals.extend(consumer.clone().map(|name| (Kind::Consumer, name)));
+        }
         for resource in existing {
             if let Some(Message::Credential(other)) = &resource.kind
                 && other.name != *name
@@ -65,19 +71,9 @@ impl UndoPlan {
                 && found.name == credential.identity
             {
                 is_identity_ours = found.name == *name && found.purpose.starts_with(PURPOSE_PREFIX);
-            } else if let Some(Message::Consumer(found)) = &resource.kind {
-                let only_this = v1::Subscription { credentials: vec![name.clone()], ..Default::default() };
-                if found.name == *name && found.subscription.as_ref() == Some(&only_this) {
-                    removals.push((Kind::Consumer, name.clone()));
-                } else if found.subscription.as_ref().is_some_and(|wanted| wanted.credentials.contains(name))
-                {
-                    notes.push(format!(
-                        "Consumer `{}` stays, and will no longer get this login from Revolve.",
-                        found.name
-                    ));
-                }
             }
         }
+        let mut notes = describe_other_consumers(credential, consumer.as_deref(), existing);
         if is_identity_ours && others.iter().all(|other| other.identity != credential.identity) {
             removals.push((Kind::Identity, name.clone()));
         }
@@ -103,6 +99,7 @@ impl UndoPlan {
             removals,
             notes,
             schedule,
+            consumer,
             target: to_target(message.clone())?,
             adoptable: find_target_kind(&message.provider).ok().and_then(|kind| kind.adoptable()),
             is_second_user_ours: is_identity_ours && untouched.is_none(),
@@ -157,6 +154,33 @@ impl UndoPlan {
         };
         adoptable.tear_down(&request).await
     }
+}
+
+/// Finds the consumer that the adoption created or added the login to, and whether that has other logins.
+fn find_consumer(credential: &v1::Credential, existing: &[v1::Resource]) -> Option<(String, bool)> {
+    let workload = existing.iter().find_map(|resource| {
+        let Some(Message::Identity(identity)) = &resource.kind else { return None };
+        (identity.name == credential.identity && identity.purpose.starts_with(PURPOSE_PREFIX))
+            .then_some(&identity.workload)
+    });
+    workload.into_iter().chain([&credential.name]).find_map(|name| {
+        let credentials = Application::find(name, existing, "").ok()?.credentials();
+        credentials.contains(&credential.name).then(|| (name.clone(), credentials.len() > 1))
+    })
+}
+
+fn describe_other_consumers(
+    credential: &v1::Credential,
+    own: Option<&str>,
+    existing: &[v1::Resource],
+) -> Vec<String> {
+    let notes = existing.iter().filter_map(|resource| {
+        let Some(Message::Consumer(consumer)) = &resource.kind else { return None };
+        let name = consumer.name.as_str();
+        (own != Some(name) && consumer.subscription.as_ref()?.credentials.contains(&credential.name))
+            .then(|| format!("Consumer `{name}` stays, and will no longer get this login from Revolve."))
+    });
+    notes.collect()
 }
 
 /// An adoption from a store creates no user. Until a rotation has used the second one, it may belong to someone else.

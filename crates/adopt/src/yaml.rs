@@ -2,12 +2,17 @@
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
+use document::{ResourceExt as _, kind::Kind};
 use model::{
     resource::credential::Strategy,
     time::{Span, Time},
 };
 
-use crate::undo::{CREATED_LABEL, PURPOSE_PREFIX};
+use crate::{
+    Application,
+    first_rotation::phase_field,
+    undo::{CREATED_LABEL, PURPOSE_PREFIX},
+};
 
 /// The first line of the file that an adoption writes.
 pub const YAML_HEADER: &str =
@@ -20,6 +25,7 @@ const MAX_NAME_CHARS: usize = 50;
 /// The values that the YAML is built from.
 pub(crate) struct Declarations<'a> {
     pub name: &'a str,
+    pub application: &'a Application,
     pub target: &'a str,
     /// The provider and parameters of the target, unless it exists already.
     pub new_target: Option<(&'a str, &'a BTreeMap<String, String>)>,
@@ -55,8 +61,10 @@ impl Declarations<'_> {
         }
         let purpose = quote_yaml(&format!("{PURPOSE_PREFIX} {} as {}", self.target, usernames[0]));
         let review_by = first_review_date(self.now);
+        // An undo finds the consumer by the identity's workload.
+        let workload = quote_yaml(&self.application.name);
         let identity = format!(
-            "  owner: {owner}\n  purpose: {purpose}\n  workload: {name}\n  environment: {environment}\n  reviewBy: {review_by}\n"
+            "  owner: {owner}\n  purpose: {purpose}\n  workload: {workload}\n  environment: {environment}\n  reviewBy: {review_by}\n"
         );
         documents.push(document("Identity", &name, &identity));
         let database =
@@ -67,10 +75,12 @@ impl Declarations<'_> {
         );
         documents.push(document("Credential", &name, &credential));
         let policy = if self.requires_use { "  policy: {requireUse: true}\n" } else { "" };
+        let period = self.every.parse::<document::Span>();
+        let phase = period.map(|period| phase_field(self.name, Span(period.0), self.now)).unwrap_or_default();
         let schedule = document(
             "Schedule",
             &name,
-            &format!("  credential: {name}\n  timing: {{every: {every}}}\n{policy}"),
+            &format!("  credential: {name}\n  timing: {{every: {every}{phase}}}\n{policy}"),
         );
         let mut footer = String::new();
         if has_overlap(self.strategy) {
@@ -79,12 +89,29 @@ impl Declarations<'_> {
             footer.push_str("\n# A rotation ends the old value at once. Add this when the application gets it from Revolve.\n# ---\n");
             footer.extend(schedule.lines().flat_map(|line| ["# ", line, "\n"]));
         }
-        let consumer = format!(
-            "  owner: {owner}\n  environment: {environment}\n  subscription: {{credentials: [{name}]}}\n"
-        );
-        documents.push(document("Consumer", &name, &consumer));
+        if self.application.is_new() {
+            let subscription = self.application.subscription_yaml();
+            let consumer = format!("  owner: {owner}\n  environment: {environment}\n{subscription}");
+            documents.push(document("Consumer", &name, &consumer));
+        }
         format!("{YAML_HEADER}{}{footer}", documents.join("---\n"))
     }
+}
+
+/// Returns a file of an adoption without the `removed` resources, or an empty text if it declares no others. Returns
+/// `None` for any other file, and if nothing changes.
+#[must_use]
+pub fn remove_declarations(yaml: &str, removed: &[(Kind, String)]) -> Option<String> {
+    let is_removed = |text: &str| {
+        let declarations = crate::parse_resources(text).unwrap_or_default();
+        let [resource] = declarations.as_slice() else { return false };
+        removed.iter().any(|(kind, name)| resource.key() == Some((*kind, name.as_str())))
+    };
+    let (gone, kept): (Vec<&str>, Vec<&str>) =
+        yaml.strip_prefix(YAML_HEADER)?.trim_end().split("\n---\n").partition(|text| is_removed(text));
+    let rest =
+        if kept.is_empty() { String::new() } else { format!("{YAML_HEADER}{}\n", kept.join("\n---\n")) };
+    (!gone.is_empty()).then_some(rest)
 }
 
 pub(crate) fn document(kind: &str, name: &str, spec: &str) -> String {

@@ -4,10 +4,10 @@ pub(super) mod key;
 
 use std::sync::Arc;
 
-use ::adopt::{AdoptError, AdoptRequest, Adoption, DECLARED_KINDS, DEFAULT_INTERVAL, LoginUrl};
+use ::adopt::{AdoptError, AdoptRequest, Adoption, Application, DECLARED_KINDS, DEFAULT_INTERVAL, LoginUrl};
 use api::v1::{self, admin_service_server::AdminService as _};
 use axum::http::StatusCode;
-use document::{Change, ResourceExt as _, Span};
+use document::{Change, ResourceExt as _, Span, kind::Kind};
 use maud::{Markup, html};
 use model::level::Level;
 use node::auth::permission::Action;
@@ -80,9 +80,8 @@ pub(super) async fn submit_step(request: PageRequest, data: FormData) -> PageRes
     let pending = match pending.filter(|_| step != "preview") {
         Some(mut pending) => match take_over(&request, &mut pending, step == "run").await {
             Ok(changes) => {
-                let name = pending.adoption.name();
-                let command = pending.adoption.exec_command(&format!("{name}.token"));
-                return result_page(&request, name, &command, "", &changes).await;
+                let (name, application) = (pending.adoption.name(), pending.adoption.application());
+                return result_page(&request, name, application, "", &changes).await;
             }
             Err(error) => {
                 entered.error = Some(error);
@@ -134,12 +133,18 @@ fn adopt_fields() -> Vec<Field> {
     fields.into_iter().chain(ownership_fields()).collect()
 }
 
-fn ownership_fields() -> [Field; 3] {
+fn ownership_fields() -> [Field; 4] {
     let text = |name, label, hint| Field::new(name, label, Control::Text, hint);
     [
         text("owner", "Owner", "The team or person that is responsible for the login").required(),
         text("environment", "Environment", "Such as `production` or `staging`").required(),
         text("every", "Rotate every", "Such as `30d` or `12h`").required(),
+        text(
+            "consumer",
+            "Existing consumer",
+            "If the application already gets a login from Revolve, name its consumer. It keeps its token",
+        )
+        .advanced(),
     ]
 }
 
@@ -160,7 +165,11 @@ fn form_page(request: &PageRequest, entered: &FormState) -> PageResult {
     entered.render_page(request, TITLE, &body)
 }
 
-fn build_request(entered: &FormState, level: Level) -> Result<AdoptRequest, FormError> {
+fn build_request(
+    entered: &FormState,
+    level: Level,
+    existing: &[v1::Resource],
+) -> Result<AdoptRequest, FormError> {
     let (values, secrets) = (&entered.values, &entered.secrets);
     let given = |name: &str| Some(values.get(name).to_owned()).filter(|text| !text.is_empty());
     let url = secrets.get("url").map_or(values.get("url"), |url| url.expose_secret());
@@ -180,6 +189,7 @@ fn build_request(entered: &FormState, level: Level) -> Result<AdoptRequest, Form
         admin: admin.transpose()?,
         planned_admin: None,
         name: given("name"),
+        application: find_application(entered, existing)?,
         owner: values.get("owner").to_owned(),
         environment: values.get("environment").to_owned(),
         every,
@@ -190,6 +200,14 @@ fn build_request(entered: &FormState, level: Level) -> Result<AdoptRequest, Form
         url,
         level,
     })
+}
+
+fn find_application(
+    entered: &FormState,
+    existing: &[v1::Resource],
+) -> Result<Option<Application>, AdoptError> {
+    let name = entered.values.get("consumer");
+    (!name.is_empty()).then(|| Application::find(name, existing, "")).transpose()
 }
 
 fn read_interval(entered: &FormState) -> Result<String, FormError> {
@@ -212,8 +230,8 @@ async fn existing_resources(request: &PageRequest) -> Result<Vec<v1::Resource>, 
 }
 
 async fn inspect(request: &PageRequest, entered: &FormState) -> Result<Adoption, FormError> {
-    let (wanted, now) = (build_request(entered, request.context().consensus.local().level())?, request.now);
-    let existing = existing_resources(request).await?;
+    let (existing, now) = (existing_resources(request).await?, request.now);
+    let wanted = build_request(entered, request.context().consensus.local().level(), &existing)?;
     tracing::info!(
         actor = request.caller.principal,
         host = wanted.url.host,
@@ -238,7 +256,10 @@ impl From<AdoptError> for FormError {
             AdoptError::NameTaken(_) | AdoptError::InvalidName(_) => "name",
             AdoptError::LoginRefused { .. } => "password",
             AdoptError::AccountCount | AdoptError::InvalidAccounts(_) => "accounts",
+            AdoptError::UnsuitableConsumer { .. } => "consumer",
             AdoptError::InvalidParam(_)
+            | AdoptError::LongUserName(_)
+            | AdoptError::SetupImpossible(_)
             | AdoptError::NotARecipe { .. }
             | AdoptError::UnknownTarget { .. }
             | AdoptError::Untested(_)
@@ -260,6 +281,13 @@ fn review_page(request: &PageRequest, entered: &FormState, pending: &PendingAdop
         @else { button.primary name="step" value="apply" { "I have run the statements: apply" } }
     };
     let resources = adoption.batches().concat();
+    let action = |kind: Kind| {
+        if kind == Kind::Consumer && !adoption.application().is_new() {
+            "Add the login to "
+        } else {
+            "Create "
+        }
+    };
     let body = html! {
         div.callout.success { p { "The login works. The server is " (setup.product) "." } }
         p {
@@ -277,7 +305,7 @@ fn review_page(request: &PageRequest, entered: &FormState, pending: &PendingAdop
             div.wrapped { (render_code(&adoption.format_statements(manual.unwrap_or(adoption.statements())).join("\n"))) }
         }
         h2 { "Plan" }
-        ul { @for (kind, name) in resources.iter().filter_map(v1::Resource::key) { li { "Create " (kind) " " b { (name) } } } }
+        ul { @for (kind, name) in resources.iter().filter_map(v1::Resource::key) { li { (action(kind)) (kind) " " b { (name) } } } }
         (entered.render_confirmation(request, &actions))
         h2 { "YAML" }
         (render_code(adoption.yaml()))
@@ -315,18 +343,26 @@ async fn take_over(
 async fn result_page(
     request: &PageRequest,
     name: &str,
-    command: &str,
+    application: &Application,
     note: &str,
     changes: &[Change],
 ) -> PageResult {
-    let token_file = format!("{name}.token");
-    let token = if request.is_allowed(Action::ManageTokens) {
+    let token_file = format!("{}.token", application.name);
+    let command = application.exec_command(&token_file);
+    // Wait until this node has the new schedule. The adoption is complete, so a failure only hides the date.
+    let is_current = request.state().await.is_ok();
+    let resources =
+        if is_current { existing_resources(request).await.unwrap_or_default() } else { Vec::new() };
+    let first_rotation = ::adopt::first_rotation_note(&resources, &[name]);
+    let token = if !application.is_new() {
+        Ok(None)
+    } else if request.is_allowed(Action::ManageTokens) {
         let state = request.local_state();
         let wanted = ::adopt::token_request(name, |name| {
             name.parse().is_ok_and(|name| state.tokens().contains(&name))
         });
         let issued = request.service.issue_token(request.service_request(wanted)).await;
-        issued.map(|issued| issued.into_inner().token).map_err(|status| FormError::from(status).message)
+        issued.map(|issued| Some(issued.into_inner().token)).map_err(|status| FormError::from(status).message)
     } else {
         Err("only an admin may create tokens".to_owned())
     };
@@ -334,7 +370,8 @@ async fn result_page(
         div.callout.success role="status" { p { "Revolve now manages this login. Its password has not changed yet." } }
         h2 { "1. Save the application's token" }
         @match &token {
-            Ok(token) => {
+            Ok(None) => p { "The application keeps its token. If its consumer is declared in Git, add this credential there." },
+            Ok(Some(token)) => {
                 p { "Save it as " code { (token_file) } " on the application's host, with mode 0600. It is shown only once." }
                 div.wrapped id="token" { (render_code(token)) }
             },
@@ -350,9 +387,11 @@ async fn result_page(
         p { "If it has several replicas, replace them one at a time, all with this line and this token. Rotations restart them in turn." }
         div.wrapped id="command" { (render_code(&format!("{}{command}", connection_settings(request)))) }
         @if !note.is_empty() { p { (render_message(note)) } }
+        @for text in application.command_notes() { p { (render_message(&text)) } }
         (render_tls_hint(request))
         h2 { "3. Rotate" }
         p { "When the application is running, open the credential and choose “Rotate now”. You can revoke it on the same page." }
+        @if let Some(text) = &first_rotation { p { (text) } }
         p { a.button.primary href={ "/ui/credentials/" (name) } { "Open the credential" } }
         details open[changes.iter().any(|change| !change.notes.is_empty())] { summary { "What was applied" } (render_plan(changes)) }
     };

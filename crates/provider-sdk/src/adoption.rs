@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
+use types::caps::USERNAME_BYTES;
 
 use crate::{
     Fault, Login,
@@ -20,6 +21,16 @@ pub trait Adoptable: Send + Sync {
     /// Inspects the server, and returns the statements that create the administrative user and the application's second
     /// user. Runs them only if [`SetupRequest::is_approved`] says so. No statement changes a user that someone else uses.
     async fn set_up(&self, request: &SetupRequest<'_>) -> Result<ServerSetup, Fault>;
+
+    /// Fails if the server would refuse the statements of a setup from this superuser. It leaves the server unchanged.
+    async fn check_setup(
+        &self,
+        _params: &BTreeMap<String, String>,
+        _superuser: &Login,
+        _setup: &ServerSetup,
+    ) -> Result<(), Fault> {
+        Ok(())
+    }
 
     /// Returns the statements that undo [`Self::set_up`], and runs them if [`is_approved`] says so.
     async fn tear_down(&self, request: &TeardownRequest<'_>) -> Result<ServerTeardown, Fault>;
@@ -175,7 +186,29 @@ impl SetupRequest<'_> {
 
     /// Chooses the second user's name. `is_available` accepts a name that is free, or that an earlier attempt prepared.
     pub fn second_user_name(&self, is_available: impl Fn(&str) -> bool) -> Result<String, Fault> {
-        first_available_name(&format!("{}_b", self.login.principal), is_available)
+        self.second_user_name_within(USERNAME_BYTES, is_available)
+    }
+
+    /// Like [`Self::second_user_name`], for a server that allows only `max_chars` in a name.
+    pub fn second_user_name_within(
+        &self,
+        max_chars: usize,
+        is_available: impl Fn(&str) -> bool,
+    ) -> Result<String, Fault> {
+        let user = &self.login.principal;
+        let fits = |name: &str| name.len() <= USERNAME_BYTES && name.chars().count() <= max_chars;
+        let name = first_available_name(&format!("{user}_b"), &is_available)?;
+        if fits(&name) {
+            return Ok(name);
+        }
+        // The checksum tells apart the users whose names begin alike.
+        let checksum =
+            user.bytes().fold(0_u16, |sum, byte| sum.wrapping_mul(31).wrapping_add(u16::from(byte)));
+        let (mut start, end) = (user.clone(), format!("_{checksum:04x}_b"));
+        while !start.is_empty() && !fits(&format!("{start}{end}{MAX_NAME_CANDIDATES}")) {
+            start.pop();
+        }
+        first_available_name(&format!("{start}{end}"), is_available)
     }
 }
 

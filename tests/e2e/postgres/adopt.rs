@@ -139,6 +139,14 @@ async fn nothing_changes_without_confirmation_or_after_a_mistake() {
         &Adopter::command(&superuser, "--yes").replace("app.password", "superuser.password"),
         "is a superuser",
     );
+    node.assert_refused(
+        &Adopter::command(&url, "--yes").replace("superuser.password", "app.password"),
+        "check the password of that user",
+    );
+    node.assert_refused(
+        &Adopter::command(&url, "--superuser app").replace("superuser.password", "app.password"),
+        "`app` may not do that",
+    );
     node.run("revolve token issue reader --role auditor --out reader.token");
     node.assert_refused(&Adopter::command(&url, "--yes --token-file reader.token"), "role `auditor`");
     assert_eq!(postgres.roles().await, roles);
@@ -149,6 +157,8 @@ async fn nothing_changes_without_confirmation_or_after_a_mistake() {
         &Adopter::command(&url.replace("127.0.0.1", "localhost"), "--yes"),
         "already managed as credential `shop`",
     );
+    let long = create_login(&postgres, &"x".repeat(63), "wiki").await;
+    node.run(&format!("{}; revolve credential check wiki", Adopter::command(&long, "--yes")));
     // No application acknowledges, so the old login must keep working.
     node.assert_refused("revolve rotate shop --timeout 5s", "waiting for shop");
     postgres.client("app", OLD_PASSWORD, "shop").await.unwrap();
@@ -185,7 +195,7 @@ async fn an_old_password_that_is_put_back_is_ended_again() {
 mod suite_topologies {
     use harness::{Postgres, surroundings};
 
-    /// The admins of RDS, Cloud SQL and Azure are no superusers. Each is a member of the vendor's role, which may grant
+    /// The admins of RDS, Neon and Supabase are no superusers. Each is a member of the vendor's role, which may grant
     /// `pg_monitor` and `pg_signal_backend`.
     #[tokio::test(flavor = "multi_thread")]
     async fn the_admin_of_a_managed_server_can_adopt_and_undo() {
@@ -206,6 +216,25 @@ mod suite_topologies {
         }
         super::adopt_and_undo(&postgres, &format!("postgres://app@{}/shop", postgres.address()), "master")
             .await;
+    }
+
+    #[tokio::test]
+    async fn what_a_hosting_provider_forbids_is_found_before_the_question() {
+        let postgres = Postgres::start_version(&surroundings::other_postgres().pop().unwrap()).await;
+        let url = super::create_login(&postgres, "app", "shop").await;
+        let adopter = super::Adopter::start(postgres.password()).await;
+        let master = format!(
+            "CREATE ROLE master LOGIN CREATEROLE PASSWORD '{}'; GRANT CONNECT ON DATABASE shop TO master",
+            postgres.password()
+        );
+        for (statement, advice) in [
+            (master.as_str(), "create another role with `CREATE ROLE`"),
+            ("GRANT app TO master WITH ADMIN OPTION", "to see and close sessions"),
+            ("CREATE ROLE neon_superuser", "password_form=plain"),
+        ] {
+            postgres.admin().await.batch_execute(statement).await.unwrap();
+            adopter.node.assert_refused(&super::Adopter::command(&url, "--superuser master"), advice);
+        }
     }
 
     /// From version 16 on, the administrative role needs `ADMIN OPTION` on both roles.

@@ -1,6 +1,11 @@
 //! `revolve adopt` at Redis.
 
-use harness::Redis;
+use std::fs;
+
+use harness::{
+    Child, Postgres, Redis, eventually, port,
+    stage::{SingleNode, WITHIN},
+};
 
 use crate::adoption::{Adopter, OLD_PASSWORD};
 
@@ -59,10 +64,10 @@ async fn someone_else_can_run_the_commands_and_the_default_user_gets_a_warning()
     assert!(output.contains("disables the user `default`"), "{output}");
     assert!(output.contains("`default` has several passwords"), "{output}");
     assert!(output.contains("If an `include` file defines users"), "{output}");
-    let output = adopter.node.run("! revolve credential check default");
+    let output = adopter.node.run("! revolve credential check redis");
     assert!(output.contains("`default` has other passwords"), "{output}");
     // That user is the superuser, so the undo needs no other password.
-    adopter.node.run("revolve unadopt default --yes");
+    adopter.node.run("revolve unadopt redis --yes");
     assert_eq!(redis.run("ACL DELUSER default_b").await.trim().trim_start_matches(':'), "0");
 }
 
@@ -84,4 +89,120 @@ async fn an_adoption_does_not_replace_a_target_that_was_declared_meanwhile() {
         "already exists, at generation",
     );
     adopter.node.run(&format!("{slow}; revolve credential check slow; revolve credential check fast"));
+}
+
+#[tokio::test]
+async fn a_server_that_forgets_its_users_gets_a_warning_before_the_question() {
+    let (adopter, port) = (Adopter::start(OLD_PASSWORD).await, port::free());
+    let node = &adopter.node;
+    let mut server = std::process::Command::new("redis-server");
+    server.args([
+        "--bind",
+        "127.0.0.1",
+        "--port",
+        &port.to_string(),
+        "--save",
+        "",
+        "--requirepass",
+        OLD_PASSWORD,
+    ]);
+    server.current_dir(node.path("."));
+    let redis = Child::spawn("redis", &node.path("."), server);
+    eventually("Redis to start", WITHIN, async || redis.stdout().contains("Ready to accept")).await;
+    let output = node.try_run(&Adopter::command(&format!("redis://127.0.0.1:{port}"), "")).unwrap_err();
+    assert!(
+        output.contains("forgets its users when it restarts") && output.contains("add `--yes`"),
+        "{output}"
+    );
+}
+
+/// Saves its logins under the name of the process. Like a dotenv library, it prefers the environment to the file.
+const SHOP: &str = r#"while IFS== read -r name value; do printenv "$name" >/dev/null || export "$name=$value"; done <.env
+echo "$DB_USER $DB_PASSWORD $REDIS_URL" >"$1.new"; mv "$1.new" "$1.logins"
+[ "$1" = cron ] || exec sleep 600
+"#;
+
+/// Returns the `revolve exec` line of a command's output, up to `--`.
+fn printed_line(output: &str) -> &str {
+    output.lines().find_map(|line| line.strip_suffix("-- YOUR-APPLICATION")).expect(output)
+}
+
+async fn start_shop(node: &SingleNode, line: &str) -> [Child; 2] {
+    node.run("rm -f *.logins");
+    // The check only saves the grace period of each restart.
+    let processes =
+        ["web", "worker"].map(|name| node.spawn(name, &format!("{line} --check true -- sh shop.sh {name}")));
+    node.run_until_success("cat web.logins worker.logins").await;
+    processes
+}
+
+#[tokio::test]
+async fn an_application_with_two_logins_is_adopted_rotated_and_given_back() {
+    let (postgres, redis) = (Postgres::start().await, Redis::start("administrator").await);
+    let role = format!("CREATE ROLE app LOGIN PASSWORD '{OLD_PASSWORD}'");
+    for statement in [role.as_str(), "CREATE DATABASE shop OWNER app"] {
+        postgres.admin().await.batch_execute(statement).await.unwrap();
+    }
+    redis.run("ACL SETUSER cache on >old-cache ~* +@all").await;
+    let adopter = Adopter::start(postgres.password()).await;
+    let node = &adopter.node;
+    let write_env = |database: &str, cache: &str| {
+        let text = format!(
+            "DB_ENGINE=postgres\nDB_HOST=127.0.0.1\nDB_PORT={}\nDB_NAME=shop\nDB_USER=app\nDB_PASSWORD={}\n\
+             REDIS_URL=redis://cache:{}@127.0.0.1:{}/1\n",
+            postgres.port(),
+            database.trim(),
+            cache.trim(),
+            redis.port()
+        );
+        fs::write(node.path(".env"), text).unwrap();
+    };
+    let cron_users = async |start: &str| {
+        node.run(&format!("{start} sh shop.sh cron"));
+        let logins = node.run("cat cron.logins").replace("redis://", "");
+        let words: Vec<&str> = logins.split([' ', ':', '@']).collect();
+        postgres.client(words[0], words[1], "shop").await.unwrap();
+        redis.open(words[2], words[3]).await.unwrap();
+        format!("{} {}", words[0], words[2])
+    };
+    let all_agree = "cmp web.logins cron.logins; cmp worker.logins cron.logins";
+    write_env(OLD_PASSWORD, "old-cache");
+    fs::write(node.path("shop.sh"), SHOP).unwrap();
+    node.run("echo administrator >redis.password; cp .env other.env");
+    let [at_postgres, at_redis] =
+        ["superuser", "redis"].map(|name| format!("--superuser-password-file {name}.password"));
+
+    node.run(&format!("revolve adopt .env#DB_PASSWORD --owner team --yes {at_postgres}"));
+    for other in ["other.env --owner team", ".env --owner other", ".env --owner team --name own"] {
+        let plan = node.run(&format!("revolve adopt {other} --dry-run {at_redis}"));
+        assert!(plan.contains("kind: Consumer"), "{other} is another application: {plan}");
+    }
+    node.assert_refused("revolve adopt .env --owner other --consumer shop", "its owner is `team`");
+    let output = node.run(&format!("revolve adopt .env#REDIS_URL --owner team --yes {at_redis}"));
+    assert!(output.contains("The first scheduled rotation is due on 2"), "{output}");
+    assert_eq!(node.run("revolve consumer list -o name; ls shop*.token"), "shop\nshop.token\n");
+    assert!(node.run("revolve plan -f shop.yaml").contains("0 of "));
+    let processes = start_shop(node, printed_line(&output)).await;
+    node.run("revolve rotate shop; revolve rotate shop-redis");
+    assert_eq!(cron_users(&format!("{} --", printed_line(&output))).await, "app_b cache_b");
+    node.run_until_success(all_agree).await;
+
+    let output = node.run(&format!("revolve unadopt shop --yes {at_postgres}"));
+    assert!(output.contains("(DB_USER, DB_PASSWORD)"), "{output}");
+    assert!(node.run("revolve plan -f shop.yaml").contains("0 of "));
+    write_env(&node.run("cat shop.password"), "old-cache");
+    for mut process in processes {
+        process.stop(WITHIN).await;
+    }
+    let processes = start_shop(node, printed_line(&output)).await;
+    assert_eq!(cron_users(&format!("{} --", printed_line(&output))).await, "app cache_b");
+    node.run(all_agree);
+
+    node.run(&format!("revolve unadopt shop-redis --yes {at_redis}"));
+    write_env(&node.run("cat shop.password"), &node.run("cat shop-redis.password"));
+    for mut process in processes {
+        process.stop(WITHIN).await;
+    }
+    assert_eq!(cron_users("").await, "app cache");
+    assert_eq!(node.run("revolve consumer list -o name; find . -name 'shop*.yaml' -o -name shop.token"), "");
 }

@@ -1,4 +1,5 @@
 use provider_registry as _;
+use provider_sdk::shell::shell_quote;
 
 use super::*;
 
@@ -64,12 +65,12 @@ fn the_application_gets_the_same_string_with_the_current_login() {
         ("CACHE=rediss://:old@cache/2", format!("CACHE=rediss://{login}@cache/2")),
         ("redis://cache/2", format!("REDIS_URL=redis://{login}@cache/2")),
     ] {
-        assert_eq!(LoginUrl::parse(text).unwrap().env_argument(&address, &address), shell_quote(&expected));
+        assert_eq!(LoginUrl::parse(text).unwrap().env_argument(&address, &address), expected);
     }
     // The target of another application sends its consumers through a pooler.
     let pooler = TargetAddress { port: Some(6432), ..address.clone() };
     let argument = LoginUrl::parse("postgres://app@db/shop").unwrap().env_argument(&address, &pooler);
-    assert_eq!(argument, shell_quote(&format!("DATABASE_URL=postgres://{login}@db/shop")));
+    assert_eq!(argument, format!("DATABASE_URL=postgres://{login}@db/shop"));
 }
 
 #[test]
@@ -111,7 +112,8 @@ fn errors_name_the_problem_and_never_quote_the_string() {
 fn env_arguments(url: &LoginUrl, param: Option<(&str, &str)>) -> Result<String, AdoptError> {
     let params = BTreeMap::from_iter(param.map(|(name, value)| (name.to_owned(), value.to_owned())));
     let server = crate::describe_server(url, &params, "revolve")?;
-    url.env_arguments(&server, &server, params.contains_key("consumer_port"))
+    let mappings = url.env_arguments(&server, &server, params.contains_key("consumer_port"))?;
+    Ok(Vec::from_iter(mappings.iter().map(|mapping| shell_quote(mapping))).join(" --env "))
 }
 
 #[test]
@@ -144,4 +146,26 @@ fn the_same_login_at_another_address_is_refused_until_the_target_declares_it() {
         env_arguments(&url, Some(("standbys", "db:6432"))).unwrap(),
         format!("DB=url --env 'OTHER={start}:6432/shop'")
     );
+}
+
+#[test]
+fn a_login_is_read_from_separate_variables() {
+    let file = "DB_CONNECTION: pgsql\nDB_HOST: db\nDB_USERNAME=app\nDB_PASSWORD='p@: s/#'\nDB_DATABASE=shop\n\
+                MAIL_PASSWORD=other\nREDIS_PASSWORD=null\n";
+    let url = LoginUrl::from_env_file(file, None).unwrap();
+    assert_eq!(env_arguments(&url, None).unwrap(), "DB_USERNAME=username --env DB_PASSWORD=password");
+    assert_eq!(
+        (url.provider(), url.host.as_str(), url.database.as_deref()),
+        ("postgres", "db", Some("shop"))
+    );
+    assert_eq!(url.password.unwrap().expose_secret(), "p@: s/#");
+    for (file, missing) in [
+        ("DB_HOST=db\nDB_USER=app\nDB_PASS=hunter", "`DB_ENGINE`"),
+        ("DB_PORT=3306\nDB_USER=app\nDB_PASS=hunter", "`DB_HOST`"),
+        ("PGHOST=db\nPGUSER=app\nPGPASSWORD=hunter", "`PGDATABASE`"),
+        ("REDIS_HOST=cache\nREDIS_PASSWORD=hunter", "`REDIS_USERNAME`"),
+    ] {
+        let message = LoginUrl::from_env_file(file, None).err().expect(file).to_string();
+        assert!(message.contains(missing) && !message.contains("hunter"), "{message}");
+    }
 }

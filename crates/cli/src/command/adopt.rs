@@ -1,5 +1,6 @@
 //! `revolve adopt`: takes over a database login or an API key that an application already uses.
 
+mod application;
 mod from_store;
 mod key;
 mod questions;
@@ -12,9 +13,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use adopt::{AdoptError, Adoption, DECLARED_KINDS, DEFAULT_INTERVAL};
+use adopt::{AdoptError, Adoption, Application, DECLARED_KINDS, DEFAULT_INTERVAL};
 use api::v1::{ApplyRequest, ListTokensRequest, Resource};
-use document::{Change, Span};
+use document::{Change, Span, kind::Kind};
+use model::process::attempt::FailureClass;
 use revolve_client::Client;
 use serde::Serialize;
 
@@ -39,7 +41,7 @@ const STORE: &str = "For the logins in a store";
 #[derive(Debug, clap::Args)]
 #[command(override_usage = USAGE)]
 pub struct AdoptArgs {
-    /// The application's connection string, such as postgres://app@db.example/shop; a .env file that has one, as FILE or FILE#VARIABLE; or for an API key, a kind from `revolve target kinds`
+    /// The application's connection string, such as postgres://app@db.example/shop; a .env file that has the login, as FILE or FILE#VARIABLE; or for an API key, a kind from `revolve target kinds`
     #[arg(value_name = "URL|FILE|KIND", required_unless_present = "from_store", conflicts_with_all = ["scan_options", "overlap"])]
     url: Option<String>,
     /// Team or person that is responsible for the login [default: ask]
@@ -87,6 +89,9 @@ pub struct AdoptArgs {
     /// Name of the credential and its other resources [default: the database's, user's or account's name]
     #[arg(long, value_parser = non_empty(), help_heading = LOGIN_OR_KEY)]
     name: Option<String>,
+    /// Add the login to this application, which keeps its token [default: the one from the same .env file, unless --name is set]
+    #[arg(long, value_name = "NAME", value_parser = non_empty(), conflicts_with = "from_store", help_heading = LOGIN_OR_KEY)]
+    consumer: Option<String>,
     /// PEM file with the CA of the server
     #[arg(long, value_name = "FILE", help_heading = LOGIN_OR_KEY)]
     server_ca: Option<PathBuf>,
@@ -143,22 +148,21 @@ pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
     let existing = fetch_existing(&client).await?;
     let mut request = questions::complete_request(app, &args, url, &existing).await?;
     let setup_file = server_setup::SetupFile::open(&args.dir, &mut request)?;
-    let (user, has_other_secret) =
-        (escape_line(&request.url.user).to_string(), request.url.has_other_secret());
+    let user = escape_line(&request.url.user).to_string();
     let mut adoption = Adoption::inspect(request, &existing, app.output.now()).await?;
-    let [yaml_file, token_file] =
-        ["yaml", "token"].map(|extension| output_path(&args.dir, adoption.name(), extension));
+    let token_file = output_path(&args.dir, &adoption.application().name, "token");
     app.output
         .print_note(&format!("Connected to {}. The password of `{user}` works.", adoption.setup().product));
     if args.dry_run {
         server_setup::print_statements(app, &adoption, adoption.statements());
     } else {
-        check_writable(&args.dir, [&yaml_file, &token_file])?;
+        check_new_files(&args.dir, adoption.name(), adoption.application())?;
         let resources = adoption.identity();
         client.apply_resources(ApplyRequest { resources, dry_run: true, ..Default::default() }).await?;
         adoption = server_setup::prepare(app, adoption, &existing, &setup_file, args.yes).await?;
     }
-    let (name, command) = (adoption.name(), adoption.exec_command(&token_file.to_string_lossy()));
+    let (name, command) =
+        (adoption.name(), adoption.application().exec_command(&token_file.to_string_lossy()));
     let result =
         AdoptResult { credential: name, statements: adoption.statements(), yaml: adoption.yaml(), command };
     if args.dry_run {
@@ -167,25 +171,59 @@ pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
     }
     apply_resources(app, &client, adoption.batches()).await?;
     setup_file.remove()?;
-    save_yaml(app, &result, &yaml_file)?;
-    let exit = issue_token(app, &client, name, &token_file).await?;
+    let exit = save_files(app, &client, &args.dir, &result, adoption.application()).await?;
     app.output.print_note(
         "\nThe application's login has not changed. Stop the application, and start it like this:\n",
     );
     app.output.print_text(&result, &format!("  {}\n", result.command))?;
-    if has_other_secret {
-        app.output.print_note(
-            "\nwarning: an option holds another secret, which is not shown: put it in place of `REPLACE-ME`",
-        );
-    }
+    application::print_command_notes(app, adoption.application());
     app.output.print_note(&format!(
-        "\nIt must read its login from that variable: the old login is kept until it has been seen with the new one.\n\
+        "\nIt must read its login from the environment: the old login is kept until it has been seen with the new one.\n\
+         Use the same line for its workers and cron jobs.\n\
          A rotation restarts it. To lose no request, run two or more replicas, and replace them one at a time.\n\
-         Then run `revolve rotate {name}`. Revolve also rotates the login every {}, the first time within that period.\n\
-         `revolve unadopt {name}` undoes all of this.",
+         Then run `revolve rotate {name}`. Revolve also rotates the login every {}.",
         args.every
     ));
+    print_first_rotation(app, &client, &[name]).await;
+    app.output.print_note(&format!("`revolve unadopt {name}` undoes all of this."));
     Ok(exit)
+}
+
+/// The adoption is complete by now, so a failure here does not fail the command.
+async fn print_first_rotation(app: &App, client: &Client, credentials: &[&str]) {
+    let note = match query::fetch_all_resources(client, Kind::Schedule).await {
+        Ok(schedules) => adopt::first_rotation_note(&schedules, credentials),
+        Err(_) => Some("`revolve schedule list` shows when the first rotation is due.".to_owned()),
+    };
+    if let Some(note) = note {
+        app.output.print_note(&note);
+    }
+}
+
+fn check_new_files(dir: &Path, name: &str, application: &Application) -> Result<(), CommandError> {
+    let [yaml_file, token_file] = ["yaml", "token"].map(|extension| output_path(dir, name, extension));
+    if application.is_new() {
+        check_writable(dir, [&yaml_file, &token_file])
+    } else {
+        check_writable(dir, [&yaml_file])
+    }
+}
+
+/// Saves the login's resources, and either a new application's token or the changed consumer.
+async fn save_files(
+    app: &App,
+    client: &Client,
+    dir: &Path,
+    result: &AdoptResult<'_>,
+    application: &Application,
+) -> CommandResult {
+    let name = result.credential;
+    save_yaml(app, result, &output_path(dir, name, "yaml"))?;
+    if application.is_new() {
+        return issue_token(app, client, name, &output_path(dir, name, "token")).await;
+    }
+    application::update_file(app, dir, application);
+    Ok(ExitKind::Done)
 }
 
 async fn fetch_existing(client: &Client) -> Result<Vec<Resource>, CommandError> {
@@ -272,6 +310,18 @@ async fn issue_token(app: &App, client: &Client, name: &str, path: &Path) -> Com
     }
 }
 
+fn inspection_advice(class: FailureClass) -> &'static str {
+    if class == FailureClass::WrongCredential {
+        "check the password of that user, or name another with `--superuser`"
+    } else if class == FailureClass::Unreachable {
+        "check the host and the port, and that the URL's scheme names the kind of server that listens there"
+    } else if class == FailureClass::Permanent {
+        "check the URL's scheme and the TLS options, which `revolve help adopt.md` explains"
+    } else {
+        "fix that, and repeat this command"
+    }
+}
+
 impl From<AdoptError> for CommandError {
     fn from(error: AdoptError) -> Self {
         let message = escape_line(&error.to_string()).to_string();
@@ -296,9 +346,15 @@ impl From<AdoptError> for CommandError {
                      unrelated server, adopt a copy of the file without that variable"
                 ),
             ),
-            AdoptError::Inspection(_) => Self::failed(
+            AdoptError::Inspection(fault) | AdoptError::SetupImpossible(fault) => {
+                Self::failed(message, format!("nothing was changed; {}", inspection_advice(fault.class)))
+            }
+            AdoptError::LongUserName(_) => {
+                Self::failed(message, "nothing was changed; use a user with a shorter name")
+            }
+            AdoptError::UnsuitableConsumer { .. } => Self::refused(
                 message,
-                "nothing was changed; `revolve help adopt.md` explains the superuser and the TLS options",
+                "name an application with the same `--owner` and `--environment`, or leave `--consumer` out",
             ),
             AdoptError::NotARecipe { .. } | AdoptError::AccountCount => Self::usage(message, ""),
             AdoptError::UnknownTarget { .. } => Self::refused(message, "see `revolve target list`"),

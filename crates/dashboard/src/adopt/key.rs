@@ -11,7 +11,8 @@ use provider_sdk::{
 use secrecy::{ExposeSecret as _, SecretString};
 
 use super::{
-    existing_resources, initial_state, ownership_fields, read_interval, require_permission, result_page,
+    existing_resources, find_application, initial_state, ownership_fields, read_interval, require_permission,
+    result_page,
 };
 use crate::{
     error::{PageError, PageResult},
@@ -137,6 +138,7 @@ fn build_request(kind: &'static dyn TargetKind, entered: &FormState) -> Result<K
         key: secret("adoptPassword")
             .ok_or_else(|| FormError::at("adoptPassword", "enter the application's current key"))?,
         name: given("name"),
+        application: None,
         owner: values.get("owner").to_owned(),
         environment: values.get("environment").to_owned(),
         every: read_interval(entered)?,
@@ -150,15 +152,19 @@ async fn preview_or_apply(
     is_confirmed: bool,
 ) -> Result<PageResult, FormError> {
     let existing = existing_resources(request).await?;
-    let adoption = KeyAdoption::plan(&build_request(kind, entered)?, &existing, request.now)?;
+    let application = find_application(entered, &existing)?;
+    let adoption = KeyAdoption::plan(
+        &KeyRequest { application, ..build_request(kind, entered)? },
+        &existing,
+        request.now,
+    )?;
     let name = &adoption.name;
     let changes = apply_resources(request, adoption.resources.clone(), true).await?;
     KeyAdoption::check_dry_run(&changes)?;
     if is_confirmed {
-        let command = adoption.exec_command(&format!("{name}.token"));
         let note = format!("Replace `API_KEY` with the application's variable. {}", adoption.schedule_note);
         let changes = apply_resources(request, adoption.resources, false).await?;
-        return Ok(result_page(request, name, &command, &note, &changes).await);
+        return Ok(result_page(request, name, &adoption.application, &note, &changes).await);
     }
     let body = html! {
         div.callout.success { p { "The service accepts the key. Nothing has changed yet." } }

@@ -27,6 +27,11 @@ use crate::{
     sha_crypt,
 };
 
+/// MariaDB allows longer names.
+const MYSQL_USER_NAME_CHARS: usize = 32;
+/// How much of the first user's name even a shortened second name has.
+const SHARED_NAME_CHARS: usize = 12;
+
 #[async_trait]
 impl Adoptable for MySql {
     fn conventions(&self) -> &'static UrlConventions {
@@ -189,7 +194,8 @@ async fn choose_users(
     }
     // A user whose accounts are all marked as retired is the second user of an earlier attempt.
     let mut prepared = BTreeSet::new();
-    for name in users.iter().filter(|name| name.starts_with(&request.login.principal)) {
+    let start: String = request.login.principal.chars().take(SHARED_NAME_CHARS).collect();
+    for name in users.iter().filter(|name| name.starts_with(&start)) {
         let accounts = accounts::read_accounts(session, dialect, name).await?;
         if accounts.iter().all(|account| account.is_locked && account.is_retired) {
             prepared.insert(name.as_str());
@@ -197,11 +203,16 @@ async fn choose_users(
     }
     let exists = |name: &str| users.iter().any(|user| user == name);
     let (major, minor) = inspector.server_info.version;
-    let product = if dialect == Dialect::MariaDb { "MariaDB" } else { "MySQL" };
+    let (product, max_chars) = if dialect == Dialect::MariaDb {
+        ("MariaDB", crate::MAX_USER_NAME_CHARS)
+    } else {
+        ("MySQL", MYSQL_USER_NAME_CHARS)
+    };
     Ok(ServerSetup {
         product: format!("{product} {major}.{minor}"),
         admin_user: request.admin_name(exists)?,
-        second_user: request.second_user_name(|name| !exists(name) || prepared.contains(name))?,
+        second_user: request
+            .second_user_name_within(max_chars, |name| !exists(name) || prepared.contains(name))?,
         is_provisional: !inspector.can_read_accounts(),
         params: BTreeMap::from_iter((host != "%").then(|| ("user_host".to_owned(), host.to_owned()))),
         ..ServerSetup::default()

@@ -1,15 +1,18 @@
 //! Creates the administrative role and the second role for a login that Revolve takes over, and removes them again.
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use provider_sdk::{
-    Fault,
+    Fault, Login,
     adoption::{
         AdminUser, Adoptable, ServerSetup, ServerTeardown, SetupRequest, TeardownRequest, UrlConventions,
         is_approved,
     },
     secret::redact_secrets,
 };
+use tokio_postgres::error::SqlState;
 use zeroize::Zeroizing;
 
 use crate::{
@@ -26,6 +29,10 @@ use crate::{
 
 const DEPENDENCY_ADVICE: &str =
     "if objects depend on a role, run `REASSIGN OWNED` and `DROP OWNED` for it in their database first";
+const PLAIN_PASSWORD_ADVICE: &str =
+    "if the server does not accept hashed passwords, run `revolve adopt` with `--param password_form=plain`";
+/// The routine that refuses to grant a role without `ADMIN OPTION`, from version 16 on.
+const MEMBERSHIP_ROUTINE: &str = "check_role_membership_authorization";
 
 #[async_trait]
 impl Adoptable for Postgres {
@@ -48,6 +55,13 @@ impl Adoptable for Postgres {
         let session =
             PostgresConnector::new(settings, None)?.open_admin_session(request.inspector, None).await?;
         let mut setup = choose_roles(&session, request).await?;
+        // Neon refuses a hash only when the transaction commits, so `check_setup` cannot find that.
+        const NEON: &str = "SELECT FROM pg_roles WHERE rolname = 'neon_superuser'";
+        if password_form == PasswordForm::Hashed && !query(&session, NEON, &[]).await?.is_empty() {
+            return Err(Fault::rejected(
+                "Neon does not accept hashed passwords: run `revolve adopt` with `--param password_form=plain`",
+            ));
+        }
         let grants = grant_statements(&session, &request.login.principal, &setup).await?;
         let AdminUser::New(admin) = request.admin else {
             setup.manual_statements = Some(grants.clone());
@@ -75,6 +89,37 @@ impl Adoptable for Postgres {
             })?;
         }
         Ok(setup)
+    }
+
+    /// Tries the statements in a transaction that is rolled back. The catalogue cannot tell what a password check accepts,
+    /// or what a hosting provider lets its admin do.
+    async fn check_setup(
+        &self,
+        params: &BTreeMap<String, String>,
+        superuser: &Login,
+        setup: &ServerSetup,
+    ) -> Result<(), Fault> {
+        // These servers may commit such statements at once.
+        const NO_ROLLBACK: &str = "SELECT 1 WHERE version() ~ '-YB-|CockroachDB'";
+        let settings = PostgresSettings::parse(params).map_err(Fault::permanent)?;
+        let session = PostgresConnector::new(settings, None)?.open_admin_session(superuser, None).await?;
+        if !query(&session, NO_ROLLBACK, &[]).await?.is_empty() {
+            return Ok(());
+        }
+        let runnable = setup.manual_statements.as_ref().unwrap_or(&setup.statements);
+        let mut statements =
+            Vec::from_iter(runnable.iter().map(|text| text.replace("PASSWORD '…'", "PASSWORD NULL")));
+        // Begin with the second role: if the application's role cannot be granted, no other fix helps.
+        statements.sort_by_key(|statement| !statement.contains(" NOLOGIN IN ROLE "));
+        session.batch_execute("BEGIN").await.map_err(|error| errors::classify_read_error(&error))?;
+        for statement in &statements {
+            // Closing the session rolls the transaction back.
+            session
+                .batch_execute(statement)
+                .await
+                .map_err(|error| explain_refusal(&error, statement, &superuser.principal))?;
+        }
+        session.batch_execute("ROLLBACK").await.map_err(|error| errors::classify_read_error(&error))
     }
 
     async fn tear_down(&self, request: &TeardownRequest<'_>) -> Result<ServerTeardown, Fault> {
@@ -190,5 +235,38 @@ async fn choose_statistics_role(session: &AdminSession) -> Result<&'static str, 
 async fn run_in_transaction(session: &AdminSession, statements: &[String]) -> Result<(), Fault> {
     // The statements of one message form one transaction.
     let batch = Zeroizing::new(statements.join("; "));
-    session.batch_execute(&batch).await.map_err(|error| errors::classify_write_error(&error))
+    session.batch_execute(&batch).await.map_err(|error| classify_setup_error(&error, &batch))
+}
+
+fn classify_setup_error(error: &tokio_postgres::Error, statements: &str) -> Fault {
+    let fault = errors::classify_write_error(error);
+    if statements.contains("PASSWORD 'SCRAM-") && errors::may_need_plaintext(error) {
+        return fault.with_advice(PLAIN_PASSWORD_ADVICE);
+    }
+    fault
+}
+
+fn explain_refusal(error: &tokio_postgres::Error, statement: &str, superuser: &str) -> Fault {
+    let Some(denial) =
+        error.as_db_error().filter(|denial| *denial.code() == SqlState::INSUFFICIENT_PRIVILEGE)
+    else {
+        return classify_setup_error(error, statement);
+    };
+    let advice = if statement.starts_with("GRANT pg_") {
+        format!(
+            "Revolve needs that role to see and close sessions: ask the server's operator to grant it to `{superuser}` \
+             with `ADMIN OPTION`"
+        )
+    } else if denial.routine() == Some(MEMBERSHIP_ROUTINE) {
+        format!(
+            "`{superuser}` lacks `ADMIN OPTION` on it, as is usual for a role that a hosting provider has created: as \
+             `{superuser}`, create another role with `CREATE ROLE`, give it the application's rights, switch the \
+             application to it, and adopt that one"
+        )
+    } else {
+        format!(
+            "`{superuser}` may not do that: name another superuser, or give none to have the statements printed"
+        )
+    };
+    Fault::rejected(denial.message()).with_advice(&advice)
 }

@@ -14,7 +14,7 @@ use crate::{
     Redis,
     change::format_server_count,
     errors,
-    session::{REWRITE_WARNING, RedisConnector, RedisSession},
+    session::{REWRITE_WARNING, RedisConnector, RedisSession, UserPersistence},
     settings::RedisSettings,
     user::{AclUser, hash_password},
 };
@@ -97,6 +97,7 @@ impl Adoptable for Redis {
         let mut warnings = warnings(request, &second_user);
         warnings.extend(shared_user_warning(first));
         warnings.extend(rewrite_warning(&sessions).await);
+        warnings.extend(restart_warning(&sessions).await);
         Ok(ServerSetup {
             product,
             admin_user,
@@ -176,6 +177,25 @@ async fn rewrite_warning(sessions: &[&RedisSession]) -> Option<String> {
         if session.may_rewrite_config().await {
             return Some(format!("{REWRITE_WARNING}."));
         }
+    }
+    None
+}
+
+async fn restart_warning(sessions: &[&RedisSession]) -> Option<String> {
+    for session in sessions {
+        let problem = match session.user_persistence().await {
+            Ok(UserPersistence::AclFile | UserPersistence::ConfigFile) => continue,
+            Ok(UserPersistence::MemoryOnly) => "has no ACL file or configuration file, so it forgets",
+            Ok(UserPersistence::Unknown) | Err(_) => {
+                "does not show whether it has an ACL file, so it may forget"
+            }
+        };
+        return Some(format!(
+            "{} {problem} its users when it restarts. After a rotation, that locks the application out, and the old \
+             password works again. Before you continue, define its users in a writable file on a lasting volume, and \
+             start it with `--aclfile FILE`.",
+            session.place
+        ));
     }
     None
 }

@@ -8,7 +8,7 @@ use document::Span;
 use model::time;
 use revolve_client::Client;
 
-use super::AdoptArgs;
+use super::{AdoptArgs, print_first_rotation};
 use crate::{
     app::App,
     command::{
@@ -65,7 +65,10 @@ pub async fn run(app: &App, args: &AdoptArgs, store: &str) -> CommandResult {
         app.output.print_list(&rows)?;
     }
     report::print_summary(app, &inventory, &rows);
-    if inventory.accounts.iter().any(|account| account.adopted_as.is_some()) {
+    let adopted: Vec<&str> =
+        inventory.accounts.iter().filter_map(|account| account.adopted_as.as_deref()).collect();
+    if !adopted.is_empty() {
+        print_first_rotation(app, &client, &adopted).await;
         app.output.print_note("No secret has changed yet. `revolve rotate NAME` rotates one now, and `revolve export` prints the YAML.");
     }
     let is_done = is_complete
@@ -141,8 +144,7 @@ fn explain_consequences(app: &App, args: &AdoptArgs, planned: &[PlannedAdoption<
         app.output.print_note(&format!("{count} with {strategy}: {consequence}."));
     }
     if !planned.is_empty() {
-        app.output
-            .print_note(&format!("Each is rotated every {}, the first time within that period.", args.every));
+        app.output.print_note(&format!("Each is rotated every {}.", args.every));
         if let Some(prefix) = &args.scan.prefix {
             app.output
                 .print_note(&format!("Copies outside `{}` were not searched for.", escape_line(prefix)));

@@ -12,8 +12,8 @@ use provider_sdk::{
 use secrecy::{ExposeSecret as _, SecretString};
 
 use super::{
-    AdoptArgs, AdoptResult, apply_resources, check_writable, fetch_existing, issue_token, output_path,
-    questions, save_yaml,
+    AdoptArgs, AdoptResult, application, apply_resources, check_new_files, fetch_existing, output_path,
+    print_first_rotation, questions, save_files,
 };
 use crate::{
     app::App,
@@ -39,10 +39,12 @@ pub async fn run(app: &App, args: &AdoptArgs) -> CommandResult {
     }
     let client = app.client()?;
     let existing = fetch_existing(&client).await?;
-    let adoption = KeyAdoption::plan(&complete_request(app, args, kind)?, &existing, app.output.now())?;
+    let mut request = complete_request(app, args, kind)?;
+    request.application = application::choose(app, args, None, &request.owner, &existing)?;
+    let adoption = KeyAdoption::plan(&request, &existing, app.output.now())?;
     let name = &adoption.name;
-    let [yaml_file, token_file] = ["yaml", "token"].map(|extension| output_path(&args.dir, name, extension));
-    let command = adoption.exec_command(&token_file.to_string_lossy());
+    let token_file = output_path(&args.dir, &adoption.application.name, "token");
+    let command = adoption.application.exec_command(&token_file.to_string_lossy());
     let result = AdoptResult { credential: name, statements: &[], yaml: &adoption.yaml, command };
     let dry_run = ApplyRequest { resources: adoption.resources.clone(), dry_run: true, ..Default::default() };
     let changes: Vec<_> = client.apply_resources(dry_run).await?.changes.iter().map(Change::from).collect();
@@ -56,16 +58,17 @@ pub async fn run(app: &App, args: &AdoptArgs) -> CommandResult {
         app.output.print_text(&result, result.yaml)?;
         return Ok(ExitKind::Done);
     }
-    check_writable(&args.dir, [&yaml_file, &token_file])?;
+    check_new_files(&args.dir, name, &adoption.application)?;
     apply_resources(app, &client, vec![adoption.resources]).await?;
-    save_yaml(app, &result, &yaml_file)?;
-    let exit = issue_token(app, &client, name, &token_file).await?;
+    let exit = save_files(app, &client, &args.dir, &result, &adoption.application).await?;
     app.output.print_note("\nThe key has not changed. Restart the application like this, with its own variable for `API_KEY`:\n");
     app.output.print_text(&result, &format!("  {}\n", result.command))?;
+    application::print_command_notes(app, &adoption.application);
     app.output.print_note(&format!(
         "\nThen run `revolve rotate {name}`. {}\nTo write the key to a store, see `revolve help api-keys`.",
         adoption.schedule_note
     ));
+    print_first_rotation(app, &client, &[name.as_str()]).await;
     Ok(exit)
 }
 
@@ -97,6 +100,7 @@ fn complete_request(
         accounts,
         key,
         name: args.name.clone(),
+        application: None,
         owner: questions::read_owner(app, args)?,
         environment: args.environment.clone(),
         every: args.every.to_string(),

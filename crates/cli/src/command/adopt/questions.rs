@@ -13,7 +13,7 @@ use model::{level::Level, resource::target::SecretPolicy};
 use provider_sdk::{Login, Password};
 use secrecy::{ExposeSecret as _, SecretString};
 
-use super::AdoptArgs;
+use super::{AdoptArgs, application};
 use crate::{
     app::App, confirm::can_prompt, environment::env_variable, exit::CommandError, output::escape_line,
     settings::read_secret,
@@ -31,7 +31,14 @@ pub fn parse_url(app: &App, args: &AdoptArgs) -> Result<LoginUrl, CommandError> 
                 "give a `.env` file, or a URL such as `postgres://USER@HOST/DATABASE`",
             )
         })?;
-        return LoginUrl::from_env_file(&content, variable).map_err(invalid);
+        let mut url = LoginUrl::from_env_file(&content, variable).map_err(invalid)?;
+        // A pipe has no lasting path.
+        if let (Ok(file), Ok(dir)) = (Path::new(path).canonicalize(), args.dir.canonicalize()) {
+            url.file = Some(file.strip_prefix(dir).unwrap_or(&file).display().to_string());
+            url.directory =
+                file.parent().and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned());
+        }
+        return Ok(url);
     }
     let url = LoginUrl::parse(text).map_err(invalid)?;
     if url.password.is_some() {
@@ -73,7 +80,9 @@ pub async fn complete_request(
         )?,
     };
     let generate = |name| Login::new(name, Password::generate(&SecretPolicy::default()));
+    let owner = read_owner(app, args)?;
     Ok(AdoptRequest {
+        application: application::choose(app, args, Some(&url), &owner, existing)?,
         url,
         password,
         superuser,
@@ -81,7 +90,7 @@ pub async fn complete_request(
         admin: admin
             .map(|password| Login::new(args.admin_user.as_deref().unwrap_or(DEFAULT_ADMIN_USER), password)),
         name: args.name.clone(),
-        owner: read_owner(app, args)?,
+        owner,
         environment: args.environment.clone(),
         every: args.every.to_string(),
         params,

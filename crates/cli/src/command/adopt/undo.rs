@@ -1,13 +1,14 @@
 //! `revolve unadopt`: hands a login back under its original user, and removes what `revolve adopt` created.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, OpenOptions},
     io::{self, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
 
-use adopt::{UndoPlan, YAML_HEADER};
+use adopt::{Application, UndoPlan, remove_declarations};
 use api::v1;
 use document::{Span, check::IssueWeight, kind::Kind};
 use model::time::Time;
@@ -16,7 +17,7 @@ use revolve_client::Client;
 use secrecy::SecretString;
 use serde_json::json;
 
-use super::{fetch_existing, output_path, questions};
+use super::{application, fetch_existing, output_path, questions};
 use crate::{
     app::App,
     command::{non_empty, rotate::follow_rotation},
@@ -62,6 +63,12 @@ struct UndoRun<'a> {
     tokens: Vec<String>,
     /// The files of the adoption that are of no use afterwards.
     files: Vec<PathBuf>,
+    /// The files that also declare something that stays, with their new text.
+    shortened_files: Vec<(PathBuf, String)>,
+    /// The application without this login, if it has others.
+    remaining: Option<Application>,
+    /// The variables through which the application gets this login, if they are known.
+    variables: Vec<String>,
     password_file: PathBuf,
 }
 
@@ -71,7 +78,7 @@ pub async fn run(app: &App, args: &UnadoptArgs) -> CommandResult {
     check_can_be_handed_over(&credential)?;
     let mut existing = fetch_existing(&client).await?;
     existing.extend(query::fetch_all_resources(&client, Kind::LeaseTemplate).await?);
-    let undo = UndoRun::new(app, client, args, UndoPlan::new(&credential, &existing)?).await?;
+    let undo = UndoRun::new(app, client, args, UndoPlan::new(&credential, &existing)?, &existing).await?;
     let login = undo.read_login().await?;
     let needs_rotation = undo.plan.is_second_user(&login.principal);
     undo.check_password_file(Some(&login).filter(|_| !needs_rotation))?;
@@ -144,27 +151,46 @@ impl<'a> UndoRun<'a> {
         client: Client,
         args: &'a UnadoptArgs,
         plan: UndoPlan,
+        existing: &[v1::Resource],
     ) -> Result<Self, CommandError> {
-        let path = |extension| output_path(&args.dir, &args.name, extension);
-        let removes = |kind| plan.removals.iter().any(|(removed, _)| *removed == kind);
-        let mut tokens = Vec::new();
-        if removes(Kind::Consumer) {
-            tokens = client.tokens(v1::ListTokensRequest::default()).await?.tokens;
-            tokens.retain(|token| token.consumer == args.name && token.revoked_ms == 0);
+        let (dir, consumer) = (&args.dir, plan.consumer.as_ref().unwrap_or(&args.name));
+        let (mut remaining, mut variables, mut tokens) = (None, Vec::new(), Vec::new());
+        if plan.consumer.is_some() {
+            let mut found = Application::find(consumer, existing, &application::read_yaml(dir, consumer))?;
+            variables = found.remove_login(&args.name);
+            if found.credentials().is_empty() {
+                tokens = client.tokens(v1::ListTokensRequest::default()).await?.tokens;
+                tokens.retain(|token| token.consumer == *consumer && token.revoked_ms == 0);
+            } else {
+                remaining = Some(found);
+            }
         }
-        // The file may be the only declaration of a target that stays.
-        let is_obsolete = fs::read_to_string(path("yaml")).is_ok_and(|yaml| {
-            yaml.starts_with(YAML_HEADER) && (removes(Kind::Target) || !yaml.contains("kind: Target"))
-        });
-        let files = [(is_obsolete, path("yaml")), (!tokens.is_empty(), path("token"))];
-        let files = files.into_iter().filter(|(is_obsolete, file)| *is_obsolete && file.is_file());
+        let mut removed = plan.removals.clone();
+        removed.push((Kind::Credential, args.name.clone()));
+        removed.extend(plan.schedule.clone().map(|name| (Kind::Schedule, name)));
+        let (mut files, mut shortened_files) = (Vec::new(), Vec::new());
+        for name in BTreeSet::from([&args.name, consumer]) {
+            let file = output_path(dir, name, "yaml");
+            match remove_declarations(&application::read_yaml(dir, name), &removed) {
+                Some(rest) if rest.is_empty() => files.push(file),
+                Some(rest) => shortened_files.push((file, rest)),
+                None => {}
+            }
+        }
+        let token_file = output_path(dir, consumer, "token");
+        if !tokens.is_empty() && token_file.is_file() {
+            files.push(token_file);
+        }
         Ok(Self {
             app,
             client,
             args,
             tokens: tokens.into_iter().map(|token| token.name).collect(),
-            files: files.map(|(_, file)| file).collect(),
-            password_file: path("password"),
+            files,
+            shortened_files,
+            remaining,
+            variables,
+            password_file: output_path(dir, &args.name, "password"),
             plan,
         })
     }
@@ -210,7 +236,7 @@ impl<'a> UndoRun<'a> {
             needs_rotation.then(|| {
                 format!(
                     "Rotate once more, so that the application is back on \
-                     `{user}`. If that has a long overlap, stop until it has ended."
+                     `{user}`. It must be running for that. If the overlap is long, stop until it has ended."
                 )
             }),
             Some(format!(
@@ -218,6 +244,12 @@ impl<'a> UndoRun<'a> {
                 self.password_file.display()
             )),
             Some(format!("Remove {}.", removed.join(", "))),
+            self.remaining.as_ref().map(|remaining| {
+                format!(
+                    "Take the login out of consumer `{}`, which keeps its token and its other logins.",
+                    remaining.name
+                )
+            }),
             (!teardown.statements.is_empty())
                 .then(|| "Remove at the server what the adoption added:".to_owned()),
         ];
@@ -289,7 +321,14 @@ impl<'a> UndoRun<'a> {
             v1::TriggerScheduleRequest { name: self.plan.schedule.clone().ok_or_else(no_schedule)? };
         let id = self.client.trigger_schedule(request).await?.rotation;
         self.app.output.print_note(&format!("Rotating `{name}` ({id})"));
-        let rotation = follow_rotation(self.app, &self.client, &id, self.args.timeout).await?;
+        let mut followed = follow_rotation(self.app, &self.client, &id, self.args.timeout).await;
+        if let Err(CommandError::Local { exit: ExitKind::TimedOut, next, .. }) = &mut followed {
+            *next = format!(
+                "nothing was removed; if the application is stopped, start it with its `revolve exec` line, and repeat \
+                 this command when `revolve rotation get {id}` shows that the rotation has ended"
+            );
+        }
+        let rotation = followed?;
         let next = match rotation.stage.as_str() {
             "settled" => return Ok(()),
             "drain" if rotation.drain_until_ms > 0 && rotation.used_by.is_empty() => {
@@ -326,16 +365,37 @@ impl<'a> UndoRun<'a> {
             })?;
         }
         if is_read_from_revolve {
-            self.app.output.print_note(&format!(
-                "\nFrom now on, start the application without `revolve exec`, as `{}` and with the password in `{file}`.\n\
-                 A process that runs through Revolve keeps this login, but cannot be started that way again.",
-                escape_line(&self.plan.user)
-            ));
+            self.explain_next_start();
             if !self.args.yes && can_prompt(&self.app.output) {
                 questions::ask(self.app, "Press Enter to remove the rest: ")?;
             }
         }
         Ok(login)
+    }
+
+    fn explain_next_start(&self) {
+        let (output, user, file) =
+            (&self.app.output, escape_line(&self.plan.user), self.password_file.display());
+        let settings = if self.variables.is_empty() {
+            String::new()
+        } else {
+            format!(" ({})", self.variables.join(", "))
+        };
+        output.print_note(&format!(
+            "\nPut the user `{user}` and the password from `{file}` into the application's own settings{}.",
+            escape_line(&settings)
+        ));
+        if let Some(remaining) = &self.remaining {
+            let token_file = output_path(&self.args.dir, &remaining.name, "token");
+            let command = remaining.exec_command(&token_file.to_string_lossy());
+            output.print_note(&format!("From now on, start the application like this:\n\n  {command}"));
+            application::print_command_notes(self.app, remaining);
+        } else {
+            output.print_note("From now on, start the application without `revolve exec`.");
+        }
+        output.print_note(
+            "A process that runs with the old line keeps this login, but cannot be started that way again.",
+        );
     }
 
     /// Returns whether everything is gone. Once the credential is, the command cannot be repeated, so a failure is only
@@ -370,6 +430,18 @@ impl<'a> UndoRun<'a> {
         for file in &self.files {
             failures
                 .extend(fs::remove_file(file).err().map(|error| format!("`{}`: {error}", file.display())));
+        }
+        for (file, text) in &self.shortened_files {
+            let result = application::replace_file(&self.args.dir, file, text);
+            failures
+                .extend(result.err().map(|error| format!("the login from `{}`: {error}", file.display())));
+        }
+        if let Some(remaining) = &self.remaining {
+            let resources = Vec::from_iter(remaining.updated_consumer());
+            match self.client.apply_resources(v1::ApplyRequest { resources, ..Default::default() }).await {
+                Ok(_) => application::update_file(self.app, &self.args.dir, remaining),
+                Err(error) => failures.push(format!("the login from consumer `{}`: {error}", remaining.name)),
+            }
         }
         for failure in &failures {
             self.app.output.print_note(&format!("warning: failed to remove {}", escape_line(failure)));

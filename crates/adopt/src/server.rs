@@ -1,0 +1,87 @@
+//! Finds the targets at the server of a connection string, and tests the login there.
+
+use std::collections::BTreeMap;
+
+use api::v1::{self, resource::Kind as Message};
+use document::FromRequest as _;
+use model::{
+    command::PutTarget,
+    resource::target::{SecretPolicy, Target},
+};
+use provider_sdk::{Login, NodeSettings, Password, Probe, provider::check_wrong_password_refused};
+
+use crate::{AdoptError, LoginUrl};
+
+/// Returns a target for the URL's server, which `admin_user` connects to.
+pub(crate) fn describe_server(
+    url: &LoginUrl,
+    overrides: &BTreeMap<String, String>,
+    admin_user: &str,
+) -> Result<Target, AdoptError> {
+    let mut params = url.params();
+    params.extend(overrides.clone());
+    params.insert("admin_user".to_owned(), admin_user.to_owned());
+    let provider = url.provider().to_owned();
+    let server =
+        to_target(v1::Target { name: "adopted".to_owned(), provider, params, ..v1::Target::default() })?;
+    url.kind.check(&server)?;
+    Ok(server)
+}
+
+pub(crate) fn to_target(message: v1::Target) -> Result<Target, AdoptError> {
+    PutTarget::from_request(message).map_err(|error| AdoptError::InvalidResources(error.to_string()))
+}
+
+/// Returns the declared targets that lead to the same server, directly or through their address for consumers.
+pub(crate) fn targets_for_server(url: &LoginUrl, server: &Target, existing: &[v1::Resource]) -> Vec<Target> {
+    let wanted =
+        (server.server_key().1, url.kind.server_address(server).ok().and_then(|address| address.port));
+    let messages = existing.iter().filter_map(|resource| {
+        if let Some(Message::Target(target)) = &resource.kind { Some(target.clone()) } else { None }
+    });
+    let targets = messages.filter_map(|message| to_target(message).ok());
+    let is_same_server = |target: &Target| {
+        let port = url.kind.server_address(target).ok().and_then(|address| address.port);
+        let consumers = url.kind.address(target).unwrap_or_default();
+        (target.server_key().1, port) == wanted
+            || (consumers.host.as_ref() == Some(&url.host) && consumers.port == wanted.1)
+    };
+    targets.filter(|target| target.provider == server.provider && is_same_server(target)).collect()
+}
+
+pub(crate) fn refuse_managed_login(
+    user: &str,
+    targets: &[Target],
+    existing: &[v1::Resource],
+) -> Result<(), AdoptError> {
+    for resource in existing {
+        if let Some(Message::Credential(credential)) = &resource.kind
+            && targets.iter().any(|target| target.name.as_str() == credential.target)
+            && credential.usernames.iter().any(|name| name == user)
+        {
+            return Err(AdoptError::AlreadyManaged {
+                user: user.to_owned(),
+                credential: credential.name.clone(),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the application's password works, and that a wrong one does not.
+pub(crate) async fn test_login(url: &LoginUrl, server: &Target, login: &Login) -> Result<(), AdoptError> {
+    let mut server = server.clone();
+    server.params.insert("admin_user".to_owned(), login.principal.clone());
+    let provider = url
+        .kind
+        .connect(&server, login.material.clone(), &NodeSettings::default())
+        .map_err(AdoptError::Inspection)?;
+    let wrong = Login::new(login.principal.clone(), Password::generate(&SecretPolicy::default()));
+    match provider.probe(login).await {
+        Probe::Live => check_wrong_password_refused(&*provider, &wrong).await.map_err(AdoptError::Inspection),
+        Probe::Refused(reason) | Probe::Admitted(reason) | Probe::Untestable(reason) => {
+            Err(AdoptError::LoginRefused { user: login.principal.clone(), reason })
+        }
+        Probe::Unknown(fault) => Err(AdoptError::Inspection(fault)),
+    }
+}
