@@ -2,6 +2,7 @@
 
 mod application;
 mod readme;
+mod running_work;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

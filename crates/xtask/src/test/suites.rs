@@ -93,8 +93,8 @@ pub const SUITES: &[Suite] = &[
     Suite::new("drivers", E2E,
         &[tools::POSTGRES, tools::MARIADB, tools::MYSQL, tools::REDIS, tools::DRIVER_TESTS, tools::PSYCOPG, tools::JDBC, tools::NODE_DRIVERS],
         "The tests of asyncpg and psycopg2 through a rotating gate, and the recorded use of real drivers"),
-    Suite::new("frameworks", E2E, &[tools::POSTGRES, tools::FRAMEWORKS],
-        "The guide's snippets for Django, Rails, Spring, Node.js and Go, under traffic through rotations and a revocation"),
+    Suite::new("frameworks", E2E, &[tools::POSTGRES, tools::REDIS, tools::FRAMEWORKS],
+        "The guide's snippets for Django, Rails, Spring, Node.js and Go under traffic, and running tasks and requests under `exec`"),
     Suite::new("clients", &[], &[tools::POSTGRES, tools::PYTHON_CLIENT_TOOLS, &[tools::GO], tools::JAVA, tools::NODE],
         "The shared scenarios of the Go, Java, Python and TypeScript clients, and their pools under traffic")
         .with_scripts(&["clients/scenarios/test.sh --language python", "clients/scenarios/test.sh --language java",

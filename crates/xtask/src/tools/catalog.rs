@@ -259,7 +259,7 @@ pub const JDBC: Tools = &[
 ];
 /// ioredis and mysql2.
 pub const NODE_DRIVERS: Tools = &[NODE[0], Tool::Npm("REVOLVE_TEST_DRIVER_MODULES", npm!("drivers"))];
-/// Django, Rails, Spring Boot, node-postgres and pgx, with the servers and compilers that they need.
+/// Django, Celery, Rails, Spring Boot, node-postgres and pgx, with the servers and compilers that they need.
 pub const FRAMEWORKS: Tools = &[
     Tool::Python("REVOLVE_TEST_GUNICORN", venv!("django"), "gunicorn"),
     program("puma", "puma"),
@@ -273,6 +273,7 @@ pub const FRAMEWORKS: Tools = &[
         &MavenJars { name: "spring", artifacts: include_str!("../../pins/maven-spring.txt") },
     ),
     NODE[0],
+    NODE[1],
     Tool::Npm("REVOLVE_TEST_PG_MODULES", npm!("pg")),
     GO,
     Tool::Go("REVOLVE_TEST_PGX_MODULES", go_modules!("pgx")),

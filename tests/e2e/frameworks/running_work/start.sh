@@ -1,0 +1,3 @@
+# There is no `exec`, so SIGTERM stops this shell and does not reach the program.
+"$@"
+echo "the program has exited"
