@@ -329,7 +329,8 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
             ExitKind::Done,
         ),
         "drain" if rotation.switch_unconfirmed || is_new_login_seen.is_some() => {
-            (describe_old_login_use(rotation, is_new_login_seen), ExitKind::Attention)
+            let exit = if rotation.switch_unconfirmed { ExitKind::Attention } else { ExitKind::Done };
+            (describe_old_login_use(rotation, is_new_login_seen), exit)
         }
         "drain" => (
             format!(

@@ -357,7 +357,13 @@ impl State {
         let repair = |credential: &Credential| {
             let rotation = self.rotations.get(&credential.rotation?)?;
             let has_live_version = self.versions_of(&credential.name).any(|version| version.state.is_live());
-            (rotation.order == RotationOrder::RevokeFirst && !has_live_version).then_some(rotation.id)
+            // Below level 6, a rotation that has not created its version yet goes on.
+            let creates_login = rotation.order == RotationOrder::RevokeFirst
+                || self.level() >= Level::SIXTH
+                    && rotation.order != RotationOrder::RevokeOnly
+                    && rotation.ring.is_none()
+                    && rotation.to.is_none();
+            (creates_login && !has_live_version).then_some(rotation.id)
         };
         match &command.subject {
             RevocationSubject::Credential(name) => {

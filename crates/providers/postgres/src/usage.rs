@@ -52,7 +52,8 @@ async fn sample_clients(
     goal: SamplingGoal,
 ) -> Result<ClientCounts, Fault> {
     const QUERY: &str = "SELECT pid, extract(epoch FROM backend_start)::text, \
-            coalesce(nullif(application_name, ''), backend_type), coalesce(host(client_addr), 'its own machine') \
+            coalesce(nullif(application_name, ''), nullif(backend_type, 'client backend'), 'an unnamed client'), \
+            coalesce(host(client_addr), 'its own machine') \
         FROM pg_stat_activity WHERE usename = $1 AND application_name <> $2 \
             AND backend_type IN ('client backend', 'walsender') \
             AND (greatest(backend_start, state_change) > clock_timestamp() - $3::bigint * interval '1 millisecond' \

@@ -60,6 +60,18 @@ fn a_withdrawn_login_returns_only_on_request() {
 }
 
 #[test]
+fn a_withdrawal_cancels_a_rotation_that_would_bring_the_login_back() {
+    let mut machine = at_level(Level::NEWEST);
+    machine.ok(revoke(whole_credential(), ReasonCode::PrivilegeWithdrawn));
+    machine.run(RotationId(1));
+    let id = machine.trigger();
+    machine.ok(revoke(whole_credential(), ReasonCode::PrivilegeWithdrawn));
+    machine.run(id);
+    assert_eq!((machine.credential().current, machine.credential().rotation), (None, None));
+    assert!(!rotates_on_schedule(&mut machine));
+}
+
+#[test]
 fn an_earlier_withdrawal_counts_from_level_6_on() {
     for to in [Level::FIFTH, Level::SIXTH] {
         let mut machine = at_level(Level::FIFTH);
