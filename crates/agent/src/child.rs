@@ -158,6 +158,10 @@ impl<'a> ChildSupervisor<'a> {
         self.is_stopping.subscribe()
     }
 
+    pub const fn was_asked_to_stop(&self) -> bool {
+        self.shutdown_signal.is_some()
+    }
+
     /// Handles requests until the program exits or this process gets a shutdown signal. Returns immediately after a
     /// failure, so that the caller can report it. The caller must then call [`Self::stop`].
     pub async fn run(
@@ -358,7 +362,7 @@ impl<'a> ChildSupervisor<'a> {
 fn warn_of_kill(limit: Duration) {
     tracing::warn!(
         "the program did not exit within {limit:?}; killing it, so its unfinished work is lost. Give it more time with \
-         `--kill-after`"
+         `--kill-after`. A start script must `exec` its server, or pass signals on"
     );
 }
 

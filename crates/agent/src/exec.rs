@@ -92,7 +92,7 @@ pub async fn run_service(
         Err(error) = follower.run(connect) => Err(error),
     };
     follower.has_finished =
-        outcome.as_ref().is_ok_and(|exit| exit.code == 0) && !*follower.is_stopping.borrow();
+        outcome.as_ref().is_ok_and(|exit| exit.code == 0) && !supervisor.was_asked_to_stop();
     let failure = match &outcome {
         // Many programs log that they cannot connect, and exit with code 0.
         Ok(_) if follower.has_finished && follower.is_restarting_service() => Some(

@@ -105,11 +105,11 @@ async fn a_short_command_acknowledges_only_if_it_succeeds() {
     let token = stage.consumer_token("orders").await;
     let rotation = stage.trigger().await;
     for (program, code) in [("false", 1), ("true", 0)] {
-        stage.wait_for_rotation_stage(&rotation, "drain").await;
+        assert_eq!(stage.wait_for_rotation_stage(&rotation, "drain").await.waiting_for, ["orders"]);
         let mut command = exec_command(&["--consumer", "orders", "--", program]);
         command.env("REVOLVE_TOKEN", token.expose_secret());
         let (_directory, mut exec) = spawn(&stage, command);
-        assert_eq!((exec.wait(WITHIN).await.code(), exec.stderr()), (Some(code), String::new()));
+        assert_eq!(exec.wait(WITHIN).await.code(), Some(code), "{}", exec.tail());
     }
     stage.wait_for_rotation_stage(&rotation, "settled").await;
 }

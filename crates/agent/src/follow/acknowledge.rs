@@ -69,7 +69,8 @@ impl<H: ValueSink> FeedFollower<H> {
             Ok(client.leave_as(&self.options.instance).await?)
         };
         // During a rollout, a shutdown that is not reported halts the other instances.
-        let limit = if self.reports.last_response.is_relied_on { FAILURE_TIMEOUT } else { LEAVE_TIMEOUT };
+        let is_awaited = self.reports.last_response.is_relied_on || self.has_finished;
+        let limit = if is_awaited { FAILURE_TIMEOUT } else { LEAVE_TIMEOUT };
         send_before_exit("the shutdown", limit, request).await;
     }
 
@@ -93,7 +94,12 @@ impl<H: ValueSink> FeedFollower<H> {
             self.credentials.values().flat_map(|pending| &pending.revisions).chain(&self.unrelated_revisions);
         let ranges =
             Vec::from_iter(self.snapshot_range.into_iter().chain(to_ranges(&revisions.copied().collect())));
-        self.acknowledge(client, ReceiptStage::Enforced, &ranges, AckBasis::ProcessAlive.as_str()).await?;
+        while !self
+            .acknowledge(client, ReceiptStage::Enforced, &ranges, AckBasis::ProcessAlive.as_str())
+            .await?
+        {
+            sleep(FAILURE_RETRY_DELAY).await;
+        }
         Ok(())
     }
 

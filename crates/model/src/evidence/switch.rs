@@ -180,7 +180,8 @@ impl State {
             "no application has been seen with the new login of `{name}`, so the old login keeps working. Make sure that the \
              application reads the login that Revolve delivers, and send it some requests; the rotation then continues. Or run \
              it with a `--check`, end the old login with `revolve revoke {name}@{old} --reason-code superseded`, or go back \
-             with `revolve rotation abort {id} --reason REASON`"
+             with `revolve rotation abort {id} --reason REASON`. The sessions of a cron job can be too short to be seen; in \
+             that case, turn off the schedule's `policy.requireUse`"
         ))
     }
 
