@@ -8,7 +8,7 @@ use document::{ResourceExt as _, kind::Kind};
 use provider_sdk::shell::shell_quote;
 use serde_json::{Value, json};
 
-use crate::{AdoptError, LoginUrl, YAML_HEADER, quote_yaml};
+use crate::{AdoptError, LoginUrl, YAML_HEADER, env_file::is_variable_name, quote_yaml};
 
 const RECORD_PREFIX: &str = "  # adopted: ";
 const SUBSCRIPTION_PREFIX: &str = "  subscription: {credentials: [";
@@ -19,7 +19,13 @@ const UNKNOWN_VARIABLE: &str = "YOUR-VARIABLE";
 pub struct Application {
     /// The name of the consumer and its files.
     pub name: String,
+    /// Every name in the subscription, including those that have no credential.
+    subscribed: Vec<String>,
     logins: Vec<LoginRecord>,
+    /// The kinds of target at which the declared consumer has logins.
+    providers: Vec<String>,
+    /// Explains why the added login does not have its usual variables.
+    rename_note: Option<String>,
     /// The consumer as the cluster has it, unless it is new.
     declared: Option<v1::Resource>,
 }
@@ -40,7 +46,7 @@ impl Application {
         let find =
             |kind: Kind, name: &str| existing.iter().find(|resource| resource.key() == Some((kind, name)));
         let declared = find(Kind::Consumer, name).cloned();
-        let mut application = Self { name: name.to_owned(), logins: Vec::new(), declared };
+        let mut application = Self { name: name.to_owned(), declared, ..Self::default() };
         let consumer = application.consumer().ok_or_else(|| application.unsuitable("it does not exist"))?;
         let wanted = consumer.subscription.clone().unwrap_or_default();
         let is_list = !wanted.all && wanted.targets.is_empty() && wanted.labels.is_empty();
@@ -48,9 +54,14 @@ impl Application {
             return Err(application.unsuitable("it subscribes to more than a list of credentials"));
         }
         let records: Vec<_> = yaml.lines().filter_map(LoginRecord::parse).collect();
+        let message = |kind: Kind, name: &str| find(kind, name).and_then(|resource| resource.kind.as_ref());
+        application.subscribed.clone_from(&wanted.credentials);
         for credential in wanted.credentials {
-            // A released credential stays in the subscription.
-            if find(Kind::Credential, &credential).is_some() {
+            // A credential stays in the subscription when it is released.
+            if let Some(Message::Credential(found)) = message(Kind::Credential, &credential) {
+                if let Some(Message::Target(target)) = message(Kind::Target, &found.target) {
+                    application.providers.push(target.provider.clone());
+                }
                 let record = records.iter().find(|record| record.credential == credential).cloned();
                 application.logins.push(LoginRecord { credential, ..record.unwrap_or_default() });
             }
@@ -82,15 +93,28 @@ impl Application {
         })
     }
 
+    /// Whether it already has a login at the same kind of server as `url`.
+    #[must_use]
+    pub fn has_login_like(&self, url: &LoginUrl) -> bool {
+        self.providers.iter().any(|provider| provider == url.provider())
+    }
+
+    /// Whether any of its credentials exists.
+    #[must_use]
+    pub const fn has_logins(&self) -> bool {
+        !self.logins.is_empty()
+    }
+
     /// Whether its consumer and its token have to be created.
     #[must_use]
     pub const fn is_new(&self) -> bool {
         self.declared.is_none()
     }
 
+    /// The names in its subscription.
     #[must_use]
     pub fn credentials(&self) -> Vec<String> {
-        self.logins.iter().map(|login| login.credential.clone()).collect()
+        self.subscribed.clone()
     }
 
     /// Removes a login, and returns the variables through which it was delivered.
@@ -98,6 +122,7 @@ impl Application {
         let removed = self.logins.iter().filter(|login| login.credential == credential);
         let variables = removed.flat_map(|login| login.variables()).map(str::to_owned).collect();
         self.logins.retain(|login| login.credential != credential);
+        self.subscribed.retain(|name| name != credential);
         variables
     }
 
@@ -131,10 +156,25 @@ impl Application {
         let mut notes = Vec::new();
         if !self.is_new() {
             notes.push(
-                "This line replaces the previous one, and uses the same token. Restart every process of the \
-                 application with it, because rotations may wait until then."
+                "This line replaces the previous one, and uses the same token. Keep any flags that you added. \
+                 Restart every process of the application with it, because rotations may wait until then."
                     .to_owned(),
             );
+            let without_file = self.logins.iter().filter(|login| login.file.is_none());
+            let guessed = Vec::from_iter(without_file.flat_map(|login| login.variables())).join("`, `");
+            if !guessed.is_empty() {
+                notes.push(format!(
+                    "If the application uses another name for `{guessed}`, change it in this line."
+                ));
+            }
+        }
+        notes.extend(self.rename_note.clone());
+        for name in &self.subscribed {
+            if self.logins.iter().all(|login| login.credential != *name) {
+                notes.push(format!(
+                    "Credential `{name}` no longer exists, so it is taken out of the subscription."
+                ));
+            }
         }
         for LoginRecord { credential, env, .. } in &self.logins {
             if env.is_empty() {
@@ -153,11 +193,13 @@ impl Application {
     }
 
     /// The existing consumer with the current list of credentials. It is refused if the consumer has changed meanwhile.
+    /// The cluster accepts neither an empty list nor a name that has no credential.
     #[must_use]
     pub fn updated_consumer(&self) -> Option<v1::Resource> {
-        let mut resource = self.declared.clone()?;
+        let mut resource = self.declared.clone().filter(|_| self.has_logins())?;
         if let Some(Message::Consumer(consumer)) = &mut resource.kind {
-            consumer.subscription.get_or_insert_default().credentials = self.credentials();
+            consumer.subscription.get_or_insert_default().credentials =
+                self.logins.iter().map(|login| login.credential.clone()).collect();
         }
         resource.expected_generation = (resource.generation > 0).then_some(resource.generation);
         resource.source = None;
@@ -196,6 +238,15 @@ impl Application {
         if login.variables().any(|variable| taken.contains(&variable)) {
             let prefix = login.credential.to_ascii_uppercase().replace(['-', '.'], "_");
             login.env = login.env.iter().map(|mapping| format!("{prefix}_{mapping}")).collect();
+            application.rename_note = Some(format!(
+                "warning: another login already uses the same variable, so `{}` is delivered as `{}`: change that to \
+                 what the application reads",
+                login.credential,
+                Vec::from_iter(login.variables()).join("`, `")
+            ));
+        }
+        if !application.subscribed.contains(&login.credential) {
+            application.subscribed.push(login.credential.clone());
         }
         application.logins.push(login);
         application
@@ -212,16 +263,59 @@ impl Application {
 }
 
 impl LoginRecord {
+    /// Ignores a record that no adoption would write, because its text ends up in a command that the user pastes.
     fn parse(line: &str) -> Option<Self> {
         let record: Value = serde_json::from_str(line.strip_prefix(RECORD_PREFIX)?).ok()?;
-        Some(Self {
+        let login = Self {
             credential: record["credential"].as_str()?.to_owned(),
             env: serde_json::from_value(record["env"].clone()).ok()?,
             file: record["file"].as_str().map(str::to_owned),
-        })
+        };
+        let has_control = login.env.iter().chain(&login.file).any(|text| text.contains(char::is_control));
+        let has_valid_names = login
+            .env
+            .iter()
+            .all(|mapping| mapping.split_once('=').is_some_and(|(name, _)| is_variable_name(name)));
+        (has_valid_names && !has_control).then_some(login)
     }
 
     fn variables(&self) -> impl Iterator<Item = &str> {
         self.env.iter().filter_map(|mapping| mapping.split('=').next())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_with_a_control_character_or_an_invalid_variable_is_ignored() {
+        for (mapping, is_valid) in
+            [("DB=url", true), ("DB=\u{1b}[2K", false), ("A B=url", false), ("DB", false)]
+        {
+            let record = json!({ "credential": "shop", "env": [mapping] });
+            assert_eq!(
+                LoginRecord::parse(&format!("{RECORD_PREFIX}{record}")).is_some(),
+                is_valid,
+                "{record}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_subscribed_name_without_a_credential_still_counts_and_is_reported() {
+        let credentials = vec!["gone".to_owned(), "shop".to_owned()];
+        let subscription = Some(v1::Subscription { credentials, ..Default::default() });
+        let consumer = v1::Consumer { name: "shop".to_owned(), subscription, ..Default::default() };
+        let mut application = Application::find("shop", &[consumer.into()], "").unwrap();
+        for name in ["shop", "cache"] {
+            let login = LoginRecord { credential: name.to_owned(), ..LoginRecord::default() };
+            application = Application::with_login(Some(&application), login);
+        }
+        assert_eq!(application.credentials(), ["gone", "shop", "cache"]);
+        application.remove_login("shop");
+        assert_eq!(application.credentials(), ["gone", "cache"]);
+        assert!(application.command_notes().concat().contains("`gone` no longer exists"));
+        assert!(!application.exec_command("token").contains("gone"));
     }
 }

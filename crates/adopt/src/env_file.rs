@@ -18,7 +18,7 @@ pub(crate) fn read_variables(text: &str) -> BTreeMap<String, String> {
             continue;
         };
         let (name, value) = (name.trim(), value.trim_start());
-        if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+        if !is_variable_name(name) {
             continue;
         }
         let value = if let Some(quoted) = value.strip_prefix('\'') {
@@ -32,6 +32,10 @@ pub(crate) fn read_variables(text: &str) -> BTreeMap<String, String> {
         variables.insert(name.to_owned(), value);
     }
     variables
+}
+
+pub(crate) fn is_variable_name(name: &str) -> bool {
+    !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 /// Returns the text before the closing double quote.

@@ -2,7 +2,7 @@
 //!
 //! 1. [`LoginUrl::parse`] reads the application's connection URL.
 //! 2. [`Adoption::inspect`] tests the login, and works out the statements and resources that are needed.
-//! 3. The caller shows [`Adoption::statements`] and [`Adoption::yaml`], and dry-runs [`Adoption::identity`] to learn
+//! 3. The caller shows [`Adoption::statements`] and [`Adoption::yaml`], and dry-runs [`Adoption::precheck`] to learn
 //!    whether the cluster will accept the owner and the caller's token.
 //! 4. [`Adoption::run_statements`] creates the administrative user and the application's second user.
 //! 5. The caller applies each of [`Adoption::batches`], issues [`token_request`], and shows
@@ -337,14 +337,14 @@ impl Adoption {
         &self.yaml
     }
 
-    /// The identity alone, which can be validated before the server is prepared.
+    /// The identity and an existing consumer, which can be validated before the server is prepared. The consumer
+    /// cannot name the new credential yet.
     #[must_use]
-    pub fn identity(&self) -> Vec<v1::Resource> {
-        self.resources
-            .iter()
-            .filter(|resource| matches!(resource.kind, Some(Message::Identity(_))))
-            .cloned()
-            .collect()
+    pub fn precheck(&self) -> Vec<v1::Resource> {
+        let identity =
+            self.resources.iter().filter(|resource| matches!(resource.kind, Some(Message::Identity(_))));
+        let consumer = self.request.application.as_ref().and_then(Application::updated_consumer);
+        identity.cloned().chain(consumer).collect()
     }
 
     /// The resources with their secrets, as requests to apply in this order. A new target comes first and alone, so that

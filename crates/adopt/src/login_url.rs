@@ -4,8 +4,9 @@ mod separate;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use api::v1;
 use model::resource::target::Target;
 use provider_sdk::{
     TargetAddress,
@@ -17,7 +18,7 @@ use secrecy::{ExposeSecret as _, SecretString};
 use text::placeholder::{percent_encode, quote_ado, quote_libpq};
 
 use self::separate::VariableGroup;
-use crate::{AdoptError, env_file::read_variables};
+use crate::{AdoptError, env_file::read_variables, server::is_managed};
 
 /// Stands in the printed command for the value of an option that is another secret.
 pub(crate) const OTHER_SECRET: &str = "REPLACE-ME";
@@ -111,10 +112,7 @@ impl LoginUrl {
         let mut variables = all.clone();
         variables.retain(|name, value| match variable {
             Some(wanted) => name == wanted,
-            None => match ConnectionString::parse(value) {
-                Some(parsed) => find_kind(&parsed).is_ok(),
-                None => value.split_once("://").is_some_and(|(scheme, _)| find_adoptable(scheme).is_some()),
-            },
+            None => is_connection_string(value),
         });
         if variables.is_empty() && variable.is_none() {
             variables.clone_from(&all);
@@ -196,6 +194,30 @@ impl LoginUrl {
     pub fn has_other_secret(&self) -> bool {
         self.parsed.options.iter().any(|(name, _)| is_secret_option(name))
             || self.copies().values().any(Self::has_other_secret)
+    }
+
+    /// Returns one variable for each other login of its `.env` file that no credential in `existing` manages.
+    #[must_use]
+    pub fn unadopted_variables(&self, existing: &[v1::Resource]) -> Vec<String> {
+        let all: BTreeMap<String, String> = self
+            .other_variables
+            .iter()
+            .map(|(name, value)| (name.clone(), value.expose_secret().to_owned()))
+            .collect();
+        let key = |url: &Self| (url.provider(), url.user.clone(), host_and_port(&url.parsed.address(), None));
+        let (copies, mut seen, mut names) = (self.copies(), BTreeSet::from([key(self)]), Vec::new());
+        for (name, value) in &all {
+            let parsed = match VariableGroup::of_password(&all, name) {
+                Some(group) if group.is_database() && group.host().is_some() => group.to_url(),
+                _ if is_connection_string(value) && !copies.contains_key(name) => Self::parse_value(value),
+                _ => continue,
+            };
+            // A login that cannot be read is listed too. Adopting it explains what is missing.
+            if parsed.ok().is_none_or(|url| seen.insert(key(&url)) && !is_managed(&url, existing)) {
+                names.push(name.clone());
+            }
+        }
+        names
     }
 
     pub(crate) fn has_other_variable(&self, name: &str) -> bool {
@@ -397,7 +419,20 @@ fn host_and_port(address: &TargetAddress, default_port: Option<u16>) -> (String,
 }
 
 fn is_secret_option(name: &str) -> bool {
-    ["password", "passphrase", "secret", "token"].iter().any(|word| name.ends_with(word))
+    const ENDINGS: &str =
+        "password passwd pass pwd passphrase secret token jwt key auth credential credentials signature sig";
+    // These name a file or a public key.
+    const EXCEPTIONS: [&str; 4] = ["sslkey", "tlskey", "publickey", "pubkey"];
+    // MySQL numbers the passwords of further factors.
+    let name = name.trim_end_matches(|c: char| c.is_ascii_digit());
+    ENDINGS.split(' ').any(|word| name.ends_with(word)) && !EXCEPTIONS.iter().any(|word| name.ends_with(word))
+}
+
+fn is_connection_string(value: &str) -> bool {
+    match ConnectionString::parse(value) {
+        Some(parsed) => find_kind(&parsed).is_ok(),
+        None => value.split_once("://").is_some_and(|(scheme, _)| find_adoptable(scheme).is_some()),
+    }
 }
 
 fn find_kind(

@@ -49,6 +49,12 @@ pub(crate) fn targets_for_server(url: &LoginUrl, server: &Target, existing: &[v1
     targets.filter(|target| target.provider == server.provider && is_same_server(target)).collect()
 }
 
+pub(crate) fn is_managed(url: &LoginUrl, existing: &[v1::Resource]) -> bool {
+    describe_server(url, &BTreeMap::new(), &url.user).is_ok_and(|server| {
+        refuse_managed_login(&url.user, &targets_for_server(url, &server, existing), existing).is_err()
+    })
+}
+
 pub(crate) fn refuse_managed_login(
     user: &str,
     targets: &[Target],

@@ -238,7 +238,7 @@ async fn inspect(request: &PageRequest, entered: &FormState) -> Result<Adoption,
         "inspecting a server to adopt a login"
     );
     let adoption = Adoption::inspect(wanted, &existing, now).await?;
-    apply_resources(request, adoption.identity(), true).await?;
+    apply_resources(request, adoption.precheck(), true).await?;
     let needs_superuser = !adoption.statements().is_empty() && adoption.setup().manual_statements.is_none();
     if needs_superuser && !adoption.can_run_statements() {
         return Err(FormError::at(

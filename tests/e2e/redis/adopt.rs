@@ -116,11 +116,36 @@ async fn a_server_that_forgets_its_users_gets_a_warning_before_the_question() {
     );
 }
 
+#[tokio::test]
+async fn a_second_login_at_the_same_kind_of_server_joins_only_on_request() {
+    let (redis, adopter) = (Redis::start("administrator").await, Adopter::start("administrator").await);
+    for user in ["shop", "billing", "queue"] {
+        redis.run(&format!("ACL SETUSER {user} on >old-{user} ~* +@all")).await;
+    }
+    let node = &adopter.node;
+    let url = |user: &str| format!("redis://{user}:old-{user}@127.0.0.1:{}", redis.port());
+    fs::write(node.path(".env"), format!("REDIS_URL={}\nBILLING={}\n", url("shop"), url("billing"))).unwrap();
+    let adopt = "revolve adopt --yes --superuser-password-file superuser.password";
+    node.run(&format!("{adopt} .env#REDIS_URL --owner team"));
+    let output = node.run(&format!("{adopt} .env#BILLING --owner team"));
+    assert!(printed_line(&output).contains("--consumer billing"), "{output}");
+
+    let join = format!("{adopt} {} --consumer shop", url("queue"));
+    node.assert_refused(&format!("{join} --owner other"), "its owner is `team`");
+    let output = node.run(&format!("{join} --owner team"));
+    assert!(output.contains("is delivered as `SHOP_REDIS_REDIS_URL`"), "{output}");
+    assert!(output.contains("uses another name for") && output.contains("Keep any flags"), "{output}");
+    let job = printed_line(&output).replace("--consumer shop", "--job nightly");
+    let urls = node.run(&format!("{job} -- printenv REDIS_URL SHOP_REDIS_REDIS_URL"));
+    assert!(urls.contains("//shop:") && urls.contains("//queue:"), "{urls}");
+}
+
 /// Saves its logins under the name of the process. Like a dotenv library, it prefers the environment to the file.
 const SHOP: &str = r#"while IFS== read -r name value; do printenv "$name" >/dev/null || export "$name=$value"; done <.env
 echo "$DB_USER $DB_PASSWORD $REDIS_URL" >"$1.new"; mv "$1.new" "$1.logins"
 [ "$1" = cron ] || exec sleep 600
 "#;
+const ALL_AGREE: &str = "cmp web.logins cron.logins; cmp worker.logins cron.logins";
 
 /// Returns the `revolve exec` line of a command's output, up to `--`.
 fn printed_line(output: &str) -> &str {
@@ -165,41 +190,42 @@ async fn an_application_with_two_logins_is_adopted_rotated_and_given_back() {
         redis.open(words[2], words[3]).await.unwrap();
         format!("{} {}", words[0], words[2])
     };
-    let all_agree = "cmp web.logins cron.logins; cmp worker.logins cron.logins";
     write_env(OLD_PASSWORD, "old-cache");
     fs::write(node.path("shop.sh"), SHOP).unwrap();
     node.run("echo administrator >redis.password; cp .env other.env");
     let [at_postgres, at_redis] =
         ["superuser", "redis"].map(|name| format!("--superuser-password-file {name}.password"));
 
-    node.run(&format!("revolve adopt .env#DB_PASSWORD --owner team --yes {at_postgres}"));
-    for other in ["other.env --owner team", ".env --owner other", ".env --owner team --name own"] {
-        let plan = node.run(&format!("revolve adopt {other} --dry-run {at_redis}"));
+    let first = node.run(&format!("revolve adopt .env --name shop --owner team --yes {at_redis}"));
+    let next = first.lines().find(|line| line.starts_with("  revolve adopt ")).expect(&first);
+    for other in [next.replace(".env", "other.env"), next.replace("team", "b"), format!("{next} --name own")]
+    {
+        let plan = node.run(&format!("{other} --dry-run {at_postgres}"));
         assert!(plan.contains("kind: Consumer"), "{other} is another application: {plan}");
     }
-    node.assert_refused("revolve adopt .env --owner other --consumer shop", "its owner is `team`");
-    let output = node.run(&format!("revolve adopt .env#REDIS_URL --owner team --yes {at_redis}"));
+    let output = node.run(&format!("{next} --yes {at_postgres}"));
+    assert!(!output.contains("not adopted yet"), "{output}");
     assert!(output.contains("The first scheduled rotation is due on 2"), "{output}");
     assert_eq!(node.run("revolve consumer list -o name; ls shop*.token"), "shop\nshop.token\n");
     assert!(node.run("revolve plan -f shop.yaml").contains("0 of "));
     let processes = start_shop(node, printed_line(&output)).await;
-    node.run("revolve rotate shop; revolve rotate shop-redis");
+    node.run("revolve rotate shop-postgres; revolve rotate shop");
     assert_eq!(cron_users(&format!("{} --", printed_line(&output))).await, "app_b cache_b");
-    node.run_until_success(all_agree).await;
+    node.run_until_success(ALL_AGREE).await;
 
-    let output = node.run(&format!("revolve unadopt shop --yes {at_postgres}"));
-    assert!(output.contains("(DB_USER, DB_PASSWORD)"), "{output}");
+    let output = node.run(&format!("revolve unadopt shop --yes {at_redis}"));
+    assert!(output.contains("(REDIS_URL)"), "{output}");
     assert!(node.run("revolve plan -f shop.yaml").contains("0 of "));
-    write_env(&node.run("cat shop.password"), "old-cache");
+    write_env(OLD_PASSWORD, &node.run("cat shop.password"));
     for mut process in processes {
         process.stop(WITHIN).await;
     }
     let processes = start_shop(node, printed_line(&output)).await;
-    assert_eq!(cron_users(&format!("{} --", printed_line(&output))).await, "app cache_b");
-    node.run(all_agree);
+    assert_eq!(cron_users(&format!("{} --", printed_line(&output))).await, "app_b cache");
+    node.run(ALL_AGREE);
 
-    node.run(&format!("revolve unadopt shop-redis --yes {at_redis}"));
-    write_env(&node.run("cat shop.password"), &node.run("cat shop-redis.password"));
+    node.run(&format!("revolve unadopt shop-postgres --yes {at_postgres}"));
+    write_env(&node.run("cat shop-postgres.password"), &node.run("cat shop.password"));
     for mut process in processes {
         process.stop(WITHIN).await;
     }

@@ -38,9 +38,7 @@ impl<'a> VariableGroup<'a> {
             purpose,
         };
         let scheme = self.scheme().ok_or_else(|| missing("ENGINE", "`postgres`, `mysql` or `redis`"))?;
-        let host = self
-            .value(&["HOST", "HOSTNAME", "SERVER"])
-            .ok_or_else(|| missing("HOST", "the server's host"))?;
+        let host = self.host().ok_or_else(|| missing("HOST", "the server's host"))?;
         let (user_variable, user) = self.find(&["USER", "USERNAME"]).ok_or_else(|| {
             missing(
                 "USERNAME",
@@ -68,6 +66,10 @@ impl<'a> VariableGroup<'a> {
             LoginUrl::parse_value(&format!("{scheme}://{user}:{password}@{host}{port}/{database}{options}"))?;
         url.user_variable = Some(user_variable.to_owned());
         Ok(url)
+    }
+
+    pub fn host(&self) -> Option<&'a str> {
+        self.value(&["HOST", "HOSTNAME", "SERVER"])
     }
 
     fn scheme(&self) -> Option<&'static str> {

@@ -169,3 +169,18 @@ fn a_login_is_read_from_separate_variables() {
         assert!(message.contains(missing) && !message.contains("hunter"), "{message}");
     }
 }
+
+#[test]
+fn secret_options_stay_out_of_the_template() {
+    let url = LoginUrl::parse("postgres://app@db/shop?apikey=hunter&password2=hunter&sslkey=a.pem").unwrap();
+    let template = url.template();
+    assert!(!template.contains("hunter") && template.contains("sslkey=a.pem"), "{template}");
+}
+
+#[test]
+fn each_other_login_of_a_file_is_listed_once() {
+    let file = "CACHE=redis://:a@cache/1\nQUEUE=redis://:a@cache/2\nONE=mysql://app:b@db/one\nTWO=mysql://app:b@db/two\n\
+                DB_HOST=db\nDB_PASSWORD=c\nMAIL_HOST=mail\nMAIL_PASSWORD=d\n";
+    let url = LoginUrl::from_env_file(file, Some("CACHE")).unwrap();
+    assert_eq!(url.unadopted_variables(&[]), ["DB_PASSWORD", "ONE"]);
+}

@@ -89,7 +89,7 @@ pub struct AdoptArgs {
     /// Name of the credential and its other resources [default: the database's, user's or account's name]
     #[arg(long, value_parser = non_empty(), help_heading = LOGIN_OR_KEY)]
     name: Option<String>,
-    /// Add the login to this application, which keeps its token [default: the one from the same .env file, unless --name is set]
+    /// Add the login to this application, which keeps its token [default: the one from the same .env file, unless it has such a login or --name is set]
     #[arg(long, value_name = "NAME", value_parser = non_empty(), conflicts_with = "from_store", help_heading = LOGIN_OR_KEY)]
     consumer: Option<String>,
     /// PEM file with the CA of the server
@@ -147,6 +147,7 @@ pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
     let client = app.client()?;
     let existing = fetch_existing(&client).await?;
     let mut request = questions::complete_request(app, &args, url, &existing).await?;
+    let other_logins = application::other_logins_note(&args, &request, &existing);
     let setup_file = server_setup::SetupFile::open(&args.dir, &mut request)?;
     let user = escape_line(&request.url.user).to_string();
     let mut adoption = Adoption::inspect(request, &existing, app.output.now()).await?;
@@ -157,7 +158,7 @@ pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
         server_setup::print_statements(app, &adoption, adoption.statements());
     } else {
         check_new_files(&args.dir, adoption.name(), adoption.application())?;
-        let resources = adoption.identity();
+        let resources = adoption.precheck();
         client.apply_resources(ApplyRequest { resources, dry_run: true, ..Default::default() }).await?;
         adoption = server_setup::prepare(app, adoption, &existing, &setup_file, args.yes).await?;
     }
@@ -179,13 +180,17 @@ pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
     application::print_command_notes(app, adoption.application());
     app.output.print_note(&format!(
         "\nIt must read its login from the environment: the old login is kept until it has been seen with the new one.\n\
-         Use the same line for its workers and cron jobs.\n\
+         Use the same line for its workers and cron jobs. If a worker's tasks take over 30 seconds, add `--kill-after SPAN`.\n\
+         If a cron job takes over ten seconds, use `--job NAME` in place of `--consumer`.\n\
          A rotation restarts it. To lose no request, run two or more replicas, and replace them one at a time.\n\
          Then run `revolve rotate {name}`. Revolve also rotates the login every {}.",
         args.every
     ));
     print_first_rotation(app, &client, &[name]).await;
     app.output.print_note(&format!("`revolve unadopt {name}` undoes all of this."));
+    if let Some(note) = other_logins {
+        app.output.print_note(&note);
+    }
     Ok(exit)
 }
 

@@ -96,6 +96,23 @@ impl Adoptable for MySql {
         Ok(setup)
     }
 
+    async fn check_setup(
+        &self,
+        params: &BTreeMap<String, String>,
+        superuser: &Login,
+        setup: &ServerSetup,
+    ) -> Result<(), Fault> {
+        let settings = MySqlSettings::parse(params).map_err(Fault::permanent)?;
+        let connector = MySqlConnector::new(settings, &superuser.material)?;
+        let mut session = connector.open_admin_session(&connector.servers()[0], superuser).await?;
+        let grants: Vec<String> = session.query("SHOW GRANTS").await.map_err(read_fault)?;
+        let Some(right) = find_missing_right(&grants, &setup.statements) else { return Ok(()) };
+        Err(Fault::rejected(format!(
+            "`{}` lacks `{right}`: grant it, or use another superuser",
+            superuser.principal
+        )))
+    }
+
     async fn tear_down(&self, request: &TeardownRequest<'_>) -> Result<ServerTeardown, Fault> {
         let settings = MySqlSettings::parse(request.params).map_err(Fault::permanent)?;
         let declared_host = settings.user_host.clone();
@@ -143,6 +160,23 @@ impl Adoptable for MySql {
             run_statements(&mut session, &teardown.statements).await?;
         }
         Ok(teardown)
+    }
+}
+
+/// Finds a right that the statements need and that the lines of `SHOW GRANTS` rule out. These statements cannot be tried
+/// and rolled back, so the server has the last word on a user with a role, or with a right on only some objects.
+fn find_missing_right(grants: &[String], statements: &[String]) -> Option<&'static str> {
+    let has = |right: &str| grants.iter().any(|line| line.contains(right));
+    let creates_user = statements.iter().any(|line| line.starts_with("CREATE USER"));
+    let grants_right = statements.iter().any(|line| line.starts_with("GRANT ") && line.contains(" ON "));
+    // `INSERT` on the database `mysql` also allows creating users.
+    let may_create = ["CREATE USER", "ALL PRIVILEGES", "INSERT"].into_iter().any(has);
+    if grants.iter().any(|line| !line.contains(" ON ")) {
+        None
+    } else if creates_user && !may_create {
+        Some("CREATE USER")
+    } else {
+        (grants_right && !has("GRANT OPTION")).then_some("GRANT OPTION")
     }
 }
 
@@ -246,4 +280,23 @@ async fn create_admin(
         let fault = errors::classify_write_error(&error);
         Fault { message: redact_secrets(&fault.message, [&login.material]), ..fault }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::find_missing_right;
+
+    #[test]
+    fn a_superuser_is_refused_only_if_a_right_is_certainly_missing() {
+        let statements = ["CREATE USER b", "GRANT PROCESS ON *.* TO b"].map(str::to_owned);
+        for (text, expected) in [
+            ("GRANT SELECT ON *.* TO a WITH GRANT OPTION", Some("CREATE USER")),
+            ("GRANT ALL PRIVILEGES ON *.* TO a", Some("GRANT OPTION")),
+            ("GRANT ALL PRIVILEGES ON *.* TO a WITH GRANT OPTION", None),
+            ("GRANT SELECT ON *.* TO a\nGRANT `admins` TO a", None),
+        ] {
+            let grants: Vec<String> = text.lines().map(str::to_owned).collect();
+            assert_eq!(find_missing_right(&grants, &statements), expected, "{text}");
+        }
+    }
 }

@@ -2,15 +2,16 @@
 
 use std::{fs, io::Write as _, path::Path};
 
-use adopt::{Application, LoginUrl};
+use adopt::{AdoptRequest, Application, LoginUrl};
 use api::v1::Resource;
 use document::{ResourceExt as _, kind::Kind};
+use provider_sdk::shell::shell_quote;
 
 use super::{AdoptArgs, output_path, questions};
 use crate::{app::App, confirm::can_prompt, exit::CommandError};
 
 /// Returns the existing application that gets the login. Its token can then read that login, so the user has to name or
-/// confirm it, unless both logins come from the same `.env` file.
+/// confirm it, unless both logins come from the same `.env` file and are at different kinds of server.
 pub fn choose(
     app: &App,
     args: &AdoptArgs,
@@ -30,7 +31,8 @@ pub fn choose(
         .filter(|found| found.check_accepts(owner, &args.environment).is_ok())
         .partition(|found| url.is_some_and(|url| found.shares_file_with(url)));
     // A script that sets `--name` expects a token file of that name.
-    let is_evident = !same_file.is_empty() && args.name.is_none();
+    let is_evident = args.name.is_none()
+        && url.is_some_and(|url| same_file.iter().any(|found| !found.has_login_like(url)));
     let candidates = if same_file.is_empty() { others } else { same_file };
     let [candidate] = candidates.as_slice() else { return Ok(None) };
     let name = &candidate.name;
@@ -53,6 +55,27 @@ pub fn choose(
         ));
     }
     Ok(is_same.then(|| candidate.clone()))
+}
+
+/// Lists the commands that adopt the remaining logins of the request's `.env` file.
+pub fn other_logins_note(args: &AdoptArgs, request: &AdoptRequest, existing: &[Resource]) -> Option<String> {
+    // Without a file, the argument may contain a password.
+    let argument = if request.url.file.is_some() { args.url_or_kind() } else { "FILE" };
+    let path = argument.rsplit_once('#').map_or(argument, |(path, _)| path);
+    let mut flags = vec![
+        format!("--owner {}", shell_quote(&request.owner)),
+        format!("--environment {}", shell_quote(&request.environment)),
+        format!("--every {}", shell_quote(&request.every)),
+    ];
+    if args.dir != Path::new(".") {
+        flags.push(format!("--dir {}", shell_quote(&args.dir.to_string_lossy())));
+    }
+    let command =
+        |variable: String| format!("  revolve adopt {}#{variable} {}", shell_quote(path), flags.join(" "));
+    let commands =
+        Vec::from_iter(request.url.unadopted_variables(existing).into_iter().map(command)).join("\n");
+    (!commands.is_empty())
+        .then(|| format!("\nThe file has logins that are not adopted yet. To adopt them, run:\n\n{commands}"))
 }
 
 /// Returns an empty text if the file is kept elsewhere.

@@ -161,7 +161,7 @@ impl<'a> UndoRun<'a> {
             if found.credentials().is_empty() {
                 tokens = client.tokens(v1::ListTokensRequest::default()).await?.tokens;
                 tokens.retain(|token| token.consumer == *consumer && token.revoked_ms == 0);
-            } else {
+            } else if found.has_logins() {
                 remaining = Some(found);
             }
         }
