@@ -27,7 +27,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout, timeout_at},
 };
 
-use super::process_group::{self, ProcessGroup};
+use super::process_group::{self, ProgramProcesses};
 use crate::{AgentError, SupervisorError};
 
 /// Default of [`ProgramSpec::kill_after`].
@@ -111,7 +111,7 @@ pub struct ChildSupervisor<'a> {
     signals: SignalStreams,
     child: Option<Child>,
     /// `None` once all of the program's processes have exited.
-    group: Option<ProcessGroup>,
+    processes: Option<ProgramProcesses>,
     has_started: Arc<AtomicBool>,
     is_stopping: watch::Sender<bool>,
     /// The shutdown signal, once received.
@@ -140,7 +140,7 @@ impl<'a> ChildSupervisor<'a> {
             program,
             signals,
             child: None,
-            group: None,
+            processes: None,
             has_started: Arc::default(),
             is_stopping: watch::Sender::new(false),
             shutdown_signal: None,
@@ -228,7 +228,7 @@ impl<'a> ChildSupervisor<'a> {
         warn_of_kill(kill_after);
         if !self.wait_for_exit(Instant::now() + KILL_WAIT_TIMEOUT, Signal::SIGKILL).await? {
             tracing::warn!("some processes of the program still exist after SIGKILL");
-            (self.child, self.group) = (None, None);
+            (self.child, self.processes) = (None, None);
         }
         Ok(())
     }
@@ -242,12 +242,13 @@ impl<'a> ChildSupervisor<'a> {
         crate::hook::remove_access_variables(command.args(arguments));
         command.envs(variables.iter().map(|(name, text)| (name, text.expose_secret())));
         // Only the foreground process group may read from a terminal, so the program stays in ours.
-        let shared_group = io::stdin().is_terminal().then(ProcessGroup::shared);
-        if shared_group.is_none() {
+        let (has_own_group, mut processes) = (!io::stdin().is_terminal(), ProgramProcesses::before_start());
+        if has_own_group {
             command.process_group(0);
         }
         let child = command.spawn().map_err(|error| AgentError::Spawn { program: program.clone(), error })?;
-        self.group = shared_group.or_else(|| pid_of(&child).map(ProcessGroup::Own));
+        processes.own_group = pid_of(&child).filter(|_| has_own_group);
+        self.processes = Some(processes);
         self.child = Some(child);
         self.has_started.store(true, Ordering::Relaxed);
         Ok(())
@@ -258,6 +259,10 @@ impl<'a> ChildSupervisor<'a> {
         let deadline = Instant::now() + POLL_INTERVAL;
         while let Ok(signal) = timeout_at(deadline, self.signals.next()).await {
             self.forward_signal(signal);
+        }
+        if let Some(processes) = &mut self.processes {
+            // A command that succeeds may have been meant to start a daemon.
+            processes.spares_daemons = status.success() && self.shutdown_signal.is_none();
         }
         let has_failed = !status.success() && self.shutdown_signal.is_none();
         if !has_failed {
@@ -298,13 +303,13 @@ impl<'a> ChildSupervisor<'a> {
                 self.child = None;
             }
             if self.child.is_none() {
-                self.group = self.group.take().filter(ProcessGroup::has_processes);
-                let orphans = self.group.iter().flat_map(ProcessGroup::orphans);
+                self.processes.take_if(|processes| !processes.any_remain());
+                let orphans = self.processes.iter().flat_map(ProgramProcesses::orphans);
                 orphans
                     .filter(|id| terminated.insert(*id))
                     .for_each(|id| process_group::signal_process(id, signal));
             }
-            let has_exited = self.child.is_none() && self.group.is_none();
+            let has_exited = self.child.is_none() && self.processes.is_none();
             if has_exited || Instant::now() >= deadline {
                 return Ok(has_exited);
             }
@@ -320,15 +325,15 @@ impl<'a> ChildSupervisor<'a> {
             // `wait_for_exit` sends SIGTERM to the processes that are left behind.
             None if signal == Signal::SIGTERM => {}
             None => {
-                let orphans = self.group.iter().flat_map(ProcessGroup::orphans);
+                let orphans = self.processes.iter().flat_map(ProgramProcesses::orphans);
                 orphans.for_each(|id| process_group::signal_process(id, signal));
             }
         }
     }
 
     fn signal_all(&self, signal: Signal) {
-        if let Some(group) = &self.group {
-            group.signal(signal, self.child.as_ref().and_then(pid_of));
+        if let Some(processes) = &self.processes {
+            processes.signal(signal, self.child.as_ref().and_then(pid_of));
         }
     }
 

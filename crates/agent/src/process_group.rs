@@ -5,70 +5,73 @@ use std::{collections::BTreeSet, fs};
 use nix::{
     errno::Errno,
     sys::{
-        signal::{Signal, kill, killpg},
+        signal::{Signal, kill},
         wait::{WaitPidFlag, WaitStatus, waitpid},
     },
     unistd::{Pid, getpgrp, getpid, getsid},
 };
 
-/// A process that moves to another group, as a daemon does, no longer belongs to the program.
-pub enum ProcessGroup {
-    /// A group that the program leads.
-    Own(Pid),
-    /// The program shares our group, and with it the terminal, Ctrl-C and job control. The group may also contain the
-    /// shell and the rest of a pipeline, so only our descendants count.
-    Shared {
-        /// Children that existed before the program started, such as the `tee` of `> >(tee log)`.
-        unrelated: Vec<Pid>,
-    },
+/// The processes of one run of the program: our descendants, whichever group or session they have moved to.
+pub struct ProgramProcesses {
+    /// The group that the program leads. It has none if it shares our terminal, and with it Ctrl-C and job control.
+    pub own_group: Option<Pid>,
+    /// Whether to leave out the processes that have moved to another group, as a daemon does.
+    pub spares_daemons: bool,
+    /// Children that existed before the program started, such as the `tee` of `> >(tee log)`.
+    unrelated: Vec<Pid>,
 }
 
-impl ProcessGroup {
-    /// Call this before the program is started.
-    pub fn shared() -> Self {
+impl ProgramProcesses {
+    pub fn before_start() -> Self {
         let children = list_processes().into_iter().filter(|process| process.parent == getpid());
-        Self::Shared { unrelated: children.map(|process| process.id).collect() }
-    }
-
-    /// `child` is the program's first process, unless it has been reaped.
-    pub fn signal(&self, signal: Signal, child: Option<Pid>) {
-        match self {
-            // The id cannot be reused until the child is reaped and its group is empty.
-            Self::Own(group) => signal_process(Pid::from_raw(-group.as_raw()), signal),
-            // An interactive shell moves itself to another group.
-            Self::Shared { unrelated } => {
-                let others =
-                    find_descendants(unrelated).into_iter().map(|it| it.id).filter(|id| Some(*id) != child);
-                child.into_iter().chain(others).for_each(|id| signal_process(id, signal));
-            }
+        Self {
+            own_group: None,
+            spares_daemons: false,
+            unrelated: children.map(|process| process.id).collect(),
         }
     }
 
-    /// The processes whose parent has exited. Where processes cannot be listed, it is the whole group as a negative id.
+    /// Signals all of them. `child` is the program's first process, unless it has been reaped.
+    pub fn signal(&self, signal: Signal, child: Option<Pid>) {
+        let others =
+            self.list().into_iter().filter(|it| Some(it.group) != self.own_group && Some(it.id) != child);
+        let ids = self.whole_group().or(child).into_iter().chain(others.map(|it| it.id));
+        ids.for_each(|id| signal_process(id, signal));
+    }
+
+    /// Those whose parent has exited. Where processes cannot be listed, it is the whole group.
     pub fn orphans(&self) -> Vec<Pid> {
-        let members = match self {
-            Self::Own(group) if read_process(getpid().as_raw()).is_none() => {
-                return vec![Pid::from_raw(-group.as_raw())];
-            }
-            Self::Own(group) => {
-                list_processes().into_iter().filter(|it| it.group == *group && !it.is_zombie).collect()
-            }
-            Self::Shared { unrelated } => find_descendants(unrelated),
-        };
+        if read_process(getpid().as_raw()).is_none() {
+            return Vec::from_iter(self.whole_group());
+        }
+        let members = self.list();
         let ids = BTreeSet::from_iter(members.iter().map(|it| it.id));
         members.iter().filter(|it| !ids.contains(&it.parent)).map(|it| it.id).collect()
     }
 
     /// Whether any process remains. Call this only after the first process has been reaped.
-    pub fn has_processes(&self) -> bool {
-        match self {
-            Self::Own(group) => {
-                let reap = || waitpid(Pid::from_raw(-group.as_raw()), Some(WaitPidFlag::WNOHANG));
-                while reap().is_ok_and(|status| status != WaitStatus::StillAlive) {}
-                killpg(*group, None) != Err(Errno::ESRCH)
+    pub fn any_remain(&mut self) -> bool {
+        if let Some(group) = self.whole_group() {
+            while waitpid(group, Some(WaitPidFlag::WNOHANG))
+                .is_ok_and(|status| status != WaitStatus::StillAlive)
+            {}
+            if kill(group, None) != Err(Errno::ESRCH) {
+                return true;
             }
-            Self::Shared { unrelated } => !find_descendants(unrelated).is_empty(),
+            // The id of an empty group can be reused.
+            self.own_group = None;
         }
+        !self.list().is_empty()
+    }
+
+    fn whole_group(&self) -> Option<Pid> {
+        self.own_group.map(|group| Pid::from_raw(-group.as_raw()))
+    }
+
+    fn list(&self) -> Vec<ProcessInfo> {
+        let group = self.own_group.unwrap_or_else(getpgrp);
+        let descendants = list_descendants(&self.unrelated).into_iter();
+        descendants.filter(|process| !self.spares_daemons || process.group == group).collect()
     }
 }
 
@@ -111,11 +114,6 @@ struct ProcessInfo {
 
 pub fn all_descendants() -> Vec<Pid> {
     list_descendants(&[]).into_iter().map(|process| process.id).collect()
-}
-
-/// Returns our running descendants in our own process group, parents first.
-fn find_descendants(unrelated: &[Pid]) -> Vec<ProcessInfo> {
-    list_descendants(unrelated).into_iter().filter(|process| process.group == getpgrp()).collect()
 }
 
 fn list_descendants(unrelated: &[Pid]) -> Vec<ProcessInfo> {

@@ -79,6 +79,7 @@ async fn a_signal_spares_the_workers_of_a_server_even_behind_a_start_script() {
         (direct, Some(Signal::SIGHUP)),
         (direct, Some(Signal::SIGTERM)),
         (wrapped, Some(Signal::SIGTERM)),
+        (r#"setsid sh -c "$0" & wait"#, Some(Signal::SIGTERM)),
         (wrapped, None),
     ] {
         let (directory, mut exec) =
