@@ -12,9 +12,8 @@ pub(crate) fn read_variables(text: &str) -> BTreeMap<String, String> {
         // An indented `KEY: value` belongs to a YAML file, in which several services may use the same key.
         let with_colon = line.split_once(": ").filter(|(name, _)| !name.contains(['=', ' ', '\t']));
         let line = line.trim();
-        let Some((name, value)) =
-            with_colon.or_else(|| line.strip_prefix("export ").unwrap_or(line).split_once('='))
-        else {
+        let exported = line.strip_prefix("export ").or_else(|| line.strip_prefix("export\t"));
+        let Some((name, value)) = with_colon.or_else(|| exported.unwrap_or(line).split_once('=')) else {
             continue;
         };
         let (name, value) = (name.trim(), value.trim_start());

@@ -38,19 +38,17 @@ use model::{
     caps::USERNAME_BYTES,
     level::Level,
     name::{CredentialName, NameError},
-    resource::{
-        credential::Strategy,
-        target::{SecretPolicy, Target},
-    },
+    resource::{credential::Strategy, target::Target},
     time::Time,
 };
 use provider_sdk::{
-    Fault, Login, Password,
+    Fault, Login,
     adoption::{AdminUser, ServerSetup, SetupRequest},
     params::ParamError,
     target::StrategyError,
 };
 use secrecy::{ExposeSecret as _, SecretString};
+pub use server::generate_admin;
 use server::{describe_server, refuse_managed_login, targets_for_server, test_login, to_target};
 pub use stored_credential::{RotationTiming, StoredCredential, static_role_target_yaml};
 pub use undo::UndoPlan;
@@ -186,7 +184,7 @@ impl Adoption {
         let default = default_name(request.application.as_ref(), &names, url.provider());
         let name = choose_name(request.name.as_deref(), &default, existing)?;
         test_login(&url, &server, &login).await?;
-        let generate = || Login::new(DEFAULT_ADMIN_USER, Password::generate(&SecretPolicy::default()));
+        let generate = || generate_admin(DEFAULT_ADMIN_USER);
         let admin = match &request.admin {
             Some(admin) => AdminUser::Existing(admin.principal.clone()),
             None => AdminUser::New(request.planned_admin.clone().unwrap_or_else(generate)),

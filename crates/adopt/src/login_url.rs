@@ -120,6 +120,7 @@ impl LoginUrl {
                 VariableGroup::of_password(&all, name).is_some_and(|group| group.is_database())
             });
         }
+        remove_copies(&mut variables);
         if variables.len() > 1 {
             return Err(LoginUrlError::SeveralVariables(Vec::from_iter(variables.into_keys()).join(", ")));
         }
@@ -416,6 +417,21 @@ impl LoginUrl {
 fn host_and_port(address: &TargetAddress, default_port: Option<u16>) -> (String, Option<u16>) {
     let host = address.host.as_deref().unwrap_or_default().to_ascii_lowercase();
     (if host == "localhost" { "127.0.0.1".to_owned() } else { host }, address.port.or(default_port))
+}
+
+/// Keeps one connection string for each login: the one in the usual variable, or else the first.
+fn remove_copies(variables: &mut BTreeMap<String, String>) {
+    let mut urls = Vec::new();
+    for (name, value) in &*variables {
+        urls.extend(LoginUrl::parse_value(value).ok().map(|url| (name.clone(), url)));
+    }
+    urls.sort_by_key(|(name, url)| name.as_str() != url.conventions().variable);
+    let mut seen = BTreeSet::new();
+    for (name, url) in &urls {
+        if !seen.insert((url.provider(), &url.user, &url.parsed.hosts, url.parsed.password())) {
+            variables.remove(name);
+        }
+    }
 }
 
 fn is_secret_option(name: &str) -> bool {

@@ -6,11 +6,18 @@ use api::v1::{self, resource::Kind as Message};
 use document::FromRequest as _;
 use model::{
     command::PutTarget,
-    resource::target::{SecretPolicy, Target},
+    resource::target::{Alphabet, SecretPolicy, Target},
 };
 use provider_sdk::{Login, NodeSettings, Password, Probe, provider::check_wrong_password_refused};
 
 use crate::{AdoptError, LoginUrl};
+
+/// Returns a login for a new administrative user. Its password has a symbol, which the usual password rules require.
+#[must_use]
+pub fn generate_admin(name: &str) -> Login {
+    let policy = SecretPolicy { alphabet: Alphabet::UrlSafe, ..SecretPolicy::default() };
+    Login::new(name, Password::generate(&policy))
+}
 
 /// Returns a target for the URL's server, which `admin_user` connects to.
 pub(crate) fn describe_server(

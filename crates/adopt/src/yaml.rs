@@ -56,6 +56,10 @@ impl Declarations<'_> {
                 writeln!(spec, "    {}: {}", quote_yaml(key), quote_yaml(value))
                     .expect("a string accepts any text");
             }
+            // The password validation of MySQL and MariaDB requires a symbol by default.
+            if provider == "mysql" {
+                spec.push_str("  secrets: {alphabet: url-safe}\n");
+            }
             let labels = self.created.map(|created| format!(", labels: {{{CREATED_LABEL}: {created}}}"));
             documents.push(document("Target", &format!("{target}{}", labels.unwrap_or_default()), &spec));
         }

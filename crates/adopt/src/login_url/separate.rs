@@ -57,8 +57,11 @@ impl<'a> VariableGroup<'a> {
         if host.starts_with('/') {
             return Err(LoginUrlError::NoHost);
         }
-        let host =
-            if host.parse::<std::net::Ipv6Addr>().is_ok() { format!("[{host}]") } else { host.to_owned() };
+        let host = if host.parse::<std::net::Ipv6Addr>().is_ok() {
+            format!("[{host}]")
+        } else {
+            host.strip_suffix(port.as_str()).unwrap_or(host).to_owned()
+        };
         let [user, password, database] = [user, self.password, database].map(percent_encode);
         let options =
             self.value(&["SSLMODE", "SSL_MODE"]).map(|mode| format!("?sslmode={mode}")).unwrap_or_default();
@@ -73,7 +76,7 @@ impl<'a> VariableGroup<'a> {
     }
 
     fn scheme(&self) -> Option<&'static str> {
-        let engine = self.value(&["ENGINE", "CONNECTION", "DRIVER", "ADAPTER", "DIALECT", "TYPE"]);
+        let engine = self.value(&["ENGINE", "CONNECTION", "DRIVER", "ADAPTER", "DIALECT", "TYPE", "CLIENT"]);
         let hint = format!("{} {}", self.prefix, engine.unwrap_or_default()).to_ascii_lowercase();
         let has_word = |start: &str| hint.split([' ', '_', '.']).any(|word| word.starts_with(start));
         let named = SCHEMES.into_iter().find(|(_, words, _)| words.iter().copied().any(has_word));

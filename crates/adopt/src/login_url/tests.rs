@@ -184,3 +184,20 @@ fn each_other_login_of_a_file_is_listed_once() {
     let url = LoginUrl::from_env_file(file, Some("CACHE")).unwrap();
     assert_eq!(url.unadopted_variables(&[]), ["DB_PASSWORD", "ONE"]);
 }
+
+#[test]
+fn copies_of_a_login_count_as_one() {
+    let file = "BROKER=redis://:a@cache/1\nREDIS_URL=redis://:a@cache/2\n";
+    assert_eq!(LoginUrl::from_env_file(file, None).unwrap().variable.as_deref(), Some("REDIS_URL"));
+    assert_eq!(
+        LoginUrl::from_env_file(&format!("{file}DB=mysql://app:b@db/one\n"), None).err(),
+        Some(LoginUrlError::SeveralVariables("DB, REDIS_URL".into()))
+    );
+}
+
+#[test]
+fn a_file_may_export_with_a_tab_name_a_client_and_repeat_the_port() {
+    let file = "export\tDB_CLIENT=mysql2\nDB_HOST=db:5\nDB_PORT=5\nDB_USER=app\nDB_PASS=x\nDB_NAME=shop\n";
+    let url = LoginUrl::from_env_file(file, None).unwrap();
+    assert_eq!((url.provider(), url.host.as_str(), url.parsed.address().port), ("mysql", "db", Some(5)));
+}

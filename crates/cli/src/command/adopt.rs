@@ -276,7 +276,7 @@ async fn apply_resources(
 ) -> Result<(), CommandError> {
     for resources in batches {
         let response = client.apply_resources(ApplyRequest { resources, ..Default::default() }).await;
-        let response = response.inspect_err(|_| {
+        let response = response.map_err(explain_ended_value).inspect_err(|_| {
             app.output.print_note(
                 "The application's login has not changed. Fix the cause and repeat this command.",
             );
@@ -286,6 +286,19 @@ async fn apply_resources(
         }
     }
     Ok(())
+}
+
+/// The cluster's advice is about a YAML field, which the user of this command has not written.
+fn explain_ended_value(mut error: revolve_client::Error) -> revolve_client::Error {
+    if let revolve_client::Error::Refused(refused) = &mut error
+        && let Some((_, rest)) = refused.message.split_once("`adoptPassword` is the value of ")
+        && let Some((origin, _)) = rest.split_once(": remove ")
+    {
+        refused.message = format!("the application's password or key is the same as that of {origin}");
+        "change it at the server and in the application first, then repeat this command"
+            .clone_into(&mut refused.remedy);
+    }
+    error
 }
 
 /// Saves the application's token. Only an admin may issue one, so others are told what to ask for.

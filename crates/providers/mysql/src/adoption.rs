@@ -78,6 +78,7 @@ impl Adoptable for MySql {
             );
             second_user::copy_own_account(&mut session, &inspector, &setup.second_user).await?
         };
+        check_second_user_creation(inspector.server_info.validation_plugins.as_deref(), &statements)?;
         let admin = quote_account(&setup.admin_user, &host);
         (setup.statements, setup.manual_statements) = (statements.clone(), Some(statements.clone()));
         if let AdminUser::New(login) = request.admin {
@@ -199,6 +200,16 @@ async fn run_statements(session: &mut MySqlSession, statements: &[String]) -> Re
     Ok(())
 }
 
+/// The second user is created without a usable password, which MariaDB's strict validation forbids.
+fn check_second_user_creation(plugins: Option<&str>, statements: &[String]) -> Result<(), Fault> {
+    let creates_user = statements.iter().any(|line| line.starts_with("CREATE USER"));
+    let Some(plugins) = plugins.filter(|_| creates_user) else { return Ok(()) };
+    Err(Fault::rejected(format!(
+        "`{plugins}` does not allow a locked second user without a password: run \
+         `SET GLOBAL strict_password_validation = OFF`, and turn it on again after the adoption"
+    )))
+}
+
 fn check_inspector(inspector: &AdminInfo, request: &SetupRequest<'_>) -> Result<(), Fault> {
     let (name, user) = (&inspector.account_id.0, &request.login.principal);
     let plans_by_hand = request.is_inspected_by_application() && matches!(request.admin, AdminUser::New(_));
@@ -284,7 +295,16 @@ async fn create_admin(
 
 #[cfg(test)]
 mod tests {
-    use super::find_missing_right;
+    use super::{check_second_user_creation, find_missing_right};
+
+    #[test]
+    fn strict_validation_is_refused_only_if_the_second_user_is_missing() {
+        let (plugins, statements) = (Some("simple_password_check"), ["CREATE USER b".to_owned()]);
+        let fault = check_second_user_creation(plugins, &statements).unwrap_err();
+        assert!(fault.message.contains("strict_password_validation"), "{fault}");
+        check_second_user_creation(plugins, &[]).unwrap();
+        check_second_user_creation(None, &statements).unwrap();
+    }
 
     #[test]
     fn a_superuser_is_refused_only_if_a_right_is_certainly_missing() {

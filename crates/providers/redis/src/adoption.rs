@@ -83,6 +83,10 @@ impl Adoptable for Redis {
             changes.push((&second_user, [&["off".to_owned()], first.rules.as_slice()].concat()));
         }
         if request.is_approved(&statements)? {
+            // A server that cannot save must fail before any server has new users.
+            for session in &sessions {
+                session.save_users().await?;
+            }
             for session in &sessions {
                 for (name, rules) in &changes {
                     session.set_user(name, rules).await?;

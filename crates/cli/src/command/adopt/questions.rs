@@ -9,8 +9,8 @@ use std::{
 use adopt::{AdoptRequest, DEFAULT_ADMIN_USER, LoginUrl, LoginUrlError};
 use api::v1::GetClusterRequest;
 use api::v1::Resource;
-use model::{level::Level, resource::target::SecretPolicy};
-use provider_sdk::{Login, Password};
+use model::level::Level;
+use provider_sdk::Login;
 use secrecy::{ExposeSecret as _, SecretString};
 
 use super::{AdoptArgs, application};
@@ -79,14 +79,13 @@ pub async fn complete_request(
             "prepare the server",
         )?,
     };
-    let generate = |name| Login::new(name, Password::generate(&SecretPolicy::default()));
     let owner = read_owner(app, args)?;
     Ok(AdoptRequest {
         application: application::choose(app, args, Some(&url), &owner, existing)?,
         url,
         password,
         superuser,
-        planned_admin: args.admin_user.as_ref().map(generate),
+        planned_admin: args.admin_user.as_deref().map(adopt::generate_admin),
         admin: admin
             .map(|password| Login::new(args.admin_user.as_deref().unwrap_or(DEFAULT_ADMIN_USER), password)),
         name: args.name.clone(),
