@@ -68,7 +68,13 @@ fn bind_name(
     consumer: &str,
     credentials: &[String],
 ) -> io::Result<Vec<UnixDatagram>> {
-    let cluster: BTreeSet<&String> = addresses.iter().collect();
+    // Programs may reach one cluster at different addresses, so only local clusters are told apart.
+    let is_local = |address: &String| {
+        ["127.", "localhost", "[::1]"]
+            .iter()
+            .any(|it| address.rsplit("//").next().is_some_and(|host| host.starts_with(it)))
+    };
+    let cluster: BTreeSet<&String> = addresses.iter().filter(|_| addresses.iter().all(is_local)).collect();
     let mut slots = (0..SLOTS_PER_NAME).map(|slot| bind_key((&cluster, name, slot)));
     if consumer.is_empty() {
         return slots.collect();
@@ -108,7 +114,7 @@ mod tests {
 
     #[test]
     fn programs_of_one_consumer_get_distinct_names_whatever_their_credentials() {
-        let cluster = [std::process::id().to_string()];
+        let cluster = [format!("http://localhost:{}", std::process::id())];
         let reserve = |consumer, credential: &str| {
             InstanceName::reserve("host", &cluster, consumer, &[credential.into()])
         };
@@ -119,18 +125,18 @@ mod tests {
     #[test]
     fn an_unknown_consumer_shares_its_name_with_no_other() {
         for consumers in [["", "shop"], ["shop", ""], ["", ""]] {
-            let cluster = [format!("{} {consumers:?}", std::process::id())];
+            let cluster = [format!("http://localhost:{}/{consumers:?}", std::process::id())];
             let names = consumers.map(|consumer| InstanceName::reserve("host", &cluster, consumer, &[]));
             assert_eq!(names.map(|it| it.name), ["host", "host-2"], "{consumers:?}");
         }
     }
 
     #[test]
-    fn the_order_of_the_addresses_does_not_matter() {
-        let mut cluster = [std::process::id().to_string(), "other".to_owned()];
-        let _first = InstanceName::reserve("host", &cluster, "shop", &[]);
-        cluster.reverse();
-        assert_eq!(InstanceName::reserve("host", &cluster, "shop", &[]).name, "host-2");
+    fn programs_that_list_different_nodes_get_distinct_names() {
+        let host = std::process::id().to_string();
+        let names = ["https://node-1", "https://node-2"]
+            .map(|it| InstanceName::reserve(&host, &[it.into()], "shop", &[]));
+        assert_ne!(names[0].name, names[1].name);
     }
 
     #[test]

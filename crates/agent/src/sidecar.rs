@@ -144,7 +144,7 @@ mod tests {
         let config =
             AgentConfig { instance: "host".into(), state_dir: dir.path().join("state"), credentials };
         let mut agent = Agent::create_follower(&config, || {}).unwrap();
-        let cluster = [dir.path().display().to_string()];
+        let cluster = [format!("http://localhost{}", dir.path().display())];
         let connect = || Err(AgentError::Connector("the token file is missing".into()));
 
         let _other = InstanceName::reserve("host", &cluster, "shop", &[]);
