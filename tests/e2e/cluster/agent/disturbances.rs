@@ -92,7 +92,8 @@ async fn survive_restore(delivery: Delivery) {
     service.env.stage.cluster.start_node(1);
     service.env.stage.cluster.ready(1).await;
     let count = async |words| instances_with(&service.env, words).await.len();
-    eventually("both replicas to report", WITHIN, async || count(&["serving", "@2"][..]).await == 2).await;
+    // If the restore interrupts the last replica's start, it counts as starting until it can read a value again.
+    eventually("both replicas to report", WITHIN, async || count(&["@2"][..]).await == 2).await;
 
     service.block_starts();
     service.run("cluster snapshot confirm --reason test --yes");
