@@ -68,7 +68,7 @@ fn bind_name(
     consumer: &str,
     credentials: &[String],
 ) -> io::Result<Vec<UnixDatagram>> {
-    // Programs may reach one cluster at different addresses, so only local clusters are told apart.
+    // Programs may reach one cluster at different addresses, so only local clusters are distinguished.
     let is_local = |address: &String| {
         ["127.", "localhost", "[::1]"]
             .iter()

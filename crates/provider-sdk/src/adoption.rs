@@ -201,7 +201,7 @@ impl SetupRequest<'_> {
         if fits(&name) {
             return Ok(name);
         }
-        // The checksum tells apart the users whose names begin alike.
+        // The checksum distinguishes users whose names begin alike.
         let checksum =
             user.bytes().fold(0_u16, |sum, byte| sum.wrapping_mul(31).wrapping_add(u16::from(byte)));
         let (mut start, end) = (user.clone(), format!("_{checksum:04x}_b"));

@@ -27,7 +27,7 @@ impl<'a> VariableGroup<'a> {
         Some(Self { variables, prefix, password })
     }
 
-    /// Tells a database's login from others, such as that of a mail server.
+    /// Distinguishes a database's login from others, such as that of a mail server.
     pub fn is_database(&self) -> bool {
         self.scheme().is_some() || self.prefix.split('_').any(|word| ["DB", "DATABASE"].contains(&word))
     }
