@@ -24,7 +24,7 @@ use crate::{
     error::SinkError,
     follow::{FeedFollower, FollowerOptions},
     host_name,
-    instance::{InstanceName, program_id},
+    instance::program_id,
     job,
     mapping::EnvMapping,
     value_sink::ValueSink as _,
@@ -66,16 +66,10 @@ pub async fn run_service(
     }
     let (sink, mut requests) = create_sink(config)?;
     let credentials = sink.credentials();
-    let instance = match &consumer {
-        Some(consumer) => {
-            let wanted = instance.map_or_else(host_name, Ok)?;
-            Some(InstanceName::reserve(&wanted, connector.addresses(), consumer, &credentials))
-        }
-        None => None,
-    };
+    let instance = if consumer.is_some() { instance.map_or_else(host_name, Ok)? } else { String::new() };
     let words = program.argv.iter().map(|word| word.as_encoded_bytes());
     let options = FollowerOptions {
-        instance: instance.as_ref().map(|instance| instance.name.clone()).unwrap_or_default(),
+        instance,
         program: program_id(words.chain(credentials.iter().map(String::as_bytes))),
         acknowledges: consumer.is_some(),
         consumer,
@@ -86,10 +80,14 @@ pub async fn run_service(
     let mut supervisor = ChildSupervisor::new(program)?;
     let has_started = supervisor.started_flag();
     follower.is_stopping = supervisor.watch_stopping();
+    let follow = async {
+        follower.reserve_name(connector.addresses(), connect).await?;
+        follower.run(connect).await
+    };
     let outcome = tokio::select! {
         exit = supervisor.run(&mut requests) => exit,
         never = warn_if_slow(&has_started) => match never {},
-        Err(error) = follower.run(connect) => Err(error),
+        Err(error) = follow => Err(error),
     };
     follower.has_finished =
         outcome.as_ref().is_ok_and(|exit| exit.code == 0) && !supervisor.was_asked_to_stop();

@@ -10,6 +10,7 @@
 
 mod acknowledge;
 mod install;
+mod naming;
 mod observe;
 mod report;
 
@@ -37,7 +38,7 @@ use super::{
     pending::{PendingWork, RETRY_MAX, backoff, to_ranges},
     value_sink::{AckBasis, ValueSink},
 };
-use crate::{AgentError, clock};
+use crate::{AgentError, InstanceName, clock};
 
 /// Events that arrive less than this far apart are handled as one batch.
 const BATCH_WINDOW: Duration = Duration::from_millis(100);
@@ -68,6 +69,7 @@ pub struct FeedFollower<H> {
     pub is_stopping: watch::Receiver<bool>,
     /// Whether the application has exited successfully by itself.
     pub has_finished: bool,
+    reserved_name: Option<InstanceName>,
     reports: ReportProgress,
     /// The feed cursor.
     cursor: u64,
@@ -98,6 +100,7 @@ impl<H: ValueSink> FeedFollower<H> {
             options,
             is_stopping: watch::channel(false).1,
             has_finished: false,
+            reserved_name: None,
             reports: ReportProgress::default(),
             cursor,
             credentials,
@@ -403,7 +406,7 @@ impl<H: ValueSink> FeedFollower<H> {
     }
 
     /// Logs periodically while the cluster is silent, and once when it is back.
-    pub fn log_silence(&mut self) {
+    fn log_silence(&mut self) {
         let silence = self.last_heartbeat.elapsed();
         if silence < SILENCE_THRESHOLD {
             if self.silence_logged_at.take().is_some() {

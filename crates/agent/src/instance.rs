@@ -20,16 +20,24 @@ pub struct InstanceName {
     _reservations: Vec<UnixDatagram>,
 }
 
+/// The programs among which a name has to be unique.
+#[derive(Clone, Copy)]
+pub struct NameScope<'a> {
+    pub addresses: &'a [String],
+    /// Empty if the cluster has not reported it.
+    pub cluster_id: &'a str,
+    /// Empty if it is unknown. It could then be any consumer, so the name is shared with none.
+    pub consumer: &'a str,
+}
+
 impl InstanceName {
     /// Reserves `wanted`, or `wanted-2`, `wanted-3` and so on if another program of the consumer has it. Programs with the
     /// same name would acknowledge for each other. A replacement reuses the freed name.
-    ///
-    /// An empty `consumer` is unknown. It could be any consumer, so it shares its name with none.
-    pub fn reserve(wanted: &str, addresses: &[String], consumer: &str, credentials: &[String]) -> Self {
+    pub fn reserve(wanted: &str, scope: NameScope<'_>, credentials: &[String]) -> Self {
         let mut number = 1;
         loop {
             let name = if number == 1 { wanted.to_owned() } else { format!("{wanted}-{number}") };
-            let sockets = bind_name(&name, addresses, consumer, credentials);
+            let sockets = bind_name(&name, scope, credentials);
             if wanted.is_empty() || !is_taken(&sockets) {
                 // A sandbox may forbid Unix sockets.
                 return Self { name, _reservations: sockets.unwrap_or_default() };
@@ -39,8 +47,8 @@ impl InstanceName {
     }
 
     /// Like [`Self::reserve`], and logs a warning if `wanted` is taken.
-    pub fn reserve_with_warning(wanted: &str, addresses: &[String], consumer: &str) -> Self {
-        let reserved = Self::reserve(wanted, addresses, consumer, &[]);
+    pub fn reserve_with_warning(wanted: &str, scope: NameScope<'_>) -> Self {
+        let reserved = Self::reserve(wanted, scope, &[]);
         if reserved.name != wanted {
             tracing::warn!("another program on this host is named `{wanted}`; using `{}`", reserved.name);
         }
@@ -62,13 +70,10 @@ pub fn program_id<T: AsRef<[u8]>>(words: impl IntoIterator<Item = T>) -> NonZero
 }
 
 /// The slots of a name work like a read-write lock: a known consumer takes one, and an unknown consumer takes all.
-fn bind_name(
-    name: &str,
-    addresses: &[String],
-    consumer: &str,
-    credentials: &[String],
-) -> io::Result<Vec<UnixDatagram>> {
-    // Programs may reach one cluster at different addresses, so only local clusters are distinguished.
+fn bind_name(name: &str, scope: NameScope<'_>, credentials: &[String]) -> io::Result<Vec<UnixDatagram>> {
+    let NameScope { addresses, cluster_id, consumer } = scope;
+    // Another program may have started before the cluster reported an identity, so the addresses count too. Programs may
+    // reach one cluster at different addresses, so these distinguish only local clusters.
     let is_local = |address: &String| {
         ["127.", "localhost", "[::1]"]
             .iter()
@@ -79,12 +84,16 @@ fn bind_name(
     if consumer.is_empty() {
         return slots.collect();
     }
-    Ok(vec![
+    let mut sockets = vec![
         bind_key((&cluster, consumer, name))?,
         // Release 0.5 reserves only this key, and may still run beside this one.
         bind_key((addresses, consumer, credentials, name))?,
         slots.find(|slot| !is_taken(slot)).unwrap_or_else(|| Err(io::ErrorKind::AddrInUse.into()))?,
-    ])
+    ];
+    if !cluster_id.is_empty() {
+        sockets.push(bind_key((cluster_id, consumer, name))?);
+    }
+    Ok(sockets)
 }
 
 fn is_taken<T>(bound: &io::Result<T>) -> bool {
@@ -112,11 +121,15 @@ fn bind_abstract(_: &str) -> io::Result<UnixDatagram> {
 mod tests {
     use super::*;
 
+    const fn scope<'a>(addresses: &'a [String], consumer: &'a str) -> NameScope<'a> {
+        NameScope { addresses, cluster_id: "", consumer }
+    }
+
     #[test]
     fn programs_of_one_consumer_get_distinct_names_whatever_their_credentials() {
         let cluster = [format!("http://localhost:{}", std::process::id())];
         let reserve = |consumer, credential: &str| {
-            InstanceName::reserve("host", &cluster, consumer, &[credential.into()])
+            InstanceName::reserve("host", scope(&cluster, consumer), &[credential.into()])
         };
         let names = [reserve("shop", "db"), reserve("shop", "cache"), reserve("blog", "db")];
         assert_eq!(names.each_ref().map(|it| it.name.as_str()), ["host", "host-2", "host"]);
@@ -126,7 +139,8 @@ mod tests {
     fn an_unknown_consumer_shares_its_name_with_no_other() {
         for consumers in [["", "shop"], ["shop", ""], ["", ""]] {
             let cluster = [format!("http://localhost:{}/{consumers:?}", std::process::id())];
-            let names = consumers.map(|consumer| InstanceName::reserve("host", &cluster, consumer, &[]));
+            let names =
+                consumers.map(|consumer| InstanceName::reserve("host", scope(&cluster, consumer), &[]));
             assert_eq!(names.map(|it| it.name), ["host", "host-2"], "{consumers:?}");
         }
     }
@@ -135,7 +149,7 @@ mod tests {
     fn programs_that_list_different_nodes_get_distinct_names() {
         let host = std::process::id().to_string();
         let names = ["https://node-1", "https://node-2"]
-            .map(|it| InstanceName::reserve(&host, &[it.into()], "shop", &[]));
+            .map(|it| InstanceName::reserve(&host, scope(&[it.into()], "shop"), &[]));
         assert_ne!(names[0].name, names[1].name);
     }
 

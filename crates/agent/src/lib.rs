@@ -43,7 +43,7 @@ pub use delivery::follow_delivery_checks;
 pub use error::{AgentError, SupervisorError};
 pub use hook::is_executable;
 pub use host::host_name;
-pub use instance::InstanceName;
+pub use instance::{InstanceName, NameScope};
 pub use mapping::{EnvMapping, MappingError};
 pub use render::{FileFormat, render};
 pub use renewed_files::RenewedFiles;

@@ -1,8 +1,6 @@
 //! The agent as a sidecar: keeps an application's credential files current.
 
-use std::{convert::Infallible, time::Duration};
-
-use revolve_client::{Client, Error, proto::ReportStateRequest};
+use std::convert::Infallible;
 
 use crate::{
     AgentError, Connector,
@@ -10,16 +8,11 @@ use crate::{
     delivery::report_trial_writes,
     follow::{FeedFollower, FollowerOptions},
     installer::FileInstaller,
-    instance::{InstanceName, program_id},
+    instance::program_id,
+    limits::SIDECAR_BIT,
     maintain_cluster_access,
-    pending::backoff,
     state::StateDir,
-    value_sink::ValueSink,
 };
-
-const CONNECT_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Tells the cluster that the application keeps running when the agent stops.
-const SIDECAR_BIT: u32 = 1 << 31;
 
 pub struct Agent {
     follower: FeedFollower<FileInstaller>,
@@ -58,7 +51,8 @@ impl Agent {
     /// on the agent yet.
     pub async fn run(&mut self, connector: &impl Connector) -> Result<Infallible, AgentError> {
         let deliver = async {
-            let _reservation = self.reserve_name(connector.addresses(), || connector.connect()).await;
+            self.follower.reserve_name(connector.addresses(), || connector.connect()).await?;
+            self.config.instance.clone_from(&self.follower.options.instance);
             tokio::select! {
                 result = self.follower.run(|| connector.connect()) => result,
                 never = report_trial_writes(&self.config, connector) => match never {},
@@ -74,55 +68,21 @@ impl Agent {
     pub async fn leave(&self, connector: &impl Connector) {
         self.follower.report_shutdown(|| connector.connect()).await;
     }
-
-    /// Names are unique within a consumer, and only the cluster knows which consumer a token belongs to.
-    async fn reserve_name(
-        &mut self,
-        addresses: &[String],
-        connect: impl Fn() -> Result<Client, AgentError>,
-    ) -> InstanceName {
-        let mut failures = 0;
-        let consumer = loop {
-            let mut wait = CONNECT_RETRY_DELAY;
-            match async { Ok(connect()?.report_state(ReportStateRequest::default()).await?) }.await {
-                // An older cluster leaves it empty.
-                Ok(response) => break response.consumer,
-                Err(AgentError::Client(error)) if error.is_transient() => self.follower.log_silence(),
-                Err(error) if needs_new_access(&error) && self.follower.sink.is_serving() => {
-                    failures += 1;
-                    wait = backoff(failures);
-                    tracing::error!(%error, "cannot follow the feed; keeping the current values and retrying in {wait:?}");
-                }
-                // The feed may still work, and reports the error if it does not.
-                Err(_) => break String::new(),
-            }
-            tokio::time::sleep(wait).await;
-        };
-        let reserved = InstanceName::reserve_with_warning(&self.config.instance, addresses, &consumer);
-        self.config.instance.clone_from(&reserved.name);
-        self.follower.options.instance.clone_from(&reserved.name);
-        reserved
-    }
-}
-
-/// Whether every call fails until the token or a certificate is replaced.
-const fn needs_new_access(error: &AgentError) -> bool {
-    matches!(
-        error,
-        AgentError::Connector(_) | AgentError::Client(Error::Unauthenticated(_) | Error::Certificate { .. })
-    )
 }
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
+    use std::time::Duration;
+
     use futures::FutureExt as _;
 
     use super::*;
     use crate::{
-        FileFormat,
+        FileFormat, InstanceName, NameScope,
         config::{CredentialConfig, OutputFile},
         secret_file::FileAccess,
         value::tests::value,
+        value_sink::ValueSink as _,
     };
 
     #[tokio::test]
@@ -147,11 +107,15 @@ mod tests {
         let cluster = [format!("http://localhost{}", dir.path().display())];
         let connect = || Err(AgentError::Connector("the token file is missing".into()));
 
-        let _other = InstanceName::reserve("host", &cluster, "shop", &[]);
-        agent.reserve_name(&cluster, connect).await;
+        let _other = InstanceName::reserve(
+            "host",
+            NameScope { addresses: &cluster, cluster_id: "", consumer: "shop" },
+            &[],
+        );
+        agent.follower.reserve_name(&cluster, connect).await.unwrap();
         assert_eq!(agent.follower.options.instance, "host-2");
 
         agent.follower.sink.install(&value("s3cret-word")).await.unwrap();
-        assert!(agent.reserve_name(&cluster, connect).now_or_never().is_none());
+        assert!(agent.follower.reserve_name(&cluster, connect).now_or_never().is_none());
     }
 }

@@ -33,6 +33,8 @@ pub const MAX_SCAN_ACCOUNTS: usize = 20_000;
 pub const MAX_RESOURCES: usize = 10_000;
 /// Most ranges in one acknowledgement.
 pub const MAX_ACK_RANGES: usize = 1_024;
+/// Set in the program number of an agent, whose application keeps running without it.
+pub const SIDECAR_BIT: u32 = 1 << 31;
 /// Most failed receipts kept per consumer; the oldest are dropped first.
 pub const MAX_FAILED_RECEIPTS: usize = 1_024;
 /// Most history entries of one rotation; the oldest are dropped first.

@@ -80,9 +80,14 @@ async fn rotations_wait_for_transactions_and_holds_close_connections() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_gates_on_one_host_count_as_two_instances() {
+async fn two_gates_on_one_host_count_as_two_instances_although_one_uses_a_tunnel() {
     let env = GateEnv::start().await;
-    let (_first, mut second) = (env.gate(ORDERS).await, env.gate(ORDERS).await);
+    let _first = env.gate(ORDERS).await;
+    let tunnel = Proxy::start(env.cluster.client_address(1).parse().unwrap()).await;
+    let mut second =
+        Gate::with_node_urls(&[format!("http://{}", tunnel.address())], &env.file("gate.token"), ORDERS);
+    second.write("old.password", OLD_PASSWORD);
+    second.start().await;
     second.wait_for_log("another program on this host is named").await;
     env.apply(
         "apiVersion: revolve/v1\nkind: Consumer\nmetadata: {name: gate-1}\n\

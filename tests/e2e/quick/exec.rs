@@ -4,7 +4,7 @@ use std::{fs, process::Command};
 
 use harness::stage::demo::DemoStage;
 use harness::stage::{CREDENTIAL, Consumer, WITHIN, revocation::revoke};
-use harness::{Child, Setup, cluster::revolve, eventually};
+use harness::{Child, Proxy, Setup, cluster::revolve, eventually};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use secrecy::ExposeSecret as _;
@@ -113,6 +113,48 @@ async fn a_short_command_acknowledges_only_if_it_succeeds() {
         assert_eq!(exec.wait(WITHIN).await.code(), Some(code), "{}", exec.tail());
     }
     stage.wait_for_rotation_stage(&rotation, "settled").await;
+}
+
+/// Runs until the test removes the file.
+const UNTIL_RELEASED: &str = "touch busy; while [ -e busy ]; do sleep 0.02; done";
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_programs_on_one_host_get_two_names_although_one_uses_a_tunnel() {
+    let stage = DemoStage::with_credential(Setup::default()).await;
+    let token = stage.consumer_token("orders").await;
+    let tunnel = Proxy::start(stage.cluster.client_address(1).parse().unwrap()).await;
+    let _programs = [stage.cluster.client_address(1), tunnel.address().to_string()].map(|address| {
+        let mut command = exec_command(&["--consumer", "orders", "--instance", "host", "--addr"]);
+        command.args([&format!("http://{address}"), "--", "sh", "-c", UNTIL_RELEASED]);
+        command.env("REVOLVE_TOKEN", token.expose_secret());
+        spawn(&stage, command)
+    });
+    eventually("a second name", WITHIN, async || {
+        String::from_utf8_lossy(&stage.cluster.cli(["consumer", "get", "orders"]).stdout).contains("host-2")
+    })
+    .await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn job_control_signals_reach_a_program_without_a_terminal() {
+    let stage = DemoStage::with_credential(Setup::default()).await;
+    let script =
+        format!(r#"for name in TSTP CONT TTIN TTOU; do trap "touch SIG$name" $name; done; {UNTIL_RELEASED}"#);
+    let mut command = Command::new("setsid");
+    command.args(["--wait", "sh", "-c", r#"echo $$ >pid; exec "$0" "$@""#]).arg(revolve([]).get_program());
+    command.args(["exec", "--credential", CREDENTIAL, "--", "sh", "-c", &script]);
+    let (directory, mut exec) = spawn(&stage, command);
+    let file = |name: &str| directory.path().join(name);
+    eventually("the program to start", WITHIN, async || file("busy").exists()).await;
+    let pid = Pid::from_raw(fs::read_to_string(file("pid")).unwrap().trim().parse().unwrap());
+    for signal in [Signal::SIGTSTP, Signal::SIGCONT, Signal::SIGTTIN, Signal::SIGTTOU] {
+        kill(pid, signal).unwrap();
+        eventually(signal.as_str(), WITHIN, async || file(signal.as_str()).exists()).await;
+    }
+    fs::remove_file(file("busy")).unwrap();
+    assert!(exec.wait(WITHIN).await.success(), "{}", exec.tail());
 }
 
 #[tokio::test]

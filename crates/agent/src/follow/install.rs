@@ -115,8 +115,8 @@ impl<H: ValueSink> FeedFollower<H> {
         Ok(fetched)
     }
 
-    /// A snapshot omits both revoked versions and those that a restore has lost. Only the cluster can tell which it is,
-    /// and without its answer the version counts as revoked.
+    /// A snapshot omits both revoked versions and those that a restore has lost. Only the cluster knows which it is.
+    /// Taking a lost version for a revoked one would restart all replicas together, so the credential waits for a response.
     pub(super) async fn identify_lost_versions(&mut self, client: &Client) {
         let doubtful = self
             .credentials
@@ -129,9 +129,25 @@ impl<H: ValueSink> FeedFollower<H> {
         if request.versions.is_empty() || !self.is_named() {
             return;
         }
-        if let Ok(Ok(response)) = timeout(REVOKED_FETCH_TIMEOUT, client.report_state(request)).await {
-            for (_, pending) in self.credentials.iter_mut().filter(|(name, _)| response.lost.contains(name)) {
-                (pending.is_lost, pending.needs_refetch) = (true, true);
+        let names = Vec::from_iter(request.versions.keys().cloned());
+        let lost = match timeout(REVOKED_FETCH_TIMEOUT, client.report_state(request)).await {
+            Ok(Ok(response)) => Some(response.lost),
+            // A client that the cluster refuses gets no new value either, and must not keep a revoked one.
+            Ok(Err(error)) if !error.is_transient() => Some(Vec::new()),
+            Ok(Err(_)) | Err(_) => None,
+        };
+        for (name, pending) in self.credentials.iter_mut().filter(|(name, _)| names.contains(name)) {
+            match &lost {
+                Some(lost) if lost.contains(name) => (pending.is_lost, pending.needs_refetch) = (true, true),
+                Some(_) => {}
+                None => {
+                    tracing::warn!(
+                        credential = name,
+                        "failed to check whether the installed version is revoked; will retry"
+                    );
+                    (pending.has_new_event, pending.awaits_restart) = (false, false);
+                    pending.schedule_retry();
+                }
             }
         }
     }

@@ -139,6 +139,7 @@ mod tests {
     #[test]
     fn the_agent_has_the_limits_of_the_model() {
         assert_eq!((limits::ACK_RANGES, limits::TEXT_BYTES), (caps::MAX_ACK_RANGES, caps::TEXT_BYTES));
+        assert_eq!(limits::SIDECAR_BIT, caps::SIDECAR_BIT);
     }
 
     #[test]

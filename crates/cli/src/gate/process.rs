@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use agent::{InstanceName, RenewedFiles, maintain_cluster_access};
+use agent::{InstanceName, NameScope, RenewedFiles, maintain_cluster_access};
 use anyhow::Context as _;
 use futures::{FutureExt as _, future::Fuse};
 use gate::{
@@ -59,8 +59,9 @@ pub async fn run(flags: &GlobalFlags, args: GateArgs) -> CommandResult {
     };
     // The closure owns the reservation, so the name stays reserved for as long as the gate exists.
     let (addresses, reserved) = (app.settings.addresses.clone(), OnceLock::<InstanceName>::new());
-    gate.reserve_name_with(Box::new(move |wanted: &str, consumer: &str| {
-        reserved.get_or_init(|| InstanceName::reserve_with_warning(wanted, &addresses, consumer)).name.clone()
+    gate.reserve_name_with(Box::new(move |wanted: &str, cluster_id: &str, consumer: &str| {
+        let scope = NameScope { addresses: &addresses, cluster_id, consumer };
+        reserved.get_or_init(|| InstanceName::reserve_with_warning(wanted, scope)).name.clone()
     }));
     let should_drain = proof.is_none();
     let serving = async {

@@ -163,6 +163,7 @@ impl<'a> ReviewLoop<'a> {
         let last_review = LastReview {
             sent_at: attempt.sent_at,
             gate: response.gate,
+            cluster_id: response.cluster_id,
             credentials: response.credentials,
             rejection: None,
         };

@@ -40,8 +40,8 @@ const MAX_CONCURRENT_CALLS: usize = 32;
 /// Extra age allowed for the feed, which confirms that it is up to date less often than reviews do.
 const FEED_SLACK: Duration = Duration::from_secs(10);
 
-/// Takes the configured instance name and the gate's consumer, and returns the name to acknowledge with.
-pub type ReserveName = Box<dyn Fn(&str, &str) -> String + Send + Sync>;
+/// Takes the configured instance name, the cluster's id and the gate's consumer, and returns the name to acknowledge with.
+pub type ReserveName = Box<dyn Fn(&str, &str, &str) -> String + Send + Sync>;
 
 pub struct GateContext {
     pub link: ClusterLink,
@@ -80,6 +80,7 @@ pub struct GateContext {
 pub(super) struct LastReview {
     pub sent_at: Instant,
     pub gate: String,
+    pub cluster_id: String,
     pub credentials: Vec<v1::GateCredential>,
     /// Why the cluster no longer accepts the gate.
     pub rejection: Option<Refusal>,
@@ -156,8 +157,13 @@ impl GateContext {
     /// Returns the name to acknowledge with. Call it after the first review, which names the consumer.
     pub(super) fn reserve_instance_name(&self) -> Option<String> {
         let wanted = self.instance.as_deref()?;
-        let consumer = self.last_review.borrow().as_ref()?.gate.clone();
-        Some(self.reserve_name.get().map_or_else(|| wanted.to_owned(), |reserve| reserve(wanted, &consumer)))
+        let (cluster_id, consumer) =
+            self.last_review.borrow().as_ref().map(|it| (it.cluster_id.clone(), it.gate.clone()))?;
+        Some(
+            self.reserve_name
+                .get()
+                .map_or_else(|| wanted.to_owned(), |reserve| reserve(wanted, &cluster_id, &consumer)),
+        )
     }
 
     /// Reports a clean shutdown, so that rotations stop waiting for this gate. Call it after the feed has closed.

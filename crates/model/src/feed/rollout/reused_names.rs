@@ -3,14 +3,12 @@
 use crate::{
     State,
     apply::truncate_str,
-    caps,
+    caps::{self, SIDECAR_BIT},
     feed::{budget::InstanceState, instance::InstanceKey},
     state::Timer,
 };
 
 const SUFFIX: &str = " (previous program)";
-/// Set in the program number of an agent, whose application keeps running without it.
-const SIDECAR_BIT: u32 = 1 << 31;
 
 impl State {
     /// Call it before an instance of `program` is connected under the name in `key`.

@@ -21,6 +21,7 @@ use super::{FeedHandler, MAX_REQUEST_BYTES, caller_consumer};
 use crate::{
     auth::permission::Action,
     error::CallError,
+    notification::cluster_id,
     service::{call::ApiCall, context::ServiceContext},
 };
 
@@ -83,6 +84,7 @@ async fn report_state(
     let mut state = call.current_state().await?;
     let mut response = v1::ReportStateResponse {
         consumer: consumer.to_string(),
+        cluster_id: cluster_id(&state),
         has_budget: state.has_restart_budget(),
         ..Default::default()
     };

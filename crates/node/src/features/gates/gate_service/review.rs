@@ -84,6 +84,7 @@ pub(super) async fn review_sessions(
     }
     Ok(v1::ReviewResponse {
         gate: gate.to_string(),
+        cluster_id: crate::notification::cluster_id(&state),
         policy_version,
         policies,
         identities: identities.iter().map(|name| gate_identity(&state, name)).collect(),
