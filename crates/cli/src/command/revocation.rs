@@ -2,6 +2,7 @@
 
 pub mod dependents;
 pub mod holds;
+pub mod schedules;
 
 use std::collections::BTreeSet;
 
@@ -148,16 +149,17 @@ async fn create_revocation(app: &App, args: CreateRevocationArgs) -> CommandResu
     let client = app.client()?;
     let is_hold = reason_code == ReasonCode::Hold.as_str();
     let ack_within_ms = ack_within.unwrap_or_default().0;
-    let response = if let (Some(kind), Some(name)) = (kind, name) {
+    let is_withdrawal = !is_hold && !reason_code.parse().is_ok_and(ReasonCode::needs_replacement);
+    let (response, subjects) = if let (Some(kind), Some(name)) = (kind, name) {
         let subject = parse_subject(kind, &name)?;
         dependents::print_dependents(app, &client, yes, |credential| is_revoked_by(&subject, credential))
             .await;
+        let subjects = vec![subject.clone()];
         let subject = Some(RevocationSubject { subject: Some(subject) });
         let noun = kind.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
         confirm(&app.output, yes, &format!("revoking {noun} `{name}`"), &name)?;
-        client
-            .create_revocation(CreateRevocationRequest { subject, reason_code, reason, ack_within_ms })
-            .await?
+        let request = CreateRevocationRequest { subject, reason_code, reason, ack_within_ms };
+        (client.create_revocation(request).await?, subjects)
     } else {
         let credentials = confirm_selected_credentials(
             app,
@@ -166,10 +168,16 @@ async fn create_revocation(app: &App, args: CreateRevocationArgs) -> CommandResu
             yes,
         )
         .await?;
-        client
-            .revoke_credentials(RevokeCredentialsRequest { credentials, reason_code, reason, ack_within_ms })
-            .await?
+        let subjects: Vec<_> = credentials.iter().cloned().map(Subject::Credential).collect();
+        let request = RevokeCredentialsRequest { credentials, reason_code, reason, ack_within_ms };
+        (client.revoke_credentials(request).await?, subjects)
     };
+    if is_withdrawal && !matches!(subjects.as_slice(), [Subject::Grant(_)]) {
+        schedules::note_schedules(app, &client, |it| {
+            subjects.iter().any(|subject| is_revoked_by(subject, it))
+        })
+        .await;
+    }
     let result = RevocationResult { id: response.id, revisions: response.revisions };
     if is_hold {
         let advice = holds::explain_hold(&result.id);

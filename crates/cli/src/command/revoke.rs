@@ -12,7 +12,7 @@ use super::{
     non_empty,
     revocation::{
         SubjectKindArg, allowed_reason_codes, dependents, holds, note_partial_publications, parse_subject,
-        wait_until_tested,
+        schedules, wait_until_tested,
     },
     rotate::follow_rotation,
 };
@@ -84,7 +84,7 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
     let (sentence, exit) = conclude(&name, &status, &before, &after);
     app.output.print_text(&status, &format!("{sentence}\n"))?;
     if is_left_without_version(&status, &after) {
-        note_schedule(app, &client, credential).await;
+        schedules::note_schedules(app, &client, |other| other.name == credential).await;
     }
     holds::note_holds(app, &client, Some(&after)).await;
     Ok(if note_partial_publications(app, &client, &status).await? { ExitKind::Attention } else { exit })
@@ -92,20 +92,7 @@ pub async fn run(app: &App, args: RevokeArgs) -> CommandResult {
 
 fn is_left_without_version(status: &RevocationStatus, credential: &v1::Credential) -> bool {
     !status.revocation.reason_code.parse().is_ok_and(ReasonCode::needs_replacement)
-        && credential.versions.iter().all(|version| matches!(version.state.as_str(), "revoked" | "destroyed"))
-}
-
-/// Says whether the schedule brings the login back, as it does below feature level 6.
-async fn note_schedule(app: &App, client: &Client, credential: &str) {
-    let Ok(schedules) = query::fetch_schedules(client).await else { return };
-    let Some(schedule) = schedules.iter().find(|schedule| schedule.credential == credential) else { return };
-    let is_stopped = schedule.next_ms == 0 && !schedule.deferred_by.is_empty();
-    let name = &schedule.name;
-    app.output.print_note(&if is_stopped {
-        format!("Its schedule creates no new login until you run `revolve rotate {credential}`.")
-    } else {
-        format!("warning: its schedule creates a new login unless it is paused: `revolve schedule pause {name} --reason REASON`")
-    });
+        && schedules::has_no_live_version(credential)
 }
 
 async fn fetch_status(client: &Client, id: &str) -> Result<RevocationStatus, CommandError> {

@@ -7,7 +7,7 @@ use document::{
     wording,
 };
 use model::{
-    evidence::describe_login_use, features::gates::gate_password::PasswordEvidence,
+    caps, evidence::describe_login_use, features::gates::gate_password::PasswordEvidence,
     process::attempt::PlaceStatus, time::Time,
 };
 use revolve_client::Client;
@@ -36,7 +36,7 @@ pub struct RotateArgs {
 
 pub async fn run(app: &App, args: RotateArgs) -> CommandResult {
     let client = app.client()?;
-    let name = find_schedule(&client, &args.name).await?;
+    let v1::Schedule { name, policy, .. } = find_schedule(&client, &args.name).await?;
     let id = client.trigger_schedule(TriggerScheduleRequest { name }).await?.rotation;
     app.output.print_note(&format!("Rotating `{}` ({id})", args.name));
     let rotation = follow_rotation(app, &client, &id, args.timeout).await?;
@@ -49,16 +49,23 @@ pub async fn run(app: &App, args: RotateArgs) -> CommandResult {
         );
     }
     app.output.print_text(&Rotation::from(&rotation), &format!("{}\n", escape_line(&sentence)))?;
+    if rotation.stage == "drain" && !rotation.used_by.is_empty() {
+        let declared = policy.map(|policy| policy.overlap_quiet_ms).filter(|quiet| *quiet > 0);
+        let quiet = declared.map_or(caps::OVERLAP_QUIET, model::time::Span);
+        app.output.print_note(&format!(
+            "The old version counts as unused once it has been idle for {quiet} (the schedule's `policy.overlapQuiet`)."
+        ));
+    }
     Ok(exit)
 }
 
 /// Returns the schedule of the credential `name`, or else the schedule of that name.
-async fn find_schedule(client: &Client, name: &str) -> Result<String, CommandError> {
+async fn find_schedule(client: &Client, name: &str) -> Result<v1::Schedule, CommandError> {
     let schedules = query::fetch_schedules(client).await?;
     let of_credential = schedules.iter().find(|schedule| schedule.credential == name);
     if let Some(schedule) = of_credential.or_else(|| schedules.iter().find(|schedule| schedule.name == name))
     {
-        return Ok(schedule.name.clone());
+        return Ok(schedule.clone());
     }
     query::fetch_credential(client, name).await?;
     Err(CommandError::refused(

@@ -114,3 +114,28 @@ fn time_cell(summary: &Summary, now: Time) -> TableCell {
         tone,
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_credential_shows_the_age_of_its_current_version_and_its_next_rotation() {
+        const DAY_MS: u64 = 86_400_000;
+        let now = Time(10 * DAY_MS);
+        let version = |number, created_ms| v1::Version { number, created_ms, ..Default::default() };
+        for (current_version, next_ms, expected) in [
+            (2, 19 * DAY_MS, "3d old, rotates 1970-01-20T00:00:00Z (in 9d)"),
+            (2, 0, "3d old, no rotation planned"),
+            (0, 0, "no rotation planned"),
+        ] {
+            let versions = vec![version(1, DAY_MS), version(2, 7 * DAY_MS), version(3, 9 * DAY_MS)];
+            let credential = v1::Credential { current_version, versions, ..Default::default() };
+            let kind = Some(v1::resource::Kind::Credential(credential.clone()));
+            let resource = Resource::of(&v1::Resource { kind, ..Default::default() }).unwrap();
+            let mut row = ResourceRow::new(resource, Vec::new(), (0, 0));
+            row.set_credential_times(&credential, next_ms, now);
+            assert_eq!(row.cells(now).last().unwrap().text(), expected);
+        }
+    }
+}

@@ -4,24 +4,28 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use document::wording;
 use maud::{Markup, html};
-use model::{State, feed::event::ReasonCode};
+use model::{State, feed::event::ReasonCode, level::Level};
 
 use super::offer::{is_offered, render_secret_instructions};
 use crate::{change_kind::Change, components::labelled_field, forms::capitalize, request::PageRequest};
 
-const NO_REPLACEMENT: &str =
-    "Revolve creates no replacement, even on schedule, until you rotate it yourself.";
-
 /// The kinds of revocation that the form offers, with their effects.
-const REVOCATION_KINDS: [(ReasonCode, &str); 4] = [
-    (ReasonCode::KeyCompromise, "Revolve creates a replacement."),
-    (ReasonCode::CessationOfOperation, NO_REPLACEMENT),
-    (ReasonCode::AffiliationChanged, NO_REPLACEMENT),
-    (
-        ReasonCode::Hold,
-        "The target still accepts it, but applications lose it until you lift the hold. Supervised programs are stopped.",
-    ),
-];
+fn revocation_kinds(level: Level) -> [(ReasonCode, &'static str); 4] {
+    let no_replacement = if level >= Level::SIXTH {
+        "Revolve creates no replacement, even on schedule, until you rotate it yourself."
+    } else {
+        "Revolve creates no replacement now, but its schedule will unless you pause it."
+    };
+    [
+        (ReasonCode::KeyCompromise, "Revolve creates a replacement."),
+        (ReasonCode::CessationOfOperation, no_replacement),
+        (ReasonCode::AffiliationChanged, no_replacement),
+        (
+            ReasonCode::Hold,
+            "The target still accepts it, but applications lose it until you lift the hold. Supervised programs are stopped.",
+        ),
+    ]
+}
 
 /// Renders the form that applies `change` to the object `name`. The result is empty if the change is not possible or
 /// the user may not make it.
@@ -53,7 +57,7 @@ pub(crate) fn change_form(
         form.change id={ "form-" (id) } method="post" action={ "/ui/do/" (change.path()) } {
             input type="hidden" name="name" value=(name);
             (extra_fields)
-            @if has_dialog { (render_confirmation_fields(change, name, "")) }
+            @if has_dialog { (render_confirmation_fields(state.level(), change, name, "")) }
             @if let Some(text) = describe_old_version(&state, change, name) { p { (text) } }
             @if let Some(label) = change.asks() {
                 (labelled_field(&id, label, &html! { input id=(id) name="text" required maxlength="1000" autocomplete="off"; }))
@@ -85,7 +89,7 @@ pub(crate) fn change_button(request: &PageRequest, change: Change, name: &str) -
 }
 
 /// Says what a change does. For a destructive one, also renders a field in which the user must type `word`.
-pub(super) fn render_confirmation_fields(change: Change, word: &str, code: &str) -> Markup {
+pub(super) fn render_confirmation_fields(level: Level, change: Change, word: &str, code: &str) -> Markup {
     let confirm_id = format!("sure-{word}");
     let code = if code.is_empty() { ReasonCode::KeyCompromise.as_str() } else { code };
     html! {
@@ -93,7 +97,7 @@ pub(super) fn render_confirmation_fields(change: Change, word: &str, code: &str)
         @if change == Change::Revoke {
             fieldset.radios {
                 legend { "Kind of revocation" }
-                @for (kind, effect) in REVOCATION_KINDS.map(|(kind, effect)| (kind.as_str(), effect)) {
+                @for (kind, effect) in revocation_kinds(level).map(|(kind, effect)| (kind.as_str(), effect)) {
                     label {
                         input type="radio" name="code" value=(kind) checked[kind == code] required;
                         span { (capitalize(wording::reason_code(kind))) " " small.below { (effect) } }

@@ -201,7 +201,7 @@ fn confirmation_page(
                 input type="hidden" name="back" value=(back);
                 input type="hidden" name="name" value=(names.join(" "));
                 input type="hidden" name="confirmation" value=(id);
-                (render_confirmation_fields(change, &names.len().to_string(), form.get("code")))
+                (render_confirmation_fields(state.level(), change, &names.len().to_string(), form.get("code")))
                 @if let Some(label) = change.asks() {
                     (labelled_field("text", label, &html! {
                         input id="text" name="text" value=(form.get("text")) required maxlength="1000" autocomplete="off";

@@ -38,7 +38,7 @@ pub(super) fn refusal_page(
     let body = html! {
         p role="alert" { (render_reason(problem.clone())) }
         (render_next_step(request, change, name, problem))
-        @if let Some(instructions) = instructions { (instructions) } @else if is_correctable { (render_retry_form(change, form)) }
+        @if let Some(instructions) = instructions { (instructions) } @else if is_correctable { (render_retry_form(request, change, form)) }
         p { a href=(back_url) { @if name.is_empty() { "Back" } @else { "Back to " (name) } } }
     };
     let mut page = render_page(request, "The request failed", &body)?;
@@ -110,7 +110,7 @@ fn render_next_step(request: &PageRequest, change: Change, name: &str, problem: 
 }
 
 /// Renders the form with the submitted values, except for a field into which the user may have pasted a secret.
-fn render_retry_form(change: Change, form: &FormData) -> Markup {
+fn render_retry_form(request: &PageRequest, change: Change, form: &FormData) -> Markup {
     let text_input = |name: &str, label: &str, value: &str| {
         labelled_field(
             name,
@@ -128,7 +128,7 @@ fn render_retry_form(change: Change, form: &FormData) -> Markup {
                     (text_input(name, label, form.get(name)))
                 }
             }
-            (render_confirmation_fields(change, form.get("name"), form.get("code")))
+            (render_confirmation_fields(request.local_state().level(), change, form.get("name"), form.get("code")))
             @if let Some(label) = change.asks() {
                 (text_input("text", label, if change == Change::Confirm { "" } else { form.get("text") }))
             }

@@ -176,12 +176,17 @@ impl State {
         let check =
             rotation.use_check().filter(|_| rotation.is_acknowledged && self.awaits_first_use(rotation))?;
         let (id, name, old) = (rotation.id, &rotation.credential, rotation.from?);
+        let old_use = if rotation.last_used.is_none() && rotation.used_by.is_empty() {
+            " No client has been seen with the old login either, but short sessions, such as a cron job's, can be missed."
+        } else {
+            ""
+        };
         (check.at.since(check.began) >= caps::FIRST_USE_SEARCH).then(|| format!(
-            "no application has been seen with the new login of `{name}`, so the old login keeps working. Make sure that the \
-             application reads the login that Revolve delivers, and send it some requests; the rotation then continues. Or run \
-             it with a `--check`, end the old login with `revolve revoke {name}@{old} --reason-code superseded`, or go back \
-             with `revolve rotation abort {id} --reason REASON`. The sessions of a cron job can be too short to be seen; in \
-             that case, turn off the schedule's `policy.requireUse`"
+            "no application has been seen with the new login of `{name}`, so the old login keeps working.{old_use} \
+             Send the application some requests, or run it with a `--check`. If you know that it reads the login that \
+             Revolve delivers, finish with `revolve revoke {name}@{old} --reason-code superseded`, and turn off the \
+             schedule's `policy.requireUse` so that later rotations do not wait. To go back, run \
+             `revolve rotation abort {id} --reason REASON`"
         ))
     }
 

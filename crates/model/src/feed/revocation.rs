@@ -157,7 +157,7 @@ impl State {
         }
         let mut versions = self.live_versions(&command.subject)?;
         let spared = self.spare_encryption_keys(command, &mut versions)?;
-        let obsolete = self.obsolete_replacements(command);
+        let obsolete = self.obsolete_replacements(&command.subject, command.code);
         let mut inherited = self.inherited_users_revoked_by(command);
         self.check_own_login_not_revoked(&versions)?;
         inherited
@@ -349,9 +349,13 @@ impl State {
         }
     }
 
-    /// The running rotations that would replace a revoked version, although `command` asks for no replacement.
-    fn obsolete_replacements(&self, command: &CreateRevocation) -> Vec<RotationId> {
-        if command.code == ReasonCode::Hold || command.code.needs_replacement() {
+    /// The running rotations that would replace a revoked version, although `code` asks for no replacement.
+    pub(crate) fn obsolete_replacements(
+        &self,
+        subject: &RevocationSubject,
+        code: ReasonCode,
+    ) -> Vec<RotationId> {
+        if code == ReasonCode::Hold || code.needs_replacement() {
             return Vec::new();
         }
         let repair = |credential: &Credential| {
@@ -365,7 +369,7 @@ impl State {
                     && rotation.to.is_none();
             (creates_login && !has_live_version).then_some(rotation.id)
         };
-        match &command.subject {
+        match subject {
             RevocationSubject::Credential(name) => {
                 self.credentials.get(name).and_then(repair).into_iter().collect()
             }

@@ -283,6 +283,7 @@ impl State {
             }
             LedgerFact::Revocation(revocation) => {
                 self.counters.revocations = self.counters.revocations.max(revocation.id.0);
+                affected.credentials.extend(self.credentials_replaced_despite(&revocation));
                 self.write_revocation(revocation);
             }
             LedgerFact::Grant(grant) => {

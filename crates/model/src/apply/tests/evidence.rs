@@ -151,6 +151,7 @@ fn staying_alive_does_not_end_the_old_login_until_a_delivered_one_is_seen_in_use
     assert_eq!(machine.stage(id), RotationStage::Drain);
     let advice = machine.state.first_use_advice(&machine.rotation(id)).unwrap();
     assert!(advice.contains("revolve revoke orders-db@1"), "{advice}");
+    assert!(advice.contains("with the old login either"), "{advice}");
 
     search(&mut machine, id, PlaceStatus::Works);
     machine.run(id);

@@ -10,6 +10,7 @@ use crate::{
     feed::event::{ReasonCode, RevocationSubject},
     level::Level,
     name::RotationId,
+    process::rotation::RotationOrder,
     time::Span,
 };
 
@@ -90,4 +91,28 @@ fn a_restore_keeps_a_withdrawal_that_cancelled_a_replacement() {
     assert!(!machine.state.is_withdrawn(&name("orders-db")));
     machine.ok(revoke(whole_credential(), ReasonCode::PrivilegeWithdrawn));
     assert!(restored(earlier, &mut machine).is_withdrawn(&name("orders-db")));
+}
+
+#[test]
+fn a_restore_does_not_resume_a_replacement_that_was_cancelled_after_the_backup() {
+    for (level, order) in
+        [(Level::FIFTH, RotationOrder::RevokeFirst), (Level::SIXTH, RotationOrder::RevokeOnly)]
+    {
+        for subject in [
+            whole_credential(),
+            RevocationSubject::Identity(name("orders")),
+            RevocationSubject::Credentials([name("orders-db")].into()),
+        ] {
+            let mut machine = at_level(level);
+            machine.ok(revoke(whole_credential(), ReasonCode::KeyCompromise));
+            let earlier = backup(&mut machine);
+            machine.ok(revoke(subject, ReasonCode::PrivilegeWithdrawn));
+
+            let state = restored(earlier, &mut machine);
+            let open = state.rotations().values().find(|it| !it.stage.is_terminal()).unwrap();
+            assert_eq!(open.order, order);
+            assert_eq!(open.retiring, [1]);
+            assert_eq!(state.is_withdrawn(&name("orders-db")), level == Level::SIXTH);
+        }
+    }
 }

@@ -46,6 +46,16 @@ impl State {
         self.lost.get(name).is_none_or(|lost| lost.since < withdrawal.at).then_some(withdrawal)
     }
 
+    /// The credentials whose open rotation would undo `revocation`. Cancelling such a rotation changes no version, so
+    /// the revocation is its only trace in the ledger.
+    pub(crate) fn credentials_replaced_despite(&self, revocation: &Revocation) -> Vec<CredentialName> {
+        if !self.is_withdrawal_reason(revocation.code) {
+            return Vec::new();
+        }
+        let obsolete = self.obsolete_replacements(&revocation.subject, revocation.code);
+        obsolete.iter().filter_map(|id| self.rotations.get(id)).map(|it| it.credential.clone()).collect()
+    }
+
     pub(crate) fn is_withdrawal_reason(&self, code: ReasonCode) -> bool {
         code != ReasonCode::Hold && !code.needs_replacement() && self.level() >= Level::SIXTH
     }

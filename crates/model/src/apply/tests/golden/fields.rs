@@ -134,3 +134,25 @@ fn an_envelope_keeps_its_fields_and_their_order() {
     let envelope = Envelope { threshold: 2, holders, printed, drilled, last_tested_at: Time(5) };
     assert_eq!(hex(&postcard::to_stdvec(&envelope).unwrap()), "02010161016201630103010405");
 }
+
+#[test]
+fn the_use_of_the_new_login_is_stored_from_level_6_on() {
+    use crate::evidence::UseCheckResult;
+    let in_use = |new_use| StepOutcome::InUse { by: "b".into(), retry_after: Span(5), new_use };
+    let seen = UseCheckResult::Seen("s".into());
+    assert_numbered(&[seen.clone(), UseCheckResult::NotSeen, UseCheckResult::Unsupported]);
+    let outcome = in_use(Some(seen));
+    assert_eq!(
+        serde_json::to_string(&[&in_use(None), &outcome]).unwrap(),
+        r#"[{"InUse":{"by":"b","retry_after":5}},{"InUse":{"by":"b","retry_after":5,"new_use":{"Seen":"s"}}}]"#
+    );
+    assert_eq!(outcome.clone().downgrade_to(Level::FIFTH), in_use(None));
+    assert_eq!(outcome.clone().downgrade_to(Level::SIXTH), outcome);
+    for (outcome, level) in [(in_use(None), Level::THIRD), (outcome, Level::SIXTH)] {
+        let finish =
+            FinishAttempt { job: Job::Rotation(RotationId(1)), fence: 1, outcome, begin_next_on: None };
+        let stamped = StampedCommand { at: START, actor: "ann".into(), command: finish.into() };
+        assert_eq!(stamped.command.level(), level);
+        assert_eq!(StampedCommand::decode(&stamped.encode()).ok(), Some(stamped));
+    }
+}
