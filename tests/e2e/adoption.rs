@@ -106,6 +106,7 @@ impl Adopter {
         let command =
             format!("revolve adopt '{url}' --owner team --name shop --password-file app.password --yes");
         let printed = self.node.try_run(&command).unwrap_err();
+        assert!(printed.contains("could not check that the server's admin may run"), "{printed}");
         for statement in printed.lines().filter_map(|line| line.strip_prefix("  ")) {
             if statement.starts_with(|c: char| c.is_ascii_uppercase()) {
                 run(statement).await;

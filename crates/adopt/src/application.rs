@@ -16,7 +16,7 @@ const SUBSCRIPTION_PREFIX: &str = "  subscription: {credentials: [";
 const UNKNOWN_VARIABLE: &str = "YOUR-VARIABLE";
 
 #[derive(Clone, Default)]
-pub struct Application {
+pub struct AdoptedApplication {
     /// The name of the consumer and its files.
     pub name: String,
     /// Every name in the subscription, including those that have no credential.
@@ -40,7 +40,7 @@ pub(crate) struct LoginRecord {
     pub file: Option<String>,
 }
 
-impl Application {
+impl AdoptedApplication {
     /// Finds a consumer that subscribes only to a list of credentials. `yaml` is the text of its file, or empty.
     pub fn find(name: &str, existing: &[v1::Resource], yaml: &str) -> Result<Self, AdoptError> {
         let find =
@@ -93,10 +93,10 @@ impl Application {
         })
     }
 
-    /// Whether it already has a login at the same kind of server as `url`.
+    /// Whether it already has a login at this kind of target.
     #[must_use]
-    pub fn has_login_like(&self, url: &LoginUrl) -> bool {
-        self.providers.iter().any(|provider| provider == url.provider())
+    pub fn has_login_at(&self, provider: &str) -> bool {
+        self.providers.iter().any(|other| other == provider)
     }
 
     /// Whether any of its credentials exists.
@@ -307,10 +307,10 @@ mod tests {
         let credentials = vec!["gone".to_owned(), "shop".to_owned()];
         let subscription = Some(v1::Subscription { credentials, ..Default::default() });
         let consumer = v1::Consumer { name: "shop".to_owned(), subscription, ..Default::default() };
-        let mut application = Application::find("shop", &[consumer.into()], "").unwrap();
+        let mut application = AdoptedApplication::find("shop", &[consumer.into()], "").unwrap();
         for name in ["shop", "cache"] {
             let login = LoginRecord { credential: name.to_owned(), ..LoginRecord::default() };
-            application = Application::with_login(Some(&application), login);
+            application = AdoptedApplication::with_login(Some(&application), login);
         }
         assert_eq!(application.credentials(), ["gone", "shop", "cache"]);
         application.remove_login("shop");

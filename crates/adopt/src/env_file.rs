@@ -47,8 +47,24 @@ fn unescape(quoted: &str) -> String {
     text
 }
 
+/// Rewrites a known `$NAME` as `${NAME}` if it is a whole value or a whole part of a URL. Elsewhere, `$` is more likely
+/// to belong to a password.
+fn add_braces(text: &str, variables: &BTreeMap<String, String>) -> String {
+    const SEPARATORS: [char; 4] = [':', '/', '@', '?'];
+    let mut braced = String::new();
+    for part in text.split_inclusive(SEPARATORS) {
+        let (word, separator) = part.split_at(part.trim_end_matches(SEPARATORS).len());
+        match word.strip_prefix('$').filter(|name| variables.contains_key(*name)) {
+            Some(name) => braced.extend(["${", name, "}", separator]),
+            None => braced.push_str(part),
+        }
+    }
+    braced
+}
+
 /// Fills `${NAME}` and `${NAME:-default}` from earlier lines. An unknown reference stays as it is.
 fn expand(text: &str, variables: &BTreeMap<String, String>) -> String {
+    let text = add_braces(text, variables);
     let mut parts = text.split("${");
     let mut expanded = parts.next().unwrap_or_default().to_owned();
     for part in parts {

@@ -20,8 +20,8 @@ use provider_sdk::{
 use secrecy::{ExposeSecret as _, SecretString};
 
 use crate::{
-    AdoptError, Application, application::LoginRecord, choose_name, default_name, parse_resources, to_target,
-    unique_target_name, yaml,
+    AdoptError, AdoptedApplication, application::LoginRecord, choose_name, default_name, parse_resources,
+    to_target, unique_target_name, yaml,
 };
 
 /// The key to take over, and what the user chose for it.
@@ -34,7 +34,7 @@ pub struct KeyRequest {
     /// The name of the identity, credential, schedule and consumer. The default is the account's name.
     pub name: Option<String>,
     /// The application that gets this login in addition to its others. Otherwise a consumer is created.
-    pub application: Option<Application>,
+    pub application: Option<AdoptedApplication>,
     pub owner: String,
     pub environment: String,
     /// The interval between rotations, such as `30d`.
@@ -57,7 +57,7 @@ pub struct KeyAdoption {
     /// What the user must know about the coming rotations.
     pub schedule_note: String,
     /// The application with all of its logins. It gets this key in `API_KEY`.
-    pub application: Application,
+    pub application: AdoptedApplication,
 }
 
 impl KeyAdoption {
@@ -77,7 +77,7 @@ impl KeyAdoption {
         let mut env = vec!["API_KEY=password".to_owned()];
         env.extend(changes_username.then(|| "API_USER=username".to_owned()));
         let record = LoginRecord { credential: name.clone(), env, file: None };
-        let application = Application::with_login(joined, record);
+        let application = AdoptedApplication::with_login(joined, record);
         let is_new = matches!(request.target, KeyTarget::New { .. });
         let yaml = yaml::Declarations {
             name: &name,

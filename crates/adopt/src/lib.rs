@@ -3,10 +3,10 @@
 //! 1. [`LoginUrl::parse`] reads the application's connection URL.
 //! 2. [`Adoption::inspect`] tests the login, and works out the statements and resources that are needed.
 //! 3. The caller shows [`Adoption::statements`] and [`Adoption::yaml`], and dry-runs [`Adoption::precheck`] to learn
-//!    whether the cluster will accept the owner and the caller's token.
+//!    whether the cluster will accept the owner, the password and the caller's token.
 //! 4. [`Adoption::run_statements`] creates the administrative user and the application's second user.
 //! 5. The caller applies each of [`Adoption::batches`], issues [`token_request`], and shows
-//!    [`Application::exec_command`]. An application that has a login already keeps its token.
+//!    [`AdoptedApplication::exec_command`]. An application that has a login already keeps its token.
 //!
 //! None of these steps changes the application's login. [`KeyAdoption`] takes over a key at a service that a recipe
 //! describes, which needs no preparation. [`stored_secret`] and [`StoredCredential`] take over a login in a store.
@@ -19,6 +19,7 @@ mod first_rotation;
 pub mod fuzz;
 mod key;
 mod login_url;
+mod names;
 mod server;
 mod stored_credential;
 pub mod stored_secret;
@@ -28,19 +29,21 @@ mod yaml;
 use std::collections::BTreeMap;
 
 use api::v1::{self, resource::Kind as Message};
-pub use application::Application;
+pub use application::AdoptedApplication;
 use application::LoginRecord;
-use document::{Declaration, ResourceExt as _, SecretRef, kind::Kind};
+use document::{Declaration, SecretRef, kind::Kind};
 pub use first_rotation::first_rotation_note;
 pub use key::{KeyAdoption, KeyRequest, KeyTarget, choose_strategy, find_recipe};
 pub use login_url::{LoginUrl, LoginUrlError};
 use model::{
     caps::USERNAME_BYTES,
     level::Level,
-    name::{CredentialName, NameError},
+    name::NameError,
     resource::{credential::Strategy, target::Target},
     time::Time,
 };
+pub use names::choose_name;
+use names::{default_name, unique_target_name};
 use provider_sdk::{
     Fault, Login,
     adoption::{AdminUser, ServerSetup, SetupRequest},
@@ -61,6 +64,7 @@ pub const DECLARED_KINDS: [Kind; 5] =
 pub const DEFAULT_ADMIN_USER: &str = "revolve";
 /// The default interval between rotations.
 pub const DEFAULT_INTERVAL: &str = "30d";
+const UNCHECKED_WARNING: &str = "Without a superuser's password, Revolve could not check that the server's admin may run these statements.";
 
 /// The login to take over, and what the user chose for it.
 #[derive(Clone)]
@@ -77,7 +81,7 @@ pub struct AdoptRequest {
     /// The name of the identity, credential, schedule and consumer. The default is the database's or the user's name.
     pub name: Option<String>,
     /// The application that gets this login in addition to its others. Otherwise a consumer is created.
-    pub application: Option<Application>,
+    pub application: Option<AdoptedApplication>,
     pub owner: String,
     pub environment: String,
     /// The interval between rotations, such as `30d`.
@@ -138,7 +142,7 @@ pub struct Adoption {
     /// Whether the administrative user was created for this adoption, now or by hand after an earlier attempt.
     is_admin_new: bool,
     setup: ServerSetup,
-    application: Application,
+    application: AdoptedApplication,
     yaml: String,
     /// The resources of `yaml`, without secrets.
     resources: Vec<v1::Resource>,
@@ -197,7 +201,7 @@ impl Adoption {
             inspector,
             admin,
             setup: ServerSetup::default(),
-            application: Application::default(),
+            application: AdoptedApplication::default(),
             yaml: String::new(),
             resources: Vec::new(),
         };
@@ -205,11 +209,13 @@ impl Adoption {
         let is_pooled = adoption.request.params.keys().any(|name| name.starts_with("consumer_"));
         let env = url.env_arguments(&server, reused.unwrap_or(&server), is_pooled)?;
         let record = LoginRecord { credential: adoption.name.clone(), env, file: url.file.clone() };
-        adoption.application = Application::with_login(adoption.request.application.as_ref(), record);
+        adoption.application = AdoptedApplication::with_login(adoption.request.application.as_ref(), record);
         if adoption.can_run_statements() && !adoption.statements().is_empty() {
             let checked =
                 url.adoptable.check_setup(&server.params, &adoption.inspector, &adoption.setup).await;
             checked.map_err(AdoptError::SetupImpossible)?;
+        } else if !adoption.statements().is_empty() {
+            adoption.setup.warnings.push(UNCHECKED_WARNING.to_owned());
         }
         adoption.setup.warnings.extend(url.stale_variable_warning(login.password()));
         adoption.yaml = adoption.write_yaml(reused, existing, now);
@@ -335,14 +341,21 @@ impl Adoption {
         &self.yaml
     }
 
-    /// The identity and an existing consumer, which can be validated before the server is prepared. The consumer
-    /// cannot name the new credential yet.
+    /// What a dry run can validate before the server is prepared, including the application's password.
     #[must_use]
     pub fn precheck(&self) -> Vec<v1::Resource> {
-        let identity =
-            self.resources.iter().filter(|resource| matches!(resource.kind, Some(Message::Identity(_))));
-        let consumer = self.request.application.as_ref().and_then(Application::updated_consumer);
-        identity.cloned().chain(consumer).collect()
+        let mut resources = self.batches().concat();
+        resources
+            .retain(|resource| !matches!(resource.kind, Some(Message::Schedule(_) | Message::Consumer(_))));
+        for resource in &mut resources {
+            // The cluster would refuse a second user whose rights the statements have yet to repair.
+            if let Some(Message::Credential(credential)) = &mut resource.kind {
+                "single-user".clone_into(&mut credential.strategy);
+                credential.usernames.truncate(1);
+            }
+        }
+        resources.extend(self.request.application.as_ref().and_then(AdoptedApplication::updated_consumer));
+        resources
     }
 
     /// The resources with their secrets, as requests to apply in this order. A new target comes first and alone, so that
@@ -371,7 +384,7 @@ impl Adoption {
 
     /// The application with all of its logins, including this one.
     #[must_use]
-    pub const fn application(&self) -> &Application {
+    pub const fn application(&self) -> &AdoptedApplication {
         &self.application
     }
 
@@ -457,34 +470,6 @@ pub fn token_request(consumer: &str, is_taken: impl Fn(&str) -> bool) -> v1::Iss
         name,
         role: "consumer".to_owned(),
         ..Default::default()
-    }
-}
-
-/// Names a login after its application, or else after the first of `names` that says something about it.
-fn default_name(application: Option<&Application>, names: &[Option<&str>], provider: &str) -> String {
-    match application {
-        Some(application) => format!("{}-{provider}", application.name),
-        None => {
-            names.iter().flatten().copied().find(|name| *name != "default").unwrap_or(provider).to_owned()
-        }
-    }
-}
-
-fn unique_target_name(text: &str, existing: &[v1::Resource]) -> String {
-    unique_resource_name(text, |name| existing.iter().any(|other| other.key() == Some((Kind::Target, name))))
-}
-
-fn choose_name(chosen: Option<&str>, default: &str, existing: &[v1::Resource]) -> Result<String, AdoptError> {
-    let is_taken = |name: &str| {
-        existing
-            .iter()
-            .filter_map(|resource| resource.key())
-            .any(|key| key.0 != Kind::Target && key.1 == name)
-    };
-    match chosen {
-        Some(name) if is_taken(name) => Err(AdoptError::NameTaken(name.to_owned())),
-        Some(name) => Ok(name.parse::<CredentialName>()?.to_string()),
-        None => Ok(unique_resource_name(default, is_taken)),
     }
 }
 

@@ -197,9 +197,10 @@ impl LoginUrl {
             || self.copies().values().any(Self::has_other_secret)
     }
 
-    /// Returns one variable for each other login of its `.env` file that no credential in `existing` manages.
+    /// Returns one variable for each other login of its `.env` file that no credential in `existing` manages, with
+    /// its kind of target if that is known.
     #[must_use]
-    pub fn unadopted_variables(&self, existing: &[v1::Resource]) -> Vec<String> {
+    pub fn unadopted_variables(&self, existing: &[v1::Resource]) -> Vec<(String, Option<&'static str>)> {
         let all: BTreeMap<String, String> = self
             .other_variables
             .iter()
@@ -213,9 +214,10 @@ impl LoginUrl {
                 _ if is_connection_string(value) && !copies.contains_key(name) => Self::parse_value(value),
                 _ => continue,
             };
+            let provider = parsed.as_ref().ok().map(Self::provider);
             // A login that cannot be read is listed too. Adopting it explains what is missing.
             if parsed.ok().is_none_or(|url| seen.insert(key(&url)) && !is_managed(&url, existing)) {
-                names.push(name.clone());
+                names.push((name.clone(), provider));
             }
         }
         names

@@ -11,7 +11,7 @@ use provider_sdk::{
     target::find_target_kind,
 };
 
-use crate::{AdoptError, Application, to_target};
+use crate::{AdoptError, AdoptedApplication, to_target};
 
 /// The label of a target that an adoption has declared. Its value records whether that also created the admin user.
 pub(crate) const CREATED_LABEL: &str = "created-by-adopt";
@@ -164,7 +164,7 @@ fn find_consumer(credential: &v1::Credential, existing: &[v1::Resource]) -> Opti
             .then_some(&identity.workload)
     });
     workload.into_iter().chain([&credential.name]).find_map(|name| {
-        let credentials = Application::find(name, existing, "").ok()?.credentials();
+        let credentials = AdoptedApplication::find(name, existing, "").ok()?.credentials();
         credentials.contains(&credential.name).then(|| (name.clone(), credentials.len() > 1))
     })
 }

@@ -9,7 +9,7 @@ use model::{
 };
 
 use crate::{
-    Application,
+    AdoptedApplication,
     first_rotation::phase_field,
     undo::{CREATED_LABEL, PURPOSE_PREFIX},
 };
@@ -25,7 +25,7 @@ const MAX_NAME_CHARS: usize = 50;
 /// The values that the YAML is built from.
 pub(crate) struct Declarations<'a> {
     pub name: &'a str,
-    pub application: &'a Application,
+    pub application: &'a AdoptedApplication,
     pub target: &'a str,
     /// The provider and parameters of the target, unless it exists already.
     pub new_target: Option<(&'a str, &'a BTreeMap<String, String>)>,

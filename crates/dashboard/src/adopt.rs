@@ -4,7 +4,9 @@ pub(super) mod key;
 
 use std::sync::Arc;
 
-use ::adopt::{AdoptError, AdoptRequest, Adoption, Application, DECLARED_KINDS, DEFAULT_INTERVAL, LoginUrl};
+use ::adopt::{
+    AdoptError, AdoptRequest, AdoptedApplication, Adoption, DECLARED_KINDS, DEFAULT_INTERVAL, LoginUrl,
+};
 use api::v1::{self, admin_service_server::AdminService as _};
 use axum::http::StatusCode;
 use document::{Change, ResourceExt as _, Span, kind::Kind};
@@ -205,9 +207,9 @@ fn build_request(
 fn find_application(
     entered: &FormState,
     existing: &[v1::Resource],
-) -> Result<Option<Application>, AdoptError> {
+) -> Result<Option<AdoptedApplication>, AdoptError> {
     let name = entered.values.get("consumer");
-    (!name.is_empty()).then(|| Application::find(name, existing, "")).transpose()
+    (!name.is_empty()).then(|| AdoptedApplication::find(name, existing, "")).transpose()
 }
 
 fn read_interval(entered: &FormState) -> Result<String, FormError> {
@@ -343,7 +345,7 @@ async fn take_over(
 async fn result_page(
     request: &PageRequest,
     name: &str,
-    application: &Application,
+    application: &AdoptedApplication,
     note: &str,
     changes: &[Change],
 ) -> PageResult {

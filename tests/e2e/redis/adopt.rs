@@ -64,10 +64,10 @@ async fn someone_else_can_run_the_commands_and_the_default_user_gets_a_warning()
     assert!(output.contains("disables the user `default`"), "{output}");
     assert!(output.contains("`default` has several passwords"), "{output}");
     assert!(output.contains("If an `include` file defines users"), "{output}");
-    let output = adopter.node.run("! revolve credential check redis");
+    let output = adopter.node.run("! revolve credential check default");
     assert!(output.contains("`default` has other passwords"), "{output}");
     // That user is the superuser, so the undo needs no other password.
-    adopter.node.run("revolve unadopt redis --yes");
+    adopter.node.run("revolve unadopt default --yes");
     assert_eq!(redis.run("ACL DELUSER default_b").await.trim().trim_start_matches(':'), "0");
 }
 
@@ -117,6 +117,38 @@ async fn a_server_that_forgets_its_users_gets_a_warning_before_the_question() {
 }
 
 #[tokio::test]
+async fn an_unwritable_file_and_a_revoked_password_leave_the_server_unchanged() {
+    let (redis, adopter) = (Redis::start("administrator").await, Adopter::start("administrator").await);
+    for user in ["app", "other"] {
+        redis.run(&format!("ACL SETUSER {user} on >{OLD_PASSWORD} ~* +@all")).await;
+    }
+    let node = &adopter.node;
+    let adopt = |user: &str, flags: &str| {
+        Adopter::command(&format!("redis://{user}@127.0.0.1:{}", redis.port()), flags)
+    };
+    node.assert_refused(&adopt("app", ""), "cannot check beforehand that Redis can write");
+
+    // Unlike a file mode, a missing directory also stops root.
+    let directory = redis.certificate().parent().unwrap().to_owned();
+    let moved = directory.with_extension("moved");
+    fs::rename(&directory, &moved).unwrap();
+    let result = node.try_run(&adopt("app", "--yes"));
+    fs::rename(&moved, &directory).unwrap();
+    let output = result.unwrap_err();
+    assert!(output.contains("an `aclfile` that it can write"), "{output}");
+    assert_eq!(redis.run("ACL DELUSER revolve app_b").await.trim().trim_start_matches(':'), "0");
+    assert_eq!(node.run("revolve target list -o name; find . -name '*.setup' -o -name app.yaml"), "");
+
+    node.run(&adopt("app", "--yes"));
+    // No application acknowledges the revocation, so the command keeps waiting.
+    let _revoke = node.spawn("revoke", "revolve revoke app --yes");
+    eventually("the login to be revoked", WITHIN, async || redis.open("app", OLD_PASSWORD).await.is_err())
+        .await;
+    // Without `--yes`, the command cannot get past the question.
+    node.assert_refused(&adopt("other", ""), "`app@1`, which was revoked");
+}
+
+#[tokio::test]
 async fn a_second_login_at_the_same_kind_of_server_joins_only_on_request() {
     let (redis, adopter) = (Redis::start("administrator").await, Adopter::start("administrator").await);
     for user in ["shop", "billing", "queue"] {
@@ -126,7 +158,8 @@ async fn a_second_login_at_the_same_kind_of_server_joins_only_on_request() {
     let url = |user: &str| format!("redis://{user}:old-{user}@127.0.0.1:{}", redis.port());
     fs::write(node.path(".env"), format!("REDIS_URL={}\nBILLING={}\n", url("shop"), url("billing"))).unwrap();
     let adopt = "revolve adopt --yes --superuser-password-file superuser.password";
-    node.run(&format!("{adopt} .env#REDIS_URL --owner team"));
+    let output = node.run(&format!("{adopt} .env#REDIS_URL --owner team"));
+    assert!(output.contains("Add `--consumer shop` for each login"), "{output}");
     let output = node.run(&format!("{adopt} .env#BILLING --owner team"));
     assert!(printed_line(&output).contains("--consumer billing"), "{output}");
 
@@ -192,17 +225,16 @@ async fn an_application_with_two_logins_is_adopted_rotated_and_given_back() {
     };
     write_env(OLD_PASSWORD, "old-cache");
     fs::write(node.path("shop.sh"), SHOP).unwrap();
-    node.run("echo administrator >redis.password; cp .env other.env");
+    node.run("echo administrator >redis.password");
     let [at_postgres, at_redis] =
         ["superuser", "redis"].map(|name| format!("--superuser-password-file {name}.password"));
 
     let first = node.run(&format!("revolve adopt .env --name shop --owner team --yes {at_redis}"));
     let next = first.lines().find(|line| line.starts_with("  revolve adopt ")).expect(&first);
-    for other in [next.replace(".env", "other.env"), next.replace("team", "b"), format!("{next} --name own")]
-    {
-        let plan = node.run(&format!("{other} --dry-run {at_postgres}"));
-        assert!(plan.contains("kind: Consumer"), "{other} is another application: {plan}");
-    }
+    let separate = next.strip_suffix(" --consumer shop").expect(next);
+    let output = node.run(&format!("{separate} --yes {at_postgres}; ls shop-2.token shop-2.yaml"));
+    assert!(printed_line(&output).contains("--consumer shop-2") && output.contains("To combine"), "{output}");
+    node.run(&format!("revolve unadopt shop-2 --yes {at_postgres}"));
     let output = node.run(&format!("{next} --yes {at_postgres}"));
     assert!(!output.contains("not adopted yet"), "{output}");
     assert!(output.contains("The first scheduled rotation is due on 2"), "{output}");

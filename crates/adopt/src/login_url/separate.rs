@@ -17,24 +17,28 @@ pub(super) struct VariableGroup<'a> {
     variables: &'a BTreeMap<String, String>,
     prefix: &'a str,
     password: &'a str,
+    is_lowercase: bool,
 }
 
 impl<'a> VariableGroup<'a> {
     /// Returns `None` unless `name` is a variable for a password, and has one.
     pub fn of_password(variables: &'a BTreeMap<String, String>, name: &'a str) -> Option<Self> {
-        let prefix = ["PASSWORD", "PASS", "PWD"].into_iter().find_map(|suffix| name.strip_suffix(suffix))?;
+        let prefix = ["PASSWORD", "PASS", "PWD", "password", "pass", "pwd"]
+            .into_iter()
+            .find_map(|suffix| name.strip_suffix(suffix))?;
         let password = variables.get(name).filter(|value| is_set(value))?;
-        Some(Self { variables, prefix, password })
+        Some(Self { variables, prefix, password, is_lowercase: name.ends_with(char::is_lowercase) })
     }
 
     /// Distinguishes a database's login from others, such as that of a mail server.
     pub fn is_database(&self) -> bool {
-        self.scheme().is_some() || self.prefix.split('_').any(|word| ["DB", "DATABASE"].contains(&word))
+        self.scheme().is_some()
+            || self.prefix.split('_').any(|word| ["DB", "DATABASE", "db", "database"].contains(&word))
     }
 
     pub fn to_url(&self) -> Result<LoginUrl, LoginUrlError> {
         let missing = |suffix: &str, purpose: &'static str| LoginUrlError::MissingVariable {
-            name: format!("{}{suffix}", self.prefix),
+            name: self.name(suffix),
             purpose,
         };
         let scheme = self.scheme().ok_or_else(|| missing("ENGINE", "`postgres`, `mysql` or `redis`"))?;
@@ -84,6 +88,11 @@ impl<'a> VariableGroup<'a> {
         named.or(by_port).map(|(scheme, _, _)| scheme)
     }
 
+    fn name(&self, suffix: &str) -> String {
+        let suffix = if self.is_lowercase { suffix.to_ascii_lowercase() } else { suffix.to_owned() };
+        format!("{}{suffix}", self.prefix)
+    }
+
     fn value(&self, suffixes: &[&str]) -> Option<&'a str> {
         self.find(suffixes).map(|(_, value)| value)
     }
@@ -91,7 +100,7 @@ impl<'a> VariableGroup<'a> {
     fn find(&self, suffixes: &[&str]) -> Option<(&'a str, &'a str)> {
         let variables = self.variables;
         suffixes.iter().find_map(|suffix| {
-            let (name, value) = variables.get_key_value(&format!("{}{suffix}", self.prefix))?;
+            let (name, value) = variables.get_key_value(&self.name(suffix))?;
             is_set(value).then_some((name.as_str(), value.as_str()))
         })
     }

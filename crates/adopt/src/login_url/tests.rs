@@ -171,6 +171,20 @@ fn a_login_is_read_from_separate_variables() {
 }
 
 #[test]
+fn variables_may_have_lowercase_names_and_references_without_braces() {
+    let start = "pw=secret\nhost=db\n";
+    for (rest, password) in [
+        ("db_port=3306\ndb_host=$host\ndb_user=app\ndb_password=$pw", "secret"),
+        ("url=mysql://app:$pw@$host/shop", "secret"),
+        ("url=mysql://app:my$pw@db/shop", "my$pw"),
+    ] {
+        let url = LoginUrl::from_env_file(&format!("{start}{rest}"), None).unwrap();
+        assert_eq!(url.host, "db");
+        assert_eq!(url.password.unwrap().expose_secret(), password);
+    }
+}
+
+#[test]
 fn secret_options_stay_out_of_the_template() {
     let url = LoginUrl::parse("postgres://app@db/shop?apikey=hunter&password2=hunter&sslkey=a.pem").unwrap();
     let template = url.template();
@@ -182,7 +196,10 @@ fn each_other_login_of_a_file_is_listed_once() {
     let file = "CACHE=redis://:a@cache/1\nQUEUE=redis://:a@cache/2\nONE=mysql://app:b@db/one\nTWO=mysql://app:b@db/two\n\
                 DB_HOST=db\nDB_PASSWORD=c\nMAIL_HOST=mail\nMAIL_PASSWORD=d\n";
     let url = LoginUrl::from_env_file(file, Some("CACHE")).unwrap();
-    assert_eq!(url.unadopted_variables(&[]), ["DB_PASSWORD", "ONE"]);
+    assert_eq!(
+        url.unadopted_variables(&[]),
+        [("DB_PASSWORD".to_owned(), None), ("ONE".to_owned(), Some("mysql"))]
+    );
 }
 
 #[test]

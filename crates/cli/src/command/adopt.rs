@@ -13,7 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use adopt::{AdoptError, Adoption, Application, DECLARED_KINDS, DEFAULT_INTERVAL};
+use adopt::{AdoptError, AdoptedApplication, Adoption, DECLARED_KINDS, DEFAULT_INTERVAL};
 use api::v1::{ApplyRequest, ListTokensRequest, Resource};
 use document::{Change, Span, kind::Kind};
 use model::process::attempt::FailureClass;
@@ -89,7 +89,7 @@ pub struct AdoptArgs {
     /// Name of the credential and its other resources [default: the database's, user's or account's name]
     #[arg(long, value_parser = non_empty(), help_heading = LOGIN_OR_KEY)]
     name: Option<String>,
-    /// Add the login to this application, which keeps its token [default: the one from the same .env file, unless it has such a login or --name is set]
+    /// Add the login to this application, which keeps its token [default: ask; in a script, create one]
     #[arg(long, value_name = "NAME", value_parser = non_empty(), conflicts_with = "from_store", help_heading = LOGIN_OR_KEY)]
     consumer: Option<String>,
     /// PEM file with the CA of the server
@@ -147,10 +147,9 @@ pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
     let client = app.client()?;
     let existing = fetch_existing(&client).await?;
     let mut request = questions::complete_request(app, &args, url, &existing).await?;
-    let other_logins = application::other_logins_note(&args, &request, &existing);
     let setup_file = server_setup::SetupFile::open(&args.dir, &mut request)?;
     let user = escape_line(&request.url.user).to_string();
-    let mut adoption = Adoption::inspect(request, &existing, app.output.now()).await?;
+    let mut adoption = Adoption::inspect(request.clone(), &existing, app.output.now()).await?;
     let token_file = output_path(&args.dir, &adoption.application().name, "token");
     app.output
         .print_note(&format!("Connected to {}. The password of `{user}` works.", adoption.setup().product));
@@ -188,7 +187,7 @@ pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
     ));
     print_first_rotation(app, &client, &[name]).await;
     app.output.print_note(&format!("`revolve unadopt {name}` undoes all of this."));
-    if let Some(note) = other_logins {
+    if let Some(note) = application::other_logins_note(&args, &request, adoption.application(), &existing) {
         app.output.print_note(&note);
     }
     Ok(exit)
@@ -205,7 +204,7 @@ async fn print_first_rotation(app: &App, client: &Client, credentials: &[&str]) 
     }
 }
 
-fn check_new_files(dir: &Path, name: &str, application: &Application) -> Result<(), CommandError> {
+fn check_new_files(dir: &Path, name: &str, application: &AdoptedApplication) -> Result<(), CommandError> {
     let [yaml_file, token_file] = ["yaml", "token"].map(|extension| output_path(dir, name, extension));
     if application.is_new() {
         check_writable(dir, [&yaml_file, &token_file])
@@ -220,7 +219,7 @@ async fn save_files(
     client: &Client,
     dir: &Path,
     result: &AdoptResult<'_>,
-    application: &Application,
+    application: &AdoptedApplication,
 ) -> CommandResult {
     let name = result.credential;
     save_yaml(app, result, &output_path(dir, name, "yaml"))?;
@@ -276,7 +275,7 @@ async fn apply_resources(
 ) -> Result<(), CommandError> {
     for resources in batches {
         let response = client.apply_resources(ApplyRequest { resources, ..Default::default() }).await;
-        let response = response.map_err(explain_ended_value).inspect_err(|_| {
+        let response = response.inspect_err(|_| {
             app.output.print_note(
                 "The application's login has not changed. Fix the cause and repeat this command.",
             );
@@ -286,19 +285,6 @@ async fn apply_resources(
         }
     }
     Ok(())
-}
-
-/// The cluster's advice is about a YAML field, which the user of this command has not written.
-fn explain_ended_value(mut error: revolve_client::Error) -> revolve_client::Error {
-    if let revolve_client::Error::Refused(refused) = &mut error
-        && let Some((_, rest)) = refused.message.split_once("`adoptPassword` is the value of ")
-        && let Some((origin, _)) = rest.split_once(": remove ")
-    {
-        refused.message = format!("the application's password or key is the same as that of {origin}");
-        "change it at the server and in the application first, then repeat this command"
-            .clone_into(&mut refused.remedy);
-    }
-    error
 }
 
 /// Saves the application's token. Only an admin may issue one, so others are told what to ask for.

@@ -63,6 +63,9 @@ impl Adoptable for Postgres {
             ));
         }
         let grants = grant_statements(&session, &request.login.principal, &setup).await?;
+        if request.is_inspected_by_application() && !grants.is_empty() {
+            setup.warnings.extend(ungrantable_role_warning(&session, &request.login.principal).await?);
+        }
         let AdminUser::New(admin) = request.admin else {
             setup.manual_statements = Some(grants.clone());
             setup.statements = grants;
@@ -219,6 +222,18 @@ async fn grant_statements(
         );
     }
     Ok(statements)
+}
+
+async fn ungrantable_role_warning(session: &AdminSession, user: &str) -> Result<Option<String>, Fault> {
+    const UNGRANTABLE: &str = "SELECT WHERE current_setting('server_version_num')::int >= $2 AND NOT EXISTS ( \
+        SELECT FROM pg_roles WHERE NOT rolsuper AND pg_has_role(oid, $1::text::name, 'MEMBER WITH ADMIN OPTION'))";
+    let rows = query(session, UNGRANTABLE, &[&user, &ADMIN_OPTION_SINCE]).await?;
+    Ok((!rows.is_empty()).then(|| {
+        format!(
+            "Only a superuser may grant `{user}`, and the admin of a hosted server usually is not one. In that case, \
+             create another role for the application as that admin, and adopt that one."
+        )
+    }))
 }
 
 /// The admin of a managed server may grant `pg_monitor`, but often not `pg_read_all_stats`, which is a part of it.

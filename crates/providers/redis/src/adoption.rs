@@ -22,6 +22,9 @@ use crate::{
 /// The commands that the administrative user needs.
 const ADMIN_RULES: &str = "+acl|dryrun +acl|list +acl|setuser +acl|deluser +acl|save +client|kill +client|list \
     +config|get +config|rewrite +info +cluster|nodes";
+/// No command shows whether Redis may write a file, except by writing it.
+const SAVE_WARNING: &str = "Revolve cannot check beforehand that Redis can write its ACL or configuration file. It first \
+    saves the current users, and creates none if that fails.";
 
 #[async_trait]
 impl Adoptable for Redis {
@@ -101,7 +104,8 @@ impl Adoptable for Redis {
         let mut warnings = warnings(request, &second_user);
         warnings.extend(shared_user_warning(first));
         warnings.extend(rewrite_warning(&sessions).await);
-        warnings.extend(restart_warning(&sessions).await);
+        let save_warning = (!statements.is_empty()).then(|| SAVE_WARNING.to_owned());
+        warnings.extend(restart_warning(&sessions).await.or(save_warning));
         Ok(ServerSetup {
             product,
             admin_user,
@@ -150,7 +154,7 @@ fn describe_unseen_server(request: &SetupRequest<'_>) -> Result<ServerSetup, Fau
         "Revolve cannot list the users yet. Check with `ACL GETUSER {admin_user}` \
          that this name is free, and run the command at each server."
     ));
-    warnings.push(format!("{REWRITE_WARNING}."));
+    warnings.extend([format!("{REWRITE_WARNING}."), SAVE_WARNING.to_owned()]);
     Ok(ServerSetup {
         product: "Redis or Valkey".to_owned(),
         statements: vec![format!("ACL SETUSER {admin_user} on >… {ADMIN_RULES}")],

@@ -2,7 +2,7 @@
 
 use std::{fs, io::Write as _, path::Path};
 
-use adopt::{AdoptRequest, Application, LoginUrl};
+use adopt::{AdoptRequest, AdoptedApplication, LoginUrl};
 use api::v1::Resource;
 use document::{ResourceExt as _, kind::Kind};
 use provider_sdk::shell::shell_quote;
@@ -11,15 +11,15 @@ use super::{AdoptArgs, output_path, questions};
 use crate::{app::App, confirm::can_prompt, exit::CommandError};
 
 /// Returns the existing application that gets the login. Its token can then read that login, so the user has to name or
-/// confirm it, unless both logins come from the same `.env` file and are at different kinds of server.
+/// confirm it.
 pub fn choose(
     app: &App,
     args: &AdoptArgs,
     url: Option<&LoginUrl>,
     owner: &str,
     existing: &[Resource],
-) -> Result<Option<Application>, CommandError> {
-    let load = |name: &str| Application::find(name, existing, &read_yaml(&args.dir, name));
+) -> Result<Option<AdoptedApplication>, CommandError> {
+    let load = |name: &str| AdoptedApplication::find(name, existing, &read_yaml(&args.dir, name));
     if let Some(name) = &args.consumer {
         return Ok(Some(load(name)?));
     }
@@ -30,35 +30,46 @@ pub fn choose(
         .filter_map(|(_, name)| load(name).ok())
         .filter(|found| found.check_accepts(owner, &args.environment).is_ok())
         .partition(|found| url.is_some_and(|url| found.shares_file_with(url)));
-    // A script that sets `--name` expects a token file of that name.
     let is_evident = args.name.is_none()
-        && url.is_some_and(|url| same_file.iter().any(|found| !found.has_login_like(url)));
+        && url.is_some_and(|url| same_file.iter().any(|found| !found.has_login_at(url.provider())));
     let candidates = if same_file.is_empty() { others } else { same_file };
     let [candidate] = candidates.as_slice() else { return Ok(None) };
     let name = &candidate.name;
-    let mut is_same = is_evident;
-    if !args.yes && can_prompt(&app.output) {
-        let choices = if is_evident { "Y/n" } else { "y/N" };
-        let answer =
-            questions::ask(app, &format!("Is this another login of the application `{name}`? [{choices}] "))?;
-        if !answer.is_empty() {
-            is_same = ["y", "yes"].contains(&answer.to_lowercase().as_str());
-        }
-    } else if is_evident {
+    if is_script(app, args) {
         app.output.print_note(&format!(
-            "The application `{name}` was adopted from the same file, so its token gets this login too. \
-             `--name` keeps a login separate."
+            "This login gets a token of its own. To combine it with those of `{name}`, adopt it with `--consumer {name}`.\n\
+             If it is adopted by then, undo that first with `revolve unadopt`."
         ));
-    } else {
-        app.output.print_note(&format!(
-            "This login gets a token of its own. To combine it with those of `{name}`, adopt it with `--consumer {name}`."
-        ));
+        return Ok(None);
     }
+    let choices = if is_evident { "Y/n" } else { "y/N" };
+    let answer =
+        questions::ask(app, &format!("Is this another login of the application `{name}`? [{choices}] "))?;
+    let is_same =
+        if answer.is_empty() { is_evident } else { ["y", "yes"].contains(&answer.to_lowercase().as_str()) };
     Ok(is_same.then(|| candidate.clone()))
 }
 
+/// Returns the name that the command line determines. Scripts rely on files that are named after `source`, which is the
+/// database, user or account, even if that is `default`.
+pub fn fixed_name(app: &App, args: &AdoptArgs, source: &str, existing: &[Resource]) -> Option<String> {
+    if source == "default" && args.name.is_none() && args.consumer.is_none() && is_script(app, args) {
+        return adopt::choose_name(None, source, existing).ok();
+    }
+    args.name.clone()
+}
+
+fn is_script(app: &App, args: &AdoptArgs) -> bool {
+    args.yes || !can_prompt(&app.output)
+}
+
 /// Lists the commands that adopt the remaining logins of the request's `.env` file.
-pub fn other_logins_note(args: &AdoptArgs, request: &AdoptRequest, existing: &[Resource]) -> Option<String> {
+pub fn other_logins_note(
+    args: &AdoptArgs,
+    request: &AdoptRequest,
+    application: &AdoptedApplication,
+    existing: &[Resource],
+) -> Option<String> {
     // Without a file, the argument may contain a password.
     let argument = if request.url.file.is_some() { args.url_or_kind() } else { "FILE" };
     let path = argument.rsplit_once('#').map_or(argument, |(path, _)| path);
@@ -70,12 +81,27 @@ pub fn other_logins_note(args: &AdoptArgs, request: &AdoptRequest, existing: &[R
     if args.dir != Path::new(".") {
         flags.push(format!("--dir {}", shell_quote(&args.dir.to_string_lossy())));
     }
-    let command =
-        |variable: String| format!("  revolve adopt {}#{variable} {}", shell_quote(path), flags.join(" "));
-    let commands =
-        Vec::from_iter(request.url.unadopted_variables(existing).into_iter().map(command)).join("\n");
-    (!commands.is_empty())
-        .then(|| format!("\nThe file has logins that are not adopted yet. To adopt them, run:\n\n{commands}"))
+    let (logins, flags) = (request.url.unadopted_variables(existing), flags.join(" "));
+    // Several logins at one kind of server may belong to different applications.
+    let is_repeated = |provider: &str| {
+        provider == request.url.provider()
+            || application.has_login_at(provider)
+            || logins.iter().filter(|(_, other)| *other == Some(provider)).count() > 1
+    };
+    let join = format!("--consumer {}", application.name);
+    let mut lines = vec!["\nThe file has logins that are not adopted yet. To adopt them, run:\n".to_owned()];
+    let mut hint = None;
+    for (variable, provider) in &logins {
+        let command = format!("  revolve adopt {}#{variable} {flags}", shell_quote(path));
+        if provider.is_some_and(is_repeated) {
+            hint = Some(format!("\nAdd `{join}` for each login that this application uses."));
+            lines.push(command);
+        } else {
+            lines.push(format!("{command} {join}"));
+        }
+    }
+    lines.extend(hint);
+    (!logins.is_empty()).then(|| lines.join("\n"))
 }
 
 /// Returns an empty text if the file is kept elsewhere.
@@ -84,7 +110,7 @@ pub fn read_yaml(dir: &Path, name: &str) -> String {
 }
 
 /// Writes the changed subscription to the consumer's file, so that applying that file does not undo the change.
-pub fn update_file(app: &App, dir: &Path, application: &Application) {
+pub fn update_file(app: &App, dir: &Path, application: &AdoptedApplication) {
     let (name, file) = (&application.name, output_path(dir, &application.name, "yaml"));
     let updated = application.update_yaml(&read_yaml(dir, name));
     if updated.is_some_and(|yaml| replace_file(dir, &file, &yaml).is_ok()) {
@@ -107,7 +133,7 @@ pub fn replace_file(dir: &Path, file: &Path, text: &str) -> std::io::Result<()> 
     Ok(())
 }
 
-pub fn print_command_notes(app: &App, application: &Application) {
+pub fn print_command_notes(app: &App, application: &AdoptedApplication) {
     for note in application.command_notes() {
         app.output.print_note(&format!("\n{note}"));
     }

@@ -82,13 +82,13 @@ pub async fn complete_request(
     let owner = read_owner(app, args)?;
     Ok(AdoptRequest {
         application: application::choose(app, args, Some(&url), &owner, existing)?,
+        name: application::fixed_name(app, args, url.database.as_ref().unwrap_or(&url.user), existing),
         url,
         password,
         superuser,
         planned_admin: args.admin_user.as_deref().map(adopt::generate_admin),
         admin: admin
             .map(|password| Login::new(args.admin_user.as_deref().unwrap_or(DEFAULT_ADMIN_USER), password)),
-        name: args.name.clone(),
         owner,
         environment: args.environment.clone(),
         every: args.every.to_string(),

@@ -102,9 +102,19 @@ pub async fn prepare(
         if !yes {
             questions::confirm_statements(app)?;
         }
+        let is_first_attempt = !file.0.exists();
         // If a later step fails, the next run uses the same user.
         file.save(&adoption)?;
-        adoption.run_statements().await?;
+        if let Err(error) = adoption.run_statements().await {
+            // The saved password is of no use if its user was not created.
+            if is_first_attempt
+                && let Ok(after) = Box::pin(adoption.inspect_again(existing, app.output.now())).await
+                && after.statements() == adoption.statements()
+            {
+                file.remove()?;
+            }
+            return Err(error.into());
+        }
     }
     Ok(adoption)
 }

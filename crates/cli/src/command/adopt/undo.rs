@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use adopt::{Application, UndoPlan, remove_declarations};
+use adopt::{AdoptedApplication, UndoPlan, remove_declarations};
 use api::v1;
 use document::{Span, check::IssueWeight, kind::Kind};
 use model::time::Time;
@@ -66,7 +66,7 @@ struct UndoRun<'a> {
     /// The files that also declare something that stays, with their new text.
     shortened_files: Vec<(PathBuf, String)>,
     /// The application without this login, if it has others.
-    remaining: Option<Application>,
+    remaining: Option<AdoptedApplication>,
     /// The variables through which the application gets this login, if they are known.
     variables: Vec<String>,
     password_file: PathBuf,
@@ -156,7 +156,8 @@ impl<'a> UndoRun<'a> {
         let (dir, consumer) = (&args.dir, plan.consumer.as_ref().unwrap_or(&args.name));
         let (mut remaining, mut variables, mut tokens) = (None, Vec::new(), Vec::new());
         if plan.consumer.is_some() {
-            let mut found = Application::find(consumer, existing, &application::read_yaml(dir, consumer))?;
+            let mut found =
+                AdoptedApplication::find(consumer, existing, &application::read_yaml(dir, consumer))?;
             variables = found.remove_login(&args.name);
             if found.credentials().is_empty() {
                 tokens = client.tokens(v1::ListTokensRequest::default()).await?.tokens;

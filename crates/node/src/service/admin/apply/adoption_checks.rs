@@ -146,7 +146,8 @@ fn check_key_not_shared(
 fn ended_value_error(call: &ApiCall, change: &PlannedChange, origin: &str) -> CallError {
     call.record_object(change.kind.as_str(), &change.name);
     let message = format!(
-        "{}: `adoptPassword` is the value of {origin}: remove `adoptPassword`, and rotate the credential to get a new value",
+        "{}: the password or key to adopt is the value of {origin}: change it at the target and in the application \
+         first, or declare the credential without `adoptPassword` and rotate it",
         change.position
     );
     CallError::refused(Code::InvalidRequest, message)
