@@ -64,10 +64,10 @@ async fn someone_else_can_run_the_commands_and_the_default_user_gets_a_warning()
     assert!(output.contains("disables the user `default`"), "{output}");
     assert!(output.contains("`default` has several passwords"), "{output}");
     assert!(output.contains("If an `include` file defines users"), "{output}");
-    let output = adopter.node.run("! revolve credential check default");
+    let output = adopter.node.run("! revolve credential check redis");
     assert!(output.contains("`default` has other passwords"), "{output}");
     // That user is the superuser, so the undo needs no other password.
-    adopter.node.run("revolve unadopt default --yes");
+    adopter.node.run("revolve unadopt redis --yes");
     assert_eq!(redis.run("ACL DELUSER default_b").await.trim().trim_start_matches(':'), "0");
 }
 

@@ -35,7 +35,7 @@ pub fn choose(
     let candidates = if same_file.is_empty() { others } else { same_file };
     let [candidate] = candidates.as_slice() else { return Ok(None) };
     let name = &candidate.name;
-    if is_script(app, args) {
+    if args.yes || !can_prompt(&app.output) {
         app.output.print_note(&format!(
             "This login gets a token of its own. To combine it with those of `{name}`, adopt it with `--consumer {name}`.\n\
              If it is adopted by then, undo that first with `revolve unadopt`."
@@ -48,19 +48,6 @@ pub fn choose(
     let is_same =
         if answer.is_empty() { is_evident } else { ["y", "yes"].contains(&answer.to_lowercase().as_str()) };
     Ok(is_same.then(|| candidate.clone()))
-}
-
-/// Returns the name that the command line determines. Scripts rely on files that are named after `source`, which is the
-/// database, user or account, even if that is `default`.
-pub fn fixed_name(app: &App, args: &AdoptArgs, source: &str, existing: &[Resource]) -> Option<String> {
-    if source == "default" && args.name.is_none() && args.consumer.is_none() && is_script(app, args) {
-        return adopt::choose_name(None, source, existing).ok();
-    }
-    args.name.clone()
-}
-
-fn is_script(app: &App, args: &AdoptArgs) -> bool {
-    args.yes || !can_prompt(&app.output)
 }
 
 /// Lists the commands that adopt the remaining logins of the request's `.env` file.

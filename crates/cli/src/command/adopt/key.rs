@@ -41,8 +41,6 @@ pub async fn run(app: &App, args: &AdoptArgs) -> CommandResult {
     let existing = fetch_existing(&client).await?;
     let mut request = complete_request(app, args, kind)?;
     request.application = application::choose(app, args, None, &request.owner, &existing)?;
-    let account = request.accounts.first().map_or("", String::as_str);
-    request.name = application::fixed_name(app, args, account, &existing);
     let adoption = KeyAdoption::plan(&request, &existing, app.output.now())?;
     let name = &adoption.name;
     let token_file = output_path(&args.dir, &adoption.application.name, "token");

@@ -82,7 +82,7 @@ pub async fn complete_request(
     let owner = read_owner(app, args)?;
     Ok(AdoptRequest {
         application: application::choose(app, args, Some(&url), &owner, existing)?,
-        name: application::fixed_name(app, args, url.database.as_ref().unwrap_or(&url.user), existing),
+        name: args.name.clone(),
         url,
         password,
         superuser,
