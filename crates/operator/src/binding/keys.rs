@@ -62,6 +62,60 @@ impl BindingPass<'_> {
         Err(ReconcileError::blocked("UsernameNotRead", message))
     }
 
+    /// Fails if a workload gets a changing part of the login from another Secret, which comes later in `envFrom`.
+    pub(super) async fn check_shadowed_keys(
+        &self,
+        credential: &Credential,
+        value: &CredentialValue,
+    ) -> Result<(), ReconcileError> {
+        let mut keys = keys_with("password", self.binding, value);
+        if credential.strategy == "alternating-users" {
+            keys.extend(keys_with("username", self.binding, value));
+        }
+        let users = self.users();
+        for (id, workload) in &users.workloads {
+            for key in &keys {
+                let Some(other) = self.find_shadowing_secret(&workload.references, key).await? else {
+                    continue;
+                };
+                let name = self.binding.secret_name();
+                let message = format!(
+                    "{id} does not get key `{key}` of Secret `{name}`, because Secret `{other}` sets the same variable; \
+                     remove it there, or list `{name}` last in `envFrom`"
+                );
+                return Err(ReconcileError::blocked("KeyShadowed", message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if at least one of the references still delivers `key`.
+    async fn find_shadowing_secret(
+        &self,
+        references: &[SecretReference],
+        key: &str,
+    ) -> Result<Option<String>, ReconcileError> {
+        let mut found = None;
+        'references: for reference in references {
+            if !reference.delivers(key) {
+                continue;
+            }
+            for (name, other_key) in reference.shadowing_keys(key) {
+                // That Secret gets the new value too.
+                if self.bindings_of_credential.iter().any(|binding| binding.secret_name() == name) {
+                    continue;
+                }
+                let other = self.secrets().get_opt(&name).await?;
+                if other.and_then(|other| other.data).is_some_and(|data| data.contains_key(&other_key)) {
+                    found = Some(name);
+                    continue 'references;
+                }
+            }
+            return Ok(None);
+        }
+        Ok(found)
+    }
+
     /// Fails if a write would remove a key without which a workload cannot start its pods.
     pub(super) fn check_removed_keys(&self, secret: &BoundSecret<'_>) -> Result<(), ReconcileError> {
         for key in secret.keys_to_remove() {

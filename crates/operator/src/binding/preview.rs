@@ -39,6 +39,7 @@ impl BindingPass<'_> {
             secret.check_other_writers(|_| false, &self.other_field_managers()),
             self.check_unbound_keys(&value, &secret),
             self.check_username_is_read(&credential, &value, &secret),
+            self.check_shadowed_keys(&credential, &value).await,
             secret.try_write(&self.secrets()).await,
             self.restarter(&rollout).try_restarts(&users).await.map_err(ReconcileError::from),
         ];

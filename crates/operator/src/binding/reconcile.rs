@@ -149,6 +149,7 @@ impl<'a> BindingPass<'a> {
         // The replacement of a revoked value must not wait.
         if is_previous_valid && !secret.is_right() {
             self.check_username_is_read(&bound.credential, value, &secret)?;
+            self.check_shadowed_keys(&bound.credential, value).await?;
         }
         // Nor must the removal of a revoked key from a ring, even if it is not the current one.
         let may_drop_ring_key = value.has_no_current_key() || has_events && value.ring().is_some();
@@ -179,6 +180,7 @@ impl<'a> BindingPass<'a> {
         let state = self.advance(&mut rollout).await?;
         self.has_locked_out_pods = is_old_login_dead && matches!(state, RolloutState::Failed(_));
         self.check_unbound_keys(value, &secret)?;
+        self.check_shadowed_keys(&bound.credential, value).await?;
         let users = self.users();
         let job = job_to_protect(bound, &rollout, &users);
         if state == RolloutState::Complete {

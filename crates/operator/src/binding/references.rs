@@ -33,6 +33,10 @@ pub struct SecretReference {
     pub keys: Option<BTreeSet<String>>,
     /// The keys of an `envFrom` whose variables the container's `env` sets too, which takes precedence.
     pub overridden_keys: BTreeSet<String>,
+    /// The prefix of an `envFrom`.
+    pub prefix: String,
+    /// The name and the prefix of each Secret that follows in `envFrom`, and so takes precedence.
+    pub later_secrets: Vec<(String, String)>,
     pub mode: ReadMode,
     /// When the container last started.
     pub started: Option<Timestamp>,
@@ -61,6 +65,17 @@ impl SecretReference {
     pub fn delivers(&self, key: &str) -> bool {
         self.includes(key) && !self.overridden_keys.contains(key)
     }
+
+    /// Each later Secret, with the key by which it would set the same variable as `key`.
+    pub fn shadowing_keys(&self, key: &str) -> Vec<(String, String)> {
+        let variable = format!("{}{key}", self.prefix);
+        self.later_secrets
+            .iter()
+            .filter_map(|(name, prefix)| {
+                Some((name.clone(), variable.strip_prefix(prefix.as_str())?.to_owned()))
+            })
+            .collect()
+    }
 }
 
 /// Returns the references of a pod or a pod template, by the name of the Secret.
@@ -81,7 +96,17 @@ pub fn references_of(pod: &Value) -> BTreeMap<&str, Vec<SecretReference>> {
                 let is_env_from = mode == ReadMode::Variable && keys.is_none();
                 let overridden_keys =
                     if is_env_from { keys_set_by_env(container, secret) } else { BTreeSet::new() };
-                let reference = SecretReference { keys, overridden_keys, mode, started, has_restarted };
+                let (prefix, later_secrets) =
+                    if is_env_from { env_from_order(container, secret) } else { Default::default() };
+                let reference = SecretReference {
+                    keys,
+                    overridden_keys,
+                    prefix,
+                    later_secrets,
+                    mode,
+                    started,
+                    has_restarted,
+                };
                 found.entry(secret).or_default().push(reference);
             }
         }
@@ -98,6 +123,22 @@ fn variables(container: &Value) -> impl Iterator<Item = NamedReference<'_>> {
         let keys = selector["key"].as_str().map(|key| [key.to_owned()].into());
         Some((selector["name"].as_str()?, keys, ReadMode::Variable))
     })
+}
+
+/// The prefix of the last `envFrom` of `secret`, and the name and prefix of each Secret after it.
+fn env_from_order(container: &Value, secret: &str) -> (String, Vec<(String, String)>) {
+    let (mut own_prefix, mut later) = (String::new(), Vec::new());
+    for source in items(&container["envFrom"]) {
+        let Some(name) = source["secretRef"]["name"].as_str() else { continue };
+        let prefix = source["prefix"].as_str().unwrap_or_default().to_owned();
+        if name == secret {
+            own_prefix = prefix;
+            later.clear();
+        } else {
+            later.push((name.to_owned(), prefix));
+        }
+    }
+    (own_prefix, later)
 }
 
 fn keys_set_by_env(container: &Value, secret: &str) -> BTreeSet<String> {
@@ -209,6 +250,21 @@ mod tests {
         }]}});
         let references = references_of(&pod).remove("db").unwrap();
         assert_eq!(["USER", "PASSWORD", "URL"].map(|key| references[0].delivers(key)), [false, true, true]);
+    }
+
+    #[test]
+    fn only_a_later_env_from_with_a_matching_prefix_can_shadow_a_key() {
+        let pod = json!({"spec": {"containers": [{"envFrom": [
+            {"secretRef": {"name": "earlier"}},
+            {"prefix": "DB_", "secretRef": {"name": "db"}},
+            {"prefix": "MAIL_", "secretRef": {"name": "mail"}},
+            {"secretRef": {"name": "later"}},
+        ]}]}});
+        let references = references_of(&pod).remove("db").unwrap();
+        assert_eq!(
+            references[0].shadowing_keys("PASSWORD"),
+            [("later".to_owned(), "DB_PASSWORD".to_owned())]
+        );
     }
 
     #[test]
