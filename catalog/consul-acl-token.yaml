@@ -6,7 +6,7 @@ rights:
   - A token whose policy has `acl = "write"`.
 notes:
   - Tokens with exactly this `description` that list this role or policy last count as the credential's, as does an adopted one.
-  - If one target rotates by role and another by policy, give them different descriptions.
+  - A token that has both roles and policies needs `(by role)` or `(by policy)` after its description to count. Revolve adds that.
   - New tokens get this role or policy, and inherit the others, the identities and the locality. Namespaces and partitions are not covered.
   - New tokens do not expire. Consul does not report when a token was last used.
   - >-
@@ -38,10 +38,11 @@ check:
 
 issue:
   requests:
+    - set: {is_mixed: "true if (rights.other_policies if params.account_type == 'role' else rights.other_roles) else false"}
     - method: PUT
       url: "{{ params.url }}/v1/acl/token"
       json:
-        Description: "{{ params.description }}"
+        Description: "{{ params.description ~ (' (by ' ~ params.account_type ~ ')' if is_mixed else '') }}"
         Roles: "{{ (rights.other_roles or []) + ([dict(Name=account)] if params.account_type == 'role' else []) }}"
         Policies: "{{ (rights.other_policies or []) + ([dict(Name=account)] if params.account_type == 'policy' else []) }}"
         ServiceIdentities: "{{ rights.service_identities or none }}"
@@ -61,7 +62,11 @@ list:
         policy: "{{ link if params.account_type == 'policy' else none }}"
   items: body if link and body else []
   # Another credential's token may have inherited this role or policy. `issue` puts the account last, and Consul keeps the order.
-  where: item.Description == params.description and (item['Roles' if params.account_type == 'role' else 'Policies'] | last).ID == link
+  # The order cannot tell a role's token from a policy's if it has both, so the description does.
+  where: >-
+    (item.Description == params.description ~ ' (by ' ~ params.account_type ~ ')'
+    or (item.Description == params.description and not (item.Roles and item.Policies)))
+    and (item['Roles' if params.account_type == 'role' else 'Policies'] | last).ID == link
   id: item.AccessorID
 
 describe:

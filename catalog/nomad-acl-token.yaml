@@ -59,7 +59,11 @@ issue:
   requests:
     - when: rights.roles
       url: "{{ params.url }}/v1/acl/roles"
-      set: {roles: "body | selectattr('Name', 'in', rights.roles) | list"}
+      # A role may have been renamed since the rights of a revoked token were recorded.
+      set:
+        roles: >-
+          (body | selectattr('ID', 'in', [] if params.roles else (rights.role_ids or [])) | list)
+          or (body | selectattr('Name', 'in', rights.roles) | list)
     - url: "{{ params.url }}/v1/acl/token"
       json:
         Name: "{{ account }} (rotated by Revolve)"
@@ -89,6 +93,7 @@ describe:
     type: body.Type
     policies: body.Policies or []
     roles: (body.Roles or []) | map(attribute='Name') | list
+    role_ids: none if params.roles else ((body.Roles or []) | map(attribute='ID') | list)
     global: body.Global
     ttl: body.ExpirationTime | timestamp - body.CreateTime | timestamp if body.ExpirationTime else 0
 

@@ -21,12 +21,14 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
     put("/v1/kv/orders", json!({}));
     let create_token =
         |link: &str, name: &str| text(&put("/v1/acl/token", json!({ link: [{ "Name": name }] }))["SecretID"]);
-    let unusual = json!({ "Roles": [{ "Name": "orders" }], "ServiceIdentities": [{ "ServiceName": "shop" }], "Local": true });
+    let unusual = json!({ "Roles": [{ "Name": "orders" }], "Policies": [{ "Name": "settings" }], "ServiceIdentities": [{ "ServiceName": "shop" }], "Local": true });
     let (adopted, unrelated) =
         (text(&put("/v1/acl/token", unusual)["SecretID"]), create_token("Roles", "orders"));
     put("/v1/acl/role", json!({ "Name": "billing" }));
     let with_inherited_role = json!({ "Description": "Rotated by Revolve", "Roles": [{ "Name": "orders" }, { "Name": "billing" }] });
     let billing_token = text(&put("/v1/acl/token", with_inherited_role)["SecretID"]);
+    let of_policy = json!({ "Description": "Rotated by Revolve", "Roles": [{ "Name": "orders" }], "Policies": [{ "Name": "settings" }] });
+    let policy_token = text(&put("/v1/acl/token", of_policy)["SecretID"]);
     let target = RecipeTarget {
         recipe: "consul-acl-token",
         params: [("url", consul.url.clone())].into(),
@@ -44,7 +46,9 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
     assert_revokes(&deployment, works).await;
     assert!(works(&unrelated));
     assert!(works(&billing_token), "another credential's token should be left alone");
+    assert!(works(&policy_token), "a token that may be rotated by its policy should be left alone");
     let token = consul.with_token(&deployment.secret().await.password).call("GET", "/v1/acl/token/self");
+    assert_eq!(token["Description"], "Rotated by Revolve (by role)");
     assert_eq!(
         (&token["ServiceIdentities"], &token["Local"]),
         (&json!([{ "ServiceName": "shop" }]), &json!(true))

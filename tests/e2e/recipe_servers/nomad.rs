@@ -21,7 +21,7 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
     let post = |path, body| nomad.with_token(&management).send("POST", path, body);
     post("/v1/acl/policy/variables", json!({ "Name": "variables", "Rules": WRITE_VARIABLES }));
     post("/v1/acl/policy/nodes", json!({ "Name": "nodes", "Rules": r#"node { policy = "read" }"# }));
-    post("/v1/acl/role", json!({ "Name": "writer", "Policies": [{ "Name": "variables" }] }));
+    let role = post("/v1/acl/role", json!({ "Name": "writer", "Policies": [{ "Name": "variables" }] }));
     let unusual = json!({
         "Name": "orders",
         "Type": "client",
@@ -65,10 +65,13 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
     let refusal = deployment.client.apply(request).await.unwrap_err().to_string();
     assert!(refusal.contains("holds the same key"), "{refusal}");
     assert_rotates_under_traffic(&deployment, works).await;
+    let renamed = json!({ "ID": role["ID"], "Name": "editor", "Policies": role["Policies"] });
+    nomad.with_token(&management).send("POST", &format!("/v1/acl/role/{}", text(&role["ID"])), renamed);
     assert_revokes_login(&deployment, works).await;
     assert!(write_variable(&unrelated));
     let token = nomad.with_token(&deployment.secret().await.password).call("GET", "/v1/acl/token/self");
-    for field in ["Type", "Policies", "Roles", "Global", "ExpirationTTL"] {
+    assert_eq!(token["Roles"][0]["ID"], role["ID"]);
+    for field in ["Type", "Policies", "Global", "ExpirationTTL"] {
         assert_eq!(token[field], adopted[field], "{field}");
     }
 }
