@@ -9,6 +9,9 @@ notes:
   - >-
     Version 1 has no check-and-set, so a change that another client makes to the same secret at the same moment can be lost. It keeps no
     history either. For version 2, use `vault-kv`.
+  - >-
+    Readers such as Vault Agent cache a secret for its lease, by default 32 days. Add a key such as `ttl=5m` to the secret, well below the
+    overlap, and restart them once. Rotations keep that key.
   - Revolve does not renew a `token`. With AppRole, it signs in again when its token expires.
 tested: {against: server, source: OpenBao 2.7}
 
@@ -58,6 +61,7 @@ read:
   requests:
     - url: &secret "{{ params.url }}/v1/{{ params.mount | path }}/{{ path | path }}"
   value: body.data
+  cacheSeconds: body.lease_duration
 
 write:
   requests:

@@ -196,7 +196,10 @@ async fn concurrent_writes_are_not_lost(fixture: &dyn StoreFixture, store: &dyn 
 async fn denied_access_is_detected_before_promotion(fixture: &dyn StoreFixture) {
     let refused = fixture.refused();
     let fault = match refused.connect().await {
-        Ok(store) => store.stage(&fixture.path("refused"), &bundle(1)).await.unwrap_err(),
+        Ok(store) => {
+            store.check(&fixture.path("refused"), &bundle(1)).await.unwrap_err();
+            store.stage(&fixture.path("refused"), &bundle(1)).await.unwrap_err()
+        }
         Err(fault) => fault,
     };
     let access: Map<String, Value> = refused
@@ -229,9 +232,9 @@ async fn external_changes_are_detected_and_replaced_only_after_a_fresh_read(
     assert!(!bundle(2).has_same_login(latest.data.as_ref().unwrap()));
     match store.replace(path, &latest, &bundle(2)).await {
         Ok(()) => assert_eq!(fixture.read(path).await, expected_contents(2, &[])),
-        // Kubernetes assigns a key to its last writer, and `exec` stores have no such operation.
+        // Kubernetes assigns a key to its last writer.
         Err(fault) => {
-            assert_eq!(fault.class, FailureClass::RejectedByTarget, "{fault}");
+            assert!(fault.message.contains("force_conflicts"), "{fault}");
             assert_eq!(fixture.read(path).await["password"], "theirs");
         }
     }

@@ -106,3 +106,18 @@ async fn missing_permissions_credentials_and_namespaces_are_reported() {
         assert!(fault.class == class && fault.message.contains(expected), "{fault:?}");
     }
 }
+
+#[tokio::test]
+async fn a_check_with_the_current_value_finds_what_stops_the_next_one() {
+    let cluster = Cluster::start().await;
+    let (path, one) = (cluster.path("co-owned"), bundle(1));
+    cluster.write(&path, "password", one.login.password()).await;
+    let store = cluster.store().connect().await.unwrap();
+    let fault = store.check(&path, &one).await.unwrap_err();
+    assert!(fault.message.contains("force_conflicts"), "{fault}");
+
+    let path = cluster.path("ours");
+    store.promote(&path, &one).await.unwrap();
+    store.check(&path, &one).await.unwrap();
+    assert_eq!(cluster.read(&path).await, expected_contents(1, &[]));
+}

@@ -222,3 +222,19 @@ async fn node_rereads_its_jwt_file_to_log_in() {
     }
     assert_eq!(vault.read("prod/a").await, expected_contents(1, &[]));
 }
+
+#[tokio::test]
+async fn one_version_is_written_again_after_each_rollback_or_deletion() {
+    let vault = Vault::start().await;
+    let store = vault.store().connect().await.unwrap();
+    for version in 1..3 {
+        store.promote("prod/a", &bundle(version)).await.unwrap();
+    }
+    for change in ["rollback -version=1", "rollback -version=1", "delete", "metadata delete"] {
+        let command = format!("kv {change} -mount=secret prod/a");
+        vault.server.run(&Vec::from_iter(command.split(' ')), "").await.unwrap();
+        let stored = store.read("prod/a").await.unwrap().unwrap();
+        store.replace("prod/a", &stored, &bundle(2)).await.unwrap();
+        assert_eq!(vault.read("prod/a").await, expected_contents(2, &[]), "{change}");
+    }
+}

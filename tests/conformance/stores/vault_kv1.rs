@@ -3,7 +3,10 @@
 mod suite_recipe_servers {
     use async_trait::async_trait;
     use harness::{Openbao, openbao::ROOT_TOKEN};
-    use model::process::attempt::FailureClass::{RejectedByTarget, WrongCredential};
+    use model::{
+        process::attempt::FailureClass::{RejectedByTarget, WrongCredential},
+        time::Span,
+    };
     use serde_json::json;
 
     use crate::stores::exam::{
@@ -75,6 +78,18 @@ mod suite_recipe_servers {
     #[tokio::test]
     async fn passes_the_store_conformance_suite() {
         run_store_suite(&Vault::start().await).await;
+    }
+
+    #[tokio::test]
+    async fn the_cache_time_follows_a_ttl_key_that_writes_keep() {
+        let vault = Vault::start().await;
+        let store = vault.store().connect().await.unwrap();
+        assert_eq!(store.cache_time("prod/a").await, Ok(None));
+        store.promote("prod/a", &bundle(1)).await.unwrap();
+        assert_eq!(store.cache_time("prod/a").await, Ok(Some(Span::days(32))));
+        vault.write("prod/a", "ttl", "5m").await;
+        store.promote("prod/a", &bundle(2)).await.unwrap();
+        assert_eq!(store.cache_time("prod/a").await, Ok(Some(Span::minutes(5))));
     }
 
     #[tokio::test]

@@ -105,6 +105,29 @@ async fn candidate_is_rolled_back_before_and_after_promotion() {
 }
 
 #[tokio::test]
+async fn a_repeated_rollback_is_repaired_and_the_repair_can_be_aborted() {
+    let fixture = StoreFixture::new().await;
+    let store = fixture.store().await;
+    let (one, two) = (fixture.bundle(1), fixture.bundle(2));
+    let read = async || store.read(PATH).await.unwrap().unwrap();
+    store.replace(PATH, &read().await, &one).await.unwrap();
+    let first = read().await.revision;
+    store.stage(PATH, &two).await.unwrap();
+    store.promote(PATH, &two).await.unwrap();
+    for _ in 0..2 {
+        let latest = read().await.revision;
+        let rollback = json!({
+            "SecretId": PATH, "VersionStage": "AWSCURRENT", "MoveToVersionId": first, "RemoveFromVersionId": latest,
+        });
+        fixture.moto.call("update_secret_version_stage", rollback).await.unwrap();
+        store.replace(PATH, &read().await, &two).await.unwrap();
+        assert!(two.has_same_login(&read().await.data.unwrap()));
+    }
+    store.restore(PATH, &two, Some(&one)).await.unwrap();
+    assert!(one.has_same_login(&read().await.data.unwrap()));
+}
+
+#[tokio::test]
 async fn externally_written_value_is_kept_and_restored() {
     let fixture = StoreFixture::new().await;
     let store = fixture.store().await;

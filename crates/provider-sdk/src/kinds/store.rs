@@ -114,8 +114,8 @@ pub trait Store: Send + Sync {
     /// checks that it would accept the bundle, because a rejection must be detected before the target changes.
     async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault>;
 
-    /// Checks that the store would accept a bundle like `sample`, and changes nothing. It is called before a target
-    /// issues a value, because the value can only be staged afterwards.
+    /// Checks that the store would accept a bundle like `sample`, and changes nothing. It shares its conditions with
+    /// `stage`. The sample may be the current version, or lack the secrets that a target has yet to issue.
     async fn check(&self, _path: &str, _sample: &Bundle) -> Result<(), Fault> {
         Ok(())
     }
@@ -132,6 +132,11 @@ pub trait Store: Send + Sync {
 
     /// When the store is going to delete the current value by itself.
     async fn deletion_time(&self, _path: &str) -> Result<Option<Time>, Fault> {
+        Ok(None)
+    }
+
+    /// How long the store tells its readers that they may cache the current value.
+    async fn cache_time(&self, _path: &str) -> Result<Option<Span>, Fault> {
         Ok(None)
     }
 

@@ -22,6 +22,9 @@ pub(crate) const SECRETS_MANAGER: KindDocs = KindDocs {
         "`secretsmanager:DescribeSecret`, `GetSecretValue` and `CreateSecret` on the secret",
         "`secretsmanager:PutSecretValue` and `UpdateSecretVersionStage` on the secret",
     ],
-    notes: &["Do not rotate more often than every 15 minutes, because AWS limits the versions of a secret."],
+    notes: &[
+        "Do not rotate more often than every 15 minutes, because AWS limits the versions of a secret.",
+        "AWS has no dry run, so `credential check` cannot test the permissions to write.",
+    ],
     tested: Some(Tested::mock("moto 5.2, not AWS itself")),
 };

@@ -168,13 +168,28 @@ impl SecretsManager {
             .ok_or_else(|| Fault::retryable("the secret does not exist, or is not visible yet"))
     }
 
+    /// Like `describe`, but fails if the secret can be neither written nor created.
+    async fn describe_writable(&self, path: &str) -> Result<Option<VersionLabels>, Fault> {
+        match self.describe(path).await? {
+            Some(VersionLabels { write_conflict: Some(conflict), .. }) => Err(Fault::rejected(conflict)),
+            None if is_arn(path) => Err(Fault::rejected(
+                "no secret has this ARN in the store's region, or its policy hides it from the store's credentials",
+            )),
+            stages => Ok(stages),
+        }
+    }
+
+    async fn read_current(&self, path: &str, stages: Option<&VersionLabels>) -> Result<StoredSecret, Fault> {
+        let current = stages.map(|stages| stages.version_with(CURRENT)).transpose()?.flatten();
+        let data = match current {
+            Some(version) => Some(self.read_version(path, version).await?),
+            None => None,
+        };
+        Ok(StoredSecret { data, revision: current.unwrap_or_default().to_owned() })
+    }
+
     /// Creates a secret without a value.
     async fn create(&self, path: &str) -> Result<(), Fault> {
-        if is_arn(path) {
-            return Err(Fault::rejected(
-                "no secret has this ARN in the store's region, or its policy hides it from the store's credentials",
-            ));
-        }
         let created = self.client.create_secret().name(path).description("Rotated by Revolve").send().await;
         match created {
             Ok(_) => Ok(()),
@@ -224,14 +239,13 @@ impl Store for SecretsManager {
 
     async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
         let token = request_token(bundle);
-        let stages = match self.describe(path).await? {
+        let stages = match self.describe_writable(path).await? {
             Some(stages) => stages,
             None => {
                 self.create(path).await?;
                 self.describe_existing(path).await?
             }
         };
-        stages.check_not_rotated_by_aws()?;
         if stages.has_version(&token) {
             // An earlier attempt wrote this version. Another writer's value under our token must never be promoted.
             return match bundle.has_same_login(&self.read_version(path, &token).await?) {
@@ -240,10 +254,7 @@ impl Store for SecretsManager {
             };
         }
         // Keep the secret's other keys.
-        let current = match stages.version_with(CURRENT)? {
-            Some(current) => Some(self.read_version(path, current).await?),
-            None => None,
-        };
+        let current = self.read_current(path, Some(&stages)).await?.data;
         if bundle.is_in_place() && current.as_ref().is_some_and(|current| bundle.has_same_login(current)) {
             return Ok(());
         }
@@ -251,35 +262,40 @@ impl Store for SecretsManager {
         self.put_pending(path, &token, &bundle.to_json_merged(current.as_ref())).await
     }
 
+    async fn check(&self, path: &str, sample: &Bundle) -> Result<(), Fault> {
+        let stages = self.describe_writable(path).await?;
+        let current = self.read_current(path, stages.as_ref()).await?;
+        sample.keeping_address_of(current.data.as_ref()).map(drop)
+    }
+
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
         let stages = self.describe(path).await?;
-        let current = stages.as_ref().map(|stages| stages.version_with(CURRENT)).transpose()?.flatten();
-        let data = match current {
-            Some(version) => Some(self.read_version(path, version).await?),
-            None => None,
-        };
-        Ok(Some(StoredSecret { data, revision: current.unwrap_or_default().to_owned() }))
+        self.read_current(path, stages.as_ref()).await.map(Some)
     }
 
     async fn replace(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
-        if stored.revision.is_empty() {
-            self.stage(path, bundle).await?;
-            return self.promote(path, bundle).await;
-        }
-        let (token, stages) =
-            (replacement_token(bundle, &stored.revision), self.describe_existing(path).await?);
-        stages.check_not_rotated_by_aws()?;
-        if stages.version_with(CURRENT)? != Some(stored.revision.as_str()) {
+        let stages = self.describe_writable(path).await?.unwrap_or_default();
+        if stages.version_with(CURRENT)?.unwrap_or_default() != stored.revision {
             return Err(Fault::retryable(
                 "another writer has moved the label: the secret will be read again",
             ));
         }
+        if stored.revision.is_empty() {
+            self.stage(path, bundle).await?;
+            return self.promote(path, bundle).await;
+        }
+        let token = replacement_token(bundle, &stored.revision);
         if !stages.has_version(&token) {
             let bundle = bundle.keeping_address_of(stored.data.as_ref())?;
             self.put_pending(path, &token, &bundle.to_json_merged(stored.data.as_ref())).await?;
         }
         self.move_label(path, CURRENT, Some(&stored.revision), Some(&token)).await?;
-        self.move_label(path, PENDING, Some(&token), None).await
+        // A version that an earlier repair wrote is not pending, and AWS refuses to remove a label that it lacks.
+        let stages = self.describe_existing(path).await?;
+        if stages.version_with(PENDING)? == Some(token.as_str()) {
+            self.move_label(path, PENDING, Some(&token), None).await?;
+        }
+        Ok(())
     }
 
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
@@ -319,13 +335,19 @@ impl Store for SecretsManager {
         let (bundle, candidate) = (candidate, request_token(candidate));
         let Some(stages) = self.describe(path).await? else { return Ok(()) };
         if let Some(edited) = stages.version_with(CURRENT)?.filter(|version| *version != candidate)
-            && let Some(current) = current.filter(|_| bundle.is_in_place() || stages.has_version(&candidate))
+            && let Some(current) = current
+            && !bundle.login.material.is_empty()
         {
-            // Someone may have edited the secret after the candidate was promoted. The edit stays, and the login goes.
-            let data = self.read_version(path, edited).await?;
-            if bundle.has_same_login(&data) {
-                self.replace(path, &StoredSecret { data: Some(data), revision: edited.to_owned() }, current)
-                    .await?;
+            // An edit or a repair may have copied the candidate to another version. The edit stays, and the login goes.
+            let may_be_staged = bundle.is_in_place() || stages.has_version(&candidate);
+            match self.read_version(path, edited).await {
+                Ok(data) if bundle.has_same_login(&data) => {
+                    let stored = StoredSecret { data: Some(data), revision: edited.to_owned() };
+                    self.replace(path, &stored, current).await?;
+                }
+                Err(fault) if may_be_staged || fault.class.is_transient() => return Err(fault),
+                // The refusal that stopped `stage` must not stop its rollback too.
+                Ok(_) | Err(_) => {}
             }
         } else if stages.version_with(CURRENT)? == Some(candidate.as_str()) {
             let mut recorded = current.map(request_token).filter(|token| stages.has_version(token));
@@ -353,9 +375,10 @@ impl Store for SecretsManager {
 }
 
 /// The staging labels of each version of a secret.
+#[derive(Default)]
 struct VersionLabels {
     by_version: HashMap<String, Vec<String>>,
-    rotated_by_aws: bool,
+    write_conflict: Option<String>,
 }
 
 impl VersionLabels {
@@ -364,19 +387,14 @@ impl VersionLabels {
             return Err(Fault::rejected("the secret is scheduled for deletion: restore it (RestoreSecret)"));
         }
         Ok(Self {
-            rotated_by_aws: described.rotation_enabled.unwrap_or_default(),
+            write_conflict: find_write_conflict(
+                described.arn(),
+                described.primary_region(),
+                described.owning_service(),
+                described.rotation_enabled,
+            ),
             by_version: described.version_ids_to_stages.unwrap_or_default(),
         })
-    }
-
-    /// Refuses a secret that AWS rotates, because both rotations would move the same labels.
-    fn check_not_rotated_by_aws(&self) -> Result<(), Fault> {
-        if self.rotated_by_aws {
-            return Err(Fault::rejected(
-                "AWS rotates this secret itself: turn that off (CancelRotateSecret)",
-            ));
-        }
-        Ok(())
     }
 
     fn has_version(&self, version: &str) -> bool {
@@ -396,6 +414,26 @@ impl VersionLabels {
             (_, Some(_)) => Err(Fault::rejected(format!("two versions have the label {label}"))),
         }
     }
+}
+
+/// Says why Revolve must not write a secret. Scans, checks and writes share these conditions.
+fn find_write_conflict(
+    arn: Option<&str>,
+    primary_region: Option<&str>,
+    owning_service: Option<&str>,
+    rotation_enabled: Option<bool>,
+) -> Option<String> {
+    if let Some(service) = owning_service.filter(|service| !service.is_empty()) {
+        return Some(format!("the AWS service `{service}` manages this secret"));
+    }
+    if let Some(region) = arn.and_then(|arn| arn.split(':').nth(3))
+        && let Some(primary) = primary_region.filter(|primary| !primary.is_empty() && *primary != region)
+    {
+        return Some(format!("this secret is a read-only replica: use a store with `region: {primary}`"));
+    }
+    // Both rotations would move the same labels.
+    (rotation_enabled == Some(true))
+        .then(|| "AWS rotates this secret itself: turn that off (CancelRotateSecret)".to_owned())
 }
 
 /// Derives the client request token of a version, formatted as a UUID. It is the same for every attempt. It covers the

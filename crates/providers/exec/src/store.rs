@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 use provider_sdk::{
     Fault, KindDocs, NodeSettings,
-    bundle::Bundle,
+    bundle::{Bundle, parse_json_object},
     params::{AccessError, KindDescription, ParamError, Params},
     store::{SecretPathError, Store, StoreKind, StoredSecret, invalid_store_fault, parse_access},
 };
@@ -94,6 +94,14 @@ impl ExecStoreClient {
     async fn read_data(&self, path: &str) -> Result<Option<SecretString>, Fault> {
         Ok(self.read(path).await?.and_then(|stored| stored.data))
     }
+
+    /// Returns the bundle to write. Detects a missing program before the target changes.
+    async fn prepare_write(&self, path: &str, bundle: &Bundle) -> Result<Bundle, Fault> {
+        for verb in ["promote", "restore", "stage"] {
+            self.0.require(verb)?;
+        }
+        bundle.keeping_address_of(self.read_data(path).await?.as_ref())
+    }
 }
 
 /// The output of a program that only reports success or failure.
@@ -118,14 +126,15 @@ impl ProgramOutput for ReadOutput {
 #[async_trait]
 impl Store for ExecStoreClient {
     async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
-        // Detect a missing program before the target changes.
-        for verb in ["promote", "restore"] {
-            self.0.require(verb)?;
-        }
-        let bundle = &bundle.keeping_address_of(self.read_data(path).await?.as_ref())?;
+        let bundle = &self.prepare_write(path, bundle).await?;
         let EmptyOutput {} =
             self.0.require("stage")?.call(json!({ "path": path }), &[("bundle", bundle)]).await?;
         Ok(())
+    }
+
+    /// Does not run `stage`, which may keep the bundle that it receives.
+    async fn check(&self, path: &str, sample: &Bundle) -> Result<(), Fault> {
+        self.prepare_write(path, sample).await.map(drop)
     }
 
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
@@ -133,6 +142,20 @@ impl Store for ExecStoreClient {
         let ReadOutput { secret } = program.call(json!({ "path": path }), &[]).await?;
         let data = secret.map(|secret| Value::from(secret).to_string().into());
         Ok(Some(StoredSecret { data, revision: String::new() }))
+    }
+
+    async fn replace(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
+        if parse_json_object(self.read_data(path).await?.as_ref()) != parse_json_object(stored.data.as_ref())
+        {
+            return Err(Fault::retryable("the secret has changed since it was read"));
+        }
+        self.stage(path, bundle).await?;
+        self.promote(path, bundle).await?;
+        // A program may skip a version that it has promoted before.
+        if self.read_data(path).await?.is_some_and(|data| bundle.has_same_login(&data)) {
+            return Ok(());
+        }
+        Err(Fault::retryable("`promote` succeeded, but `read` does not return the new value"))
     }
 
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {

@@ -12,7 +12,7 @@ mod settings;
 use api::{ApplyMode, SecretsClient};
 use async_trait::async_trait;
 use provider_sdk::{
-    Fault, KindDocs, NodeSettings,
+    Fault, KindDocs, Material, NodeSettings,
     bundle::Bundle,
     params::{AccessError, KindDescription, ParamError},
     store::{SecretPathError, Store, StoreKind, StoreLister, StoredSecret, invalid_store_fault},
@@ -128,7 +128,13 @@ impl Store for SecretStore {
     }
 
     async fn check(&self, path: &str, sample: &Bundle) -> Result<(), Fault> {
-        self.stage(path, sample).await
+        // Kubernetes reports an immutable Secret or another field manager only for a value that changes.
+        let mut next = Bundle { version: sample.version.saturating_add(1), ..sample.clone() };
+        let password = SecretString::from(format!("{}0", sample.login.password()));
+        next.login.material = Material::new(sample.login.material.iter().map(|(name, secret)| {
+            (name.to_owned(), if name == "password" { password.clone() } else { secret.clone() })
+        }));
+        self.stage(path, &next).await
     }
 
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {

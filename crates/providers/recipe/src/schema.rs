@@ -229,6 +229,7 @@ pub struct Operation {
     pub refused: Option<Expression>,
     pub value: Option<Expression>,
     pub revision: Option<Expression>,
+    pub cache_seconds: Option<Expression>,
 }
 
 /// A test login through a built-in kind of target.

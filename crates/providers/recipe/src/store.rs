@@ -10,7 +10,10 @@ use provider_sdk::{
     store::{SecretPathError, Store, StoreKind, StoredSecret, invalid_store_fault, parse_access},
 };
 use secrecy::{ExposeSecret as _, SecretString};
-use types::{store::Store as DeclaredStore, time::Time};
+use types::{
+    store::Store as DeclaredStore,
+    time::{Span, Time},
+};
 
 use crate::{
     connection::Connection,
@@ -246,6 +249,20 @@ impl Store for RecipeStore {
 
     async fn access_expiry(&self) -> Result<Option<Time>, Fault> {
         read_access_expiry(&self.connection).await
+    }
+
+    async fn cache_time(&self, path: &str) -> Result<Option<Span>, Fault> {
+        let read = self.kind.recipe.operation(Verb::Read);
+        let Some(expression) = read.and_then(|read| read.cache_seconds.as_ref()) else { return Ok(None) };
+        let mut run = Run::new(&self.connection, Verb::Read)?;
+        run.scope.set("path", path);
+        if !run.execute().await? {
+            return Ok(None);
+        }
+        let Some(text) = run.scope.optional_text(Some(expression))? else { return Ok(None) };
+        let seconds: u64 =
+            text.parse().map_err(|_| Fault::permanent("`cacheSeconds` is not a whole number"))?;
+        Ok(Some(Span(seconds.saturating_mul(1_000))))
     }
 
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {

@@ -152,7 +152,7 @@ fn signature(recipe: &Recipe, verb: Verb) -> [&'static [&'static str]; 3] {
         Verb::Install => [&["password", "secrets", "current", "lifetime", "expires"], &[], &[]],
         Verb::Probe => [&["id", "password", "secrets"], &[], &["refused"]],
         Verb::Retire | Verb::Sever => [&["id", "password", "secrets", "survivor", "random"], &[], &[]],
-        Verb::Read => [&[], &["value"], &["revision"]],
+        Verb::Read => [&[], &["value"], &["revision", "cacheSeconds"]],
         Verb::Delete => [&["exists", "revision"], &[], &[]],
     }
 }
@@ -264,6 +264,7 @@ impl<'a> KnownNames<'a> {
             ("refused", operation.refused.as_ref()),
             ("value", operation.value.as_ref()),
             ("revision", operation.revision.as_ref()),
+            ("cacheSeconds", operation.cache_seconds.as_ref()),
         ] {
             if let Some(result) = result {
                 let is_expected = required.contains(&name) || optional.contains(&name);

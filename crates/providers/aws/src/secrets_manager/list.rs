@@ -9,7 +9,7 @@ use provider_sdk::{
 };
 use types::time::Time;
 
-use super::{CURRENT, NOT_FOUND, SecretsManager};
+use super::{CURRENT, NOT_FOUND, SecretsManager, find_write_conflict};
 use crate::client;
 
 const PAGE_SIZE: i32 = 100;
@@ -37,6 +37,12 @@ impl StoreLister for SecretsManager {
 impl SecretsManager {
     /// Returns `None` for a secret without a value. A transient fault ends the page, so that it can be read again.
     async fn read_entry(&self, entry: SecretListEntry) -> Result<Option<ListedSecret>, Fault> {
+        let write_conflict = find_write_conflict(
+            entry.arn(),
+            entry.primary_region(),
+            entry.owning_service(),
+            entry.rotation_enabled,
+        );
         let path = entry.name.unwrap_or_default();
         let request = self.client.get_secret_value().secret_id(&path).version_stage(CURRENT);
         let (written, data) = match request.send().await {
@@ -50,12 +56,6 @@ impl SecretsManager {
                 fault => (None, Err(fault)),
             },
         };
-        let owner = entry.owning_service.filter(|service| !service.is_empty());
-        let write_conflict =
-            owner.map(|service| format!("the AWS service `{service}` manages it")).or_else(|| {
-                (entry.rotation_enabled == Some(true))
-                    .then(|| "AWS rotates it: turn that off (CancelRotateSecret)".to_owned())
-            });
         let changed = written.and_then(|date| u64::try_from(date.to_millis().ok()?).ok()).map(Time);
         Ok(Some(ListedSecret { path, changed, data, write_conflict }))
     }

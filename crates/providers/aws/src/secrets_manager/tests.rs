@@ -80,13 +80,25 @@ async fn store_responding_once(body: &'static str) -> SecretsManager {
 }
 
 #[tokio::test]
-async fn a_secret_that_aws_rotates_is_neither_staged_nor_replaced() {
-    let described = r#"{"RotationEnabled": true, "VersionIdsToStages": {"theirs": ["AWSCURRENT"]}}"#;
-    let refusal = Fault::rejected("AWS rotates this secret itself: turn that off (CancelRotateSecret)");
+async fn a_check_refuses_the_same_secrets_as_a_write() {
     let bundle = bundle(1, "db", "p");
-    let store = store_responding_once(described).await;
-    assert_eq!(store.stage("orders", &bundle).await, Err(refusal.clone()));
     let stored = StoredSecret { data: None, revision: "theirs".to_owned() };
-    let store = store_responding_once(described).await;
-    assert_eq!(store.replace("orders", &stored, &bundle).await, Err(refusal));
+    for (described, expected) in [
+        (r#"{"RotationEnabled": true}"#, "CancelRotateSecret"),
+        (r#"{"DeletedDate": 1700000000}"#, "RestoreSecret"),
+        (r#"{"OwningService": "rds"}"#, "`rds` manages"),
+        (
+            r#"{"ARN": "arn:aws:secretsmanager:eu-west-1:1:secret:a", "PrimaryRegion": "us-east-1"}"#,
+            "replica",
+        ),
+    ] {
+        let refusal = store_responding_once(described).await.check("orders", &bundle).await.unwrap_err();
+        assert!(refusal.message.contains(expected), "{refusal}");
+        let store = store_responding_once(described).await;
+        assert_eq!(store.stage("orders", &bundle).await, Err(refusal.clone()));
+        let store = store_responding_once(described).await;
+        assert_eq!(store.replace("orders", &stored, &bundle).await, Err(refusal));
+    }
+    let primary = r#"{"ARN": "arn:aws:secretsmanager:eu-west-1:1:secret:a", "PrimaryRegion": "eu-west-1"}"#;
+    assert_eq!(store_responding_once(primary).await.check("orders", &bundle).await, Ok(()));
 }
