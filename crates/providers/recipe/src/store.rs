@@ -236,6 +236,12 @@ impl Store for RecipeStore {
         for path in self.entry_paths(path, bundle)? {
             let entry = self.read_entry(path).await?;
             let content = self.content_for(&entry, bundle)?;
+            let fields = parse_json_object(entry.value.as_ref());
+            if self.holds_bundle && fields.contains_key("version") && !fields.contains_key("credential") {
+                return Err(Fault::rejected(
+                    "a rotation would overwrite the secret's own key `version`: rename that key, or name another `path`",
+                ));
+            }
             if self.kind.recipe.has(Verb::Check) {
                 self.send(Verb::Check, &entry, &content, bundle).await?;
             }
