@@ -3,6 +3,7 @@
 mod fixture;
 mod from_vault;
 mod large_estate;
+mod readers;
 mod suite_aws;
 mod suite_recipe_servers;
 mod vault;

@@ -69,7 +69,7 @@ impl StoredCredential<'_> {
         };
         let mut schedule = format!("  credential: {name}\n  timing: {{{timing}}}\n");
         if let Some(overlap) = self.overlap {
-            writeln!(schedule, "  policy: {{overlapMax: {}}}", document::Span(overlap.0))
+            writeln!(schedule, "  policy: {{overlapMax: {}, onOverlapEnd: hold}}", document::Span(overlap.0))
                 .expect("a string accepts any text");
         }
         [

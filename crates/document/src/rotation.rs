@@ -62,7 +62,7 @@ document! {
         attempt_node: Option<String>,
         /// The manual step that a person must do before the rotation continues
         by_hand: Option<String>,
-        /// Who still used the old version after consumers acknowledged the switch
+        /// Who was seen to use the old version during the overlap
         #[serde(skip_serializing_if = "Option::is_none")]
         used_by: Option<String>,
         /// Running jobs that keep the rotation in its current stage

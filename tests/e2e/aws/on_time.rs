@@ -200,7 +200,7 @@ metadata: {{name: {CREDENTIAL}}}
 spec:
   credential: {CREDENTIAL}
   timing: {{every: {PERIOD_MS}ms, phase: 0s}}
-  policy: {{overlapMax: 1ms}}
+  policy: {{overlapMax: 1ms, onOverlapEnd: retire}}
 "
     )
 }

@@ -206,7 +206,10 @@ async fn start_overlap(policy: &str) -> (Stage, Overlap) {
 
 /// Asserts that the drain ended for this reason, and not before the maximum overlap.
 fn assert_overlap_expired(overlap: &Overlap, rotation: &v1::Rotation, reason: &str) {
-    let entry = rotation.history.iter().find(|entry| entry.stage == "drain");
+    let entry = rotation
+        .history
+        .iter()
+        .find(|entry| entry.stage == "drain" && entry.note.starts_with("overlap over"));
     let entry = entry.unwrap_or_else(|| panic!("no drain: {}", describe_rotation(rotation)));
     assert!(entry.note.starts_with(reason), "{}", describe_rotation(rotation));
     assert!(entry.at_ms >= overlap.until_ms, "the drain ended before the maximum overlap");

@@ -5,6 +5,7 @@ use std::{fs, time::Duration};
 use harness::{
     Child, Postgres,
     canary::{Canary, search},
+    eventually,
     openbao::{Openbao, ROOT_TOKEN},
     stage::SingleNode,
 };
@@ -30,7 +31,7 @@ pub struct Estate {
 impl Estate {
     pub async fn start() -> Self {
         let node = SingleNode::init();
-        Self { server: node.start("AWS_EC2_METADATA_DISABLED=true").await, node }
+        Self { server: node.start("AWS_EC2_METADATA_DISABLED=true REVOLVE_PAUSE_FILE=pause").await, node }
     }
 
     /// The spec can refer to `secret` as `{env: SECRET}`.
@@ -50,7 +51,7 @@ impl Estate {
         );
         postgres.admin().await.batch_execute(&sql).await.unwrap();
         let params = format!(
-            "host: 127.0.0.1, port: {}, admin_user: revolve, manage_second_user: true",
+            "host: 127.0.0.1, port: {}, admin_user: revolve, manage_second_user: true, max_connections: 8",
             postgres.port()
         );
         self.declare(
@@ -134,6 +135,16 @@ pub fn secret_with_keys(port: u16, user: &str) -> Value {
 
 pub fn secret_with_url(port: u16, user: &str) -> Value {
     json!({ "DATABASE_URL": format!("postgresql://{user}:{PASSWORD}-{user}@127.0.0.1:{port}/postgres?application_name=shop"), "MODE": "live" })
+}
+
+/// Does not log in as `user`, because that would count as use and extend the overlap.
+pub async fn wait_until_disabled(postgres: &Postgres, user: &str, within: Duration) {
+    let admin = postgres.admin().await;
+    let query = "SELECT NOT rolcanlogin OR rolpassword IS NULL FROM pg_authid WHERE rolname = $1";
+    eventually("the old login to end", within, async || {
+        admin.query_one(query, &[&user]).await.unwrap().get::<_, bool>(0)
+    })
+    .await;
 }
 
 /// Logs in like an application that knows only the secret's original keys. Returns the user.

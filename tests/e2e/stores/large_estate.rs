@@ -5,7 +5,9 @@ use std::{fs, sync::Arc, time::Duration};
 use harness::eventually;
 use serde_json::json;
 
-use super::fixture::{ADOPT, Estate, PASSWORD, Vault, log_in, secret_with_keys, secret_with_url};
+use super::fixture::{
+    ADOPT, Estate, PASSWORD, Vault, log_in, secret_with_keys, secret_with_url, wait_until_disabled,
+};
 
 const SECRET_COUNT: usize = 2_000;
 const LOGIN_COUNT: usize = 200;
@@ -54,7 +56,8 @@ async fn of_2000_secrets_200_are_adopted_and_rotated_without_a_failed_login() {
     }
     for user in &users {
         let old = secret_with_keys(postgres.port(), user);
-        eventually("the old login to end", TIMEOUT, async || log_in(&old).await.is_err()).await;
+        wait_until_disabled(&postgres, user, TIMEOUT).await;
+        log_in(&old).await.unwrap_err();
         assert_eq!(log_in(&vault.get(&format!("prod/{user}/db")).await).await.unwrap(), format!("{user}_b"));
     }
     readers.abort();

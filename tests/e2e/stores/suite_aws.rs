@@ -3,18 +3,39 @@
 use harness::{Moto, eventually, stage::WITHIN};
 use serde_json::json;
 
-use super::fixture::{ADOPT, Estate, log_in, secret_with_keys, secret_with_url};
+use super::{
+    fixture::{ADOPT, Estate, log_in, secret_with_keys, secret_with_url},
+    readers::{check_other_writer, check_startup_reader},
+};
 
-#[tokio::test]
-async fn text_secrets_keep_their_shape_and_others_are_reported() {
-    let estate = Estate::start().await;
-    let (moto, postgres) = tokio::join!(Moto::start(), estate.add_postgres(&["shop", "mail"]));
+async fn add_secrets_manager(estate: &Estate) -> Moto {
+    let moto = Moto::start().await;
     let access = "access: {access_key_id: {env: SECRET}, secret_access_key: {env: SECRET}}";
     let spec = format!(
         "kind: aws-secrets-manager, params: {{region: us-east-1, endpoint_url: '{}'}}, {access}",
         moto.endpoint()
     );
     estate.declare("Store", "estate", &spec, "testing");
+    moto
+}
+
+#[tokio::test]
+async fn a_reader_that_reads_only_at_startup_survives_the_deadline() {
+    let estate = Estate::start().await;
+    check_startup_reader(&estate, &add_secrets_manager(&estate).await).await;
+}
+
+/// Each call of the emulator's client starts a process, so this covers only the two steps that can lock readers out.
+#[tokio::test]
+async fn another_writer_never_locks_readers_out() {
+    let estate = Estate::start().await;
+    check_other_writer(&estate, &add_secrets_manager(&estate).await, &["retire", "publish"]).await;
+}
+
+#[tokio::test]
+async fn text_secrets_keep_their_shape_and_others_are_reported() {
+    let estate = Estate::start().await;
+    let (moto, postgres) = tokio::join!(add_secrets_manager(&estate), estate.add_postgres(&["shop", "mail"]));
     for secret in [
         json!({ "Name": "prod/shop", "SecretString": secret_with_keys(postgres.port(), "shop").to_string() }),
         json!({ "Name": "prod/mail", "SecretString": secret_with_url(postgres.port(), "mail")["DATABASE_URL"] }),

@@ -6,7 +6,9 @@ use api::v1;
 use harness::{Postgres, eventually, stage::WITHIN};
 use serde_json::json;
 
-use super::fixture::{ADOPT, Estate, PASSWORD, log_in, secret_with_keys, secret_with_url};
+use super::fixture::{
+    ADOPT, Estate, PASSWORD, log_in, secret_with_keys, secret_with_url, wait_until_disabled,
+};
 
 const FAILURE: &str = "password authentication failed for user \"shop\"";
 
@@ -36,7 +38,8 @@ async fn copies_are_rotated_together_or_block_the_adoption() {
     let before = vault.get("prod/shop").await;
     assert_eq!(before, secret_with_keys(postgres.port(), "shop"));
     estate.node.run("revolve rotate prod-shop");
-    eventually("the old login to end", WITHIN, async || log_in(&before).await.is_err()).await;
+    wait_until_disabled(&postgres, "shop", WITHIN).await;
+    log_in(&before).await.unwrap_err();
     for path in ["prod/shop", "reports/shop"] {
         assert_eq!(log_in(&vault.get(path).await).await.unwrap(), "shop_b");
     }
@@ -59,7 +62,7 @@ async fn an_adopted_secret_keeps_its_shape_through_edits_rotations_and_an_undo()
     vault.put(path, secret("pooler:6432/postgres", &old)).await;
     estate.report("store scan estate", 0).expect("café/shop [eu]?%", "unmatched", "--map-host");
     estate.report(&format!("{ADOPT} --secret '*' --map-host pooler:6432=pg --overlap 1s"), 0);
-    let (edited, node) = ("other:6432/postgres?sslmode=verify-full", &estate.node);
+    let (edited, node) = ("pooler:6432/postgres?sslmode=verify-full", &estate.node);
     vault.put(path, secret(edited, "reports:another")).await;
     node.assert_refused("revolve credential check caf-shop-eu", "now holds the login of another user");
     vault.put(path, secret(edited, &old)).await;

@@ -37,6 +37,7 @@ mod noun;
 mod operator;
 mod policy;
 mod prune;
+mod readers;
 mod report;
 mod resource;
 mod revocation;

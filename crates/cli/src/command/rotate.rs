@@ -1,18 +1,14 @@
 //! `revolve rotate`: rotates a credential now, and shows the steps as they happen.
 
 use api::v1::{self, GetRotationRequest, TriggerScheduleRequest, resource::Kind as Message};
-use document::{
-    Rotation, Span, TestResult,
-    kind::{Kind, ResourceMessage as _},
-    wording,
-};
+use document::{Rotation, Span, TestResult, kind::Kind, wording};
 use model::{
     caps, evidence::describe_login_use, features::gates::gate_password::PasswordEvidence,
     process::attempt::PlaceStatus, time::Time,
 };
 use revolve_client::Client;
 
-use super::{non_empty, rotation::note_wait};
+use super::{non_empty, readers, rotation::note_wait};
 use crate::{
     app::{self, App},
     exit::{CommandError, CommandResult, ExitKind},
@@ -41,6 +37,16 @@ pub async fn run(app: &App, args: RotateArgs) -> CommandResult {
     app.output.print_note(&format!("Rotating `{}` ({id})", args.name));
     let rotation = follow_rotation(app, &client, &id, args.timeout).await?;
     let credential = query::fetch_credential(&client, &rotation.credential).await?;
+    if is_in_overlap(&rotation) && !readers::has_required_consumer(&client, &credential).await? {
+        app.output.print_text(&Rotation::from(&rotation), &format!("{}\n", describe_overlap(&rotation)))?;
+        let on_overlap_end = policy.unwrap_or_default().on_overlap_end;
+        readers::print_protection(app, &client, &rotation, &credential, &on_overlap_end).await;
+        return Ok(ExitKind::Done);
+    }
+    let has_replaced_value = rotation.stage == "settled" && rotation.from_version > 0;
+    if has_replaced_value && credential.strategy == "single-user" && !credential.stores.is_empty() {
+        app.output.print_note(&readers::ReaderProtection::NoOverlap.describe(""));
+    }
     let (sentence, exit) = conclude(&rotation, &credential);
     if rotation.switch_unconfirmed && rotation.stage == "settled" {
         app.output.print_note(
@@ -156,6 +162,23 @@ pub fn describe_partial_publication(rotation: &v1::Rotation) -> String {
     )
 }
 
+/// Whether two logins work side by side, with a deadline, and no person has to act.
+fn is_in_overlap(rotation: &v1::Rotation) -> bool {
+    rotation.stage == "drain"
+        && rotation.drain_until_ms > 0
+        && rotation.by_hand.is_empty()
+        && rotation.first_use_advice.is_empty()
+        && !is_key_rotation(rotation)
+}
+
+fn describe_overlap(rotation: &v1::Rotation) -> String {
+    let v1::Rotation { credential: name, from_version: old, to_version: new, .. } = rotation;
+    let deadline = format_utc(Time(rotation.drain_until_ms));
+    format!(
+        "`{name}` now uses version {new}, and version {old} keeps working during the overlap, whose deadline is {deadline}."
+    )
+}
+
 fn is_key_rotation(rotation: &v1::Rotation) -> bool {
     rotation.phase > 0 || rotation.history.iter().any(|passage| passage.stage == "distribute")
 }
@@ -176,10 +199,7 @@ async fn is_overlap_long(client: &Client, rotation: &v1::Rotation) -> Result<boo
         return Ok(!rotation.used_by.is_empty());
     }
     let credential = query::fetch_credential(client, &rotation.credential).await?;
-    let consumers = query::fetch_all_resources(client, Kind::Consumer).await?;
-    let has_required_consumer = consumers.iter().any(|resource| {
-        matches!(&resource.kind, Some(Message::Consumer(consumer)) if consumer.required && consumer.concerns(&credential))
-    });
+    let has_required_consumer = readers::has_required_consumer(client, &credential).await?;
     let overlap_min_ms =
         query::fetch_all_resources(client, Kind::Schedule).await?.iter().find_map(|resource| {
             let Some(Message::Schedule(schedule)) = &resource.kind else { return None };
@@ -301,7 +321,6 @@ fn describe_old_login_use(rotation: &v1::Rotation, is_new_login_seen: Option<boo
 fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, ExitKind) {
     let v1::Rotation { id, credential: name, from_version: old, to_version: new, .. } = rotation;
     let rotated = format!("`{name}` now uses version {new}");
-    let until = format_utc(Time(rotation.drain_until_ms));
     let details = format!("see `revolve rotation get {id}`");
     let is_new_login_seen = Rotation::from(rotation).evidence.iter().find_map(TestResult::is_seen_in_use);
     match rotation.stage.as_str() {
@@ -331,10 +350,7 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
                 (format!("`{name}` will use version {new} after waiting for {awaited}."), ExitKind::Attention)
             }
         }
-        "drain" if rotation.used_by.is_empty() => (
-            format!("{rotated}, and version {old} keeps working during the overlap, at most until {until}."),
-            ExitKind::Done,
-        ),
+        "drain" if rotation.used_by.is_empty() => (describe_overlap(rotation), ExitKind::Done),
         "drain" if rotation.switch_unconfirmed || is_new_login_seen.is_some() => {
             let exit = if rotation.switch_unconfirmed { ExitKind::Attention } else { ExitKind::Done };
             (describe_old_login_use(rotation, is_new_login_seen), exit)

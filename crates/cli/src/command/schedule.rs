@@ -16,7 +16,7 @@ use super::{non_empty, resource};
 use crate::{
     app::{self, App},
     exit::{CommandError, CommandResult, ExitKind},
-    output::time_format,
+    output::{escape_line, time_format},
     query::unexpected_response,
     show,
     wait::{self, PollStatus},
@@ -167,10 +167,11 @@ pub async fn wait_for_rotation(
         let (version, end) = (ended.to_version, time_format::format_utc(Time(ended.drain_until_ms)));
         app.output.print_note(&match ended.used_by.as_str() {
             "" => format!(
-                "version {version} is current; the old one ends by {end}, unless it is still used then"
+                "version {version} is current; the old one works during the overlap, whose deadline is {end}"
             ),
             used_by => format!(
-                "version {version} is current, and the old one is still used ({used_by}); it works until {end}"
+                "version {version} is current, and the old one is still used ({}); `onOverlapEnd` decides whether it works beyond {end}",
+                escape_line(used_by)
             ),
         });
     }

@@ -109,6 +109,7 @@ impl RotationActivity {
             && overlap_end.is_some()
             && rotation.job_wait_until.is_none()
             && rotation.used_by.is_empty()
+            && !rotation.is_past_deadline()
             && !state.awaits_first_use(rotation)
         {
             self.in_overlap += 1;

@@ -17,6 +17,7 @@ use model::{
         attempt::Job,
         rotation::{Rotation, RotationOrder, RotationStage},
     },
+    time::Time,
 };
 
 use crate::{
@@ -171,6 +172,22 @@ fn describe_old_login_use(rotation: &Rotation) -> String {
     }
 }
 
+fn describe_longer_overlap(rotation: &Rotation) -> Option<&'static str> {
+    if rotation.stage != RotationStage::Drain {
+        None
+    } else if rotation.is_past_deadline() {
+        Some("The old login keeps working beyond the deadline, until a check of the target finds it idle.")
+    } else {
+        (rotation.store_repairs > 0)
+            .then_some("Revolve has repaired a store, so its readers get the full overlap again.")
+    }
+}
+
+fn find_deadline(rotation: &Rotation) -> Option<Time> {
+    let has_overlap = rotation.stage == RotationStage::Drain && rotation.ring.is_none();
+    if has_overlap { rotation.job_wait_until.max(rotation.drain_until) } else { rotation.job_wait_until }
+}
+
 /// Describes what an unfinished rotation is waiting for.
 pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
     let is_draining = !rotation.stage.is_terminal() && effective_stage(rotation) == RotationStage::Drain;
@@ -181,9 +198,6 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
     };
     let jobs: Vec<_> = state.jobs_awaited_by(rotation).take(MAX_NAMES).collect();
     let jobs = jobs.into_iter().map(|job| document::consumer_job::to_wire(state, job));
-    let wait_deadline = rotation.job_wait_until.max(
-        rotation.drain_until.filter(|_| rotation.stage == RotationStage::Drain && rotation.ring.is_none()),
-    );
     html! {
         @if let Some(hold) = document::rotation::describe_hold(state, rotation) {
             p { "Applications cannot read the secret while it is on hold. Waiting for " (render_message(&hold)) "." }
@@ -215,6 +229,8 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
             }
         } @else if rotation.stage == RotationStage::Drain && rotation.drain_until.is_none() {
             p { "The old version is revoked when it is no longer in use." }
+        } @else if let Some(reason) = describe_longer_overlap(rotation) {
+            p { (reason) }
         } @else if rotation.stage == RotationStage::Drain && rotation.is_reverted() {
             p { "The previous version is published again. Gates and the readers of a store may get the full overlap to switch back." }
         } @else if rotation.stage == RotationStage::Drain && state.required_consumers_of(rotation).next().is_none() {
@@ -238,7 +254,7 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
         @if let Some(aborted) = rotation.from.filter(|_| rotation.is_reverted()) {
             p { "The rotation is being rolled back. Version " (aborted) " is revoked after its users have had time to switch back." }
         }
-        @if let Some(wait_deadline) = wait_deadline { p { "The deadline is " (render_time(wait_deadline.0, request.now)) "." } }
+        @if let Some(wait_deadline) = find_deadline(rotation) { p { "The deadline " (if wait_deadline < request.now { "was " } else { "is " }) (render_time(wait_deadline.0, request.now)) "." } }
     }
 }
 

@@ -222,6 +222,11 @@ pub trait TargetKind: Send + Sync {
         None
     }
 
+    /// Whether a target that lists no sessions may report when a value was last used.
+    fn may_report_last_use(&self, target: &Target) -> bool {
+        self.capabilities(target).origin == ValueOrigin::Issued
+    }
+
     /// Whether the provider can list sessions and privileges.
     fn can_list_sessions(&self) -> bool {
         false

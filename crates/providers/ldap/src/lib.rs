@@ -55,6 +55,10 @@ impl TargetKind for Ldap {
         check_strategy(&settings, strategy)
     }
 
+    fn may_report_last_use(&self, _: &Target) -> bool {
+        true
+    }
+
     fn capabilities(&self, target: &Target) -> Capabilities {
         let expires_users = LdapSettings::parse(target)
             .is_ok_and(|settings| settings.directory == DirectoryKind::ActiveDirectory);

@@ -22,7 +22,7 @@ use crate::{
     kind::RecipeKind,
     provider::{RecipeProvider, value_settings},
     rights,
-    schema::{Origin, Username},
+    schema::{Origin, Username, Verb},
     via::ViaTarget,
 };
 
@@ -79,6 +79,10 @@ impl TargetKind for RecipeKind {
             is_tested_by_lookup: self.recipe.keys.tested_by_lookup,
             ..ProviderProfile::default()
         }
+    }
+
+    fn may_report_last_use(&self, _: &Target) -> bool {
+        self.recipe.operation(Verb::List).is_some_and(|list| list.last_used.is_some())
     }
 
     fn capabilities(&self, _: &Target) -> Capabilities {

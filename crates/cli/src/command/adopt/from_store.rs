@@ -13,6 +13,7 @@ use crate::{
     app::App,
     command::{
         import::names_in_use,
+        readers::ReaderProtection,
         store_scan::{
             BATCH_SIZE, ProgressReporter, ScanRequest,
             inventory::{LoginGroup, StoreInventory},
@@ -51,7 +52,7 @@ pub async fn run(app: &App, args: &AdoptArgs, store: &str) -> CommandResult {
         ));
     }
     let mut planned = plan_adoptions(app, args, &mut inventory.accounts, names_in_use(app).await?)?;
-    explain_consequences(app, args, &planned);
+    explain_consequences(app, &client, args, &planned).await;
     let yaml = planned.iter().map(|adoption| adoption.yaml.as_str()).collect::<Vec<_>>().join("---\n");
     if !args.dry_run && !planned.is_empty() {
         confirm(&app.output, args.yes, &format!("adopting the selected logins ({})", planned.len()), store)?;
@@ -113,10 +114,25 @@ fn plan_adoptions<'a>(
     Ok(planned)
 }
 
-fn explain_consequences(app: &App, args: &AdoptArgs, planned: &[PlannedAdoption<'_>]) {
+/// Counts the adoptions by their strategy, and by what protects their readers.
+async fn count_by_protection(
+    client: &Client,
+    planned: &[PlannedAdoption<'_>],
+) -> BTreeMap<(String, ReaderProtection), usize> {
+    let mut by_target = BTreeMap::<_, Vec<&v1::Credential>>::new();
+    for plan in planned.iter().filter_map(|adoption| adoption.account.plan()) {
+        by_target.entry((&plan.target, &plan.strategy)).or_default().push(plan);
+    }
     let mut counts = BTreeMap::<_, usize>::new();
+    for plans in by_target.into_values() {
+        let protection = ReaderProtection::fetch(client, plans[0]).await;
+        *counts.entry((plans[0].strategy.clone(), protection)).or_default() += plans.len();
+    }
+    counts
+}
+
+async fn explain_consequences(app: &App, client: &Client, args: &AdoptArgs, planned: &[PlannedAdoption<'_>]) {
     for PlannedAdoption { account, name, .. } in planned {
-        *counts.entry(account.plan().map_or("", |plan| &plan.strategy)).or_default() += 1;
         if account.login.paths.len() > 1 {
             app.output.print_note(&format!(
                 "`{name}` updates the copies {}",
@@ -131,8 +147,8 @@ fn explain_consequences(app: &App, args: &AdoptArgs, planned: &[PlannedAdoption<
         }
     }
     let overlap = Span(args.overlap.unwrap_or(DEFAULT_OVERLAP).0.min(args.every.0));
-    for (strategy, count) in counts {
-        let consequence = match strategy {
+    for ((strategy, protection), count) in count_by_protection(client, planned).await {
+        let consequence = match strategy.as_str() {
             "alternating-users" => format!(
                 "applications must read the user name and the password again within {overlap} of a rotation"
             ),
@@ -141,7 +157,8 @@ fn explain_consequences(app: &App, args: &AdoptArgs, planned: &[PlannedAdoption<
             ),
             _ => "after a rotation, logins fail until the application reads the secret again".to_owned(),
         };
-        app.output.print_note(&format!("{count} with {strategy}: {consequence}."));
+        app.output
+            .print_note(&format!("{count} with {strategy}: {consequence}. {}", protection.describe("hold")));
     }
     if !planned.is_empty() {
         app.output.print_note(&format!("Each is rotated every {}.", args.every));

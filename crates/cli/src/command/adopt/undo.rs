@@ -335,6 +335,10 @@ impl<'a> UndoRun<'a> {
             "drain" if rotation.drain_until_ms > 0 && rotation.used_by.is_empty() => {
                 format!("repeat this command after {}", format_utc(Time(rotation.drain_until_ms)))
             }
+            "drain" if !rotation.used_by.is_empty() => format!(
+                "restart the clients of that login ({}), and repeat this command when {id} has ended",
+                escape_line(&rotation.used_by)
+            ),
             _ => format!("see `revolve rotation get {id}`, and repeat this command afterwards"),
         };
         Err(CommandError::refused(
