@@ -398,7 +398,8 @@ fn read_path(wire: &v1::Placement) -> Result<String, FieldError> {
 fn read_keys(wire: &v1::Placement) -> Result<BTreeMap<String, String>, FieldError> {
     let is_key =
         |key: &str| !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
-    let in_place_count = wire.keys.values().filter(|value| *value == "in-place").count();
+    let in_place_count =
+        wire.keys.values().filter(|value| *value == "in-place" || value.starts_with("in-place at ")).count();
     if ![0, wire.keys.len()].contains(&in_place_count) {
         return Err(FieldError::new("keys", "either all keys of a secret are `in-place`, or none"));
     }

@@ -1,7 +1,9 @@
 //! Plain words for the released names that JSON, flags and stored data use. Unknown input is returned unchanged.
 
 /// How stored rotation notes begin, and what is shown instead.
-const NOTE_OPENINGS: [(&str, &str); 12] = [
+const NOTE_OPENINGS: [(&str, &str); 13] = [
+    // The refusal of a store has this class too, so that it is retried without a limit.
+    ("failed (unreachable): store `", "held up by store `"),
     ("candidate sealed", "the new value was generated and stored encrypted"),
     ("every required consumer has moved", "every required consumer has acknowledged"),
     ("done: no stores beside `builtin`", "published; the credential has no external store"),
@@ -114,6 +116,7 @@ mod tests {
             step_note("done: 2 sessions cut; not at b: down"),
             "done: 2 sessions closed; not at b: down"
         );
+        assert_eq!(step_note("failed (unreachable): store `kv`: denied"), "held up by store `kv`: denied");
         assert_eq!(step_note("a note of a later release"), "a note of a later release");
     }
 }

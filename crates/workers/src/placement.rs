@@ -1,6 +1,10 @@
-//! A store as one credential sees it: adds the declared keys and refuses secrets that belong to another credential.
+//! A store as one credential sees it: adds the declared keys and refuses every write to a secret that belongs to
+//! another credential, holds another login or names another server.
 
+mod own_logins;
 mod readers;
+#[cfg(test)]
+mod tests;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -13,6 +17,7 @@ use provider_sdk::{
 use secrecy::SecretString;
 use serde_json::Value;
 
+pub use self::own_logins::OwnLogins;
 pub(crate) use self::readers::ReaderLogin;
 
 /// A store that holds the credential, with the secret to access it.
@@ -43,38 +48,39 @@ type HasSecret = dyn Fn(&str, &str) -> bool + Send + Sync;
 #[derive(Clone)]
 pub struct SecretOwnership {
     has_secret: Arc<HasSecret>,
-    users: Vec<String>,
+    pub(crate) logins: OwnLogins,
     /// Set only before the target changes. Afterwards, a refusal would keep the new value from every reader.
     readers: Option<ReaderLogin>,
 }
 
 impl SecretOwnership {
     pub fn new(has_secret: impl Fn(&str, &str) -> bool + Send + Sync + 'static) -> Self {
-        Self { has_secret: Arc::new(has_secret), users: Vec::new(), readers: None }
+        Self { has_secret: Arc::new(has_secret), logins: OwnLogins::default(), readers: None }
     }
 
-    /// Names the credential's users. A secret that keeps its shape has no other mark of its owner.
-    pub fn set_users(&mut self, users: Vec<String>) {
-        self.users = users;
+    pub fn set_logins(&mut self, logins: OwnLogins) {
+        self.logins = logins;
     }
 
-    /// Fails if the stored secret is marked as belonging to another credential, or its readers would get the wrong user.
+    /// Fails if the stored secret is not this credential's, or its readers would get the wrong user.
     pub fn check(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
         let (fields, credential) = (parse_json_object(stored.data.as_ref()), bundle.credential.as_str());
-        if let Some(data) = stored.data.as_ref().filter(|_| bundle.is_in_place() && !self.users.is_empty()) {
-            bundle.check_users(data, &self.users)?;
-        }
         // A secret that keeps its shape may use this key for something else.
         let is_marked = !bundle.is_in_place() || fields.contains_key("version");
         match fields.get("credential").and_then(Value::as_str).filter(|_| is_marked) {
             Some(owner) if owner != credential && (self.has_secret)(owner, path) => {
                 Err(Fault::rejected(format!(
-                    "the secret is that of credential `{}`: name another `path`, or write `{credential}` into its key `credential` to take it over",
+                    "the secret is that of credential `{}`: name another `path`, or write `{credential}` into its key `credential` and set its `version` to 0 to take it over",
                     owner.escape_debug()
                 )))
             }
             Some(_) | None => {
-                self.readers.as_ref().map_or(Ok(()), |readers| readers.check(&self.users, stored, bundle))
+                if let Some(data) = &stored.data {
+                    self.logins.check(data, bundle)?;
+                }
+                self.readers
+                    .as_ref()
+                    .map_or(Ok(()), |readers| readers.check(&self.logins.users, stored, bundle))
             }
         }
     }
@@ -155,6 +161,10 @@ impl Store for PlacementStore {
         self.store.deletion_time(path).await
     }
 
+    async fn cache_time(&self, path: &str) -> Result<Option<model::time::Span>, Fault> {
+        self.store.cache_time(path).await
+    }
+
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
         self.store.read(path).await
     }
@@ -166,11 +176,15 @@ impl Store for PlacementStore {
     }
 
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
-        self.store.promote(path, &self.with_declared_keys(bundle)?).await
+        let bundle = self.with_declared_keys(bundle)?;
+        self.check_claim(path, &bundle).await?;
+        self.store.promote(path, &bundle).await
     }
 
     async fn restore(&self, path: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault> {
         let current = current.map(|current| self.with_declared_keys(current)).transpose()?;
-        self.store.restore(path, &self.with_declared_keys(candidate)?, current.as_ref()).await
+        let candidate = self.with_declared_keys(candidate)?;
+        self.check_claim(path, &candidate).await?;
+        self.store.restore(path, &candidate, current.as_ref()).await
     }
 }

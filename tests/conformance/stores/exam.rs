@@ -301,6 +301,21 @@ async fn an_existing_secret_keeps_its_address(fixture: &dyn StoreFixture) {
         assert_holds(version, "pooler").await;
     }
     fixture.write(path, "host", "new-pooler").await;
+    let (edited, stored) = (fixture.read(path).await, store.read(path).await.unwrap().unwrap());
+    let results = [
+        store.check(path, &bundle(3)).await,
+        store.stage(path, &bundle(3)).await,
+        store.promote(path, &bundle(3)).await,
+        store.replace(path, &stored, &bundle(3)).await,
+        store.restore(path, &bundle(2), Some(&bundle(1))).await,
+    ];
+    for result in results {
+        assert!(result.unwrap_err().message.contains("set `at=new-pooler`"));
+    }
+    assert_eq!(fixture.read(path).await, edited);
+    fixture
+        .write(path, "revolve_keeps", &edited["revolve_keeps"].replace("at=pooler", "at=new-pooler"))
+        .await;
     store.restore(path, &bundle(2), Some(&bundle(1))).await.unwrap();
     assert_holds(1, "new-pooler").await;
 }

@@ -2,6 +2,7 @@
 
 mod address;
 mod in_place;
+mod server;
 
 use std::collections::BTreeMap;
 
@@ -14,6 +15,7 @@ use types::{name::CredentialName, target::Target};
 pub use self::address::AddressSource;
 use self::address::KEPT_KEYS;
 pub use self::in_place::IN_PLACE;
+pub use self::server::{IN_PLACE_AT, SecretServers, server_name};
 use crate::{Login, Material, TargetAddress, params::ParamError, target};
 
 /// The keys of a bundle in JSON.
@@ -97,7 +99,7 @@ impl Bundle {
         optional_fields: &[&str],
     ) -> Result<Self, BundleKeyError> {
         let plain = Self { extra_keys: Material::default(), ..self.clone() };
-        if keys.values().any(|source| source == IN_PLACE) {
+        if keys.values().any(|source| in_place::is_in_place_source(source)) {
             return Ok(Self { templates: keys.clone(), ..plain });
         }
         let mut fields = parse_json_object(Some(&plain.to_json()));
@@ -216,7 +218,7 @@ impl Serialize for Bundle {
         }
         map.serialize_entry("credential", self.credential.as_str())?;
         map.serialize_entry("version", &self.version)?;
-        let kept: Vec<&str> = self.kept_keys().collect();
+        let kept: Vec<String> = self.kept_keys().map(str::to_owned).chain(self.server_mark()).collect();
         if !kept.is_empty() {
             map.serialize_entry(KEPT_KEYS, &kept.join(","))?;
         }

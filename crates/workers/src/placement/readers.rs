@@ -4,8 +4,9 @@ use provider_sdk::{Fault, Login, bundle::Bundle, store::StoredSecret};
 use secrecy::ExposeSecret as _;
 use serde_json::{Map, Value};
 
-/// A shorter id, such as a row number, may equal an unrelated value.
+/// A shorter id, such as a row number, may equal an unrelated value. It counts only under a name that suggests a login.
 const MIN_DISTINCTIVE_ID_BYTES: usize = 8;
+const ID_NAME_PARTS: [&str; 6] = ["user", "login", "key", "token", "client", "access"];
 
 /// What the readers of a secret log in with before a rotation.
 #[derive(Clone, Debug)]
@@ -31,7 +32,14 @@ impl ReaderLogin {
         stored: &StoredSecret,
         bundle: &Bundle,
     ) -> Result<(), Fault> {
-        let text = stored.data.as_ref().map_or("", |data| data.expose_secret());
+        // A rewrite with any other name shows which keys would keep the present one.
+        let rewritten = if bundle.is_in_place() {
+            let renamed = Bundle { login: Login::new("*", bundle.login.material.clone()), ..bundle.clone() };
+            renamed.rewrite(stored.data.as_ref()).ok()
+        } else {
+            None
+        };
+        let text = rewritten.as_ref().or(stored.data.as_ref()).map_or("", |data| data.expose_secret());
         let fields = match serde_json::from_str::<Map<String, Value>>(text) {
             Ok(fields) => fields,
             Err(_) if bundle.is_in_place() || text.trim().is_empty() => return Ok(()),
@@ -42,19 +50,42 @@ impl ReaderLogin {
                 ));
             }
         };
-        for (key, value) in &fields {
-            if !bundle.owns_key(key) && self.is_in_key(key, value.as_str().unwrap_or_default(), users, bundle)
-            {
-                let key = key.escape_debug();
-                let instead =
-                    if bundle.is_in_place() { " and replace `in-place` with `password`" } else { "" };
-                return Err(Fault::rejected(format!(
-                    "each rotation changes the user name or key id, and none would write `{key}`: \
-                     add `{key}: username` to the store's `keys`{instead}, or remove that key"
-                )));
-            }
+        for (key, value) in fields.iter().filter(|(key, _)| bundle.is_in_place() || !bundle.owns_key(key)) {
+            let Some(path) = self.find_in(key, value, users, bundle) else { continue };
+            let advice = if path == *key {
+                format!("add `{}: username` to the store's `keys`", key.escape_debug())
+            } else {
+                "move it to the top level, declare it as `username` in the store's `keys`".to_owned()
+            };
+            let instead = if bundle.is_in_place() { " and replace `in-place` with `password`" } else { "" };
+            return Err(Fault::rejected(format!(
+                "each rotation changes the user name or key id, and none would write `{}`: \
+                 {advice}{instead}, or remove that key",
+                path.escape_debug()
+            )));
         }
         Ok(())
+    }
+
+    /// Returns the path of a user name or key id in `value`. The JSON parser limits the depth.
+    fn find_in(&self, path: &str, value: &Value, users: &[String], bundle: &Bundle) -> Option<String> {
+        let text = match value {
+            Value::Object(fields) => {
+                return fields
+                    .iter()
+                    .find_map(|(key, value)| self.find_in(&format!("{path}.{key}"), value, users, bundle));
+            }
+            Value::Array(items) => {
+                return items
+                    .iter()
+                    .enumerate()
+                    .find_map(|(index, item)| self.find_in(&format!("{path}.{index}"), item, users, bundle));
+            }
+            Value::String(text) => text.trim().to_owned(),
+            Value::Number(number) => number.to_string(),
+            Value::Null | Value::Bool(_) => return None,
+        };
+        self.is_in_key(path, &text, users, bundle).then(|| path.to_owned())
     }
 
     /// Whether this key holds a user name or key id that changes.
@@ -66,11 +97,19 @@ impl ReaderLogin {
             Self::User => {
                 (name.contains("user") || name.contains("login")) && users.iter().any(|user| user == value)
             }
-            Self::KeyId(Some(id)) => id == value && id.len() >= MIN_DISTINCTIVE_ID_BYTES,
+            Self::KeyId(Some(id)) => {
+                let is_id_name = name == "id"
+                    || name.ends_with(".id")
+                    || ID_NAME_PARTS.into_iter().any(|part| name.contains(part));
+                id == value && (is_id_name || id.len() >= MIN_DISTINCTIVE_ID_BYTES)
+            }
             // Only the names show that a key such as `S3_KEY_ID` belongs to the declared `S3_SECRET`.
             Self::KeyId(None) => {
                 name.ends_with("key_id")
-                    && bundle.templates.keys().any(|other| other.split('_').next() == key.split('_').next())
+                    && bundle
+                        .templates
+                        .keys()
+                        .any(|other| other.split(['_', '.']).next() == key.split(['_', '.']).next())
                     && !bundle.templates.values().any(|source| source.contains("username"))
             }
         }

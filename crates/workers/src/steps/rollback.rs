@@ -59,14 +59,15 @@ pub(super) async fn rollback(
         let waiting = wait_for_delay(rotation, rules.usable_after, "list a key that it may have issued");
         return Ok(waiting.unwrap_or_else(|| done("the target had not issued a value")));
     }
-    restore(task, rotation, tools, candidate).await?;
+    let mut notes = restore(task, rotation, tools, candidate).await?;
     if let Some(version) = current.filter(|_| rotation.is_reverting) {
         let (previous, aborted) = (version.number, candidate.number);
-        return Ok(done(format!(
+        notes.push(format!(
             "version {previous} logs in; version {aborted} keeps working until its users have switched back"
-        )));
+        ));
+        return Ok(done(join_notes(notes)));
     }
-    retire_candidate(task, rotation, tools, provider).await
+    retire_candidate(task, rotation, tools, provider, notes).await
 }
 
 async fn retire_candidate(
@@ -74,6 +75,7 @@ async fn retire_candidate(
     rotation: &RotationContext,
     tools: &dyn StepTools,
     provider: &dyn Provider,
+    mut notes: Vec<String>,
 ) -> Result<StepOutcome, Fault> {
     let (candidate, current, rules) =
         (candidate(rotation)?, rotation.current.as_ref(), tools.key_rules(&task.target));
@@ -90,7 +92,7 @@ async fn retire_candidate(
         true => provider.sever(&request).await.map_or(0, |closed| closed.count),
         false => 0,
     };
-    let mut notes = vec![provider.retire(&request).await?];
+    notes.push(provider.retire(&request).await?);
     if closes_sessions {
         let mut closed = provider.sever(&request).await?;
         closed.count += closed_early;
@@ -263,7 +265,7 @@ async fn unstage(
 ) -> Result<StepOutcome, Fault> {
     let name = &candidate.login.principal;
     let restored = match candidate.login.material.is_empty() {
-        true => Ok(()),
+        true => Ok(Vec::new()),
         false => restore(task, rotation, tools, candidate).await,
     };
     let unchanged = match rotation.install {
@@ -273,7 +275,7 @@ async fn unstage(
         }
     };
     match restored {
-        Ok(()) => Ok(done(unchanged)),
+        Ok(notes) => Ok(done(join_notes([vec![unchanged], notes].concat()))),
         // The store may be the very reason why the install failed. A staged value is given to no consumer.
         Err(fault) if !fault.class.is_transient() || task.failures >= UNSTAGE_RETRIES => {
             Ok(done(format!("{unchanged}. An unused copy of it may remain staged in {fault}")))
@@ -311,20 +313,31 @@ async fn is_accepted(
     }
 }
 
+/// Returns a note for each secret that was left alone because it is no longer the credential's.
 async fn restore(
     task: &StepTask,
     rotation: &RotationContext,
     tools: &dyn StepTools,
     candidate: &OpenedVersion,
-) -> Result<(), Fault> {
+) -> Result<Vec<String>, Fault> {
+    let mut notes = Vec::new();
     let previous = rotation.current.as_ref().map(|version| bundle(task, rotation, version)).transpose()?;
     let bundle = bundle(task, rotation, candidate)?;
     for placement in &rotation.placements {
         let with_context = |fault| with_store_context(fault, placement.store.name.as_str(), &placement.path);
         let store = tools.store(placement).await.map_err(with_context)?;
-        store.restore(&placement.path, &bundle, previous.as_ref()).await.map_err(with_context)?;
+        let Err(fault) = store.restore(&placement.path, &bundle, previous.as_ref()).await else { continue };
+        if fault.class == FailureClass::RejectedByTarget
+            && let Ok(Some(stored)) = store.read(&placement.path).await
+            && let Ok(declared) = bundle.with_keys(&placement.keys)
+            && placement.claims.check(&placement.path, &stored, &declared).is_err()
+        {
+            notes.push(format!("nothing was rolled back in {}", with_context(fault).message));
+        } else {
+            return Err(with_context(fault));
+        }
     }
-    Ok(())
+    Ok(notes)
 }
 
 /// Whether the candidate's sessions can be closed without closing those of the version being restored.

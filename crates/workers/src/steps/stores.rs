@@ -1,17 +1,20 @@
 //! Detects and repairs drift in stores: checks that they are still writable and hold the published version. Other writers
 //! may bring back an old value that the target refuses.
 
+mod drift;
+
 use std::{sync::Arc, time::Duration};
 
 use provider_sdk::{
-    Fault, IssueSeverity, Login, Material, PreflightIssue, Probe, Provider, UsernameChange,
-    bundle::{Bundle, parse_json_object},
+    Fault, IssueSeverity, Login, Material, PreflightIssue, UsernameChange,
+    bundle::{Bundle, IN_PLACE_AT, parse_json_object, server_name},
     secret_document::{PasswordSearch, SecretDocument},
-    store::find_store_kind,
+    store::{Store, StoredSecret, find_store_kind},
 };
 use secrecy::{ExposeSecret as _, SecretString};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
+use self::drift::{DriftKind, find_drift, find_drift_in_place};
 use super::{StepTools, key_ring};
 use crate::{
     deadline::respond_within,
@@ -125,6 +128,8 @@ async fn check_store(
     let (store, path) = (tools.store(placement).await?, placement.path.as_str());
     let bundle = published.bundle(placement)?;
     let stored = store.read(path).await?;
+    // The access must not expire while someone fixes a problem with the secret.
+    let renewal = store.renew_access().await;
     check_kind(published, placement, tools, notices)?;
     if let Some(stored) = &stored
         && let Err(fault) = placement.claims.check(path, stored, &bundle)
@@ -133,7 +138,8 @@ async fn check_store(
     }
     let data = stored.as_ref().and_then(|stored| stored.data.as_ref());
     notices.extend(bundle.address_notices(data));
-    let expected = bundle.keeping_address_of(data)?;
+    notices.extend(data.and_then(|data| describe_unrecorded_server(&bundle, data)));
+    bundle.keeping_address_of(data)?;
     store.check(path, &bundle).await?;
     let readers =
         ReaderLogin::new(tools.key_rules(&published.target).has_id_as_username, Some(&bundle.login));
@@ -149,7 +155,16 @@ async fn check_store(
     if let Some(time) = store.deletion_time(path).await? {
         notices.push(format!("the store deletes this value at {time}: rotate sooner, or turn that off"));
     }
-    if let Some(expiry_warning) = store.renew_access().await? {
+    if let Some(overlap) = published.overlap_max
+        && let Some(lease) = store.cache_time(path).await?
+        && lease > overlap
+    {
+        notices.push(format!(
+            "readers may cache the secret for its lease of {lease}, but the overlap is only {overlap}: give the \
+             secret a shorter `ttl` key, or raise the schedule's `overlapMax`"
+        ));
+    }
+    if let Some(expiry_warning) = renewal? {
         return Ok(StoreStatus::Problem(missing_issue(expiry_warning)));
     }
     let Some(stored) = stored.filter(|_| !bundle.login.material.is_empty()) else {
@@ -162,19 +177,100 @@ async fn check_store(
     if let Some(message) = describe_unwritten_copy(published, &bundle, &text) {
         return Ok(StoreStatus::Problem(missing_issue(message)));
     }
+    repair_drift(published, placement, tools, store.as_ref(), &stored, repair_mode).await
+}
+
+/// Makes sure that the readers of a store get the published version, before its former logins are ended.
+pub(super) async fn confirm_store(
+    published: &Publication,
+    placement: &StorePlacement,
+    tools: &dyn StepTools,
+) -> Result<StoreStatus, Fault> {
+    let (store, path) = (tools.store(placement).await?, placement.path.as_str());
+    let bundle = published.bundle(placement)?;
+    let Some(stored) = store.read(path).await?.filter(|_| !bundle.login.material.is_empty()) else {
+        return Ok(StoreStatus::InSync);
+    };
+    let writable = placement
+        .claims
+        .check(path, &stored, &bundle)
+        .and_then(|()| bundle.keeping_address_of(stored.data.as_ref()));
+    if let Err(fault) = writable {
+        return Ok(StoreStatus::Problem(PreflightIssue::refused(fault.message)));
+    }
+    if published.ring.is_some() {
+        return key_ring::repair_store(store.as_ref(), path, &stored, &bundle, RepairMode::WhereSafe).await;
+    }
+    // A repair must not change the format of the secret, or leave an outdated user name in it.
+    let readers = ReaderLogin::new(
+        tools.key_rules(&published.target).has_id_as_username,
+        published.former_logins.first(),
+    );
+    let is_marked = parse_json_object(stored.data.as_ref()).contains_key("credential");
+    if !is_marked
+        && !bundle.is_in_place()
+        && let Err(fault) = readers.check(&published.users, &stored, &bundle)
+    {
+        return Ok(StoreStatus::Problem(PreflightIssue::refused(fault.message)));
+    }
+    let status =
+        repair_drift(published, placement, tools, store.as_ref(), &stored, RepairMode::WhereSafe).await?;
+    // A value that the published version has too does not end.
+    if matches!(status, StoreStatus::InSync)
+        && let Some(text) = &stored.data
+        && let Some(key) = published.former_logins.iter().find_map(|former| {
+            let ending = former
+                .material
+                .iter()
+                .filter(|(name, secret)| bundle.login.material.get(name) != secret.expose_secret());
+            let ending = Material::new(ending.map(|(name, secret)| (name.to_owned(), secret.clone())));
+            find_undeclared_key(&bundle, &Login::new(&former.principal, ending), text)
+        })
+    {
+        return Ok(StoreStatus::Problem(missing_issue(format!(
+            "`{key}` still holds the previous password, and no rotation writes it: update or remove that key"
+        ))));
+    }
+    Ok(status)
+}
+
+/// Compares a secret that is the credential's own with the published version, and replaces it if that is safe.
+async fn repair_drift(
+    published: &Publication,
+    placement: &StorePlacement,
+    tools: &dyn StepTools,
+    store: &dyn Store,
+    stored: &StoredSecret,
+    repair_mode: RepairMode,
+) -> Result<StoreStatus, Fault> {
+    let (bundle, text) = (published.bundle(placement)?, stored.data.clone().unwrap_or_default());
     let drift = if bundle.is_in_place() {
-        find_drift_in_place(&bundle, &text)
+        find_drift_in_place(published, &bundle, &text)
     } else {
-        find_drift(published, &expected, &parse_json_object(Some(&text)))
+        find_drift(
+            published,
+            &bundle.keeping_address_of(stored.data.as_ref())?,
+            &parse_json_object(Some(&text)),
+        )
     };
     let Some(drift) = drift else {
         return Ok(StoreStatus::InSync);
     };
+    // A password that the target refuses may work at the server that the secret names.
+    if matches!(drift.kind, DriftKind::Login(_))
+        && let Some(server) = placement.claims.logins.find_unknown_server(&text, &bundle)
+    {
+        return Ok(StoreStatus::Problem(missing_issue(format!(
+            "consumers read {} there, for `{server}`, which may be another server: put the login in use back, or \
+             remove the store from the credential",
+            drift.description
+        ))));
+    }
     let provider = tools.provider(&published.target, published.access.as_ref())?;
     if !drift.may_be_replaced(published, provider.as_ref()).await {
         let description = drift.description;
         return Ok(StoreStatus::Problem(missing_issue(format!(
-            "consumers read {description} there, until the next rotation overwrites it"
+            "consumers read {description} there, until the next rotation overwrites it or you put the login in use back"
         ))));
     }
     let (description, version) = (drift.description, published.version.number);
@@ -183,8 +279,20 @@ async fn check_store(
             "consumers read {description} there; version {version} will be restored within 15 minutes, or after any rotation in progress"
         ))));
     }
-    store.replace(path, &stored, &bundle).await?;
+    store.replace(&placement.path, stored, &bundle).await?;
     Ok(StoreStatus::Repaired(format!("it held {description}, and has version {version} again")))
+}
+
+fn describe_unrecorded_server(bundle: &Bundle, stored: &SecretString) -> Option<String> {
+    let servers = bundle.servers_in(stored);
+    let mut names: Vec<String> = servers.named.iter().filter_map(server_name).collect();
+    names.dedup();
+    (bundle.is_in_place() && servers.recorded.is_empty() && !names.is_empty()).then(|| {
+        format!(
+            "a rotation would not notice if the secret named another server: declare `{IN_PLACE_AT}{}` in the store's `keys`",
+            names.join(",")
+        )
+    })
 }
 
 /// Reports the limits that follow from the kind of store.
@@ -257,93 +365,6 @@ fn find_undeclared_key(bundle: &Bundle, login: &Login, stored: &SecretString) ->
     let others = Value::from(fields).to_string();
     let key = equal.or_else(|| Some(search.find(&SecretDocument::parse(&others)).first()?.0.to_owned()));
     key.map(|key| key.escape_debug().to_string())
-}
-
-/// How a stored secret differs from the published version.
-struct StoreDrift {
-    /// A description that completes "consumers read …".
-    description: String,
-    kind: DriftKind,
-}
-
-enum DriftKind {
-    /// The login is missing, or one of our declared keys has another value.
-    OwnedKeys,
-    Login(Login),
-    /// One of our earlier versions. Its user name may be the id of a key.
-    Earlier(Login),
-    /// A version that is newer than ours: this node is behind.
-    Newer,
-}
-
-/// Compares a stored secret with the published version. Returns `None` if they match, or no rotation has written it
-/// yet.
-fn find_drift(
-    published: &Publication,
-    bundle: &Bundle,
-    stored_fields: &Map<String, Value>,
-) -> Option<StoreDrift> {
-    let text = |key: &str| stored_fields.get(key).and_then(Value::as_str).unwrap_or_default();
-    let names = bundle.login.material.iter().map(|(name, _)| name);
-    let material = Material::new(names.map(|name| (name.to_owned(), text(name).into())));
-    let user = text("username");
-    let is_complete = !user.is_empty() && material.iter().all(|(name, _)| !text(name).is_empty());
-    if !is_complete {
-        let description = "no login".to_owned();
-        return published.is_written.then_some(StoreDrift { description, kind: DriftKind::OwnedKeys });
-    }
-    let login = Login::new(user, material);
-    if is_same_login(&login, &bundle.login) {
-        let other = bundle.extra_keys.iter().find(|(key, value)| text(key) != value.expose_secret());
-        let describe = |(key, _)| format!("another value under `{key}`");
-        return other
-            .filter(|_| published.is_written)
-            .map(|key| StoreDrift { description: describe(key), kind: DriftKind::OwnedKeys });
-    }
-    let version = stored_fields.get("version").and_then(Value::as_u64).unwrap_or_default();
-    let is_ours = text("credential") == bundle.credential.as_str();
-    if is_ours && version > u64::from(bundle.version) {
-        return Some(StoreDrift { description: format!("version {version}"), kind: DriftKind::Newer });
-    }
-    let description = format!("another login of `{}`", user.escape_debug());
-    // A secret of strings holds its version as text.
-    let is_earlier = is_ours && text("version").parse::<u64>().unwrap_or(version) < u64::from(bundle.version);
-    let kind = if is_earlier { DriftKind::Earlier(login) } else { DriftKind::Login(login) };
-    Some(StoreDrift { description, kind })
-}
-
-fn find_drift_in_place(bundle: &Bundle, stored: &SecretString) -> Option<StoreDrift> {
-    let is_current = |login: &Login| {
-        login.principal == bundle.login.principal && login.password() == bundle.login.password()
-    };
-    let login = bundle.logins_in(stored).into_iter().find(|login| !is_current(login))?;
-    let description = format!("another login of `{}`", login.principal.escape_debug());
-    Some(StoreDrift { description, kind: DriftKind::Login(login) })
-}
-
-impl StoreDrift {
-    /// Whether replacing is safe: the published login works, and the stored one does not or is about to be retired.
-    async fn may_be_replaced(&self, published: &Publication, provider: &dyn Provider) -> bool {
-        let login = match &self.kind {
-            DriftKind::Newer => return false,
-            DriftKind::OwnedKeys => None,
-            DriftKind::Login(login) | DriftKind::Earlier(login) => Some(login),
-        };
-        if !published.is_written || !matches!(provider.probe(&published.version.login).await, Probe::Live) {
-            return false;
-        }
-        let Some(login) = login else { return true };
-        let is_own_user = matches!(self.kind, DriftKind::Earlier(_))
-            || login.principal == published.version.login.principal
-            || published.users.contains(&login.principal);
-        published.former_logins.iter().any(|former| is_same_login(former, login))
-            || (is_own_user && matches!(provider.probe(login).await, Probe::Refused(_)))
-    }
-}
-
-fn is_same_login(one: &Login, other: &Login) -> bool {
-    let texts = |login: &Login| login.material.to_text();
-    one.principal == other.principal && texts(one).expose_secret() == texts(other).expose_secret()
 }
 
 #[cfg(test)]

@@ -114,13 +114,13 @@ impl Bundle {
         self.address_sources.keys().copied().filter(|key| !self.is_declared(key))
     }
 
-    fn is_declared(&self, key: &str) -> bool {
+    pub(super) fn is_declared(&self, key: &str) -> bool {
         self.address_sources.get(key) == Some(&AddressSource::Declared)
     }
 }
 
 /// Whether an address key belongs to the secret, not to Revolve.
-fn secret_owns_key(stored: &Map<String, Value>, key: &str) -> bool {
+pub(super) fn secret_owns_key(stored: &Map<String, Value>, key: &str) -> bool {
     if let Some(listed) = stored.get(KEPT_KEYS).and_then(Value::as_str) {
         return listed.split(',').any(|listed| listed.trim() == key);
     }
@@ -131,7 +131,7 @@ fn secret_owns_key(stored: &Map<String, Value>, key: &str) -> bool {
     !is_written_by_revolve && (has(key) || has("host"))
 }
 
-fn value_to_text(value: &Value) -> String {
+pub(super) fn value_to_text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
@@ -238,6 +238,9 @@ mod tests {
             ]
         );
         let after = secret_after_rotation(&bundle, &stored);
-        assert_eq!((&after["host"], &after[KEPT_KEYS]), (&json!("proxy"), &json!("dbname,engine,port")));
+        assert_eq!(
+            (&after["host"], &after[KEPT_KEYS]),
+            (&json!("proxy"), &json!("dbname,engine,port,at=proxy:5432"))
+        );
     }
 }

@@ -2,7 +2,7 @@
 
 use secrecy::{ExposeSecret as _, SecretString};
 
-use super::Bundle;
+use super::{Bundle, IN_PLACE_AT};
 use crate::{
     Fault, Login,
     secret_document::{PasswordSearch, SecretDocument},
@@ -10,6 +10,10 @@ use crate::{
 
 /// Declares that a key holds the login, in whatever form the secret has it.
 pub const IN_PLACE: &str = "in-place";
+
+pub(super) fn is_in_place_source(source: &str) -> bool {
+    source == IN_PLACE || source.starts_with(IN_PLACE_AT)
+}
 
 impl Bundle {
     #[must_use]
@@ -73,7 +77,11 @@ impl Bundle {
             .map(|key| key.escape_debug().to_string())
     }
 
-    fn login_keys(&self) -> Vec<&str> {
-        self.templates.iter().filter(|(_, source)| *source == IN_PLACE).map(|(key, _)| key.as_str()).collect()
+    pub(super) fn login_keys(&self) -> Vec<&str> {
+        self.templates
+            .iter()
+            .filter(|(_, source)| is_in_place_source(source))
+            .map(|(key, _)| key.as_str())
+            .collect()
     }
 }

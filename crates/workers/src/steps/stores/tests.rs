@@ -1,9 +1,12 @@
 use std::{collections::BTreeMap, sync::Mutex};
 
 use async_trait::async_trait;
-use model::resource::target::{SecretPolicy, Target};
+use model::{
+    resource::target::{SecretPolicy, Target},
+    time::Span,
+};
 use provider_sdk::{
-    Capabilities, NodeSettings, Password,
+    Capabilities, NodeSettings, Password, Provider,
     store::{Store, StoredSecret},
 };
 use serde_json::json;
@@ -41,6 +44,10 @@ impl Store for MemoryStore {
 
     async fn restore(&self, _: &str, _: &Bundle, _: Option<&Bundle>) -> Result<(), Fault> {
         unreachable!("a check never restores a secret")
+    }
+
+    async fn cache_time(&self, _: &str) -> Result<Option<Span>, Fault> {
+        Ok(Some(Span::days(32)))
     }
 
     async fn read(&self, _: &str) -> Result<Option<StoredSecret>, Fault> {
@@ -120,6 +127,7 @@ async fn published() -> (provider_demo::DemoService, Publication) {
     };
     let published = Publication {
         ring: None,
+        overlap_max: None,
         credential: "orders-db".parse().unwrap(),
         target,
         access: Some(admin.material),
@@ -272,4 +280,66 @@ async fn an_undeclared_key_with_the_password_is_reported_until_it_is_declared() 
     published.stores[0].keys.insert("USER".into(), "user".into());
     let report = run_check(&published, &memory, RepairMode::Never).await;
     assert!(report.summary().contains("key `USER`: there is no field `user`"), "{report:?}");
+}
+
+#[tokio::test]
+async fn a_lease_beyond_the_overlap_is_a_notice() {
+    let (_service, mut published) = published().await;
+    let memory = MemoryStore::default();
+    memory.put(json!({ "username": "app", "password": "second-one" }));
+    for (days, notices) in [(1, 1), (32, 0)] {
+        published.overlap_max = Some(Span::days(days));
+        let report = run_check(&published, &memory, RepairMode::Never).await;
+        assert_eq!(report.summary(), "");
+        assert_eq!(
+            report.issues.iter().filter(|issue| issue.message.contains("lease of 32d")).count(),
+            notices
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_store_is_confirmed_repaired_or_reported_before_a_value_ends() {
+    let (service, mut published) = published().await;
+    service.add_password(&login("app", "ending-one"));
+    published.former_logins = vec![login("app", "ending-one")];
+    let memory = MemoryStore::default();
+    for (source, stored, expected) in [
+        ("password", json!({ "KEY": "second-one" }), "in sync"),
+        ("password", json!({ "KEY": "ending-one" }), "repaired"),
+        ("password", json!({}), "repaired"),
+        ("password", json!({ "username": "app", "password": "placeholder" }), "repaired"),
+        ("password", json!({ "username": "app", "password": "ending-one", "host": "pool" }), "repaired"),
+        (
+            "password",
+            json!({ "username": "app", "password": "ending-one", "credential": "orders-db", "version": 3 }),
+            "repaired",
+        ),
+        (
+            "password",
+            json!({ "username": "app", "password": "theirs", "host": "new" }),
+            "may be another server",
+        ),
+        ("password", json!({ "KEY": "second-one", "COPY": "ending-one" }), "`COPY` still holds"),
+        ("password", json!("ending-one"), "not a JSON object"),
+        ("in-place at pool", json!({ "KEY": "demo://app:second-one@pool/shop" }), "in sync"),
+        ("in-place at pool", json!({ "KEY": "demo://app:ending-one@pool/shop" }), "repaired"),
+        ("in-place at pool", json!({ "KEY": "demo://app:placeholder@pool/shop" }), "repaired"),
+        ("in-place at pool", json!({ "KEY": "demo://app:ending-one@new/shop" }), "now names another server"),
+        ("in-place at pool", json!({}), "no longer has a login"),
+    ] {
+        published.stores[0].keys.insert("KEY".into(), source.into());
+        memory.put(stored.clone());
+        let status = match confirm_store(&published, &published.stores[0], &memory).await.unwrap() {
+            StoreStatus::InSync => "in sync".to_owned(),
+            StoreStatus::Repaired(_) => "repaired".to_owned(),
+            StoreStatus::Problem(issue) => issue.message,
+        };
+        assert!(status.contains(expected), "{stored}: {status}");
+        if expected == "repaired" {
+            assert!(memory.get("KEY").as_str().unwrap().contains("second-one"), "{stored}");
+        } else {
+            assert_eq!(memory.0.lock().unwrap().1, stored);
+        }
+    }
 }

@@ -29,9 +29,7 @@ use model::{
     timing::{Timing, jitter},
 };
 use policy::PolicyEngine;
-use provider_sdk::{
-    FULL_BUILD_ADVICE, Material, bundle::IN_PLACE, notify, params::ParamError, store, target,
-};
+use provider_sdk::{FULL_BUILD_ADVICE, Material, notify, params::ParamError, store, target};
 use secrecy::{ExposeSecret as _, SecretString};
 
 use self::labels::set_labels_command;
@@ -356,11 +354,7 @@ impl ResourceParser<'_> {
             }
         }
         for placement in &put.stores {
-            if self.state.level() < model::level::Level::FIFTH
-                && placement.keys.values().any(|source| source == IN_PLACE)
-            {
-                return Err(FieldError::new("keys", super::super::store_scan::IN_PLACE_NEEDS_UPGRADE).into());
-            }
+            super::store_checks::check_key_level(placement, self.state.level())?;
             let existing_store = self.state.stores().get(&placement.store);
             if let Some(kind) =
                 existing_store.and_then(|existing_store| store::find_store_kind(&existing_store.kind).ok())

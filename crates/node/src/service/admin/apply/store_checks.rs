@@ -7,16 +7,22 @@ use std::{
     time::Duration,
 };
 
+use document::FieldError;
 use futures::{StreamExt as _, stream};
 use model::{
     State,
     command::Command,
+    level::Level,
     name::{CredentialName, StoreName},
     outcome::CommandEffect,
     refusal::Code,
-    resource::credential::Credential,
+    resource::credential::{Credential, SecretPlacement},
 };
-use provider_sdk::{IssueSeverity, store};
+use provider_sdk::{
+    IssueSeverity,
+    bundle::{IN_PLACE, IN_PLACE_AT},
+    store,
+};
 use tokio::time::{Instant, timeout_at};
 use workers::steps::{RepairMode, StoreCheckReport};
 
@@ -28,7 +34,21 @@ use crate::{error::CallError, service::call::ApiCall, task};
 const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_CONCURRENT_CHECKS: usize = 8;
 
-/// Inspects the stores of new and changed credentials, and adds warnings to `notes`.
+/// Refuses keys that an older node of the cluster would not understand.
+pub(super) fn check_key_level(placement: &SecretPlacement, level: Level) -> Result<(), FieldError> {
+    if level < Level::FIFTH && placement.keys.values().any(|source| source == IN_PLACE) {
+        return Err(FieldError::new("keys", super::super::store_scan::IN_PLACE_NEEDS_UPGRADE));
+    }
+    if level < Level::SIXTH && placement.keys.values().any(|source| source.starts_with(IN_PLACE_AT)) {
+        return Err(FieldError::new(
+            "keys",
+            "`in-place at` needs feature level 6: finish upgrading the cluster first",
+        ));
+    }
+    Ok(())
+}
+
+/// Inspects the stores of new and changed credentials and schedules, and adds warnings to `notes`.
 pub(super) async fn check_stores(
     call: &ApiCall,
     simulation: &ApplySimulation,
@@ -49,10 +69,26 @@ pub(super) async fn check_stores(
         notes.extend(credential.iter().flat_map(|credential| unapproved_store_warnings(after, credential)));
     }
     let deadline = Instant::now() + TIMEOUT;
-    let inspections: Vec<_> =
-        changed.into_iter().map(|credential| inspect_stores(call, after, credential, deadline)).collect();
+    let names: BTreeSet<&CredentialName> =
+        changed.iter().flatten().map(|credential| &credential.name).collect();
+    let mut inspections = Vec::new();
+    for (((_, command), outcome), credential) in planned.iter().zip(&simulation.outcomes).zip(&changed) {
+        // A new overlap may be shorter than the time for which readers cache the secret.
+        let credential = if let Command::PutSchedule(put) = command
+            && *outcome != CommandEffect::Unchanged
+            && !names.contains(&put.credential)
+        {
+            after.credentials().get(&put.credential).filter(|credential| !credential.stores.is_empty())
+        } else {
+            *credential
+        };
+        inspections.push(inspect_stores(call, after, credential, deadline));
+    }
     let inspections: Vec<_> = stream::iter(inspections).buffered(MAX_CONCURRENT_CHECKS).collect().await;
-    for (((change, _), inspection), notes) in planned.iter().zip(inspections).zip(notes) {
+    for (((change, command), mut inspection), notes) in planned.iter().zip(inspections).zip(notes) {
+        if matches!(command, Command::PutSchedule(_)) {
+            inspection.issues.retain(|issue| issue.severity == IssueSeverity::Notice);
+        }
         if let Some(refused) = inspection.issues.iter().find(|issue| issue.severity == IssueSeverity::Refused)
         {
             call.record_object(change.kind.as_str(), &change.name);

@@ -1,6 +1,10 @@
 //! Reads a login from its secrets again, tests it within the account's limit of failures, and adopts it.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use adopt::stored_secret::{SecretLogin, find_logins, placement_keys};
 use api::v1::{self, resource::Kind as Message};
@@ -14,8 +18,12 @@ use model::{
     resource::{credential::ConsumerAddress, target::Target},
 };
 use provider_sdk::{
-    Effect, Fault, Login, Probe, TargetAddress, connection_string::parse_host,
-    secret_document::SecretDocument, store::find_store_kind, target::kind_of,
+    Effect, Fault, Login, Probe, TargetAddress,
+    bundle::{IN_PLACE_AT, server_name},
+    connection_string::parse_host,
+    secret_document::SecretDocument,
+    store::find_store_kind,
+    target::kind_of,
 };
 use secrecy::{ExposeSecret as _, SecretString};
 use workers::task::{LoginProbeRequest, TargetCheck};
@@ -167,12 +175,16 @@ impl OpenedLogin {
     }
 
     pub fn placements(&self, scan: &StoreScan) -> Result<Vec<v1::Placement>, LoginError> {
-        if scan.call.local_state().level() < Level::FIFTH {
+        let level = scan.call.local_state().level();
+        if level < Level::FIFTH {
             return Err(problem(super::IN_PLACE_NEEDS_UPGRADE));
         }
         let placements = self.copies.iter().map(|LoginCopy { path, data, logins }| {
             let keys = placement_keys(data, logins, &self.check.target, &self.login);
-            let keys = keys.map_err(|error| problem(format!("secret `{path}`: {error}")))?;
+            let mut keys = keys.map_err(|error| problem(format!("secret `{path}`: {error}")))?;
+            if level >= Level::SIXTH {
+                record_servers(&mut keys, data, &self.check.target);
+            }
             Ok(v1::Placement { store: scan.placement.store.name.to_string(), path: path.clone(), keys })
         });
         placements.collect()
@@ -215,6 +227,19 @@ impl OpenedLogin {
             };
         record(stage).await?;
         result
+    }
+}
+
+/// Adds to each key the server that it names, or else the target's, so that a later change is noticed.
+fn record_servers(keys: &mut BTreeMap<String, String>, data: &SecretString, target: &Target) {
+    let own = kind_of(target).ok().and_then(|kind| kind.address(target).ok()).unwrap_or_default();
+    let document = SecretDocument::parse(data.expose_secret());
+    for site in document.logins() {
+        if let Some(source) = keys.get_mut(&site.key)
+            && let Some(server) = server_name(&site.address).or_else(|| server_name(&own))
+        {
+            *source = format!("{IN_PLACE_AT}{server}");
+        }
     }
 }
 

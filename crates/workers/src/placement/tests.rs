@@ -1,0 +1,94 @@
+use provider_sdk::{Login, Material, connection_string::parse_host};
+use serde_json::json;
+
+use super::*;
+
+/// Checks a write by the credential `shop`, whose one declared key is filled from `source`.
+fn assert_check(source: &str, readers: Option<ReaderLogin>, secret: &Value, refusal: Option<&str>) {
+    let logins = OwnLogins {
+        users: vec!["app".into(), "app_b".into()],
+        principals: vec!["former".into()],
+        has_changing_names: false,
+        servers: vec![parse_host("db:5432")],
+        default_port: Some(5432),
+    };
+    let bundle = Bundle {
+        credential: "shop".parse().unwrap(),
+        version: 2,
+        address: parse_host("proxy:6432"),
+        login: Login::new("app_b", SecretString::from("new")),
+        extra_keys: Material::default(),
+        templates: BTreeMap::new(),
+        address_sources: BTreeMap::new(),
+    };
+    let bundle = bundle.with_keys(&BTreeMap::from([("KEY".to_owned(), source.to_owned())])).unwrap();
+    let stored = StoredSecret { data: Some(secret.to_string().into()), revision: String::new() };
+    let claims = SecretOwnership { logins, readers, ..SecretOwnership::default() };
+    match (claims.check("shop", &stored, &bundle), refusal) {
+        (Ok(()), None) => {}
+        (Err(fault), Some(text)) if fault.message.contains(text) => {}
+        (result, _) => panic!("{secret}: expected {refusal:?}, got {result:?}"),
+    }
+}
+
+#[test]
+fn a_secret_may_name_only_the_target_or_a_recorded_server() {
+    for (recorded, named, is_refused) in [
+        ("pool:6432", "pool:6432", false),
+        ("pool:5432", "POOL", false),
+        ("pool:6432", "db", false),
+        ("pool:6432", "proxy:6432", false),
+        ("pool:6432", "new:6432", true),
+        ("db:5432", "db:5433", true),
+    ] {
+        let url = json!({ "KEY": format!("postgres://app:old@{named}/shop") });
+        let advice = format!("`in-place at {named}`");
+        assert_check(&format!("in-place at {recorded}"), None, &url, is_refused.then_some(advice.as_str()));
+        assert_check("in-place", None, &url, None);
+
+        let server = parse_host(named);
+        let mut kept = json!({ "host": server.host, "port": server.port, "revolve_keeps": "host,port" });
+        assert_check("password", None, &kept, None);
+        kept["revolve_keeps"] = format!("host,port,at={recorded}").into();
+        let advice = format!("`at={named}`");
+        assert_check("password", None, &kept, is_refused.then_some(advice.as_str()));
+    }
+}
+
+#[test]
+fn another_login_is_overwritten_only_after_it_is_handed_over() {
+    let url = "postgres://{{username}}:{{password|url}}@db/shop";
+    for (source, secret, refusal) in [
+        ("password", json!({ "username": "app" }), None),
+        ("password", json!({ "username": "former" }), None),
+        ("password", json!({ "username": "mail" }), Some("write `shop` into its key `credential`")),
+        ("password", json!({ "username": "mail", "credential": "shop" }), None),
+        (
+            "password",
+            json!({ "username": "mail", "credential": "shop", "version": 1 }),
+            Some("`version` to 0"),
+        ),
+        ("password", json!({ "username": "mail", "credential": "shop", "version": "0" }), None),
+        ("username", json!({ "KEY": "mail" }), Some("key `KEY`")),
+        (url, json!({ "KEY": "postgres://app:old@db/shop" }), None),
+        (url, json!({ "KEY": "postgres://mail:old@db/shop" }), Some("key `KEY`")),
+        ("in-place", json!({ "KEY": "postgres://mail:old@db/shop" }), Some("another user")),
+    ] {
+        assert_check(source, None, &secret, refusal);
+    }
+}
+
+#[test]
+fn nested_and_short_ids_that_no_rotation_writes_are_found() {
+    let id = |id: &str| ReaderLogin::KeyId(Some(id.to_owned()));
+    for (readers, secret, refusal) in [
+        (ReaderLogin::User, json!({ "db": { "user": "app" } }), Some("`db.user`")),
+        (ReaderLogin::User, json!({ "db": { "name": "app" } }), None),
+        (id("first-key"), json!({ "s3": [{ "name": "first-key" }] }), Some("`s3.0.name`")),
+        (id("42"), json!({ "TOKEN_ID": "42" }), Some("`TOKEN_ID: username`")),
+        (id("42"), json!({ "api": { "id": 42 } }), Some("`api.id`")),
+        (id("42"), json!({ "TIMEOUT": 42, "PROJECT_ID": "42" }), None),
+    ] {
+        assert_check("password", Some(readers), &secret, refusal);
+    }
+}

@@ -1,0 +1,131 @@
+//! Compares a stored secret with the published version, and decides whether it may be replaced.
+
+use provider_sdk::{Login, Material, Probe, Provider, bundle::Bundle};
+use secrecy::{ExposeSecret as _, SecretString};
+use serde_json::{Map, Value};
+
+use crate::task::Publication;
+
+/// How a stored secret differs from the published version.
+pub(super) struct StoreDrift {
+    /// A description that completes "consumers read …".
+    pub(super) description: String,
+    pub(super) kind: DriftKind,
+}
+
+pub(super) enum DriftKind {
+    /// The login is missing, or one of our declared keys has another value.
+    OwnedKeys,
+    /// One of the former logins, which are ended or about to be.
+    Former,
+    Login(Login),
+    /// One of our earlier versions. Its user name may be the id of a key.
+    Earlier(Login),
+    /// A version that is newer than ours: this node is behind.
+    Newer,
+}
+
+/// Compares a stored secret with the published version. Returns `None` if they match, or no rotation has written it
+/// yet.
+pub(super) fn find_drift(
+    published: &Publication,
+    bundle: &Bundle,
+    stored_fields: &Map<String, Value>,
+) -> Option<StoreDrift> {
+    if is_unmarked_copy(bundle, stored_fields) {
+        return None;
+    }
+    let text = |key: &str| stored_fields.get(key).and_then(Value::as_str).unwrap_or_default();
+    let names = bundle.login.material.iter().map(|(name, _)| name);
+    let material = Material::new(names.map(|name| (name.to_owned(), text(name).into())));
+    let user = text("username");
+    let is_complete = !user.is_empty() && material.iter().all(|(name, _)| !text(name).is_empty());
+    if !is_complete {
+        let description = "no login".to_owned();
+        return published.is_written.then_some(StoreDrift { description, kind: DriftKind::OwnedKeys });
+    }
+    let login = Login::new(user, material);
+    if is_same_login(&login, &bundle.login) {
+        let other = bundle.extra_keys.iter().find(|(key, value)| text(key) != value.expose_secret());
+        let describe = |(key, _)| format!("another value under `{key}`");
+        return other
+            .filter(|_| published.is_written)
+            .map(|key| StoreDrift { description: describe(key), kind: DriftKind::OwnedKeys });
+    }
+    let description = format!("another login of `{}`", user.escape_debug());
+    if published.former_logins.iter().any(|former| is_same_login(former, &login)) {
+        return Some(StoreDrift { description, kind: DriftKind::Former });
+    }
+    let version = stored_fields.get("version").and_then(Value::as_u64).unwrap_or_default();
+    let is_ours = text("credential") == bundle.credential.as_str();
+    if is_ours && version > u64::from(bundle.version) {
+        return Some(StoreDrift { description: format!("version {version}"), kind: DriftKind::Newer });
+    }
+    // A secret of strings holds its version as text.
+    let is_earlier = is_ours && text("version").parse::<u64>().unwrap_or(version) < u64::from(bundle.version);
+    let kind = if is_earlier { DriftKind::Earlier(login) } else { DriftKind::Login(login) };
+    Some(StoreDrift { description, kind })
+}
+
+/// Whether a secret that Revolve has not written holds the bundle's login, in those of the bundle's keys that it has.
+fn is_unmarked_copy(bundle: &Bundle, stored_fields: &Map<String, Value>) -> bool {
+    let Login { principal, material, .. } = &bundle.login;
+    let agrees =
+        |key: &str, value: &str| stored_fields.get(key).is_none_or(|stored| stored.as_str() == Some(value));
+    let has_field = |field: &str| {
+        stored_fields.contains_key(field)
+            || bundle
+                .templates
+                .iter()
+                .any(|(key, source)| source.contains(field) && stored_fields.contains_key(key))
+    };
+    !stored_fields.contains_key("credential")
+        && agrees("username", principal)
+        && material.iter().all(|(name, _)| has_field(name))
+        && material
+            .iter()
+            .chain(bundle.extra_keys.iter())
+            .all(|(key, value)| agrees(key, value.expose_secret()))
+}
+
+pub(super) fn find_drift_in_place(
+    published: &Publication,
+    bundle: &Bundle,
+    stored: &SecretString,
+) -> Option<StoreDrift> {
+    let is_current = |login: &Login| {
+        login.principal == bundle.login.principal && login.password() == bundle.login.password()
+    };
+    let login = bundle.logins_in(stored).into_iter().find(|login| !is_current(login))?;
+    let description = format!("another login of `{}`", login.principal.escape_debug());
+    // The secret may hold a key without its id.
+    let is_former = published.former_logins.iter().any(|former| former.password() == login.password());
+    Some(StoreDrift {
+        description,
+        kind: if is_former { DriftKind::Former } else { DriftKind::Login(login) },
+    })
+}
+
+impl StoreDrift {
+    /// Whether replacing is safe: the published login works, and the stored one does not or is about to be retired.
+    pub(super) async fn may_be_replaced(&self, published: &Publication, provider: &dyn Provider) -> bool {
+        let login = match &self.kind {
+            DriftKind::Newer => return false,
+            DriftKind::OwnedKeys | DriftKind::Former => None,
+            DriftKind::Login(login) | DriftKind::Earlier(login) => Some(login),
+        };
+        if !published.is_written || !matches!(provider.probe(&published.version.login).await, Probe::Live) {
+            return false;
+        }
+        let Some(login) = login else { return true };
+        let is_own_user = matches!(self.kind, DriftKind::Earlier(_))
+            || login.principal == published.version.login.principal
+            || published.users.contains(&login.principal);
+        is_own_user && matches!(provider.probe(login).await, Probe::Refused(_))
+    }
+}
+
+fn is_same_login(one: &Login, other: &Login) -> bool {
+    let texts = |login: &Login| login.material.to_text();
+    one.principal == other.principal && texts(one).expose_secret() == texts(other).expose_secret()
+}
