@@ -215,7 +215,7 @@ pub fn schedule(policy: v1::RotationPolicy) -> v1::Schedule {
 
 /// A policy with the shortest overlap, for tests that have no consumers and check what happens after the overlap.
 pub fn no_overlap() -> v1::RotationPolicy {
-    v1::RotationPolicy { overlap_max_ms: 1, ..v1::RotationPolicy::default() }
+    v1::RotationPolicy { overlap_max_ms: 1, on_overlap_end: "retire".into(), ..v1::RotationPolicy::default() }
 }
 
 /// The store `aws`.

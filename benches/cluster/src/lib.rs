@@ -173,7 +173,11 @@ pub fn scheduled_credential(
         name: format!("app-{index}"),
         credential: format!("app-{index}"),
         timing: Some(timing),
-        policy: Some(v1::RotationPolicy { overlap_max_ms: 1, ..Default::default() }),
+        policy: Some(v1::RotationPolicy {
+            overlap_max_ms: 1,
+            on_overlap_end: "retire".into(),
+            ..Default::default()
+        }),
         ..Default::default()
     };
     [credential.into(), schedule.into()]

@@ -42,8 +42,7 @@ use model::{
     resource::{credential::Strategy, target::Target},
     time::Time,
 };
-pub use names::choose_name;
-use names::{default_name, unique_target_name};
+use names::{choose_name, default_name, unique_target_name};
 use provider_sdk::{
     Fault, Login,
     adoption::{AdminUser, ServerSetup, SetupRequest},

@@ -128,7 +128,7 @@ document! {
         /// Keep the old version until the target has once shown an application using a delivered login, if the acknowledgement rests only on a running process
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         require_use: bool,
-        /// What happens at `overlapMax` if a consumer has not switched; `hold` by default
+        /// What happens at `overlapMax` if a consumer has not switched or the old version is in use; `hold` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         #[schemars(extend("enum" = names!(OverlapEndAction)))]
         on_overlap_end: Option<String>,

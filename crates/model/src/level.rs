@@ -65,6 +65,10 @@ impl Apply for RaiseLevel {
             state.convert_turns_to_states();
         }
         state.levels.put(0, FeatureLevel { level: self.to, since: state.now() });
+        if self.to >= Level::SIXTH {
+            // Overlaps that are already running get watched too.
+            state.check_drains();
+        }
         Ok(CommandEffect::Changed)
     }
 }

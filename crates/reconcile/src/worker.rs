@@ -214,12 +214,29 @@ async fn run_attempts(guard: &StepGuard, first: &WorkItem) {
     let mut begun = commit_intent(context, first, command).await;
     while let Some(fence) = begun {
         let deadline = context.runtime.now().plus(first.timeout).plus(caps::ATTEMPT_GRACE);
-        let outcome = execute_step(context, job, fence, proposed_at).await;
+        let outcome = tokio::select! {
+            biased;
+            outcome = execute_step(context, job, fence, proposed_at) => outcome,
+            true = is_watch_cancelled(context, job, fence) => return,
+        };
         let begin_next_on = guard.may_continue(&context.consensus.local()).then_some(context.node);
         proposed_at = context.runtime.uptime();
         let command = add_internal_steps(context, FinishAttempt { job, fence, outcome, begin_next_on }).await;
         begun = commit_outcome(context, (job, fence), command, deadline).await;
     }
+}
+
+/// Returns true once the attempt is cancelled, if its step is `watch`. That step takes seconds, for which a revocation must
+/// not wait.
+async fn is_watch_cancelled(context: &ReconcileContext, job: Job, fence: u64) -> bool {
+    let mut changes = context.consensus.watch();
+    let step = || context.consensus.local().begun_work(job, fence).map(|work| work.step);
+    while step() == Some(Step::Watch) && changes.changed().await.is_ok() {
+        if step().is_none() {
+            return true;
+        }
+    }
+    false
 }
 
 /// Performs the internal steps that would follow `first` on a copy of the state, and returns the command that records all.

@@ -134,6 +134,12 @@ pub struct ProofContext {
     pub started_ago: Span,
     /// See [`provider_sdk::Requirements::verified_age`].
     pub verified_age: Option<Span>,
+    /// What the stores have to hold before an old value may end. `None` if nothing may delay that.
+    pub stores: Option<Box<Publication>>,
+    /// The overlap was cut short, so the old value may end only if it is not in use.
+    pub must_confirm_idle: bool,
+    /// No consumer vouches that an idle session of the old value has been abandoned.
+    pub counts_idle_sessions: bool,
 }
 
 impl ProofContext {
@@ -219,6 +225,8 @@ pub struct Publication {
     pub former_logins: Vec<Login>,
     /// If the credential has a key ring, the stores hold it instead of `version`.
     pub ring: Option<KeyRing>,
+    /// How long readers have to pick up a new version, if the credential has a schedule.
+    pub overlap_max: Option<Span>,
     pub stores: Vec<StorePlacement>,
 }
 

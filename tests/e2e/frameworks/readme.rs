@@ -100,6 +100,24 @@ async fn short_connections_under_light_traffic_finish_within_a_minute() {
 }
 
 #[tokio::test]
+async fn a_cron_job_with_one_short_query_finishes_its_rotation() {
+    let shop = Shop::adopt("DATABASE_URL").await;
+    let (node, (exec, _)) = (&shop.adopter.node, shop.exec.split_once(" -- ").unwrap());
+    let _rotate = node.spawn("rotate", "revolve rotate shop");
+    let is_in_stage =
+        |stage: &str| node.run("revolve rotation list -o json").contains(&format!(r#""stage": "{stage}""#));
+    eventually("the new login", WITHIN, async || is_in_stage("drain")).await;
+    // A busy host can miss a session of a few milliseconds, so the job gets a few runs.
+    for _ in 0..3 {
+        let output =
+            node.run(&format!(r#"{exec} -- sh -c 'psql -tA "$DATABASE_URL" -c "SELECT session_user"'"#));
+        assert!(output.contains("app_b"), "{output}");
+    }
+    eventually("the rotation to finish", WITHIN, async || is_in_stage("settled")).await;
+    assert!(shop.postgres.try_login("app", OLD_PASSWORD).await.is_err());
+}
+
+#[tokio::test]
 async fn an_application_that_ignores_the_variable_keeps_its_login() {
     let mut shop = Shop::adopt("OWN_URL").await;
     shop.start_replica(0).await;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use revolve_client::{Client, Error, proto::ReportStateRequest};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{FeedFollower, ValueSink};
 use crate::{
@@ -17,6 +17,8 @@ use crate::{
 pub(super) const REVOKED_FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an application that has no value waits for its state to be reported.
 const START_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a worker gets to connect to the target, before a program starts whose session it has to see.
+const SEARCH_HEAD_START: Duration = Duration::from_millis(750);
 
 pub(super) enum InstallOutcome {
     InUse,
@@ -111,6 +113,9 @@ impl<H: ValueSink> FeedFollower<H> {
         self.sink.stage(&staged).await?;
         if !staged.is_empty() && outdated.is_empty() {
             self.try_report_state(client, START_REPORT_TIMEOUT).await;
+            if self.reports.last_response.is_searched_for {
+                sleep(SEARCH_HEAD_START).await;
+            }
         }
         Ok(fetched)
     }

@@ -192,6 +192,9 @@ impl State {
 
     /// The pause before the next search. It is short at first, so that few short sessions are missed.
     pub(crate) fn first_use_pause(&self, rotation: &Rotation) -> Span {
+        if self.is_searching(rotation) {
+            return MIN_SEARCH_PAUSE;
+        }
         let searched = rotation.use_check().map_or(Span(0), |check| self.now().since(check.began));
         Span(searched.0.saturating_sub(caps::FIRST_USE_SEARCH.0) / 50)
             .clamp(MIN_SEARCH_PAUSE, caps::WATCH_INTERVAL)
@@ -241,25 +244,16 @@ impl State {
         });
     }
 
+    /// Before consumers have acknowledged, only a sighting of the new version means anything.
+    pub(crate) fn record_early_use_check(&mut self, rotation: &mut Rotation, outcome: &StepOutcome) {
+        if matches!(use_check_result(outcome), Some(UseCheckResult::Seen(_))) {
+            self.record_use_check(rotation, outcome);
+        }
+    }
+
     /// Records what the step `watch` has found out about the new version.
     pub(crate) fn record_use_check(&mut self, rotation: &mut Rotation, outcome: &StepOutcome) {
-        let result = if let StepOutcome::Observed { places, .. } = outcome {
-            let seen = places.iter().find(|place| place.observation.found == PlaceStatus::Works);
-            seen.map_or(UseCheckResult::NotSeen, |place| {
-                UseCheckResult::Seen(place.observation.truncated().note)
-            })
-        } else if let StepOutcome::InUse { new_use: Some(result), .. } = outcome {
-            match result {
-                UseCheckResult::Seen(clients) => {
-                    UseCheckResult::Seen(truncate_str(clients, caps::TEXT_BYTES).to_owned())
-                }
-                UseCheckResult::NotSeen | UseCheckResult::Unsupported => result.clone(),
-            }
-        } else if matches!(outcome, StepOutcome::Done { .. }) {
-            UseCheckResult::Unsupported
-        } else {
-            return;
-        };
+        let Some(result) = use_check_result(outcome) else { return };
         let earlier = rotation.use_check();
         if earlier.is_some_and(|check| matches!(check.result, UseCheckResult::Seen(_))) {
             return;
@@ -271,5 +265,20 @@ impl State {
             });
         }
         rotation.switch.get_or_insert_default().use_check = Some(UseCheck { began, at: now, result });
+    }
+}
+
+fn use_check_result(outcome: &StepOutcome) -> Option<UseCheckResult> {
+    if let StepOutcome::Observed { places, .. } = outcome {
+        let seen = places.iter().find(|place| place.observation.found == PlaceStatus::Works);
+        Some(seen.map_or(UseCheckResult::NotSeen, |place| {
+            UseCheckResult::Seen(place.observation.truncated().note)
+        }))
+    } else if let StepOutcome::InUse { new_use: Some(UseCheckResult::Seen(clients)), .. } = outcome {
+        Some(UseCheckResult::Seen(truncate_str(clients, caps::TEXT_BYTES).to_owned()))
+    } else if let StepOutcome::InUse { new_use, .. } = outcome {
+        new_use.clone()
+    } else {
+        matches!(outcome, StepOutcome::Done { .. }).then_some(UseCheckResult::Unsupported)
     }
 }

@@ -145,21 +145,7 @@ impl<'a> FindingSearch<'a> {
         let is_used = rotation.stage == RotationStage::Drain && !rotation.used_by.is_empty();
         let advice = self.state.first_use_advice(rotation);
         let owner = (is_used || advice.is_some()).then(|| self.selected_owner_of(&rotation.credential))??;
-        let action = match self.state.overlap_end_of(rotation) {
-            OverlapEndAction::Retire => "it will be disabled",
-            OverlapEndAction::Hold => "a person must decide",
-            OverlapEndAction::Abort => "the rotation rolls back",
-        };
-        let end = rotation
-            .drain_until
-            .map_or_else(String::new, |end| format!("; {action} at {}", format_to_second(end)));
-        let end = match rotation.last_used {
-            Some(_) => format!(
-                "{end}, unless it has been idle for {} by then",
-                self.state.overlap_quiet_of(&rotation.credential)
-            ),
-            None => end,
-        };
+        let end = self.describe_overlap_end(rotation);
         let (name, users) = (&rotation.credential, sanitize_line(&rotation.used_by));
         let text = if !is_used {
             format!(
@@ -178,6 +164,30 @@ impl<'a> FindingSearch<'a> {
             Finding::new(Kind::OldLoginUsed, object, rotation.stage_entered_at(), text, next_step)
                 .with_owners([owner]),
         )
+    }
+
+    /// Completes "The old login keeps working".
+    fn describe_overlap_end(self, rotation: &Rotation) -> String {
+        let Some(deadline) = rotation.drain_until.map(format_to_second) else { return String::new() };
+        let quiet = self.state.quiet_period_of(rotation);
+        let is_timed = rotation.watch.is_active && self.state.is_timed_overlap(rotation);
+        let action = match self.state.overlap_end_of(rotation) {
+            OverlapEndAction::Hold if is_timed => {
+                return format!(
+                    " beyond the deadline of {deadline}, until it has been idle for {quiet}; restart that client"
+                );
+            }
+            OverlapEndAction::Retire if is_timed => {
+                return format!("; it will be disabled at {deadline}, so restart that client before then");
+            }
+            OverlapEndAction::Retire => "it will be disabled",
+            OverlapEndAction::Hold => "a person must decide",
+            OverlapEndAction::Abort => "the rotation rolls back",
+        };
+        match rotation.last_used {
+            Some(_) => format!("; {action} at {deadline}, unless it has been idle for {quiet} by then"),
+            None => format!("; {action} at {deadline}"),
+        }
     }
 }
 

@@ -168,6 +168,14 @@ impl Apply for RecordLoginChecks {
             let (found, note) = (result.found, truncate(&result.note));
             state.login_checks.put(key, LoginCheck { credential, version, at: now, found, note, stores });
         }
+        if state.level() >= Level::SIXTH {
+            for result in self.stores.iter().filter(|result| !result.repairs.is_empty()) {
+                state.report_store_repair(
+                    &result.credential,
+                    truncate_str(&result.repairs, caps::LOGIN_CHECK_NOTE_BYTES),
+                );
+            }
+        }
         Ok(CommandEffect::Changed)
     }
 }

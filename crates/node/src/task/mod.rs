@@ -30,7 +30,7 @@ use secrecy::SecretString;
 pub use shared_access::admin_credential;
 use workers::{
     Seal, StepTask,
-    placement::{SecretOwnership, StorePlacement},
+    placement::{OwnLogins, SecretOwnership, StorePlacement},
     task::{
         GrantContext, InstallProgress, LoginProbeRequest, OpenedVersion, Publication, RotationContext,
         StepSubject, TargetCheck, TemplateAccess,
@@ -187,6 +187,7 @@ fn rotation_subject(
         places: state.versions_of(name).map(|version| (version.number, version.places.clone())).collect(),
         proof: proof::build_context(state, credential, rotation),
     };
+    proof::add_stores(state, secrets, (credential, rotation), &mut subject)?;
     if state.has_key_ring(credential) {
         key_ring::add_ring(state, secrets, (credential, rotation), step, &mut subject)?;
     }
@@ -373,8 +374,9 @@ fn open_stores_of(
     credential: &Credential,
 ) -> Result<Vec<StorePlacement>, TaskError> {
     let mut placements = open_placements(state, secrets, &credential.stores)?;
-    let users: Vec<_> = credential.strategy.usernames().into_iter().map(str::to_owned).collect();
-    placements.iter_mut().for_each(|placement| placement.claims.set_users(users.clone()));
+    for placement in &mut placements {
+        placement.claims.set_logins(OwnLogins::of(state, credential));
+    }
     Ok(placements)
 }
 
@@ -445,6 +447,7 @@ pub fn build_publication(
             .has_key_ring(credential)
             .then(|| key_ring::open_ring(state, secrets, credential))
             .transpose()?,
+        overlap_max: state.schedule_of(name).map(|schedule| schedule.policy.overlap_max),
         stores: open_stores_of(state, secrets, credential)?,
     })
 }

@@ -6,7 +6,9 @@ use model::{
     process::rotation::{Rotation, RotationOrder},
     resource::credential::{Credential, Version},
 };
-use workers::task::ProofContext;
+use workers::task::{ProofContext, RotationContext};
+
+use super::{SecretCipher, TaskError, build_publication};
 
 pub(super) fn build_context(state: &State, credential: &Credential, rotation: &Rotation) -> ProofContext {
     let version = |number: &u32| state.versions().get(&(credential.name.clone(), *number));
@@ -17,6 +19,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
     let revived = rotation.retiring.iter().filter_map(version).filter(|version| version.is_revived());
     let open = credential.rotation.and_then(|id| state.rotations().get(&id));
     let in_use = state.version_in_use(rotation).as_ref().and_then(version);
+    let must_confirm_idle = state.must_confirm_idle(rotation);
     ProofContext {
         keeps_evidence: state.keeps_evidence(),
         now: state.now(),
@@ -31,8 +34,27 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
             .iter()
             .filter_map(version)
             .any(|old| old.is_about_to_expire(state.now())),
-        is_switch_in_doubt: state.is_switch_in_doubt(rotation),
+        is_switch_in_doubt: state.is_switch_in_doubt(rotation) || state.is_searching(rotation),
+        stores: None,
+        must_confirm_idle,
+        counts_idle_sessions: must_confirm_idle
+            || rotation.watch.is_active && state.is_timed_overlap(rotation),
         started_ago: state.now().since(rotation.started),
         verified_age: in_use.filter(|old| old.verified.is_some()).map(|old| state.now().since(old.created)),
     }
+}
+
+/// Adds what the stores have to hold, if the step has to confirm that.
+pub(super) fn add_stores(
+    state: &State,
+    secrets: &dyn SecretCipher,
+    (credential, rotation): (&Credential, &Rotation),
+    subject: &mut RotationContext,
+) -> Result<(), TaskError> {
+    if state.must_confirm_stores(rotation) {
+        let mut published = build_publication(state, secrets, credential)?;
+        published.former_logins = subject.retiring.iter().map(|version| version.login.clone()).collect();
+        subject.proof.stores = Some(Box::new(published));
+    }
+    Ok(())
 }

@@ -18,6 +18,7 @@ mod places;
 mod proof;
 mod proxy;
 mod publish;
+mod readers;
 mod revived;
 mod rights;
 mod rollback;

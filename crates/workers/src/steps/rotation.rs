@@ -13,7 +13,7 @@ use provider_sdk::{
 
 use super::{
     StepTools, certificate, done, inherited, join_notes, keys, no_such_step, placeholder, places, proof,
-    proxy, publish, retry_delay, rollback, steady, wait_for_delay, watch,
+    proxy, publish, readers, retry_delay, rollback, steady, wait_for_delay, watch,
 };
 use crate::{
     crash::crash_point,
@@ -37,6 +37,12 @@ pub(super) async fn step(
     }
     let provider = provider?;
     let provider = provider.as_ref();
+    if task.step == Step::Retire
+        && let Some(repaired) =
+            Box::pin(readers::check_before_retiring(task, rotation, tools, provider)).await?
+    {
+        return Ok(repaired);
+    }
     let rules = tools.key_rules(&task.target);
     let is_certificate = task.target.profile().is_certificate;
     match task.step {
@@ -71,7 +77,7 @@ pub(super) async fn step(
             }
             proven
         }
-        Step::Watch => watch::watch(task, rotation, tools, provider).await,
+        Step::Watch => Box::pin(watch::watch(task, rotation, tools, provider)).await,
         Step::Rollback | Step::Remove => Err(no_such_step(task.step, "rotation")),
     }
 }

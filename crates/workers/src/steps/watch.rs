@@ -1,15 +1,15 @@
-//! Asks the target who uses the old version and the new one, once consumers have acknowledged the switch.
+//! Asks the target who uses the old version and the new one during the overlap.
 
 use futures::future::join;
 use model::{
     caps,
     evidence::UseCheckResult,
     process::attempt::{PlaceObservation, PlaceStatus, StepOutcome, VersionObservation},
-    time::Span,
+    time::{Span, Time},
 };
 use provider_sdk::{Fault, KeyRules, LoginActivity, Provider, ValueOrigin};
 
-use super::{StepTools, done, keys, wait_for_delay};
+use super::{StepTools, done, keys, readers, wait_for_delay};
 use crate::task::{RotationContext, StepTask};
 
 pub(super) async fn watch(
@@ -18,11 +18,17 @@ pub(super) async fn watch(
     tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
-    let origin = tools.capabilities(&task.target)?.origin;
+    // The stores come first, so that a target that hangs cannot keep a repair from being reported.
+    match readers::confirm_stores(rotation, tools).await {
+        Ok(Some(repaired)) => return Ok(repaired),
+        Ok(None) => {}
+        // It must not hide the users of the old version. If it lasts, the step `retire` reports it and ends nothing.
+        Err(fault) => tracing::warn!(credential = %rotation.credential, "{}", fault.message),
+    }
     let new_use = async {
         if tools.lists_sessions(&task.target) { find_new_use(rotation, provider).await } else { Ok(None) }
     };
-    let (old_use, new_use) = join(find_old_use(rotation, origin, provider), new_use).await;
+    let (old_use, new_use) = join(find_old_use(task, rotation, tools, provider), new_use).await;
     let outcome = old_use?;
     if let StepOutcome::InUse { by, retry_after, .. } = outcome {
         // A failed search for the new version must not hide the users of the old one.
@@ -89,17 +95,21 @@ async fn find_new_use(
 
 /// Finds clients that have used old versions since they were last seen in use, or else since the new version was published.
 /// Versions of the same user are indistinguishable.
-async fn find_old_use(
+pub(super) async fn find_old_use(
+    task: &StepTask,
     rotation: &RotationContext,
-    origin: ValueOrigin,
+    tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
+    let origin = tools.capabilities(&task.target)?.origin;
+    let counts_idle_sessions = rotation.proof.counts_idle_sessions && tools.lists_sessions(&task.target);
+    let since = if counts_idle_sessions { Time(0) } else { rotation.watched_since };
     let newest = rotation.survivor.as_ref().map(|version| &version.login.principal);
     let mut users = Vec::new();
     let mut is_reported = false;
     for version in rotation.retiring.iter().filter(|version| Some(&version.login.principal) != newest) {
         let name = &version.login.principal;
-        let mut activity = provider.inspector().logins_since(&version.login, rotation.watched_since).await?;
+        let mut activity = provider.inspector().logins_since(&version.login, since).await?;
         if activity == LoginActivity::Unsupported && origin == ValueOrigin::Issued {
             activity = keys::reported_activity(rotation, &version.login, provider).await?;
         }

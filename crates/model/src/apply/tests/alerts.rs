@@ -199,6 +199,7 @@ fn retries_do_not_postpone_an_alert() {
     let id = machine.trigger();
     machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
     machine.wait(Span::hours(1));
+    machine.perform(id, &[Step::Watch]);
     let mut sent = Vec::new();
     for _ in 0..4 {
         machine.attempt(

@@ -268,6 +268,7 @@ fn heartbeats_cannot_extend_a_job_past_its_maximum() {
     }
     assert_eq!(machine.rotation(id).job_wait_until, Some(deadline));
     machine.wait_until(deadline);
+    machine.perform(id, &[Step::Watch]);
     assert_eq!((machine.stage(id), job_findings(&machine).len()), (RotationStage::Retire, 1));
 }
 

@@ -41,6 +41,7 @@ fn without_consumers_the_old_version_works_for_the_whole_overlap() {
     machine.wait(Span(Span::hours(1).0 - 1));
     assert_eq!(machine.stage(id), RotationStage::Drain);
     machine.wait(Span(1));
+    machine.perform(id, &[Step::Watch]);
     assert_eq!(machine.run(id), TO_PROOF);
     assert_eq!(
         (machine.stage(id), machine.version_state(1)),

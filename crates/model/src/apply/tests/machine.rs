@@ -211,6 +211,10 @@ impl Machine {
     pub(super) fn run(&mut self, id: RotationId) -> Vec<Step> {
         let mut steps = Vec::new();
         while let Some((step, _)) = self.state.pending_step(Job::Rotation(id)) {
+            let rotation = self.rotation(id);
+            if step == Step::Watch && !rotation.is_acknowledged && !rotation.is_past_deadline() {
+                break;
+            }
             self.perform(id, &[step]);
             steps.push(step);
             assert!(steps.len() < 50, "the rotation does not terminate: {steps:?}");

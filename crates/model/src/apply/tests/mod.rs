@@ -51,6 +51,7 @@ mod lost;
 mod machine;
 mod membership;
 mod next_step;
+mod overlap_watch;
 mod people;
 mod permissions;
 mod places;

@@ -356,7 +356,7 @@ impl State {
             || self.is_held(name, self.next_version(name))
             || self.is_withdrawn(name)
             || self.is_observing();
-        match self.blocking_rotation(name) {
+        match self.unfinished_rotation(name) {
             Some(id) => self.resume_deferred_rotation(id),
             None if is_blocked => {}
             None => {

@@ -104,6 +104,7 @@ impl Apply for FinishAttempt {
             }
             StepOutcome::Observed { .. } | StepOutcome::InUse { .. } => Level::THIRD,
             StepOutcome::Unfinished(UnfinishedStep::OtherRights { .. }) => Level::FIFTH,
+            StepOutcome::Unfinished(UnfinishedStep::StoreRepaired { .. }) => Level::SIXTH,
             StepOutcome::Unfinished(_) => Level::FOURTH,
             StepOutcome::Prepared { .. }
             | StepOutcome::Done { .. }

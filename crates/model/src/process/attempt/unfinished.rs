@@ -1,4 +1,4 @@
-//! Steps that have neither succeeded nor failed, because of the rules that a service has for its keys.
+//! Steps that have neither succeeded nor failed.
 
 use std::fmt;
 
@@ -19,6 +19,8 @@ pub enum UnfinishedStep {
     /// The new value has other rights than expected, and there is none to return to. The step continues once that is a
     /// finding. Requires feature level 5.
     OtherRights { difference: String },
+    /// Another writer had changed a store, so its readers need the overlap again. Requires feature level 6.
+    StoreRepaired { repairs: String },
 }
 
 /// A key whose secret is discarded. It lets Revolve delete all other keys at a service that refuses to delete the last one.
@@ -41,6 +43,7 @@ impl UnfinishedStep {
             Self::Placeholder(_) => matches!(step, Step::Retire | Step::Rollback),
             Self::Irreversible => matches!(step, Step::Rollback),
             Self::OtherRights { .. } => matches!(step, Step::Verify),
+            Self::StoreRepaired { .. } => matches!(step, Step::Watch | Step::Retire),
         }
     }
 
@@ -48,7 +51,10 @@ impl UnfinishedStep {
     pub(super) fn to_failure(&self) -> StepOutcome {
         let (message, retry_after) = match self {
             Self::Waiting { retry_after, .. } => (self.to_string(), *retry_after),
-            Self::Placeholder(_) | Self::Irreversible | Self::OtherRights { .. } => {
+            Self::Placeholder(_)
+            | Self::Irreversible
+            | Self::OtherRights { .. }
+            | Self::StoreRepaired { .. } => {
                 (format!("{self}; this needs feature level 4: finish the upgrade"), Span::minutes(1))
             }
         };
@@ -72,6 +78,7 @@ impl fmt::Display for UnfinishedStep {
             Self::OtherRights { difference } => {
                 write!(f, "warning: the new value has other rights than expected: {difference}")
             }
+            Self::StoreRepaired { repairs } => write!(f, "repaired {repairs}"),
             Self::Irreversible => {
                 f.write_str("the target cannot restore the previous value, so the rotation continues")
             }

@@ -15,8 +15,8 @@ use crate::{
     process::{
         attempt::{Job, StepProgress},
         rotation::{
-            CompletedStages, DeliveryCheck, HistoryEntry, Rotation, RotationCause, RotationEvent,
-            RotationOrder, RotationStage, transition,
+            CompletedStages, DeliveryCheck, HistoryEntry, OverlapWatch, Rotation, RotationCause,
+            RotationEvent, RotationOrder, RotationStage, transition,
         },
     },
     refusal::{Code, Refusal},
@@ -171,6 +171,8 @@ impl State {
             switch: None,
             foreign_keys: Vec::new(),
             delivery_check: DeliveryCheck::NotStarted,
+            watch: OverlapWatch::default(),
+            store_repairs: 0,
         };
         if rotation.retiring.is_empty() && order == RotationOrder::OverlapFirst {
             for stage in [
@@ -203,6 +205,9 @@ impl State {
         }
         let (id, stage, credential) = (rotation.id, rotation.stage, rotation.credential.clone());
         rotation.reset_ring_wait(self.now());
+        if stage != RotationStage::Drain || !rotation.is_acknowledged {
+            rotation.watch = OverlapWatch::default();
+        }
         if stage == RotationStage::Drain && !rotation.is_acknowledged && rotation.ring.is_none() {
             let has_deadline = !self.has_served_certificate(&credential);
             rotation.drain_until = has_deadline.then(|| self.now().plus(rotation.policy.overlap_max));

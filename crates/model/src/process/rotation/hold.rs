@@ -53,7 +53,7 @@ impl State {
         let Some(mut rotation) = self.rotations.get(&id).filter(is_suspended).cloned() else { return false };
         if rotation.is_acknowledged || rotation.drain_until.is_some() || rotation.held_until.is_some() {
             rotation.progress.cancel_attempt();
-            (rotation.drain_until, rotation.held_until) = (None, None);
+            (rotation.drain_until, rotation.held_until, rotation.watch) = Default::default();
             (rotation.is_acknowledged, rotation.is_closing_gate_connections) = (false, false);
             self.write_rotation(rotation);
         }

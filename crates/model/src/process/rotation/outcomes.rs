@@ -33,13 +33,24 @@ use crate::{
 
 impl State {
     pub(crate) fn finish_rotation_step(&mut self, id: RotationId, outcome: &StepOutcome) -> CommandOutcome {
-        let Some(mut rotation) = self.rotations.get(&id).cloned() else { return unknown_rotation(id) };
+        let Some(rotation) = self.rotations.get(&id).cloned() else { return unknown_rotation(id) };
+        if let StepOutcome::Unfinished(UnfinishedStep::StoreRepaired { repairs }) = outcome {
+            self.restart_overlap_after_repair(rotation, repairs);
+        } else if rotation.has_early_check() {
+            self.finish_early_check(rotation, outcome);
+        } else {
+            return self.advance_rotation(rotation, outcome);
+        }
+        Ok(CommandEffect::Changed)
+    }
+
+    fn advance_rotation(&mut self, mut rotation: Rotation, outcome: &StepOutcome) -> CommandOutcome {
         if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal, .. } = outcome {
             self.check_candidate(&rotation, principal)?;
         }
         self.record_places(&mut rotation, outcome);
         let event = self.prevent_giving_up(&rotation, self.rotation_event_for(&rotation, outcome));
-        let stage = rotation.stage;
+        let (id, stage) = (rotation.id, rotation.stage);
         let Ok((mut next, mut completed)) =
             transition(stage, event, rotation.order, rotation.completed_stages)
         else {
@@ -107,7 +118,7 @@ impl State {
         Ok(CommandEffect::Changed)
     }
 
-    fn apply_outcome(&mut self, rotation: &mut Rotation, outcome: &StepOutcome) {
+    pub(super) fn apply_outcome(&mut self, rotation: &mut Rotation, outcome: &StepOutcome) {
         let stage = rotation.stage;
         match outcome {
             StepOutcome::Prepared { principal, sealed } => {
@@ -153,7 +164,9 @@ impl State {
             StepOutcome::Failed { .. } | StepOutcome::Unknown { .. } if stage == RotationStage::Publish => {
                 self.publish_despite_stores(rotation)
             }
-            StepOutcome::Unfinished(UnfinishedStep::Waiting { .. })
+            StepOutcome::Unfinished(
+                UnfinishedStep::Waiting { .. } | UnfinishedStep::StoreRepaired { .. },
+            )
             | StepOutcome::Failed { .. }
             | StepOutcome::Unknown { .. }
             | StepOutcome::Probed(_)
@@ -301,7 +314,12 @@ impl State {
         }
     }
 
-    fn rotation_retry(&self, rotation: &Rotation, outcome: &StepOutcome, next: RotationStage) -> RetryState {
+    pub(super) fn rotation_retry(
+        &self,
+        rotation: &Rotation,
+        outcome: &StepOutcome,
+        next: RotationStage,
+    ) -> RetryState {
         let (old, now) = (&rotation.progress.retry, self.now());
         match outcome {
             StepOutcome::Failed { failure, retry_after } => {

@@ -9,6 +9,7 @@
 //! - If it expires with a consumer missing or the old version in use, the policy decides: retire, hold or abort.
 //! - The rotation is held instead of retiring if the rollout has halted or the first use of the new version is awaited,
 //!   and instead of aborting if it was already aborted or the old version cannot be served.
+//! - From level 6 on, the modules `watch` and `stores` protect the applications that no consumer speaks for.
 
 use crate::{
     State, caps,
@@ -32,14 +33,17 @@ impl State {
 
     /// How long an old version that was seen in use must be idle before it is retired.
     #[must_use]
-    pub fn overlap_quiet_of(&self, credential: &CredentialName) -> Span {
-        let declared = self.schedule_of(credential).map(|schedule| schedule.settings.overlap_quiet);
-        declared.filter(|quiet| *quiet > Span(0)).unwrap_or(caps::OVERLAP_QUIET)
+    pub fn quiet_period_of(&self, rotation: &Rotation) -> Span {
+        let declared = self.schedule_of(&rotation.credential).map(|schedule| schedule.settings.overlap_quiet);
+        declared.filter(|quiet| *quiet > Span(0)).unwrap_or_else(|| {
+            let is_timed = rotation.watch.is_active && self.is_timed_overlap(rotation);
+            if is_timed { caps::OVERLAP_QUIET.min(rotation.policy.overlap_max) } else { caps::OVERLAP_QUIET }
+        })
     }
 
     /// How much longer the old version must stay idle; zero if it was never seen in use.
     pub(super) fn quiet_remaining(&self, rotation: &Rotation) -> Span {
-        let quiet = self.overlap_quiet_of(&rotation.credential);
+        let quiet = self.quiet_period_of(rotation);
         rotation.last_used.map_or(Span(0), |used_at| used_at.plus(quiet).since(self.now()))
     }
 
@@ -65,6 +69,12 @@ impl State {
     /// What happens at `overlapMax`. A halted rollout and an application that may ignore the new login never lose
     /// the old one, and an abort is not aborted again.
     pub(crate) fn overlap_end_of(&self, rotation: &Rotation) -> OverlapEndAction {
+        if self.level() >= Level::SIXTH
+            && rotation.replaces_exposed_value()
+            && self.runs_full_overlap(rotation)
+        {
+            return OverlapEndAction::Retire;
+        }
         match rotation.policy.on_overlap_end {
             OverlapEndAction::Retire
                 if self
@@ -97,7 +107,11 @@ impl State {
     /// still needs it.
     fn check_overlap(&mut self, id: RotationId) {
         let is_suspended = self.suspend_overlap_if_held(id);
-        if self.update_job_wait(id) || is_suspended || self.extend_overlap_for_gates(id) {
+        if self.update_job_wait(id)
+            || is_suspended
+            || self.extend_overlap_for_gates(id)
+            || self.update_watch(id)
+        {
             return;
         }
         let Some(rotation) =
@@ -112,17 +126,19 @@ impl State {
             return;
         }
         // From feature level 2 on, the overlap runs its full length if no consumer can acknowledge.
-        let has_no_consumers = self.level() >= Level::SECOND && self.runs_full_overlap(rotation);
-        if has_no_consumers && !is_expired {
+        let is_timed = self.level() >= Level::SECOND && self.is_timed_overlap(rotation);
+        if is_timed && !is_expired {
             return self.end_min_overlap(id);
         }
         let is_used = !rotation.used_by.is_empty() || self.awaits_first_use(rotation);
-        if missing.is_empty() && !has_no_consumers && !is_expired && self.can_detect_old_version_use(rotation)
-        {
+        if missing.is_empty() && !is_timed && !is_expired && self.can_detect_old_version_use(rotation) {
             return self.start_watching_old_version(id);
         }
+        let is_use_seen = rotation.watch.is_active && is_used;
         let (event, note) = match (missing.is_empty(), is_expired, self.overlap_end_of(rotation)) {
-            (true, _, _) if has_no_consumers => (RotationEvent::Drained, "the overlap is over".to_owned()),
+            (true, _, _) if is_timed && !is_use_seen => {
+                (RotationEvent::Drained, "the overlap is over".to_owned())
+            }
             (true, _, _) if !is_used => (RotationEvent::Drained, self.all_acknowledged_note(rotation)),
             (false, false, _) => return self.end_min_overlap(id),
             (_, _, action) => end_of_overlap(rotation, action, &missing),
@@ -134,6 +150,9 @@ impl State {
         else {
             return;
         };
+        if is_timed && is_use_seen && event == RotationEvent::Drained {
+            self.report_ended_in_use(&rotation);
+        }
         self.add_history_entry(&mut rotation, note.clone());
         rotation.progress.cancel_attempt();
         (rotation.is_acknowledged, rotation.used_by) = (false, String::new());
@@ -168,6 +187,10 @@ impl State {
         let note = self.all_acknowledged_note(&rotation);
         self.add_history_entry(&mut rotation, note);
         (rotation.is_acknowledged, rotation.held_until) = (true, None);
+        if rotation.watch.is_active {
+            rotation.watch.early_fence = rotation.progress.attempt.as_ref().map(|attempt| attempt.fence);
+            rotation.progress.retry = rotation.progress.retry.reset();
+        }
         self.write_rotation(rotation);
     }
 
@@ -181,6 +204,16 @@ impl State {
             }
             self.write_rotation(rotation);
         }
+    }
+
+    /// Whether no acknowledgement can end the overlap early. After a store was repaired, a consumer that has acknowledged
+    /// may have read the old value again.
+    #[must_use]
+    pub fn is_timed_overlap(&self, rotation: &Rotation) -> bool {
+        self.runs_full_overlap(rotation)
+            || rotation.store_repairs > 0
+                && rotation.drain_until.is_some()
+                && self.can_detect_old_version_use(rotation)
     }
 
     /// Whether the overlap runs its full length because no consumer is registered to acknowledge.
@@ -204,6 +237,10 @@ impl State {
         cause: RotationCause,
         policy: RotationPolicy,
     ) -> RotationId {
+        let in_use = self.open_rotation_named(credential).filter(|it| it.is_seen_in_use()).cloned();
+        if let Some(previous) = in_use {
+            self.report_ended_in_use(&previous);
+        }
         let Some(retiring) = self.close_overlap(credential, "the next rotation ends the old version") else {
             return self.start_rotation(credential, cause, RotationOrder::OverlapFirst, policy);
         };
@@ -219,6 +256,10 @@ impl State {
         let last = self.credentials.get(credential)?.rotation?;
         let mut rotation = self.rotations.get(&last)?.clone();
         let retiring = std::mem::take(&mut rotation.retiring);
+        if std::mem::take(&mut rotation.watch).is_active {
+            rotation.progress.cancel_attempt();
+            rotation.used_by.clear();
+        }
         self.add_history_entry(&mut rotation, note.to_owned());
         for stage in
             [RotationStage::Drain, RotationStage::Retire, RotationStage::Sever, RotationStage::ProveRefused]
@@ -239,6 +280,17 @@ impl State {
     /// The rotation that prevents another rotation of `credential` from starting.
     #[must_use]
     pub fn blocking_rotation(&self, credential: &CredentialName) -> Option<RotationId> {
+        let rotation = self.open_rotation_named(credential)?;
+        let has_readers = rotation.is_seen_in_use() || rotation.store_repairs > 0;
+        if has_readers { Some(rotation.id) } else { self.unfinished_rotation(credential) }
+    }
+
+    fn open_rotation_named(&self, credential: &CredentialName) -> Option<&Rotation> {
+        self.rotations.get(&self.credentials.get(credential)?.rotation?)
+    }
+
+    /// The credential's rotation, unless only a timed overlap is left of it.
+    pub(crate) fn unfinished_rotation(&self, credential: &CredentialName) -> Option<RotationId> {
         let id = self.credentials.get(credential)?.rotation?;
         let rotation = self.rotations.get(&id)?;
         // From feature level 2 on, the next rotation can take over an overlap that only waits to expire.

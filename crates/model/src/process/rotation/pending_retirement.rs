@@ -85,6 +85,8 @@ impl State {
             switch: None,
             foreign_keys: Vec::new(),
             delivery_check: super::DeliveryCheck::NotStarted,
+            watch: super::OverlapWatch::default(),
+            store_repairs: 0,
             ..rotation.clone()
         };
         let provisional = self.versions_pending_retirement(rotation).flat_map(Version::provisional_places);

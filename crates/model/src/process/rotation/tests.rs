@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use super::*;
+use crate::process::attempt::{FailureClass, Liveness};
 
 const ORDERS: [RotationOrder; 3] =
     [RotationOrder::OverlapFirst, RotationOrder::RevokeFirst, RotationOrder::RevokeOnly];

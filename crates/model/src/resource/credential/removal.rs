@@ -98,7 +98,7 @@ impl Apply for ReleaseCredential {
         state.check_not_access_credential(&self.name)?;
         state.check_not_issuer(&self.name)?;
         state.versions_of(&self.name).try_for_each(|version| state.check_protects_no_data(version))?;
-        if let Some(id) = state.blocking_rotation(&self.name) {
+        if let Some(id) = state.unfinished_rotation(&self.name) {
             let message =
                 format!("credential `{}` is being rotated by {id}: wait for its end, or abort it", self.name);
             return refuse(Code::RotationInFlight, message);

@@ -1,0 +1,193 @@
+//! The overlap protects applications that no consumer speaks for.
+
+use super::machine::{Machine, alternating, consumer, credential, failed, name, revoke, schedule};
+use crate::{
+    caps,
+    command::{AbortRotation, PutCredential, PutStore, RaiseLevel, RetryRotation, TriggerSchedule},
+    feed::event::{ReasonCode, RevocationSubject},
+    finding::Kind,
+    level::Level,
+    name::RotationId,
+    process::{
+        attempt::{FailureClass, Job, Step, StepOutcome, UnfinishedStep},
+        rotation::RotationStage,
+    },
+    refusal::Code,
+    resource::{credential::SecretPlacement, schedule::OverlapEndAction},
+    time::Span,
+};
+
+const OVERLAP: Span = Span::hours(1);
+
+fn in_overlap(level: Level, action: OverlapEndAction, has_consumer: bool) -> (Machine, RotationId) {
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: level });
+    machine.ok(PutStore { name: name("kv"), kind: "vault".into(), params: [].into(), access: None });
+    let stores = vec![SecretPlacement { store: name("kv"), path: "orders".into(), keys: [].into() }];
+    machine.ok(PutCredential { stores, ..credential("orders-db", alternating()) });
+    let mut nightly = schedule("nightly", "orders-db");
+    (nightly.policy.on_overlap_end, nightly.policy.overlap_max) = (action, OVERLAP);
+    machine.ok(nightly);
+    if has_consumer {
+        machine.ok(consumer("edge", true));
+    }
+    let id = machine.trigger();
+    machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+    (machine, id)
+}
+
+fn in_use() -> StepOutcome {
+    StepOutcome::InUse { by: "shop-web".into(), retry_after: caps::WATCH_INTERVAL, new_use: None }
+}
+
+fn idle() -> StepOutcome {
+    StepOutcome::Done { note: String::new() }
+}
+
+fn repaired() -> StepOutcome {
+    StepOutcome::Unfinished(UnfinishedStep::StoreRepaired { repairs: "store `kv`".into() })
+}
+
+/// Gives every check the same outcome, until the time has passed or the overlap has ended. Returns the number of checks.
+fn watch_for(machine: &mut Machine, id: RotationId, span: Span, outcome: &StepOutcome) -> usize {
+    let (end, mut count) = (machine.now.plus(span), 0);
+    while machine.now < end && machine.stage(id) == RotationStage::Drain {
+        let next = machine.rotation(id).progress.retry.not_before;
+        if next <= machine.now {
+            machine.attempt(Job::Rotation(id), Step::Watch, outcome.clone());
+            count += 1;
+        } else {
+            machine.wait_until(next.min(end).min(machine.state.next_due().unwrap()));
+        }
+    }
+    count
+}
+
+fn findings(machine: &Machine, kind: Kind) -> String {
+    let found =
+        machine.state.findings_of_kinds([kind], &Default::default(), machine.now, &Default::default());
+    found.into_iter().map(|finding| finding.text).collect()
+}
+
+fn acknowledge(machine: &mut Machine, id: RotationId) {
+    machine.deliver("edge");
+    machine.enforce("edge", machine.rotation(id).published_revision.unwrap());
+}
+
+#[test]
+fn the_policy_decides_at_the_deadline_without_a_consumer_too() {
+    use OverlapEndAction as Action;
+    use RotationStage::{Drain, Retire, Rollback};
+    let outcomes = [idle(), in_use(), failed(FailureClass::Permanent, Span::minutes(1))];
+    for (action, stages) in [
+        (Action::Retire, [Retire, Retire, Retire]),
+        (Action::Hold, [Retire, Drain, Drain]),
+        (Action::Abort, [Retire, Rollback, Drain]),
+    ] {
+        for (outcome, stage) in outcomes.iter().zip(stages) {
+            let (mut machine, id) = in_overlap(Level::NEWEST, action, false);
+            assert!(watch_for(&mut machine, id, Span(OVERLAP.0 - 1), outcome) < 100);
+            assert_eq!(machine.stage(id), Drain);
+            let names_client = |machine: &Machine| findings(machine, Kind::OldLoginUsed).contains("shop-web");
+            assert_eq!(names_client(&machine), *outcome == in_use());
+            watch_for(&mut machine, id, OVERLAP, outcome);
+            assert_eq!(machine.stage(id), stage, "{action:?} {outcome:?}");
+            assert_eq!(names_client(&machine), *outcome == in_use() && stage != Rollback);
+            if stage == Drain {
+                assert_eq!(findings(&machine, Kind::RotationFailing).is_empty(), *outcome == in_use());
+                watch_for(&mut machine, id, Span::minutes(6), &idle());
+                assert_eq!((machine.stage(id), names_client(&machine)), (Retire, false));
+            }
+        }
+    }
+}
+
+#[test]
+fn an_overlap_is_watched_from_the_upgrade_on_and_keeps_its_deadline() {
+    let (mut machine, id) = in_overlap(Level::FIFTH, OverlapEndAction::Hold, false);
+    let deadline = machine.rotation(id).drain_until;
+    machine.wait(Span::minutes(30));
+    assert!(machine.state.pending_step(Job::Rotation(id)).is_none());
+    assert!(!machine.state.must_confirm_stores(&machine.rotation(id)));
+    machine.ok(RaiseLevel { to: Level::SIXTH });
+    assert!(watch_for(&mut machine, id, OVERLAP, &idle()) > 0);
+    assert_eq!((machine.stage(id), Some(machine.now)), (RotationStage::Retire, deadline));
+}
+
+#[test]
+fn a_late_consumer_is_reported_but_adds_no_quiet_period() {
+    let (mut machine, id) = in_overlap(Level::NEWEST, OverlapEndAction::Hold, true);
+    watch_for(&mut machine, id, Span::minutes(20), &in_use());
+    assert!(findings(&machine, Kind::OldLoginUsed).contains("shop-web"));
+    machine.wait_for_retry(id);
+    let fence = machine.begin(Job::Rotation(id), Step::Watch);
+    acknowledge(&mut machine, id);
+    machine.finish(Job::Rotation(id), fence, in_use());
+    machine.perform(id, &[Step::Watch]);
+    assert_eq!(machine.stage(id), RotationStage::Retire);
+}
+
+#[test]
+fn a_failing_check_keeps_the_old_version_although_every_consumer_has_acknowledged() {
+    let (mut machine, id) = in_overlap(Level::NEWEST, OverlapEndAction::Hold, true);
+    acknowledge(&mut machine, id);
+    watch_for(&mut machine, id, Span::hours(2), &failed(FailureClass::Unreachable, Span::minutes(1)));
+    assert_eq!(machine.stage(id), RotationStage::Drain);
+    watch_for(&mut machine, id, Span::minutes(2), &idle());
+    assert_eq!(machine.stage(id), RotationStage::Retire);
+}
+
+#[test]
+fn the_next_rotation_takes_over_only_an_idle_version_and_checks_it_again() {
+    let (mut machine, id) = in_overlap(Level::NEWEST, OverlapEndAction::Retire, false);
+    watch_for(&mut machine, id, Span::minutes(1), &in_use());
+    machine.refused(Code::RotationInFlight, TriggerSchedule { name: name("nightly") });
+    watch_for(&mut machine, id, Span::minutes(6), &idle());
+    let next = machine.trigger();
+    let rotation = machine.rotation(next);
+    assert!(machine.state.must_confirm_idle(&rotation) && machine.state.must_confirm_stores(&rotation));
+    machine.attempt(Job::Rotation(next), Step::Retire, repaired());
+    assert_eq!(machine.rotation(next).progress.retry.not_before, machine.now.plus(OVERLAP));
+}
+
+#[test]
+fn a_repair_restarts_the_overlap_and_the_third_stops_the_rotation() {
+    for has_consumer in [false, true] {
+        let (mut machine, id) = in_overlap(Level::NEWEST, OverlapEndAction::Hold, has_consumer);
+        if has_consumer {
+            acknowledge(&mut machine, id);
+        }
+        for step in [Step::Watch, Step::Retire] {
+            assert!(machine.state.must_confirm_stores(&machine.rotation(id)));
+            machine.attempt(Job::Rotation(id), step, repaired());
+            assert!(findings(&machine, Kind::StoreOutdated).contains("store `kv`"));
+            let end = machine.now.plus(OVERLAP);
+            watch_for(&mut machine, id, Span::hours(2), &idle());
+            assert_eq!((machine.stage(id), machine.now), (RotationStage::Retire, end));
+        }
+        machine.attempt(Job::Rotation(id), Step::Retire, repaired());
+        assert!(findings(&machine, Kind::RotationQuarantined).contains("store `kv`"));
+        machine.ok(RetryRotation { id });
+        assert_eq!(machine.rotation(id).drain_until, Some(machine.now.plus(OVERLAP)));
+    }
+}
+
+#[test]
+fn a_revocation_waits_for_no_reader_and_an_abort_protects_those_of_the_new_version() {
+    for is_abort in [false, true] {
+        let (mut machine, id) = in_overlap(Level::NEWEST, OverlapEndAction::Hold, false);
+        watch_for(&mut machine, id, Span::hours(2), &in_use());
+        if is_abort {
+            machine.ok(AbortRotation { id, reason: "a test".into() });
+            machine.perform(id, &[Step::Rollback]);
+            watch_for(&mut machine, id, Span::hours(2), &in_use());
+            assert_eq!(machine.stage(id), RotationStage::Drain);
+            watch_for(&mut machine, id, Span::minutes(6), &idle());
+        } else {
+            machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::Superseded));
+        }
+        assert_eq!(machine.state.must_confirm_stores(&machine.rotation(id)), is_abort);
+        assert!(!machine.state.must_confirm_idle(&machine.rotation(id)));
+        assert_eq!(machine.run(id), [Step::Retire, Step::Sever, Step::ProveRefused]);
+    }
+}

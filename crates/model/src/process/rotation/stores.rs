@@ -1,0 +1,103 @@
+//! From feature level 6 on, a value is not ended while a store hands it out. The steps `watch` and `retire` read each
+//! store, and repair one that another writer has changed. Its readers then get the full overlap again.
+
+use super::{Rotation, RotationOrder, RotationStage};
+use crate::{
+    State,
+    apply::truncate_str,
+    caps,
+    finding::Kind,
+    level::Level,
+    name::CredentialName,
+    process::attempt::{FailureClass, StepFailure},
+    resource::schedule::OverlapEndAction,
+};
+
+/// After this many repairs a rotation stops until a person retries it.
+const MAX_REPAIRS: u32 = 3;
+
+impl State {
+    /// Whether the rotation's step has to confirm that the stores hold the current version.
+    #[must_use]
+    pub fn must_confirm_stores(&self, rotation: &Rotation) -> bool {
+        let Some(credential) = self.credentials.get(&rotation.credential) else { return false };
+        !credential.stores.is_empty()
+            && matches!(rotation.stage, RotationStage::Drain | RotationStage::Retire)
+            && self.may_delay_retirement(rotation)
+            && !self.is_observing()
+            && self.reason_to_withhold(credential).is_none()
+            && credential.current.is_some_and(|it| !self.is_held(&credential.name, it))
+    }
+
+    /// Whether the rotation has cut the previous one's overlap short, and so must first check that its version is idle.
+    #[must_use]
+    pub fn must_confirm_idle(&self, rotation: &Rotation) -> bool {
+        let is_overdue = rotation.policy.on_overlap_end == OverlapEndAction::Retire
+            && rotation.started.plus(rotation.policy.overlap_max) <= self.now();
+        rotation.stage == RotationStage::Retire
+            && rotation.order == RotationOrder::RevokeFirst
+            && self.can_watch(rotation)
+            && self.may_delay_retirement(rotation)
+            && !is_overdue
+    }
+
+    /// Nothing delays the end of a value that is revoked, exposed or expired. A key leaves its ring by a write to the stores.
+    fn may_delay_retirement(&self, rotation: &Rotation) -> bool {
+        let name = &rotation.credential;
+        self.level() >= Level::SIXTH
+            && rotation.ring.is_none()
+            && !rotation.replaces_exposed_value()
+            && rotation.retiring.iter().all(|number| self.is_live(name, *number))
+            && rotation.retiring.iter().any(|number| !self.has_expired(name, *number))
+    }
+
+    pub(super) fn restart_overlap_after_repair(&mut self, mut rotation: Rotation, repairs: &str) {
+        let repairs = truncate_str(repairs, caps::LOGIN_CHECK_NOTE_BYTES);
+        self.report_store_repair(&rotation.credential, repairs);
+        self.add_history_entry(&mut rotation, format!("the overlap starts again after a repair: {repairs}"));
+        rotation.store_repairs = rotation.store_repairs.saturating_add(1);
+        (rotation.progress.attempt, rotation.progress.retry) = (None, rotation.progress.retry.reset());
+        rotation.is_acknowledged = false;
+        let mut next = rotation.stage;
+        if rotation.order == RotationOrder::OverlapFirst {
+            rotation.completed_stages = rotation.completed_stages.without(RotationStage::Drain);
+            next = RotationStage::Drain;
+        } else {
+            // The overlap belonged to the previous rotation, which has ended.
+            rotation.progress.retry.not_before = self.now().plus(rotation.policy.overlap_max);
+        }
+        if rotation.store_repairs.is_multiple_of(MAX_REPAIRS) {
+            let message =
+                format!("another writer keeps changing a secret, and has to be stopped first: {repairs}");
+            rotation.progress.retry.last_failure =
+                Some(StepFailure { class: FailureClass::Permanent, message });
+            next = RotationStage::Quarantined;
+        }
+        self.enter_rotation_stage(rotation, next);
+    }
+
+    pub(crate) fn report_store_repair(&mut self, name: &CredentialName, repairs: &str) {
+        let text = format!("another writer changed a secret of `{name}`, and Revolve repaired it: {repairs}");
+        self.record_credential_finding(name, Kind::StoreOutdated, "repair", text);
+    }
+
+    pub(super) fn record_credential_finding(
+        &mut self,
+        name: &CredentialName,
+        kind: Kind,
+        topic: &str,
+        text: String,
+    ) {
+        if let Some((target, identity)) =
+            self.credentials.get(name).map(|it| (it.target.clone(), it.identity.clone()))
+        {
+            self.record_finding_at(
+                &target,
+                Some(&identity),
+                kind,
+                &format!("credential/{name}/{topic}"),
+                text,
+            );
+        }
+    }
+}

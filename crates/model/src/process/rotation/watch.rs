@@ -1,0 +1,221 @@
+//! From feature level 6 on, the target is watched during the whole overlap, and not only after the last acknowledgement.
+//!
+//! - While a consumer is awaited, use of the old version is expected. It is reported, but starts no quiet period.
+//! - A *timed* overlap runs its full length, because no consumer speaks for the applications. Unless its policy is
+//!   `retire`, it ends only after a check at or after the deadline. With `hold`, it goes on until the old version is idle.
+//! - A check that fails shows nothing, so it ends no overlap.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Rotation, RotationCause, RotationStage};
+use crate::{
+    State,
+    apply::truncate_str,
+    caps,
+    finding::Kind,
+    level::Level,
+    name::{ConsumerName, RotationId},
+    process::attempt::StepOutcome,
+    resource::schedule::OverlapEndAction,
+    time::{Span, Time},
+};
+
+/// The longest pauses between two checks. Each check is written to the log.
+const MAX_PAUSE_WHILE_USED: Span = Span::minutes(1);
+const MAX_PAUSE_WHILE_IDLE: Span = Span::minutes(15);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OverlapWatch {
+    pub is_active: bool,
+    /// When a check last succeeded.
+    pub checked_at: Option<Time>,
+    /// The deadline beyond which the overlap goes on.
+    pub passed_deadline: Option<Time>,
+    /// Until when the target is searched without a pause for a program that has just started with the new version.
+    pub search_until: Option<Time>,
+    /// The check that was running when the last consumer acknowledged. It may have seen that consumer on the old version.
+    pub early_fence: Option<u64>,
+}
+
+impl Rotation {
+    /// Whether the overlap goes on beyond its deadline, because the old version is not known to be idle.
+    #[must_use]
+    pub fn is_past_deadline(&self) -> bool {
+        self.drain_until.is_some() && self.watch.passed_deadline == self.drain_until
+    }
+
+    pub(super) const fn is_seen_in_use(&self) -> bool {
+        self.watch.is_active && !self.used_by.is_empty()
+    }
+
+    /// Whether someone who should not have the old value may have it, and could keep it alive by using it.
+    pub(super) const fn replaces_exposed_value(&self) -> bool {
+        matches!(self.cause, RotationCause::Leak | RotationCause::Departure)
+    }
+
+    /// Whether the attempt in flight is a check that began before every consumer had acknowledged.
+    pub(super) fn has_early_check(&self) -> bool {
+        let fence = self.progress.attempt.as_ref().map(|attempt| attempt.fence);
+        self.watch.is_active && (!self.is_acknowledged || fence == self.watch.early_fence)
+    }
+}
+
+impl State {
+    /// Whether the target is being searched for a program of this consumer that has just started.
+    #[must_use]
+    pub fn is_searching_for(&self, consumer: &ConsumerName) -> bool {
+        self.rotations_needing_sighting(consumer).any(|rotation| self.is_searching(rotation))
+    }
+
+    #[must_use]
+    pub fn is_searching(&self, rotation: &Rotation) -> bool {
+        rotation.watch.search_until.is_some_and(|until| until > self.now())
+            && !self.was_seen_in_use(&rotation.credential)
+    }
+
+    /// A cron job's session lasts for milliseconds, so the search for the first use has to run when the job does.
+    pub(crate) fn search_for_starting_program(&mut self, consumer: &ConsumerName) {
+        for mut rotation in Vec::from_iter(self.rotations_needing_sighting(consumer).cloned()) {
+            rotation.watch.search_until = Some(self.now().plus(caps::FIRST_USE_SEARCH));
+            if rotation.progress.retry.count == 0 {
+                rotation.progress.retry.not_before = self.now();
+            }
+            self.write_rotation(rotation);
+        }
+    }
+
+    fn rotations_needing_sighting<'a>(
+        &'a self,
+        consumer: &'a ConsumerName,
+    ) -> impl Iterator<Item = &'a Rotation> {
+        self.announced.iter().filter_map(|id| self.rotations.get(id)).filter(move |rotation| {
+            rotation.watch.is_active
+                && rotation.reverting.is_none()
+                && self.schedule_of(&rotation.credential).is_some_and(|it| it.settings.require_use)
+                && !self.was_seen_in_use(&rotation.credential)
+                && self.required_consumers_of(rotation).any(|it| it.name == *consumer)
+        })
+    }
+
+    /// Revolve knows when it has stopped using its own logins, and a certificate is watched only at its addresses.
+    pub(super) fn can_watch(&self, rotation: &Rotation) -> bool {
+        self.level() >= Level::SIXTH
+            && rotation.ring.is_none()
+            && !self.is_certificate(&rotation.credential)
+            && self.credentials.get(&rotation.credential).is_some_and(|credential| {
+                credential.strategy.has_overlap()
+                    && credential.settings.access_for.is_none()
+                    && self.targets.get(&credential.target).is_some_and(|target| !target.is_manual())
+            })
+    }
+
+    /// Starts the watch of an overlap. Returns whether the overlap has to go on although its deadline has passed.
+    pub(super) fn update_watch(&mut self, id: RotationId) -> bool {
+        let is_watched = |it: &&Rotation| it.stage == RotationStage::Drain && self.can_watch(it);
+        let Some(old) = self.rotations.get(&id).filter(is_watched) else { return false };
+        let (now, is_awaiting) = (self.now(), self.awaited_consumers(old).next().is_some());
+        let is_sighting_outdated = !is_awaiting && old.last_used.is_none() && !old.used_by.is_empty();
+        let goes_on = !is_awaiting && self.must_pass_deadline(old);
+        if old.watch.is_active && !is_sighting_outdated && goes_on == old.is_past_deadline() {
+            return goes_on;
+        }
+        let mut rotation = old.clone();
+        if !old.watch.is_active && !old.is_acknowledged && !self.is_timed_overlap(old) {
+            // Consumers get the time to switch before their sessions are reported.
+            let delay = old.policy.ack_within.min(Span(old.policy.overlap_max.0 / 2));
+            rotation.progress.retry.not_before = now.plus(delay);
+        }
+        if is_sighting_outdated {
+            rotation.used_by.clear();
+        }
+        if goes_on {
+            (rotation.progress.retry.not_before, rotation.held_until) = (now, None);
+        }
+        rotation.watch.is_active = true;
+        rotation.watch.passed_deadline = if goes_on { rotation.drain_until } else { None };
+        self.write_rotation(rotation);
+        goes_on
+    }
+
+    fn must_pass_deadline(&self, rotation: &Rotation) -> bool {
+        if rotation.drain_until.is_none_or(|end| end > self.now()) {
+            return false;
+        }
+        let is_used = !rotation.used_by.is_empty();
+        match self.overlap_end_of(rotation) {
+            OverlapEndAction::Retire => false,
+            OverlapEndAction::Hold if is_used => self.is_timed_overlap(rotation),
+            OverlapEndAction::Hold | OverlapEndAction::Abort if self.is_timed_overlap(rotation) => {
+                rotation.watch.checked_at < rotation.drain_until
+            }
+            OverlapEndAction::Hold | OverlapEndAction::Abort => !is_used && rotation.progress.retry.count > 0,
+        }
+    }
+
+    /// Records the outcome of a check for which [`Rotation::has_early_check`] holds.
+    pub(super) fn finish_early_check(&mut self, mut rotation: Rotation, outcome: &StepOutcome) {
+        let (id, now) = (rotation.id, self.now());
+        rotation.progress.attempt = None;
+        if matches!(outcome, StepOutcome::Failed { .. } | StepOutcome::Unknown { .. }) {
+            rotation.progress.retry = self.rotation_retry(&rotation, outcome, RotationStage::Drain);
+            // A long outage must not push the rotation's other entries out of its history.
+            if rotation.progress.retry.count == 1 {
+                self.add_history_entry(&mut rotation, outcome.to_string());
+            }
+        } else {
+            self.record_early_use_check(&mut rotation, outcome);
+            if !rotation.is_acknowledged {
+                self.record_old_use(&mut rotation, outcome);
+            }
+            rotation.watch.checked_at = Some(now);
+            let pause = self.early_check_pause(&rotation, outcome);
+            rotation.progress.retry = rotation.progress.retry.reset_with_delay(now, pause);
+        }
+        self.write_rotation(rotation);
+        self.check_drain(id);
+    }
+
+    fn record_old_use(&mut self, rotation: &mut Rotation, outcome: &StepOutcome) {
+        if let StepOutcome::InUse { by, .. } = outcome {
+            if rotation.used_by.is_empty() && rotation.last_used.is_none() {
+                self.add_history_entry(rotation, outcome.to_string());
+            }
+            if self.awaited_consumers(rotation).next().is_some() {
+                truncate_str(by, caps::TEXT_BYTES).clone_into(&mut rotation.used_by);
+            } else {
+                self.apply_outcome(rotation, outcome);
+            }
+        } else if !matches!(outcome, StepOutcome::Unfinished(_)) && self.quiet_remaining(rotation) == Span(0)
+        {
+            // An unfinished check is waiting for a target that reports use late.
+            rotation.used_by.clear();
+        }
+    }
+
+    /// The pause grows with the overlap, but is short during the quiet period on which the end of the overlap depends.
+    fn early_check_pause(&self, rotation: &Rotation, outcome: &StepOutcome) -> Span {
+        if rotation.is_acknowledged {
+            return Span(0);
+        }
+        if self.is_searching(rotation) {
+            return self.first_use_pause(rotation);
+        }
+        let quiet = self.quiet_period_of(rotation);
+        let remaining = rotation.drain_until.unwrap_or_default().since(self.now());
+        let limit = if matches!(outcome, StepOutcome::InUse { .. } | StepOutcome::Unfinished(_)) {
+            MAX_PAUSE_WHILE_USED.min(Span(quiet.0 / 5))
+        } else if rotation.used_by.is_empty() {
+            MAX_PAUSE_WHILE_IDLE.min(Span(remaining.0.saturating_sub(quiet.0)))
+        } else {
+            return self.quiet_remaining(rotation).min(caps::WATCH_INTERVAL);
+        };
+        Span(self.now().since(rotation.started).0 / 4).min(limit).max(caps::WATCH_INTERVAL)
+    }
+
+    /// No consumer will report that its application is locked out, so the finding outlasts the rotation.
+    pub(super) fn report_ended_in_use(&mut self, rotation: &Rotation) {
+        let (name, users) = (&rotation.credential, &rotation.used_by);
+        let text = format!("the overlap of `{name}` ended while the old login was in use ({users})");
+        self.record_credential_finding(name, Kind::OldLoginUsed, "ended", text);
+    }
+}
