@@ -169,6 +169,10 @@ impl Store for PlacementStore {
         self.store.read(path).await
     }
 
+    async fn find_changed_value(&self, path: &str, bundle: &Bundle) -> Result<Option<SecretString>, Fault> {
+        self.store.find_changed_value(path, &self.with_declared_keys(bundle)?).await
+    }
+
     async fn replace(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
         let bundle = self.with_declared_keys(bundle)?;
         self.claims.check(path, stored, &bundle)?;

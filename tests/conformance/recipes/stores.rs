@@ -8,6 +8,7 @@ use provider_sdk::{
     bundle::Bundle,
     store::{Store, find_store_kind},
 };
+use secrecy::ExposeSecret as _;
 use serde_json::json;
 
 use super::mock::MockStore;
@@ -231,7 +232,10 @@ async fn values_are_staged_promoted_and_restored(mock: &MockStore, store: &dyn S
         store.restore(path, &two, Some(&one)).await.unwrap();
         assert_holds(mock, path, &one).await;
     }
+    assert!(store.find_changed_value(path, &one).await.unwrap().is_none());
     mock.write_entry(path, "theirs").await;
+    let changed = store.find_changed_value(path, &one).await.unwrap();
+    assert_eq!(changed.is_some_and(|it| it.expose_secret() == "theirs"), rollback != Rollback::WriteOnly);
     store.restore(path, &two, Some(&one)).await.unwrap();
     assert_eq!(mock.read_entry(path).await.unwrap() == "theirs", rollback != Rollback::WriteOnly);
 }

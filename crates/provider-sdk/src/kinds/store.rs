@@ -145,6 +145,12 @@ pub trait Store: Send + Sync {
         Ok(None)
     }
 
+    /// Takes the place of [`Store::read`] where each secret holds a single value. If one of them differs from `bundle`,
+    /// returns the password that readers get, which may be empty.
+    async fn find_changed_value(&self, _path: &str, _bundle: &Bundle) -> Result<Option<SecretString>, Fault> {
+        Ok(None)
+    }
+
     /// Replaces `stored` with `bundle` as the current value. Fails if the secret was written after `stored` was read.
     async fn replace(&self, _path: &str, _stored: &StoredSecret, _bundle: &Bundle) -> Result<(), Fault> {
         Err(Fault::rejected("this kind of store can only be written by a rotation"))

@@ -236,12 +236,6 @@ impl Store for RecipeStore {
         for path in self.entry_paths(path, bundle)? {
             let entry = self.read_entry(path).await?;
             let content = self.content_for(&entry, bundle)?;
-            let fields = parse_json_object(entry.value.as_ref());
-            if self.holds_bundle && fields.contains_key("version") && !fields.contains_key("credential") {
-                return Err(Fault::rejected(
-                    "a rotation would overwrite the secret's own key `version`: rename that key, or name another `path`",
-                ));
-            }
             if self.kind.recipe.has(Verb::Check) {
                 self.send(Verb::Check, &entry, &content, bundle).await?;
             }
@@ -277,6 +271,18 @@ impl Store for RecipeStore {
         }
         let Entry { exists, value, revision, .. } = self.read_entry(path).await?;
         Ok(exists.map(|_| StoredSecret { data: value, revision: revision.unwrap_or_default() }))
+    }
+
+    async fn find_changed_value(&self, path: &str, bundle: &Bundle) -> Result<Option<SecretString>, Fault> {
+        let (mut is_changed, mut password) = (false, SecretString::default());
+        for path in self.entry_paths(path, bundle)? {
+            let entry = self.read_entry(path).await?;
+            is_changed |= entry.exists.is_some() && !self.has_login(&entry, bundle)?;
+            if !bundle.templates.contains_key(path) {
+                password = entry.value.unwrap_or_default();
+            }
+        }
+        Ok(is_changed.then_some(password))
     }
 
     async fn replace(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {

@@ -50,6 +50,11 @@ impl ReaderLogin {
                 ));
             }
         };
+        if !bundle.is_in_place() && fields.contains_key("version") && !fields.contains_key("credential") {
+            return Err(Fault::rejected(
+                "a rotation would overwrite the secret's own key `version`: rename that key, or name another `path`",
+            ));
+        }
         for (key, value) in fields.iter().filter(|(key, _)| bundle.is_in_place() || !bundle.owns_key(key)) {
             let Some(path) = self.find_in(key, value, users, bundle) else { continue };
             let advice = if path == *key {

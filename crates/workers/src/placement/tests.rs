@@ -92,3 +92,9 @@ fn nested_and_short_ids_that_no_rotation_writes_are_found() {
         assert_check("password", Some(readers), &secret, refusal);
     }
 }
+
+#[test]
+fn a_version_key_is_overwritten_only_if_revolve_wrote_it() {
+    assert_check("password", Some(ReaderLogin::User), &json!({ "version": "v7" }), Some("own key `version`"));
+    assert_check("password", Some(ReaderLogin::User), &json!({ "version": 1, "credential": "shop" }), None);
+}

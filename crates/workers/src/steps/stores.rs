@@ -5,6 +5,7 @@ mod drift;
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use provider_sdk::{
     Fault, IssueSeverity, Login, Material, PreflightIssue, UsernameChange,
     bundle::{Bundle, IN_PLACE_AT, parse_json_object, server_name},
@@ -14,7 +15,7 @@ use provider_sdk::{
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
 
-use self::drift::{DriftKind, find_drift, find_drift_in_place};
+use self::drift::{DriftKind, StoreDrift, find_drift, find_drift_in_place};
 use super::{StepTools, key_ring};
 use crate::{
     deadline::respond_within,
@@ -168,7 +169,7 @@ async fn check_store(
         return Ok(StoreStatus::Problem(missing_issue(expiry_warning)));
     }
     let Some(stored) = stored.filter(|_| !bundle.login.material.is_empty()) else {
-        return Ok(StoreStatus::InSync);
+        return repair_values(published, placement, tools, store.as_ref(), repair_mode).await;
     };
     if published.ring.is_some() {
         return key_ring::repair_store(store.as_ref(), path, &stored, &bundle, repair_mode).await;
@@ -189,7 +190,7 @@ pub(super) async fn confirm_store(
     let (store, path) = (tools.store(placement).await?, placement.path.as_str());
     let bundle = published.bundle(placement)?;
     let Some(stored) = store.read(path).await?.filter(|_| !bundle.login.material.is_empty()) else {
-        return Ok(StoreStatus::InSync);
+        return repair_values(published, placement, tools, store.as_ref(), RepairMode::WhereSafe).await;
     };
     let writable = placement
         .claims
@@ -197,9 +198,6 @@ pub(super) async fn confirm_store(
         .and_then(|()| bundle.keeping_address_of(stored.data.as_ref()));
     if let Err(fault) = writable {
         return Ok(StoreStatus::Problem(PreflightIssue::refused(fault.message)));
-    }
-    if published.ring.is_some() {
-        return key_ring::repair_store(store.as_ref(), path, &stored, &bundle, RepairMode::WhereSafe).await;
     }
     // A repair must not change the format of the secret, or leave an outdated user name in it.
     let readers = ReaderLogin::new(
@@ -266,6 +264,35 @@ async fn repair_drift(
             drift.description
         ))));
     }
+    write_if_safe(published, tools, drift, repair_mode, store.replace(&placement.path, stored, &bundle)).await
+}
+
+/// Like [`repair_drift`], for a store whose secrets hold a single value each.
+async fn repair_values(
+    published: &Publication,
+    placement: &StorePlacement,
+    tools: &dyn StepTools,
+    store: &dyn Store,
+    repair_mode: RepairMode,
+) -> Result<StoreStatus, Fault> {
+    if !published.is_written || published.ring.is_some() {
+        return Ok(StoreStatus::InSync);
+    }
+    let (bundle, path) = (published.bundle(placement)?, placement.path.as_str());
+    let Some(password) = store.find_changed_value(path, &bundle).await? else {
+        return Ok(StoreStatus::InSync);
+    };
+    let drift = StoreDrift::of_value(published, password);
+    write_if_safe(published, tools, drift, repair_mode, store.promote(path, &bundle)).await
+}
+
+async fn write_if_safe(
+    published: &Publication,
+    tools: &dyn StepTools,
+    drift: StoreDrift,
+    repair_mode: RepairMode,
+    write: BoxFuture<'_, Result<(), Fault>>,
+) -> Result<StoreStatus, Fault> {
     let provider = tools.provider(&published.target, published.access.as_ref())?;
     if !drift.may_be_replaced(published, provider.as_ref()).await {
         let description = drift.description;
@@ -279,7 +306,7 @@ async fn repair_drift(
             "consumers read {description} there; version {version} will be restored within 15 minutes, or after any rotation in progress"
         ))));
     }
-    store.replace(&placement.path, stored, &bundle).await?;
+    write.await?;
     Ok(StoreStatus::Repaired(format!("it held {description}, and has version {version} again")))
 }
 

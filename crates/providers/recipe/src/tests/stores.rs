@@ -75,11 +75,3 @@ async fn a_write_must_be_read_back_and_never_replaces_unknown_content() {
     }
     server.assert_received(&["GET", "if-match: 4", "GET", "GET", "GET"]);
 }
-
-#[tokio::test]
-async fn a_secret_with_its_own_version_key_is_refused() {
-    let server = ScriptedServer::start(&[(200, "", r#"{"value": "{\"version\": \"v7\"}"}"#)]);
-    let store = connect(&server, &guide_recipe(CONFIG, &[]), "bundle").await;
-    assert_contains(store.check("a", &bundle(1)).await.unwrap_err(), "own key `version`");
-    server.assert_received(&["GET"]);
-}

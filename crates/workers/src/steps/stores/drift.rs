@@ -107,6 +107,19 @@ pub(super) fn find_drift_in_place(
 }
 
 impl StoreDrift {
+    /// `password` is what readers get from a store of single values, of which at least one has changed.
+    pub(super) fn of_value(published: &Publication, password: SecretString) -> Self {
+        let (current, text) = (&published.version.login, password.expose_secret());
+        let kind = if text.is_empty() || text == current.password() {
+            DriftKind::OwnedKeys
+        } else if published.former_logins.iter().any(|former| former.password() == text) {
+            DriftKind::Former
+        } else {
+            DriftKind::Login(Login::new(&current.principal, password))
+        };
+        Self { description: "another value".to_owned(), kind }
+    }
+
     /// Whether replacing is safe: the published login works, and the stored one does not or is about to be retired.
     pub(super) async fn may_be_replaced(&self, published: &Publication, provider: &dyn Provider) -> bool {
         let login = match &self.kind {
