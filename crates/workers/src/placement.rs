@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use async_trait::async_trait;
 use provider_sdk::{
-    Fault, NodeSettings,
+    Fault, Login, NodeSettings,
     bundle::{Bundle, IN_PLACE, parse_json_object},
     store::{Store, StoreLister, StoredSecret, connect},
 };
@@ -35,9 +35,10 @@ pub struct StorePlacement {
 
 impl StorePlacement {
     /// Returns a copy whose store also refuses a write that would break these readers.
-    pub(crate) fn protecting(&self, readers: ReaderLogin) -> Self {
+    pub(crate) fn protecting(&self, readers: ReaderLogin, current: Option<&Login>) -> Self {
         let mut placement = self.clone();
         placement.claims.readers = Some(readers);
+        placement.claims.logins.current = current.cloned();
         placement
     }
 }

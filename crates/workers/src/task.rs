@@ -136,6 +136,8 @@ pub struct ProofContext {
     pub verified_age: Option<Span>,
     /// What the stores have to hold before an old value may end. `None` if nothing may delay that.
     pub stores: Option<Box<Publication>>,
+    /// A change of a store that is recorded, but whose repair is not.
+    pub store_change: Option<String>,
     /// The overlap was cut short, so the old value may end only if it is not in use.
     pub must_confirm_idle: bool,
     /// No consumer vouches that an idle session of the old value has been abandoned.

@@ -178,7 +178,7 @@ fn describe_longer_overlap(rotation: &Rotation) -> Option<&'static str> {
     } else if rotation.is_past_deadline() {
         Some("The old login keeps working beyond the deadline, until a check of the target finds it idle.")
     } else {
-        (rotation.store_repairs > 0)
+        (rotation.readers.store_repairs > 0)
             .then_some("Revolve has repaired a store, so its readers get the full overlap again.")
     }
 }

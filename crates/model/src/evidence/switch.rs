@@ -246,8 +246,10 @@ impl State {
 
     /// Before consumers have acknowledged, only a sighting of the new version means anything.
     pub(crate) fn record_early_use_check(&mut self, rotation: &mut Rotation, outcome: &StepOutcome) {
-        if matches!(use_check_result(outcome), Some(UseCheckResult::Seen(_))) {
-            self.record_use_check(rotation, outcome);
+        match use_check_result(outcome) {
+            Some(UseCheckResult::Seen(_)) => self.record_use_check(rotation, outcome),
+            Some(UseCheckResult::NotSeen) => {}
+            Some(UseCheckResult::Unsupported) | None => rotation.watch.search_until = None,
         }
     }
 

@@ -166,6 +166,21 @@ impl<'a> FindingSearch<'a> {
         )
     }
 
+    pub(super) fn stores_changed(self) -> impl Iterator<Item = Finding> + 'a {
+        self.open_rotations().filter_map(move |rotation| {
+            let (name, change) = (&rotation.credential, rotation.readers.store_change.as_ref()?);
+            if !self.state.must_confirm_stores(rotation) {
+                return None;
+            }
+            let text =
+                format!("the old value of `{name}` is kept for the readers of {}", sanitize_line(change));
+            let (object, next_step) =
+                (format!("rotation/{}/store", rotation.id), format!("revolve credential check {name}"));
+            let finding = Finding::new(Kind::StoreOutdated, object, rotation.started, text, next_step);
+            Some(finding.with_owners([self.selected_owner_of(name)?]))
+        })
+    }
+
     /// Completes "The old login keeps working".
     fn describe_overlap_end(self, rotation: &Rotation) -> String {
         let Some(deadline) = rotation.drain_until.map(format_to_second) else { return String::new() };

@@ -245,6 +245,13 @@ fn needed_until(state: &State, credential: &CredentialName) -> Time {
 fn watched_since(state: &State, rotation: &rotation::Rotation) -> Time {
     let target = state.target_of_job(Job::Rotation(rotation.id));
     let kind = target.and_then(|target| provider_sdk::target::find_target_kind(&target.provider).ok());
+    if state.must_confirm_idle(rotation) {
+        // Revolve's own tests of the old value ended when its successor was verified.
+        let successor = rotation.from.and_then(|it| state.versions().get(&(rotation.credential.clone(), it)));
+        let delay = kind.zip(target).map_or(0, |(kind, target)| kind.key_rules(target).last_use_delay.0);
+        let recently = Time(state.now().0.saturating_sub(state.quiet_period_of(rotation).0 + delay));
+        return recently.max(successor.and_then(|it| it.verified).unwrap_or_default());
+    }
     if let Some(last_used) = rotation
         .last_used
         .filter(|_| kind.is_some_and(provider_sdk::target::TargetKind::sees_session_activity))

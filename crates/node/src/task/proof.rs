@@ -36,6 +36,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
             .any(|old| old.is_about_to_expire(state.now())),
         is_switch_in_doubt: state.is_switch_in_doubt(rotation) || state.is_searching(rotation),
         stores: None,
+        store_change: rotation.readers.store_change.clone(),
         must_confirm_idle,
         counts_idle_sessions: must_confirm_idle
             || rotation.watch.is_active && state.is_timed_overlap(rotation),

@@ -1,4 +1,4 @@
-use provider_sdk::{Login, Material, connection_string::parse_host};
+use provider_sdk::{Material, connection_string::parse_host};
 use serde_json::json;
 
 use super::*;
@@ -11,6 +11,7 @@ fn assert_check(source: &str, readers: Option<ReaderLogin>, secret: &Value, refu
         has_changing_names: false,
         servers: vec![parse_host("db:5432")],
         default_port: Some(5432),
+        current: readers.is_some().then(|| Login::new("app", SecretString::from("old"))),
     };
     let bundle = Bundle {
         credential: "shop".parse().unwrap(),
@@ -97,4 +98,14 @@ fn nested_and_short_ids_that_no_rotation_writes_are_found() {
 fn a_version_key_is_overwritten_only_if_revolve_wrote_it() {
     assert_check("password", Some(ReaderLogin::User), &json!({ "version": "v7" }), Some("own key `version`"));
     assert_check("password", Some(ReaderLogin::User), &json!({ "version": 1, "credential": "shop" }), None);
+}
+
+#[test]
+fn a_secret_that_revolve_created_keeps_the_login_of_another_server() {
+    for (host, password, refusal) in
+        [("db", "theirs", None), ("former", "old", None), ("other", "theirs", Some("another server"))]
+    {
+        let secret = json!({ "credential": "shop", "version": 1, "host": host, "username": "app", "password": password });
+        assert_check("password", Some(ReaderLogin::User), &secret, refusal);
+    }
 }

@@ -8,7 +8,7 @@ use provider_sdk::{Fault, Provider};
 
 use super::{
     StepTools,
-    stores::{StoreStatus, confirm_store},
+    stores::{RepairMode, StoreStatus, confirm_store},
     watch::find_old_use,
 };
 use crate::{
@@ -19,15 +19,15 @@ use crate::{
 /// A store that does not respond must not use up the step's time, or the failure would not name it.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Fails if ending the old values would lock an application out. Returns an outcome if the overlap has to start again.
+/// Fails if ending the old values would lock an application out. Returns an outcome that has to be recorded first.
 pub(super) async fn check_before_retiring(
     task: &StepTask,
     rotation: &RotationContext,
     tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<Option<StepOutcome>, Fault> {
-    if let Some(repaired) = confirm_stores(rotation, tools).await? {
-        return Ok(Some(repaired));
+    if let Some(outcome) = confirm_stores(rotation, tools).await? {
+        return Ok(Some(outcome));
     }
     if rotation.proof.must_confirm_idle
         && let StepOutcome::InUse { by, .. } = find_old_use(task, rotation, tools, provider).await?
@@ -37,32 +37,40 @@ pub(super) async fn check_before_retiring(
     Ok(None)
 }
 
-/// Returns an outcome if a store had to be repaired. Otherwise fails unless every store holds the current version.
+/// Returns an outcome if a change of a store or its repair has to be recorded.
+/// Otherwise fails unless every store holds the current version.
 pub(super) async fn confirm_stores(
     rotation: &RotationContext,
     tools: &dyn StepTools,
 ) -> Result<Option<StepOutcome>, Fault> {
     let Some(published) = &rotation.proof.stores else { return Ok(None) };
+    let recorded = rotation.proof.store_change.as_ref();
+    let mode = if recorded.is_some() { RepairMode::WhereSafe } else { RepairMode::AfterRecording };
     let mut checks = Vec::new();
     for placement in &published.stores {
-        checks.push(at_most(STORE_TIMEOUT, confirm_store(published, placement, tools)));
+        checks.push(at_most(STORE_TIMEOUT, confirm_store(published, placement, tools, mode)));
     }
     let statuses = join_all(checks).await;
-    let (mut repairs, mut problems) = (Vec::new(), Vec::new());
+    let (mut repairs, mut changes, mut faults) = (Vec::new(), Vec::new(), Vec::new());
     for (placement, status) in published.stores.iter().zip(statuses) {
         let location = format!("store `{}`, secret `{}`", placement.store.name, placement.path);
         match status.unwrap_or_else(|| Err(Fault::unreachable("the store does not respond"))) {
             Ok(StoreStatus::InSync) => {}
             Ok(StoreStatus::Repaired(repair)) => repairs.push(format!("{location}: {repair}")),
-            Ok(StoreStatus::Problem(issue)) => problems.push(format!("{location}: {}", issue.message)),
-            Err(fault) => problems.push(format!("{location}: {}", fault.message)),
+            Ok(StoreStatus::Problem(issue)) => changes.push(format!("{location}: {}", issue.message)),
+            Err(fault) => faults.push(format!("{location}: {}", fault.message)),
         }
     }
-    if !repairs.is_empty() {
-        Ok(Some(StepOutcome::Unfinished(UnfinishedStep::StoreRepaired { repairs: repairs.join("; ") })))
-    } else if problems.is_empty() {
-        Ok(None)
+    let unfinished = if !repairs.is_empty() {
+        Some(UnfinishedStep::StoreRepaired { repairs: repairs.join("; ") })
+    } else if recorded.is_none() && !changes.is_empty() {
+        Some(UnfinishedStep::StoreChanged { change: changes.join("; ") })
+    } else if changes.is_empty() && faults.is_empty() {
+        recorded
+            .map(|change| UnfinishedStep::StoreRepaired { repairs: format!("the problem was in {change}") })
     } else {
-        Err(Fault::retryable(format!("the old value is kept for the readers of {}", problems.join("; "))))
-    }
+        let problems = [changes, faults].concat().join("; ");
+        return Err(Fault::retryable(format!("the old value is kept for the readers of {problems}")));
+    };
+    Ok(unfinished.map(StepOutcome::Unfinished))
 }

@@ -38,10 +38,10 @@ pub(super) async fn step(
     let provider = provider?;
     let provider = provider.as_ref();
     if task.step == Step::Retire
-        && let Some(repaired) =
+        && let Some(outcome) =
             Box::pin(readers::check_before_retiring(task, rotation, tools, provider)).await?
     {
-        return Ok(repaired);
+        return Ok(outcome);
     }
     let rules = tools.key_rules(&task.target);
     let is_certificate = task.target.profile().is_certificate;

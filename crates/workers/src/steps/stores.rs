@@ -57,6 +57,8 @@ impl StoreCheckReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RepairMode {
     Never,
+    /// A further check follows as soon as the problem is recorded.
+    AfterRecording,
     /// Only if no consumer can lose a working login.
     WhereSafe,
 }
@@ -186,11 +188,12 @@ pub(super) async fn confirm_store(
     published: &Publication,
     placement: &StorePlacement,
     tools: &dyn StepTools,
+    repair_mode: RepairMode,
 ) -> Result<StoreStatus, Fault> {
     let (store, path) = (tools.store(placement).await?, placement.path.as_str());
     let bundle = published.bundle(placement)?;
     let Some(stored) = store.read(path).await?.filter(|_| !bundle.login.material.is_empty()) else {
-        return repair_values(published, placement, tools, store.as_ref(), RepairMode::WhereSafe).await;
+        return repair_values(published, placement, tools, store.as_ref(), repair_mode).await;
     };
     let writable = placement
         .claims
@@ -211,8 +214,7 @@ pub(super) async fn confirm_store(
     {
         return Ok(StoreStatus::Problem(PreflightIssue::refused(fault.message)));
     }
-    let status =
-        repair_drift(published, placement, tools, store.as_ref(), &stored, RepairMode::WhereSafe).await?;
+    let status = repair_drift(published, placement, tools, store.as_ref(), &stored, repair_mode).await?;
     // A value that the published version has too does not end.
     if matches!(status, StoreStatus::InSync)
         && let Some(text) = &stored.data
@@ -293,6 +295,9 @@ async fn write_if_safe(
     repair_mode: RepairMode,
     write: BoxFuture<'_, Result<(), Fault>>,
 ) -> Result<StoreStatus, Fault> {
+    if repair_mode == RepairMode::AfterRecording {
+        return Ok(StoreStatus::Problem(missing_issue(format!("it holds {}", drift.description))));
+    }
     let provider = tools.provider(&published.target, published.access.as_ref())?;
     if !drift.may_be_replaced(published, provider.as_ref()).await {
         let description = drift.description;

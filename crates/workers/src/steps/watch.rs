@@ -20,7 +20,7 @@ pub(super) async fn watch(
 ) -> Result<StepOutcome, Fault> {
     // The stores come first, so that a target that hangs cannot keep a repair from being reported.
     match readers::confirm_stores(rotation, tools).await {
-        Ok(Some(repaired)) => return Ok(repaired),
+        Ok(Some(outcome)) => return Ok(outcome),
         Ok(None) => {}
         // It must not hide the users of the old version. If it lasts, the step `retire` reports it and ends nothing.
         Err(fault) => tracing::warn!(credential = %rotation.credential, "{}", fault.message),

@@ -148,6 +148,11 @@ fn the_next_rotation_takes_over_only_an_idle_version_and_checks_it_again() {
     assert!(machine.state.must_confirm_idle(&rotation) && machine.state.must_confirm_stores(&rotation));
     machine.attempt(Job::Rotation(next), Step::Retire, repaired());
     assert_eq!(machine.rotation(next).progress.retry.not_before, machine.now.plus(OVERLAP));
+
+    machine.state.waive_reader_guard(next);
+    let rotation = machine.rotation(next);
+    assert!(!machine.state.must_confirm_idle(&rotation) && !machine.state.must_confirm_stores(&rotation));
+    assert!(rotation.progress.retry.not_before <= machine.now);
 }
 
 #[test]
@@ -159,7 +164,11 @@ fn a_repair_restarts_the_overlap_and_the_third_stops_the_rotation() {
         }
         for step in [Step::Watch, Step::Retire] {
             assert!(machine.state.must_confirm_stores(&machine.rotation(id)));
+            let changed = UnfinishedStep::StoreChanged { change: "rolled back".into() };
+            machine.attempt(Job::Rotation(id), step, StepOutcome::Unfinished(changed));
+            assert!(findings(&machine, Kind::StoreOutdated).contains("rolled back"));
             machine.attempt(Job::Rotation(id), step, repaired());
+            assert!(!findings(&machine, Kind::StoreOutdated).contains("rolled back"));
             assert!(findings(&machine, Kind::StoreOutdated).contains("store `kv`"));
             let end = machine.now.plus(OVERLAP);
             watch_for(&mut machine, id, Span::hours(2), &idle());

@@ -357,7 +357,10 @@ impl State {
             || self.is_withdrawn(name)
             || self.is_observing();
         match self.unfinished_rotation(name) {
-            Some(id) => self.resume_deferred_rotation(id),
+            Some(id) => {
+                self.waive_reader_guard(id);
+                self.resume_deferred_rotation(id);
+            }
             None if is_blocked => {}
             None => {
                 self.start_next_rotation(name, RotationCause::Departure, self.rotation_policy_of(name));

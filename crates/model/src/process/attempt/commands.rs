@@ -104,7 +104,9 @@ impl Apply for FinishAttempt {
             }
             StepOutcome::Observed { .. } | StepOutcome::InUse { .. } => Level::THIRD,
             StepOutcome::Unfinished(UnfinishedStep::OtherRights { .. }) => Level::FIFTH,
-            StepOutcome::Unfinished(UnfinishedStep::StoreRepaired { .. }) => Level::SIXTH,
+            StepOutcome::Unfinished(
+                UnfinishedStep::StoreChanged { .. } | UnfinishedStep::StoreRepaired { .. },
+            ) => Level::SIXTH,
             StepOutcome::Unfinished(_) => Level::FOURTH,
             StepOutcome::Prepared { .. }
             | StepOutcome::Done { .. }

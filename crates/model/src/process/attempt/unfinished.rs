@@ -19,6 +19,8 @@ pub enum UnfinishedStep {
     /// The new value has other rights than expected, and there is none to return to. The step continues once that is a
     /// finding. Requires feature level 5.
     OtherRights { difference: String },
+    /// A store does not hold the current version. The step continues once that is recorded. Requires feature level 6.
+    StoreChanged { change: String },
     /// Another writer had changed a store, so its readers need the overlap again. Requires feature level 6.
     StoreRepaired { repairs: String },
 }
@@ -43,7 +45,9 @@ impl UnfinishedStep {
             Self::Placeholder(_) => matches!(step, Step::Retire | Step::Rollback),
             Self::Irreversible => matches!(step, Step::Rollback),
             Self::OtherRights { .. } => matches!(step, Step::Verify),
-            Self::StoreRepaired { .. } => matches!(step, Step::Watch | Step::Retire),
+            Self::StoreChanged { .. } | Self::StoreRepaired { .. } => {
+                matches!(step, Step::Watch | Step::Retire)
+            }
         }
     }
 
@@ -54,6 +58,7 @@ impl UnfinishedStep {
             Self::Placeholder(_)
             | Self::Irreversible
             | Self::OtherRights { .. }
+            | Self::StoreChanged { .. }
             | Self::StoreRepaired { .. } => {
                 (format!("{self}; this needs feature level 4: finish the upgrade"), Span::minutes(1))
             }
@@ -78,6 +83,7 @@ impl fmt::Display for UnfinishedStep {
             Self::OtherRights { difference } => {
                 write!(f, "warning: the new value has other rights than expected: {difference}")
             }
+            Self::StoreChanged { change } => f.write_str(change),
             Self::StoreRepaired { repairs } => write!(f, "repaired {repairs}"),
             Self::Irreversible => {
                 f.write_str("the target cannot restore the previous value, so the rotation continues")

@@ -172,7 +172,7 @@ impl State {
             foreign_keys: Vec::new(),
             delivery_check: DeliveryCheck::NotStarted,
             watch: OverlapWatch::default(),
-            store_repairs: 0,
+            readers: super::ReaderGuard::default(),
         };
         if rotation.retiring.is_empty() && order == RotationOrder::OverlapFirst {
             for stage in [

@@ -52,6 +52,7 @@ pub use commands::*;
 pub use delivery_check::DeliveryCheck;
 pub use key_ring::{ReportReencryption, RingProgress};
 pub use manual::ConfirmStep;
+pub use stores::ReaderGuard;
 pub use transitions::{IllegalTransitionError, RotationEvent, transition};
 pub use untouched::TargetChange;
 pub use watch::OverlapWatch;
@@ -125,9 +126,8 @@ pub struct Rotation {
     pub delivery_check: DeliveryCheck,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub watch: OverlapWatch,
-    /// How often the overlap has started again because another writer had changed a store.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
-    pub store_repairs: u32,
+    pub readers: ReaderGuard,
 }
 
 impl Row for Rotation {

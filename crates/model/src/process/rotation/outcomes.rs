@@ -36,6 +36,8 @@ impl State {
         let Some(rotation) = self.rotations.get(&id).cloned() else { return unknown_rotation(id) };
         if let StepOutcome::Unfinished(UnfinishedStep::StoreRepaired { repairs }) = outcome {
             self.restart_overlap_after_repair(rotation, repairs);
+        } else if let StepOutcome::Unfinished(UnfinishedStep::StoreChanged { change }) = outcome {
+            self.record_store_change(rotation, change);
         } else if rotation.has_early_check() {
             self.finish_early_check(rotation, outcome);
         } else {
@@ -165,7 +167,9 @@ impl State {
                 self.publish_despite_stores(rotation)
             }
             StepOutcome::Unfinished(
-                UnfinishedStep::Waiting { .. } | UnfinishedStep::StoreRepaired { .. },
+                UnfinishedStep::Waiting { .. }
+                | UnfinishedStep::StoreChanged { .. }
+                | UnfinishedStep::StoreRepaired { .. },
             )
             | StepOutcome::Failed { .. }
             | StepOutcome::Unknown { .. }

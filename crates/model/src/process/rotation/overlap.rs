@@ -37,7 +37,11 @@ impl State {
         let declared = self.schedule_of(&rotation.credential).map(|schedule| schedule.settings.overlap_quiet);
         declared.filter(|quiet| *quiet > Span(0)).unwrap_or_else(|| {
             let is_timed = rotation.watch.is_active && self.is_timed_overlap(rotation);
-            if is_timed { caps::OVERLAP_QUIET.min(rotation.policy.overlap_max) } else { caps::OVERLAP_QUIET }
+            if is_timed {
+                caps::OVERLAP_QUIET.min(Span(rotation.policy.overlap_max.0 / 4))
+            } else {
+                caps::OVERLAP_QUIET
+            }
         })
     }
 
@@ -71,7 +75,7 @@ impl State {
     pub(crate) fn overlap_end_of(&self, rotation: &Rotation) -> OverlapEndAction {
         if self.level() >= Level::SIXTH
             && rotation.replaces_exposed_value()
-            && self.runs_full_overlap(rotation)
+            && self.is_timed_overlap(rotation)
         {
             return OverlapEndAction::Retire;
         }
@@ -211,7 +215,7 @@ impl State {
     #[must_use]
     pub fn is_timed_overlap(&self, rotation: &Rotation) -> bool {
         self.runs_full_overlap(rotation)
-            || rotation.store_repairs > 0
+            || rotation.readers.store_repairs > 0
                 && rotation.drain_until.is_some()
                 && self.can_detect_old_version_use(rotation)
     }
@@ -281,7 +285,9 @@ impl State {
     #[must_use]
     pub fn blocking_rotation(&self, credential: &CredentialName) -> Option<RotationId> {
         let rotation = self.open_rotation_named(credential)?;
-        let has_readers = rotation.is_seen_in_use() || rotation.store_repairs > 0;
+        let has_readers = rotation.is_seen_in_use()
+            || rotation.readers.store_change.is_some()
+            || rotation.readers.store_repairs > 0;
         if has_readers { Some(rotation.id) } else { self.unfinished_rotation(credential) }
     }
 

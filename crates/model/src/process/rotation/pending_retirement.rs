@@ -86,7 +86,7 @@ impl State {
             foreign_keys: Vec::new(),
             delivery_check: super::DeliveryCheck::NotStarted,
             watch: super::OverlapWatch::default(),
-            store_repairs: 0,
+            readers: super::ReaderGuard::default(),
             ..rotation.clone()
         };
         let provisional = self.versions_pending_retirement(rotation).flat_map(Version::provisional_places);

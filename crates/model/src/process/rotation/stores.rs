@@ -1,5 +1,8 @@
 //! From feature level 6 on, a value is not ended while a store hands it out. The steps `watch` and `retire` read each
 //! store, and repair one that another writer has changed. Its readers then get the full overlap again.
+//! The change is committed before the repair, so that a lost outcome or a repair by hand restarts the overlap too.
+
+use serde::{Deserialize, Serialize};
 
 use super::{Rotation, RotationOrder, RotationStage};
 use crate::{
@@ -8,7 +11,7 @@ use crate::{
     caps,
     finding::Kind,
     level::Level,
-    name::CredentialName,
+    name::{CredentialName, RotationId},
     process::attempt::{FailureClass, StepFailure},
     resource::schedule::OverlapEndAction,
 };
@@ -16,12 +19,23 @@ use crate::{
 /// After this many repairs a rotation stops until a person retries it.
 const MAX_REPAIRS: u32 = 3;
 
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReaderGuard {
+    /// What another writer has changed in a store, until that is repaired.
+    pub store_change: Option<String>,
+    /// How often the overlap has started again after a repair.
+    pub store_repairs: u32,
+    /// An exposed value waits for this rotation, so no reader may delay it.
+    pub is_waived: bool,
+}
+
 impl State {
     /// Whether the rotation's step has to confirm that the stores hold the current version.
     #[must_use]
     pub fn must_confirm_stores(&self, rotation: &Rotation) -> bool {
         let Some(credential) = self.credentials.get(&rotation.credential) else { return false };
         !credential.stores.is_empty()
+            && (credential.strategy.has_overlap() || self.keeps_old_value(credential))
             && matches!(rotation.stage, RotationStage::Drain | RotationStage::Retire)
             && self.may_delay_retirement(rotation)
             && !self.is_observing()
@@ -41,23 +55,45 @@ impl State {
             && !is_overdue
     }
 
-    /// Nothing delays the end of a value that is revoked, exposed or expired. A key leaves its ring by a write to the stores.
+    /// Nothing delays the end of a value that is revoked, exposed or expired, or a renewal that is needed now.
+    /// A key leaves its ring by a write to the stores.
     fn may_delay_retirement(&self, rotation: &Rotation) -> bool {
         let name = &rotation.credential;
+        let current =
+            self.credentials.get(name).and_then(|it| self.versions.get(&(name.clone(), it.current?)));
         self.level() >= Level::SIXTH
             && rotation.ring.is_none()
+            && current.is_some_and(|it| !it.is_about_to_expire(self.now()))
             && !rotation.replaces_exposed_value()
             && rotation.retiring.iter().all(|number| self.is_live(name, *number))
             && rotation.retiring.iter().any(|number| !self.has_expired(name, *number))
+    }
+
+    /// Must be called when the replacement of an exposed value depends on a rotation that is already running.
+    pub(crate) fn waive_reader_guard(&mut self, id: RotationId) {
+        let is_guarded = |it: &&Rotation| self.level() >= Level::SIXTH && !it.readers.is_waived;
+        let Some(mut rotation) = self.rotations.get(&id).filter(is_guarded).cloned() else { return };
+        rotation.readers.is_waived = true;
+        if rotation.stage == RotationStage::Retire {
+            rotation.progress.retry = rotation.progress.retry.after_cancelling(None);
+        }
+        self.write_rotation(rotation);
+    }
+
+    pub(super) fn record_store_change(&mut self, mut rotation: Rotation, change: &str) {
+        self.add_history_entry(&mut rotation, change.to_owned());
+        rotation.readers.store_change = Some(truncate_str(change, caps::TEXT_BYTES).to_owned());
+        (rotation.progress.attempt, rotation.progress.retry) = (None, rotation.progress.retry.reset());
+        self.write_rotation(rotation);
     }
 
     pub(super) fn restart_overlap_after_repair(&mut self, mut rotation: Rotation, repairs: &str) {
         let repairs = truncate_str(repairs, caps::LOGIN_CHECK_NOTE_BYTES);
         self.report_store_repair(&rotation.credential, repairs);
         self.add_history_entry(&mut rotation, format!("the overlap starts again after a repair: {repairs}"));
-        rotation.store_repairs = rotation.store_repairs.saturating_add(1);
+        rotation.readers.store_repairs = rotation.readers.store_repairs.saturating_add(1);
         (rotation.progress.attempt, rotation.progress.retry) = (None, rotation.progress.retry.reset());
-        rotation.is_acknowledged = false;
+        (rotation.is_acknowledged, rotation.readers.store_change) = (false, None);
         let mut next = rotation.stage;
         if rotation.order == RotationOrder::OverlapFirst {
             rotation.completed_stages = rotation.completed_stages.without(RotationStage::Drain);
@@ -66,7 +102,7 @@ impl State {
             // The overlap belonged to the previous rotation, which has ended.
             rotation.progress.retry.not_before = self.now().plus(rotation.policy.overlap_max);
         }
-        if rotation.store_repairs.is_multiple_of(MAX_REPAIRS) {
+        if rotation.readers.store_repairs.is_multiple_of(MAX_REPAIRS) {
             let message =
                 format!("another writer keeps changing a secret, and has to be stopped first: {repairs}");
             rotation.progress.retry.last_failure =
@@ -77,7 +113,7 @@ impl State {
     }
 
     pub(crate) fn report_store_repair(&mut self, name: &CredentialName, repairs: &str) {
-        let text = format!("another writer changed a secret of `{name}`, and Revolve repaired it: {repairs}");
+        let text = format!("a secret of `{name}` was outdated, and has been repaired: {repairs}");
         self.record_credential_finding(name, Kind::StoreOutdated, "repair", text);
     }
 

@@ -23,6 +23,7 @@ use crate::{
 /// The longest pauses between two checks. Each check is written to the log.
 const MAX_PAUSE_WHILE_USED: Span = Span::minutes(1);
 const MAX_PAUSE_WHILE_IDLE: Span = Span::minutes(15);
+const CHECKS_PER_QUIET_PERIOD: u64 = 60;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OverlapWatch {
@@ -50,7 +51,7 @@ impl Rotation {
 
     /// Whether someone who should not have the old value may have it, and could keep it alive by using it.
     pub(super) const fn replaces_exposed_value(&self) -> bool {
-        matches!(self.cause, RotationCause::Leak | RotationCause::Departure)
+        matches!(self.cause, RotationCause::Leak | RotationCause::Departure) || self.readers.is_waived
     }
 
     /// Whether the attempt in flight is a check that began before every consumer had acknowledged.
@@ -201,15 +202,16 @@ impl State {
             return self.first_use_pause(rotation);
         }
         let quiet = self.quiet_period_of(rotation);
+        let shortest = caps::WATCH_INTERVAL.max(Span(quiet.0 / CHECKS_PER_QUIET_PERIOD));
         let remaining = rotation.drain_until.unwrap_or_default().since(self.now());
         let limit = if matches!(outcome, StepOutcome::InUse { .. } | StepOutcome::Unfinished(_)) {
             MAX_PAUSE_WHILE_USED.min(Span(quiet.0 / 5))
         } else if rotation.used_by.is_empty() {
             MAX_PAUSE_WHILE_IDLE.min(Span(remaining.0.saturating_sub(quiet.0)))
         } else {
-            return self.quiet_remaining(rotation).min(caps::WATCH_INTERVAL);
+            return self.quiet_remaining(rotation).min(shortest);
         };
-        Span(self.now().since(rotation.started).0 / 4).min(limit).max(caps::WATCH_INTERVAL)
+        Span(self.now().since(rotation.started).0 / 4).min(limit).max(shortest)
     }
 
     /// No consumer will report that its application is locked out, so the finding outlasts the rotation.

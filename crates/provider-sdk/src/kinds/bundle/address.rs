@@ -120,7 +120,7 @@ impl Bundle {
 }
 
 /// Whether an address key belongs to the secret, not to Revolve.
-pub(super) fn secret_owns_key(stored: &Map<String, Value>, key: &str) -> bool {
+fn secret_owns_key(stored: &Map<String, Value>, key: &str) -> bool {
     if let Some(listed) = stored.get(KEPT_KEYS).and_then(Value::as_str) {
         return listed.split(',').any(|listed| listed.trim() == key);
     }

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{
     Bundle,
-    address::{KEPT_KEYS, secret_owns_key, value_to_text},
+    address::{KEPT_KEYS, value_to_text},
     parse_json_object,
 };
 use crate::{TargetAddress, connection_string::parse_host, secret_document::SecretDocument};
@@ -18,7 +18,7 @@ const SERVER_MARK: &str = "at=";
 
 #[derive(Debug, Default)]
 pub struct SecretServers {
-    /// Where the readers of the secret log in, unless Revolve writes that address.
+    /// Where the readers of the secret log in, unless that address is declared for consumers.
     pub named: Vec<TargetAddress>,
     /// The servers that were accepted for this secret. Empty if none were recorded.
     pub recorded: Vec<TargetAddress>,
@@ -49,7 +49,7 @@ impl Bundle {
             };
         }
         let fields = parse_json_object(Some(stored));
-        if !["host", "port"].into_iter().any(|key| secret_owns_key(&fields, key) && !self.is_declared(key)) {
+        if ["host", "port"].into_iter().all(|key| self.is_declared(key)) {
             return SecretServers::default();
         }
         let kept = fields.get(KEPT_KEYS).and_then(Value::as_str).unwrap_or_default();

@@ -242,7 +242,7 @@ async fn a_write_that_would_break_readers_is_refused_only_before_the_target_chan
         let mut placement = published.stores[0].clone();
         placement.keys.insert("S3_SECRET".into(), "password".into());
         check(&placement).unwrap();
-        let mut protected = placement.protecting(ReaderLogin::KeyId(id.map(str::to_owned)));
+        let mut protected = placement.protecting(ReaderLogin::KeyId(id.map(str::to_owned)), None);
         let message = check(&protected).unwrap_err().message;
         assert!(message.contains(&format!("{key}: {source}")), "{message}");
         protected.keys.insert(key.into(), source.into());
@@ -330,7 +330,10 @@ async fn a_store_is_confirmed_repaired_or_reported_before_a_value_ends() {
     ] {
         published.stores[0].keys.insert("KEY".into(), source.into());
         memory.put(stored.clone());
-        let status = match confirm_store(&published, &published.stores[0], &memory).await.unwrap() {
+        let status = match confirm_store(&published, &published.stores[0], &memory, RepairMode::WhereSafe)
+            .await
+            .unwrap()
+        {
             StoreStatus::InSync => "in sync".to_owned(),
             StoreStatus::Repaired(_) => "repaired".to_owned(),
             StoreStatus::Problem(issue) => issue.message,

@@ -131,6 +131,9 @@ impl State {
         let before = self.content_digest();
         // A client that still uses the version before must not delay the replacement.
         let blocking = self.rotation_blocking_request(name).and(self.unfinished_rotation(name));
+        if let Some(id) = blocking {
+            self.waive_reader_guard(id);
+        }
         let id = match blocking.and_then(|id| self.rotations.get(&id)) {
             None => self.start_requested_rotation(name, RotationCause::Leak, self.rotation_policy_of(name)),
             Some(running) if running.from == Some(*number) && running.cause != RotationCause::Revoked => {
