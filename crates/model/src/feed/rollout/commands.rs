@@ -191,8 +191,7 @@ impl Apply for ReportInstanceState {
             // New details outdate earlier reports too.
             fleet.instances[index].sequence = self.report.sequence + 1;
         });
-        // An instance reports that it has no values just before it starts its program.
-        if self.versions.is_empty() {
+        if state.instances.get(&key).is_some_and(|row| row.status.state == InstanceState::Starting) {
             state.search_for_starting_program(&self.consumer);
         }
         match state.consumers.get(&self.consumer) {

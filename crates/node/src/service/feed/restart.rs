@@ -94,16 +94,16 @@ async fn report_state(
     let lost = command.versions.iter().filter(|(name, number)| state.is_lost_version(name, **number));
     response.lost = lost.map(|(name, _)| name.to_string()).collect();
     let (mut is_recorded, can_serve) = (false, command.condition(&state) != ValueCondition::Ended);
-    let is_first_start = command.versions.is_empty() && !command.instance.is_empty();
     if command.is_news(&state) {
         is_recorded = call.propose(command).await? == CommandEffect::Changed;
         state = call.local_state();
     }
     response.accepted = is_recorded;
-    response.is_searched_for = is_first_start && state.is_searching_for(&consumer);
     if let Some((stored, row)) = state.consumers().get(&consumer).zip(state.instances().get(&key)) {
         let others =
             || state.instances_of(&consumer).filter(|(name, _)| *name != key.1).map(|(_, other)| other);
+        response.is_searched_for =
+            row.status.state == InstanceState::Starting && state.is_searching_for(&consumer);
         response.sequence = row.status.sequence;
         response.accepted |= row.status.sequence == report.sequence && !row.status.is_gone(state.now());
         response.may_restart = is_recorded && report.wants_restart && row.status.may_restart();
