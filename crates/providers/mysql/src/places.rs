@@ -365,6 +365,11 @@ impl MySqlProvider {
         let results =
             join_all(servers.iter().map(|server| self.recent_clients_at(server, username, since, goal)))
                 .await;
+        if results.iter().all(Result::is_err)
+            && let Some(Err(fault)) = results.first()
+        {
+            return Err(fault.clone());
+        }
         let (mut clients, mut has_failures) = (Vec::new(), false);
         for (server, result) in servers.iter().zip(results) {
             has_failures |= result.is_err();

@@ -129,6 +129,11 @@ impl Inspector for LdapProvider {
             Ok::<_, Fault>((server, last_login))
         });
         let results = join_all(queries).await;
+        if results.iter().all(Result::is_err)
+            && let Some(Err(fault)) = results.first()
+        {
+            return Err(fault.clone());
+        }
         let replies: Vec<_> = results.iter().filter_map(|result| result.as_ref().ok()).collect();
         // Some servers record whole seconds, so a login in the same second may have been earlier.
         let is_later = |last_login: Time| last_login.0 > since.plus(Span::seconds(1)).0;
