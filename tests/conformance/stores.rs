@@ -4,5 +4,6 @@
 pub mod exam;
 mod exec;
 mod kubernetes;
+mod other_writer;
 mod vault;
 mod vault_kv1;

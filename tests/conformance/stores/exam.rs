@@ -64,19 +64,23 @@ impl StoreConfig {
     }
 }
 
-/// Returns a version of a credential. Each version has a different password.
-pub fn bundle(version: u32) -> Bundle {
-    let target = Target {
+pub fn demo_target(host: &str, port: u16) -> Target {
+    Target {
         name: "orders".parse().unwrap(),
         provider: "demo".into(),
-        params: [("host".into(), "db.internal".into()), ("port".into(), "5432".into())].into(),
+        params: [("host".into(), host.into()), ("port".into(), port.to_string())].into(),
         admin: None,
         secrets: SecretPolicy::default(),
         break_glass_roles: Vec::new(),
         network: None,
         profile: None,
         without_approver: None,
-    };
+    }
+}
+
+/// Returns a version of a credential. Each version has a different password.
+pub fn bundle(version: u32) -> Bundle {
+    let target = demo_target("db.internal", 5432);
     let login = Login::new("app", SecretString::from(format!("password\"-{version}")));
     Bundle::new(&"orders-db".parse().unwrap(), version, &target, &login).unwrap()
 }
@@ -111,6 +115,7 @@ pub async fn run_store_suite(fixture: &dyn StoreFixture) {
     extra_keys_are_written_with_the_bundle(fixture).await;
     an_existing_secret_keeps_its_address(fixture).await;
     a_created_secret_follows_the_target(fixture, &*store).await;
+    super::other_writer::another_writer_never_locks_readers_out(fixture).await;
 }
 
 async fn versions_are_staged_promoted_and_restored(fixture: &dyn StoreFixture, store: &dyn Store) {

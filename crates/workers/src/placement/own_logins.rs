@@ -26,15 +26,19 @@ pub struct OwnLogins {
 
 impl OwnLogins {
     #[must_use]
+    pub fn of_users(users: Vec<String>) -> Self {
+        Self { users, ..Self::default() }
+    }
+
+    #[must_use]
     pub fn of(state: &State, credential: &Credential) -> Self {
         let mut logins = Self {
-            users: credential.strategy.usernames().into_iter().map(str::to_owned).collect(),
             principals: state
                 .versions_of(&credential.name)
                 .map(|version| version.principal.clone())
                 .collect(),
             has_changing_names: state.has_key_ring(credential),
-            ..Self::default()
+            ..Self::of_users(credential.strategy.usernames().into_iter().map(str::to_owned).collect())
         };
         if let Some(target) = state.targets().get(&credential.target)
             && let Ok(kind) = kind_of(target)

@@ -1,0 +1,185 @@
+//! Another writer changes the secret before each step of a rotation that touches the store. Either its readers get a
+//! working login, or the step names the store and the old login keeps working.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use model::{
+    process::attempt::{Step, StepOutcome, UnfinishedStep},
+    resource::{credential::Strategy, target::Target},
+    time::{Span, Time},
+};
+use provider_demo::DemoService;
+use provider_sdk::{Login, Probe, bundle::Bundle, target};
+use secrecy::SecretString;
+use tokio::net::TcpListener;
+use workers::{
+    DataKey, RealTools, StepTask,
+    placement::{OwnLogins, SecretOwnership, StorePlacement},
+    task::{InstallProgress, OpenedVersion, ProofContext, Publication, RotationContext, StepSubject},
+};
+
+use super::exam::{StoreConfig, StoreFixture, demo_target};
+
+const STEPS: [Step; 4] = [Step::Install, Step::Publish, Step::Watch, Step::Retire];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Change {
+    Rollback,
+    OtherLogin,
+    OtherServer,
+    Erased,
+}
+
+pub async fn another_writer_never_locks_readers_out(fixture: &dyn StoreFixture) {
+    for step in STEPS {
+        for change in [Change::Rollback, Change::OtherLogin, Change::OtherServer, Change::Erased] {
+            Box::pin(rotate_beside_writer(fixture, step, change)).await;
+        }
+    }
+}
+
+async fn rotate_beside_writer(fixture: &dyn StoreFixture, disturbed: Step, change: Change) {
+    let path = &fixture.path(&format!("{change:?}-{disturbed:?}").to_lowercase());
+    let (admin, old, new) = (login("admin", "administrator"), version(1), version(2));
+    let service = DemoService::start(TcpListener::bind("127.0.0.1:0").await.unwrap(), &admin).unwrap();
+    service.add_password(&old.login);
+    let target = demo_target("127.0.0.1", service.address().port());
+    let (tools, mut rotation) =
+        (RealTools { node: fixture.store().node }, context(fixture.store(), path, &target));
+    let store = fixture.store().connect().await.unwrap();
+    let first = Bundle::new(&rotation.credential, 1, &target, &old.login).unwrap();
+    fixture.write(path, "host", "pooler.example").await;
+    store.stage(path, &first).await.unwrap();
+    store.promote(path, &first).await.unwrap();
+
+    let (mut written, mut failure, mut is_repair_reported) = (None, None, false);
+    for step in STEPS {
+        if step == disturbed {
+            match change {
+                Change::Rollback if matches!(step, Step::Install | Step::Publish) => {}
+                Change::Rollback => {
+                    store.replace(path, &store.read(path).await.unwrap().unwrap(), &first).await.unwrap()
+                }
+                Change::OtherLogin => fixture.write(path, "username", "reports").await,
+                Change::OtherServer => fixture.write(path, "host", "other.example").await,
+                Change::Erased => fixture.write(path, "password", "").await,
+            }
+            written = Some(fixture.read(path).await);
+        }
+        match perform(step, &mut rotation, &target, &tools).await {
+            Ok(is_repaired) => is_repair_reported |= is_repaired,
+            Err(message) => {
+                failure = Some(message);
+                break;
+            }
+        }
+    }
+
+    let provider = target::connect(&target, Some(&admin.material), &tools.node).unwrap();
+    let secret = fixture.read(path).await;
+    assert_eq!(
+        matches!(provider.probe(&old.login).await, Probe::Live),
+        failure.is_some(),
+        "{path}: {failure:?}"
+    );
+    if let Some(message) = failure {
+        assert!(message.contains("store `examined`") && change != Change::Rollback, "{path}: {message}");
+        assert_eq!(Some(secret), written, "{path} was overwritten");
+    } else {
+        assert!(matches!(change, Change::Rollback | Change::Erased), "{path} was overwritten");
+        assert_eq!(secret["password"], new.login.password(), "{path}");
+        assert!(matches!(
+            provider.probe(&login(&secret["username"], &secret["password"])).await,
+            Probe::Live
+        ));
+        assert_eq!(is_repair_reported, matches!(disturbed, Step::Watch | Step::Retire), "{path}");
+    }
+}
+
+/// Repeats a step after each outcome that the cluster would record. Returns whether it has reported a repair.
+async fn perform(
+    step: Step,
+    rotation: &mut RotationContext,
+    target: &Target,
+    tools: &RealTools,
+) -> Result<bool, String> {
+    let mut is_repaired = false;
+    for _ in 0..3 {
+        let task = StepTask {
+            step,
+            subject: StepSubject::Rotation(rotation.clone()),
+            target: target.clone(),
+            access: Some(login("admin", "administrator").material),
+            key: Arc::new(DataKey::generate(1)),
+            failures: 0,
+        };
+        let outcome = Box::pin(workers::steps::step(&task, tools)).await;
+        if let StepOutcome::Unfinished(UnfinishedStep::StoreChanged { change }) = outcome {
+            rotation.proof.store_change = Some(change);
+        } else if matches!(outcome, StepOutcome::Unfinished(UnfinishedStep::StoreRepaired { .. })) {
+            (rotation.proof.store_change, is_repaired) = (None, true);
+        } else if matches!(outcome, StepOutcome::Done { .. } | StepOutcome::Observed { .. }) {
+            return Ok(is_repaired);
+        } else {
+            return Err(outcome.to_string());
+        }
+    }
+    panic!("`{}` does not finish: {:?}", step.as_str(), rotation.proof.store_change)
+}
+
+fn login(user: &str, password: &str) -> Login {
+    Login::new(user, SecretString::from(password))
+}
+
+fn version(number: u32) -> OpenedVersion {
+    OpenedVersion { number, login: login("app", &format!("password-number-{number}")) }
+}
+
+fn context(config: StoreConfig, path: &str, target: &Target) -> RotationContext {
+    let mut claims = SecretOwnership::default();
+    claims.set_logins(OwnLogins::of_users(vec!["app".into()]));
+    let placement = StorePlacement {
+        store: config.declared,
+        access: config.access,
+        path: path.into(),
+        keys: BTreeMap::new(),
+        claims,
+    };
+    let published = Publication {
+        credential: "orders-db".parse().unwrap(),
+        target: target.clone(),
+        access: Some(login("admin", "administrator").material),
+        version: version(2),
+        is_written: true,
+        users: vec!["app".into()],
+        former_logins: vec![version(1).login],
+        ring: None,
+        overlap_max: None,
+        stores: vec![placement.clone()],
+    };
+    RotationContext {
+        credential: published.credential.clone(),
+        proof: ProofContext { stores: Some(Box::new(published)), ..ProofContext::default() },
+        strategy: Strategy::Overlapping { username: "app".into() },
+        former_user: Some("app".into()),
+        next_version: 2,
+        candidate: Some(version(2)),
+        current: Some(version(1)),
+        retiring: vec![version(1)],
+        survivor: Some(version(2)),
+        placements: vec![placement],
+        install: InstallProgress::Installed,
+        is_reverting: false,
+        last_used: None,
+        is_own_login: false,
+        inherited: Vec::new(),
+        recorded_principals: Vec::new(),
+        needed_until: Time(4_000_000_000_000),
+        ring: None,
+        watched_since: Time(0),
+        placeholder: None,
+        waited: Span(0),
+        lifetime: None,
+        places: BTreeMap::new(),
+    }
+}
