@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use async_trait::async_trait;
 use provider_sdk::{
-    Fault, Login, NodeSettings,
+    Fault, NodeSettings,
     bundle::{Bundle, IN_PLACE, parse_json_object},
     store::{Store, StoreLister, StoredSecret, connect},
 };
@@ -35,10 +35,9 @@ pub struct StorePlacement {
 
 impl StorePlacement {
     /// Returns a copy whose store also refuses a write that would break these readers.
-    pub(crate) fn protecting(&self, readers: ReaderLogin, current: Option<&Login>) -> Self {
+    pub(crate) fn protecting(&self, readers: ReaderLogin) -> Self {
         let mut placement = self.clone();
         placement.claims.readers = Some(readers);
-        placement.claims.logins.current = current.cloned();
         placement
     }
 }

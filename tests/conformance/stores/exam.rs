@@ -330,7 +330,10 @@ async fn a_created_secret_follows_the_target(fixture: &dyn StoreFixture, store: 
     moved.address.host = Some("new.internal".into());
     store.promote(path, &bundle(1)).await.unwrap();
     store.promote(path, &moved).await.unwrap();
-    assert_eq!(fixture.read(path).await, expected_contents(2, &[("host", "new.internal")]));
+    assert_eq!(
+        fixture.read(path).await,
+        expected_contents(2, &[("host", "new.internal"), ("revolve_keeps", "at=new.internal:5432")])
+    );
 }
 
 /// Retries an operation while the failure is retryable, as the cluster does.

@@ -214,7 +214,13 @@ impl State {
         if !is_used || self.credentials.get(&version.credential).is_none_or(is_rotating) {
             return false;
         }
-        let due = match self.login_checks.get(&(version.credential.clone(), version.number)) {
+        let last_check = self.login_checks.get(&(version.credential.clone(), version.number));
+        if self.ended_without_store_check(&version.credential)
+            > last_check.map(|it| it.at).max(version.verified)
+        {
+            return true;
+        }
+        let due = match last_check {
             Some(result) if result.found == Liveness::Live && result.stores.is_empty() => {
                 Some(result.at.plus(caps::LOGIN_CHECK_INTERVAL))
             }

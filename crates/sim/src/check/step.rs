@@ -103,8 +103,10 @@ fn check_attempts(
     for job in after.open_jobs() {
         let (old, new) = (attempt(before, job), attempt(after, job));
         let Some(new) = new.filter(|new| Some(*new) != old) else { continue };
-        let is_finished =
-            |old: &Attempt| matches!(command, Command::FinishAttempt(finish) if finish.fence == old.fence);
+        let is_finished = |old: &Attempt| {
+            matches!(command, Command::FinishAttempt(finish) if finish.fence == old.fence)
+                || matches!(command, Command::FinishSteps(steps) if steps.first.fence == old.fence)
+        };
         ensure(old.is_none_or(is_finished), Invariant::OneAttempt, || {
             format!("{job} has {old:?} and gets {new:?}")
         })?;

@@ -2,7 +2,7 @@
 
 use model::{State, resource::credential::Credential};
 use provider_sdk::{
-    Fault, Login, TargetAddress, ValueOrigin,
+    Fault, TargetAddress, ValueOrigin,
     bundle::{Bundle, IN_PLACE_AT, parse_json_object, server_name},
     connection_string::ConnectionString,
     target::kind_of,
@@ -20,8 +20,6 @@ pub struct OwnLogins {
     pub(super) has_changing_names: bool,
     pub(super) servers: Vec<TargetAddress>,
     pub(super) default_port: Option<u16>,
-    /// The login in use. Set only before the target changes.
-    pub(super) current: Option<Login>,
 }
 
 impl OwnLogins {
@@ -54,7 +52,7 @@ impl OwnLogins {
     pub(super) fn check(&self, stored: &SecretString, bundle: &Bundle) -> Result<(), Fault> {
         self.check_users(stored, bundle)?;
         // Without a record, the server may be a pooler that the secret has always named, or the target's former address.
-        if bundle.servers_in(stored).recorded.is_empty() && !self.is_login_replaced(stored, bundle) {
+        if bundle.servers_in(stored).recorded.is_empty() {
             return Ok(());
         }
         let Some(server) = self.find_unknown_server(stored, bundle) else { return Ok(()) };
@@ -79,14 +77,6 @@ impl OwnLogins {
         let known: Vec<_> =
             servers.recorded.iter().chain(&self.servers).chain([&bundle.address]).map(normalize).collect();
         servers.named.iter().find(|named| !known.contains(&normalize(named))).and_then(server_name)
-    }
-
-    /// Whether a secret that Revolve has written holds neither the login in use nor the next one.
-    fn is_login_replaced(&self, stored: &SecretString, next: &Bundle) -> bool {
-        let holds = |login: &Login| Bundle { login: login.clone(), ..next.clone() }.has_same_login(stored);
-        parse_json_object(Some(stored)).get("credential").and_then(Value::as_str)
-            == Some(next.credential.as_str())
-            && self.current.as_ref().is_some_and(|current| !holds(current) && !holds(&next.login))
     }
 
     fn check_users(&self, stored: &SecretString, bundle: &Bundle) -> Result<(), Fault> {

@@ -1,4 +1,4 @@
-use provider_sdk::{Material, connection_string::parse_host};
+use provider_sdk::{Login, Material, connection_string::parse_host};
 use serde_json::json;
 
 use super::*;
@@ -11,7 +11,6 @@ fn assert_check(source: &str, readers: Option<ReaderLogin>, secret: &Value, refu
         has_changing_names: false,
         servers: vec![parse_host("db:5432")],
         default_port: Some(5432),
-        current: readers.is_some().then(|| Login::new("app", SecretString::from("old"))),
     };
     let bundle = Bundle {
         credential: "shop".parse().unwrap(),
@@ -101,11 +100,10 @@ fn a_version_key_is_overwritten_only_if_revolve_wrote_it() {
 }
 
 #[test]
-fn a_secret_that_revolve_created_keeps_the_login_of_another_server() {
-    for (host, password, refusal) in
-        [("db", "theirs", None), ("former", "old", None), ("other", "theirs", Some("another server"))]
-    {
-        let secret = json!({ "credential": "shop", "version": 1, "host": host, "username": "app", "password": password });
-        assert_check("password", Some(ReaderLogin::User), &secret, refusal);
+fn a_secret_that_revolve_created_follows_the_target_but_keeps_an_edited_address() {
+    for (host, refusal) in [("db", None), ("former", None), ("other", Some("another server"))] {
+        let secret =
+            json!({ "credential": "shop", "version": 1, "host": host, "revolve_keeps": "at=former:5432" });
+        assert_check("password", None, &secret, refusal);
     }
 }

@@ -84,7 +84,7 @@ pub(super) async fn open_protected_store(
 ) -> Result<Box<dyn Store>, Fault> {
     let current = rotation.current.as_ref().map(|version| &version.login);
     let readers = ReaderLogin::new(tools.key_rules(&task.target).has_id_as_username, current);
-    tools.store(&placement.protecting(readers, current)).await
+    tools.store(&placement.protecting(readers)).await
 }
 
 /// Calls a store before the target changes. One that fails or rejects the value holds up a rotation, and is retried.

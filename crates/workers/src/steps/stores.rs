@@ -257,7 +257,7 @@ async fn repair_drift(
         return Ok(StoreStatus::InSync);
     };
     // A password that the target refuses may work at the server that the secret names.
-    if matches!(drift.kind, DriftKind::Login(_))
+    if matches!(drift.kind, DriftKind::Login(_) | DriftKind::Earlier(_))
         && let Some(server) = placement.claims.logins.find_unknown_server(&text, &bundle)
     {
         return Ok(StoreStatus::Problem(missing_issue(format!(
@@ -321,7 +321,7 @@ fn describe_unrecorded_server(bundle: &Bundle, stored: &SecretString) -> Option<
     names.dedup();
     (bundle.is_in_place() && servers.recorded.is_empty() && !names.is_empty()).then(|| {
         format!(
-            "a rotation would not notice if the secret named another server: declare `{IN_PLACE_AT}{}` in the store's `keys`",
+            "a rotation would not notice if the secret named another server: if its address leads to the target, declare `{IN_PLACE_AT}{}` in the store's `keys`",
             names.join(",")
         )
     })

@@ -18,12 +18,9 @@ pub(super) async fn watch(
     tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
-    // The stores come first, so that a target that hangs cannot keep a repair from being reported.
-    match readers::confirm_stores(rotation, tools).await {
-        Ok(Some(outcome)) => return Ok(outcome),
-        Ok(None) => {}
-        // It must not hide the users of the old version. If it lasts, the step `retire` reports it and ends nothing.
-        Err(fault) => tracing::warn!(credential = %rotation.credential, "{}", fault.message),
+    let stores = readers::confirm_stores(rotation, tools).await;
+    if let Ok(Some(outcome)) = stores {
+        return Ok(outcome);
     }
     let new_use = async {
         if tools.lists_sessions(&task.target) { find_new_use(rotation, provider).await } else { Ok(None) }
@@ -41,6 +38,8 @@ pub(super) async fn watch(
         });
         return Ok(StepOutcome::InUse { by, retry_after, new_use });
     }
+    // A store that is not confirmed keeps the overlap going, but must not hide the users of the old version.
+    stores?;
     let StepOutcome::Done { note } = &outcome else { return Ok(outcome) };
     if let Some(waiting) = await_reports(rotation, tools.key_rules(&task.target)) {
         return Ok(waiting);

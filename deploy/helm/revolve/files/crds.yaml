@@ -1304,7 +1304,9 @@ spec:
                     minimum: 1.0
                     type: integer
                   onOverlapEnd:
-                    description: What happens at `overlapMax` if a consumer has not switched or the old version is in use; `hold` by default
+                    description: >-
+                      What happens at `overlapMax` if a consumer has not switched or the old version
+                      is in use; `hold` by default
                     enum:
                     - hold
                     - retire

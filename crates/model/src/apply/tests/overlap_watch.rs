@@ -198,5 +198,18 @@ fn a_revocation_waits_for_no_reader_and_an_abort_protects_those_of_the_new_versi
         assert_eq!(machine.state.must_confirm_stores(&machine.rotation(id)), is_abort);
         assert!(!machine.state.must_confirm_idle(&machine.rotation(id)));
         assert_eq!(machine.run(id), [Step::Retire, Step::Sever, Step::ProveRefused]);
+        let is_store_check_due = machine.state.versions_due_for_login_check(None, machine.now).count() == 1;
+        assert_eq!(is_store_check_due, !is_abort);
+    }
+}
+
+#[test]
+fn an_outage_of_the_target_does_not_count_as_idle_time() {
+    let (mut machine, id) = in_overlap(Level::NEWEST, OverlapEndAction::Hold, false);
+    watch_for(&mut machine, id, OVERLAP, &in_use());
+    watch_for(&mut machine, id, OVERLAP, &failed(FailureClass::Unreachable, Span::minutes(1)));
+    for stage in [RotationStage::Drain, RotationStage::Retire] {
+        watch_for(&mut machine, id, Span::minutes(4), &idle());
+        assert_eq!(machine.stage(id), stage);
     }
 }

@@ -33,7 +33,10 @@ use crate::{
 
 impl State {
     pub(crate) fn finish_rotation_step(&mut self, id: RotationId, outcome: &StepOutcome) -> CommandOutcome {
-        let Some(rotation) = self.rotations.get(&id).cloned() else { return unknown_rotation(id) };
+        let Some(mut rotation) = self.rotations.get(&id).cloned() else { return unknown_rotation(id) };
+        if rotation.is_seen_in_use() && rotation.progress.retry.count > 0 {
+            rotation.watch.resumed_at = Some(self.now());
+        }
         if let StepOutcome::Unfinished(UnfinishedStep::StoreRepaired { repairs }) = outcome {
             self.restart_overlap_after_repair(rotation, repairs);
         } else if let StepOutcome::Unfinished(UnfinishedStep::StoreChanged { change }) = outcome {

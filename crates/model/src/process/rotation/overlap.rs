@@ -48,7 +48,8 @@ impl State {
     /// How much longer the old version must stay idle; zero if it was never seen in use.
     pub(super) fn quiet_remaining(&self, rotation: &Rotation) -> Span {
         let quiet = self.quiet_period_of(rotation);
-        rotation.last_used.map_or(Span(0), |used_at| used_at.plus(quiet).since(self.now()))
+        let resumed_at = rotation.watch.resumed_at.unwrap_or_default();
+        rotation.last_used.map_or(Span(0), |used_at| used_at.max(resumed_at).plus(quiet).since(self.now()))
     }
 
     /// The pause before the target is watched again, after it has shown no use of the old version.

@@ -14,6 +14,7 @@ use crate::{
     name::{CredentialName, RotationId},
     process::attempt::{FailureClass, StepFailure},
     resource::schedule::OverlapEndAction,
+    time::Time,
 };
 
 /// After this many repairs a rotation stops until a person retries it.
@@ -67,6 +68,16 @@ impl State {
             && !rotation.replaces_exposed_value()
             && rotation.retiring.iter().all(|number| self.is_live(name, *number))
             && rotation.retiring.iter().any(|number| !self.has_expired(name, *number))
+    }
+
+    /// When the credential's last rotation ended a value without waiting for the stores, which may still hand it out.
+    pub(crate) fn ended_without_store_check(&self, name: &CredentialName) -> Option<Time> {
+        self.credentials.get(name).filter(|it| !it.stores.is_empty())?;
+        let last = self.rotations.get(&self.index.ended_rotations_of(name).next()?)?;
+        if last.order == RotationOrder::OverlapFirst && !last.replaces_exposed_value() {
+            return None;
+        }
+        last.retiring.iter().filter_map(|number| self.versions.get(&(name.clone(), *number))?.revoked).max()
     }
 
     /// Must be called when the replacement of an exposed value depends on a rotation that is already running.

@@ -3,7 +3,7 @@
 //! - While a consumer is awaited, use of the old version is expected. It is reported, but starts no quiet period.
 //! - A *timed* overlap runs its full length, because no consumer speaks for the applications. Unless its policy is
 //!   `retire`, it ends only after a check at or after the deadline. With `hold`, it goes on until the old version is idle.
-//! - A check that fails shows nothing, so it ends no overlap.
+//! - A check that fails shows nothing, so it ends no overlap and starts the quiet period again.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +30,8 @@ pub struct OverlapWatch {
     pub is_active: bool,
     /// When a check last succeeded.
     pub checked_at: Option<Time>,
+    /// When checks last resumed after a failure. Clients may need the quiet period to reconnect.
+    pub resumed_at: Option<Time>,
     /// The deadline beyond which the overlap goes on.
     pub passed_deadline: Option<Time>,
     /// Until when the target is searched without a pause for a program that has just started with the new version.

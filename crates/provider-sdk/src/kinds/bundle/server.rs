@@ -18,7 +18,7 @@ const SERVER_MARK: &str = "at=";
 
 #[derive(Debug, Default)]
 pub struct SecretServers {
-    /// Where the readers of the secret log in, unless that address is declared for consumers.
+    /// Where the readers of the secret log in.
     pub named: Vec<TargetAddress>,
     /// The servers that were accepted for this secret. Empty if none were recorded.
     pub recorded: Vec<TargetAddress>,
@@ -49,9 +49,6 @@ impl Bundle {
             };
         }
         let fields = parse_json_object(Some(stored));
-        if ["host", "port"].into_iter().all(|key| self.is_declared(key)) {
-            return SecretServers::default();
-        }
         let kept = fields.get(KEPT_KEYS).and_then(Value::as_str).unwrap_or_default();
         SecretServers {
             named: parse_server(fields.get("host"), fields.get("port")).into_iter().collect(),
@@ -63,14 +60,13 @@ impl Bundle {
         }
     }
 
-    /// Records the server of a secret that keeps its own host or port.
+    /// Records the server that is written, so that an edit can be distinguished from a move of the target.
     pub(super) fn server_mark(&self) -> Option<String> {
-        if !self.kept_keys().any(|key| matches!(key, "host" | "port")) {
-            return None;
-        }
         let [_, (_, host), (_, port), _] = self.written_address();
         let name = server_name(&parse_server(host.as_ref(), port.as_ref())?)?;
-        Some(format!("{SERVER_MARK}{name}"))
+        // Some targets accept any text as a host. A record that reads back differently would block every write.
+        let is_readable = !name.contains(',') && server_name(&parse_host(&name)).as_ref() == Some(&name);
+        is_readable.then(|| format!("{SERVER_MARK}{name}"))
     }
 }
 

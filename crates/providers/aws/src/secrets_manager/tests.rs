@@ -40,6 +40,7 @@ fn a_bundle_uses_the_aws_format_for_database_secrets() {
         serde_json::json!({
             "engine": "postgres", "host": "db", "port": 5432, "dbname": "orders",
             "username": "app", "password": "p\"q", "credential": "orders-db", "version": 3,
+            "revolve_keeps": "at=db:5432",
         })
     );
     assert!(bundle.has_same_login(&json));

@@ -242,7 +242,7 @@ async fn a_write_that_would_break_readers_is_refused_only_before_the_target_chan
         let mut placement = published.stores[0].clone();
         placement.keys.insert("S3_SECRET".into(), "password".into());
         check(&placement).unwrap();
-        let mut protected = placement.protecting(ReaderLogin::KeyId(id.map(str::to_owned)), None);
+        let mut protected = placement.protecting(ReaderLogin::KeyId(id.map(str::to_owned)));
         let message = check(&protected).unwrap_err().message;
         assert!(message.contains(&format!("{key}: {source}")), "{message}");
         protected.keys.insert(key.into(), source.into());
