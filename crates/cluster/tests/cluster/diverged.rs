@@ -90,6 +90,8 @@ fn tamper_with_store(nodes: &Nodes, node: NodeId, original: &State) -> StateDige
 
     let state_dir = nodes.data_dir(node).join("state");
     let generation = fs::read_dir(state_dir).unwrap().next().unwrap().unwrap().path();
+    // Sled's background threads can keep the lock for a moment after the node has stopped.
+    fs::File::open(generation.join("db")).unwrap().lock().unwrap();
     let db = sled::open(generation).unwrap();
     // One more list of changes, compressed as a node does it.
     let (last, _) = db.scan_prefix("l").next_back().unwrap().unwrap();
