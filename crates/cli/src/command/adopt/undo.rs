@@ -129,7 +129,7 @@ fn check_can_be_handed_over(credential: &v1::Credential) -> Result<(), CommandEr
     let name = &credential.name;
     let (problem, next) = if !credential.rotation.is_empty() {
         let next = format!(
-            "repeat this command when it has ended, or run `revolve rotation abort {name} --reason REASON`"
+            "repeat this command when it has ended; `revolve rotation get {name}` shows what it waits for"
         );
         (format!("is being rotated by {}", credential.rotation), next)
     } else if credential.current_version == 0 {
