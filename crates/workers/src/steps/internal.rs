@@ -20,7 +20,9 @@ pub fn is_internal(task: &StepTask, tools: &dyn StepTools) -> bool {
         Step::Publish => {
             rotation.ring.is_none() && rotation.placements.is_empty() && rotation.current.is_some()
         }
-        Step::Retire => rotation.proof.stores.is_none() && is_overwritten(rotation, tools.key_rules(&task.target)),
+        Step::Retire => {
+            rotation.proof.stores.is_none() && is_overwritten(rotation, tools.key_rules(&task.target))
+        }
         Step::Install
         | Step::Probe
         | Step::Verify
