@@ -135,7 +135,7 @@ pub trait Store: Send + Sync {
         Ok(None)
     }
 
-    /// How long the store tells its readers that they may cache the current value.
+    /// How long the store allows its readers to cache the current value.
     async fn cache_time(&self, _path: &str) -> Result<Option<Span>, Fault> {
         Ok(None)
     }

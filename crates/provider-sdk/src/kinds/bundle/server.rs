@@ -1,4 +1,4 @@
-//! The servers that a secret names. Revolve never connects to them, so it can tell a pooler from another server only
+//! The servers that a secret names. Revolve never connects to them, so it can distinguish a pooler from another server only
 //! by comparing them with those that the secret named when it was taken over.
 
 use secrecy::{ExposeSecret as _, SecretString};
