@@ -292,9 +292,15 @@ impl MySqlProvider {
             join_all(declared.iter().map(|server| self.terminate_sessions_at(server, username))),
             join_all(discovered.iter().map(|server| self.terminate_sessions_at(server, username)))
         );
-        // [`Self::describe_unreachable_servers`] reports the other unreachable servers.
-        count += others.into_iter().flatten().sum::<u64>();
         let mut missed = Vec::new();
+        for (server, result) in discovered.iter().zip(others) {
+            match result {
+                Ok(terminated) => count += terminated,
+                // There may never be a route to it, so [`Self::describe_unreachable_servers`] reports it instead.
+                Err(_) if self.check_place(server).await.unavailable_reason.is_some() => {}
+                Err(fault) => missed.push((server.to_string(), fault.message)),
+            }
+        }
         for (server, result) in declared.iter().zip(results) {
             match result {
                 Ok(terminated) => count += terminated,
