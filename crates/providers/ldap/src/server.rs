@@ -117,12 +117,16 @@ impl LdapProvider {
         {
             return probe;
         }
-        let Ok(mut session) = self.connector.open_admin_session(server, &self.admin).await else {
-            return probe;
+        let mut session = match self.connector.open_admin_session(server, &self.admin).await {
+            Ok(session) => session,
+            // While Revolve's own password is being replaced, there may be no login to read the lock with.
+            Err(fault) if fault.class == FailureClass::WrongCredential && self.is_admin(dn) => return probe,
+            Err(fault) => return Probe::Unknown(fault),
         };
         match session.read_entry(dn, "(pwdAccountLockedTime=*)", &["pwdAccountLockedTime"]).await {
             Ok(Some(_)) => {}
-            Ok(None) | Err(_) => return probe,
+            Ok(None) => return probe,
+            Err(fault) => return Probe::Unknown(fault.with_advice("the account may only be locked")),
         }
         let stored = entries::read_password_values(&mut session, dn).await.unwrap_or_default();
         let matched: Vec<_> =
