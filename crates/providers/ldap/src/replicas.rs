@@ -24,20 +24,13 @@ struct ReplicaAddress {
 }
 
 /// Returns the undeclared servers, as far as the admin may read the configuration that lists them.
-pub async fn discover(session: &mut LdapSession, settings: &LdapSettings) -> Vec<Endpoint> {
+pub async fn discover(session: &mut LdapSession, settings: &LdapSettings) -> Result<Vec<Endpoint>, Fault> {
     let reported = match settings.directory {
         DirectoryKind::ActiveDirectory => domain_controllers(session).await,
-        DirectoryKind::OpenLdap => match session.is_389().await {
-            Ok(true) => replication_agreements(session).await,
-            Ok(false) => openldap_replicas(session).await,
-            Err(fault) => Err(fault),
-        },
+        DirectoryKind::OpenLdap if session.is_389().await? => replication_agreements(session).await,
+        DirectoryKind::OpenLdap => openldap_replicas(session).await,
     };
-    let reported = reported.unwrap_or_else(|fault| {
-        tracing::debug!(%fault, "failed to discover the directory's other servers");
-        Vec::new()
-    });
-    keep_undeclared(settings, reported)
+    Ok(keep_undeclared(settings, reported?))
 }
 
 /// Keeps the undeclared servers. Without TLS only loopback ones are kept, so that no password is sent unencrypted to an
@@ -91,8 +84,7 @@ async fn replication_agreements(session: &mut LdapSession) -> Result<Vec<Replica
 /// Returns the servers that OpenLDAP's configuration lists as members of the directory or as replication sources.
 async fn openldap_replicas(session: &mut LdapSession) -> Result<Vec<ReplicaAddress>, Fault> {
     let filter = "(|(olcServerID=*)(olcSyncrepl=*))";
-    let entries =
-        session.search("cn=config", Scope::Subtree, filter, &["olcServerID", "olcSyncrepl"]).await?;
+    let entries = session.search_config(filter, &["olcServerID", "olcSyncrepl"]).await?;
     let members = entries
         .iter()
         .flat_map(|entry| attribute_values(entry, "olcServerID"))

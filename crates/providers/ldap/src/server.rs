@@ -22,14 +22,28 @@ use crate::{
 pub struct LdapProvider {
     connector: LdapConnector,
     admin: Login,
-    /// The declared and discovered servers, starting with one that responded.
+    /// The result of the first discovery that succeeded.
     servers: OnceCell<Vec<Endpoint>>,
+}
+
+struct KnownServers {
+    /// The declared and discovered servers, starting with one that responded.
+    endpoints: Vec<Endpoint>,
+    /// Why the directory may have further servers.
+    discovery_fault: Option<Fault>,
+}
+
+impl KnownServers {
+    /// The failure of the discovery, unless it was denied: Revolve does not require the right to list servers.
+    fn blocking_fault(&self) -> Option<&Fault> {
+        self.discovery_fault.as_ref().filter(|fault| fault.class != FailureClass::RejectedByTarget)
+    }
 }
 
 /// Tries the servers of a directory in order, until one accepts a change.
 struct ServerFailover<'a> {
     provider: &'a LdapProvider,
-    remaining: std::slice::Iter<'a, Endpoint>,
+    remaining: std::vec::IntoIter<Endpoint>,
     /// The most relevant failure so far.
     fault: Option<Fault>,
 }
@@ -59,26 +73,46 @@ impl LdapProvider {
         }
     }
 
-    async fn servers(&self) -> &[Endpoint] {
-        let declared = &self.settings().network.servers;
-        let find = || async {
-            for (index, server) in declared.iter().enumerate() {
-                let discovered = match self.connector.open_admin_session(server, &self.admin).await {
-                    Ok(mut session) => replicas::discover(&mut session, self.settings()).await,
-                    Err(fault) if fault.class == FailureClass::Unreachable => continue,
-                    Err(_) => Vec::new(),
-                };
-                // Unreachable servers come last, because each costs a full connection timeout.
-                let (unreachable, others) = declared.split_at(index);
-                return [others, &discovered, unreachable].concat();
+    async fn servers(&self) -> KnownServers {
+        match self.servers.get_or_try_init(|| self.discover_servers()).await {
+            Ok(endpoints) => KnownServers { endpoints: endpoints.clone(), discovery_fault: None },
+            Err(fault) => {
+                tracing::debug!(%fault, "failed to discover the directory's other servers");
+                KnownServers {
+                    endpoints: self.settings().network.servers.clone(),
+                    discovery_fault: Some(fault),
+                }
             }
-            declared.clone()
-        };
-        self.servers.get_or_init(find).await
+        }
+    }
+
+    async fn discover_servers(&self) -> Result<Vec<Endpoint>, Fault> {
+        let declared = &self.settings().network.servers;
+        for (index, server) in declared.iter().enumerate() {
+            let is_last = index + 1 == declared.len();
+            let discovered = match self.connector.open_admin_session(server, &self.admin).await {
+                Ok(mut session) => replicas::discover(&mut session, self.settings()).await?,
+                Err(fault) if fault.class.is_transient() && !is_last => continue,
+                Err(_) => Vec::new(),
+            };
+            // Unreachable servers come last, because each costs a full connection timeout.
+            let (unreachable, others) = declared.split_at(index);
+            return Ok([others, &discovered, unreachable].concat());
+        }
+        Err(Fault::unreachable("no server is known"))
     }
 
     async fn failover(&self) -> ServerFailover<'_> {
-        ServerFailover { provider: self, remaining: self.servers().await.iter(), fault: None }
+        ServerFailover::new(self, self.servers().await.endpoints)
+    }
+
+    /// Probes at each of `servers`. A directory's only server has no name.
+    async fn probe_at_each(&self, servers: &[Endpoint], dn: &str, secret: &str) -> Vec<(String, Probe)> {
+        if let [only] = servers {
+            return vec![(String::new(), self.probe_at(only, dn, secret).await)];
+        }
+        let probes = join_all(servers.iter().map(|server| self.probe_at(server, dn, secret))).await;
+        servers.iter().map(ToString::to_string).zip(probes).collect()
     }
 
     /// Returns the issues that affect the requested strategy.
@@ -239,12 +273,16 @@ impl LdapProvider {
     }
 }
 
-impl ServerFailover<'_> {
+impl<'a> ServerFailover<'a> {
+    fn new(provider: &'a LdapProvider, servers: Vec<Endpoint>) -> Self {
+        Self { provider, remaining: servers.into_iter(), fault: None }
+    }
+
     /// Opens a session at the next server that responds.
     async fn next_session(&mut self) -> Result<LdapSession, Fault> {
         let LdapProvider { connector, admin, .. } = self.provider;
         while let Some(server) = self.remaining.next() {
-            match connector.open_admin_session(server, admin).await {
+            match connector.open_admin_session(&server, admin).await {
                 Ok(session) => return Ok(session),
                 Err(fault) => self.record_failure(fault)?,
             }
@@ -268,7 +306,11 @@ impl ServerFailover<'_> {
 #[async_trait]
 impl Provider for LdapProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let mut failover = self.failover().await;
+        let servers = self.servers().await;
+        if let Some(fault) = servers.blocking_fault() {
+            return Err(fault.clone());
+        }
+        let mut failover = ServerFailover::new(self, servers.endpoints);
         loop {
             let mut session = failover.next_session().await?;
             let mut issues = match self.run_checks(&mut session, requirements).await {
@@ -282,6 +324,11 @@ impl Provider for LdapProvider {
                 issues.extend(
                     preflight::check_break_glass_group(&mut session, self.settings(), role).await?.err(),
                 );
+            }
+            if let Some(fault) = &servers.discovery_fault {
+                issues.push(PreflightIssue::notice(format!(
+                    "the directory's other servers could not be listed: {fault}"
+                )));
             }
             issues.extend(self.settings().network.tls.unverified_notice());
             return Ok(issues);
@@ -305,7 +352,7 @@ impl Provider for LdapProvider {
             Err(fault) => return Probe::Unknown(fault),
         };
         let mut first_fault = None;
-        for server in self.servers().await {
+        for server in &self.servers().await.endpoints {
             let probe = self.probe_at(server, &dn, login.password()).await;
             let Probe::Unknown(fault) = probe else { return probe };
             if fault.class != FailureClass::Unreachable {
@@ -331,9 +378,16 @@ impl Provider for LdapProvider {
 
     async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
         let note = verify(self, login).await?;
-        // A successful login resets the count of failures.
-        let places = self.probe_everywhere(login).await;
         let name = &login.principal;
+        let (dn, servers) = (self.account_dn(name)?, self.servers().await);
+        // A successful login resets the count of failures.
+        let places = self.probe_at_each(&servers.endpoints, &dn, login.password()).await;
+        if let Some(fault) = servers.blocking_fault() {
+            let has_replaced_own_login = fault.class == FailureClass::WrongCredential && self.is_admin(name);
+            if !has_replaced_own_login {
+                return Err(fault.clone());
+            }
+        }
         if places.iter().any(|(_, probe)| errors::must_change(probe))
             && !places.iter().any(|(_, probe)| *probe == Probe::Live)
         {
@@ -356,7 +410,8 @@ impl Provider for LdapProvider {
         protect_admin(request, |name| self.is_admin(name))?;
         let dn = self.account_dn(&request.login.principal)?;
         let servers = self.servers().await;
-        let results = join_all(servers.iter().map(|server| self.retire_at(server, &dn, request))).await;
+        let results =
+            join_all(servers.endpoints.iter().map(|server| self.retire_at(server, &dn, request))).await;
         let (mut notes, mut faults) = (Vec::new(), Vec::new());
         for result in results {
             match result {
@@ -368,6 +423,9 @@ impl Provider for LdapProvider {
         if notes.is_empty() {
             let replicas = || Fault::retryable("all known servers are read-only replicas");
             return Err(faults.into_iter().next().unwrap_or_else(replicas));
+        }
+        if let Some(fault) = servers.discovery_fault {
+            notes.push(format!("the directory's other servers could not be listed: {fault}"));
         }
         notes.extend(faults.into_iter().map(|fault| fault.message));
         Ok(notes.join("; "))

@@ -158,6 +158,28 @@ impl LdapSession {
         filter: &str,
         attributes: &[&str],
     ) -> Result<Vec<SearchEntry>, Fault> {
+        self.search_or_empty(base, scope, filter, attributes, &[NO_SUCH_OBJECT]).await
+    }
+
+    /// Searches OpenLDAP's configuration. A server that has none may respond with its default referral.
+    pub async fn search_config(
+        &mut self,
+        filter: &str,
+        attributes: &[&str],
+    ) -> Result<Vec<SearchEntry>, Fault> {
+        self.search_or_empty("cn=config", Scope::Subtree, filter, attributes, &[NO_SUCH_OBJECT, REFERRAL])
+            .await
+    }
+
+    /// `absent_codes` are the results which mean that `base` does not exist.
+    async fn search_or_empty(
+        &mut self,
+        base: &str,
+        scope: Scope,
+        filter: &str,
+        attributes: &[&str],
+        absent_codes: &[u32],
+    ) -> Result<Vec<SearchEntry>, Fault> {
         let found = self.ldap.with_timeout(self.timeout).search(base, scope, filter, attributes).await;
         let found =
             found.map_err(|error| Fault { effect: Effect::None, ..self.connection_lost_fault(&error) })?;
@@ -166,7 +188,7 @@ impl LdapSession {
                 let entries = found.0.into_iter().filter(|entry| !entry.is_ref() && !entry.is_intermediate());
                 Ok(entries.map(SearchEntry::construct).collect())
             }
-            NO_SUCH_OBJECT => Ok(Vec::new()),
+            code if absent_codes.contains(&code) => Ok(Vec::new()),
             _ => Err(self.result_fault(&found.1)),
         }
     }

@@ -10,7 +10,7 @@ use provider_sdk::{
 };
 use types::time::{Span, Time};
 
-use super::LdapProvider;
+use super::{KnownServers, LdapProvider};
 use crate::{entries, groups, password, preflight, session::first_value, settings::DESCRIPTION};
 
 /// Attributes in which OpenLDAP records the last login: with `lastbind on` since version 2.5, with a module before.
@@ -19,7 +19,10 @@ const LAST_LOGIN_ATTRIBUTES: [&str; 2] = ["pwdLastSuccess", "authTimestamp"];
 #[async_trait]
 impl Topology for LdapProvider {
     async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
-        let servers = self.servers().await;
+        let KnownServers { endpoints: servers, discovery_fault } = self.servers().await;
+        if let Some(fault) = discovery_fault {
+            return Err(fault);
+        }
         if servers.len() == 1 {
             return Ok(Vec::new());
         }
@@ -37,19 +40,27 @@ impl Topology for LdapProvider {
             Err(fault) => return vec![(String::new(), Probe::Unknown(fault))],
         };
         let servers = self.servers().await;
-        if let [only] = servers {
-            return vec![(String::new(), self.probe_at(only, &dn, login.password()).await)];
+        let mut probes = self.probe_at_each(&servers.endpoints, &dn, login.password()).await;
+        for (_, probe) in &mut probes {
+            if matches!(probe, Probe::Refused(_))
+                && let Some(fault) = servers.blocking_fault()
+            {
+                *probe = Probe::Unknown(fault.clone());
+            }
         }
-        let probes = servers
-            .iter()
-            .map(async |server| (server.to_string(), self.probe_at(server, &dn, login.password()).await));
-        join_all(probes).await
+        if let Some(fault) = &servers.discovery_fault
+            && servers.blocking_fault().is_none()
+        {
+            let reason = format!("they could not be listed: {fault}");
+            probes.push(("other servers".to_owned(), Probe::Untestable(reason)));
+        }
+        probes
     }
 
     async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
         let address = self.settings().network.consumer_address(DESCRIPTION.name, None);
         let consumers = Endpoint { host: address.host?, port: address.port? };
-        if self.servers().await.contains(&consumers) {
+        if self.servers().await.endpoints.contains(&consumers) {
             return None;
         }
         let dn = self.account_dn(&login.principal).ok()?;
@@ -118,7 +129,8 @@ impl Inspector for LdapProvider {
     /// record every login.
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
         let dn = self.account_dn(&login.principal)?;
-        let queries = self.servers().await.iter().map(async |server| {
+        let servers = self.servers().await;
+        let queries = servers.endpoints.iter().map(async |server| {
             let mut session = self.connector.open_admin_session(server, &self.admin).await?;
             let entry = session.read_entry(&dn, "(objectClass=*)", &LAST_LOGIN_ATTRIBUTES).await?;
             let last_login = entry.and_then(|entry| {
