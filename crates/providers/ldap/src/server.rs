@@ -93,7 +93,7 @@ impl LdapProvider {
             let discovered = match self.connector.open_admin_session(server, &self.admin).await {
                 Ok(mut session) => replicas::discover(&mut session, self.settings()).await?,
                 Err(fault) if fault.class.is_transient() && !is_last => continue,
-                Err(_) => Vec::new(),
+                Err(fault) => return Err(fault),
             };
             // Unreachable servers come last, because each costs a full connection timeout.
             let (unreachable, others) = declared.split_at(index);
