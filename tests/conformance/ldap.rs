@@ -1,6 +1,8 @@
 //! Tests against OpenLDAP (several passwords per entry, alternating entries, password policies and a replica), 389 Directory
 //! Server, and an Active Directory domain controller.
 
+mod unobserved;
+
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;

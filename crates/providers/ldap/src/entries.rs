@@ -3,7 +3,7 @@
 use std::{collections::HashSet, time::Duration};
 
 use ldap3::{LdapResult, Mod};
-use provider_sdk::{Fault, Login, Password, TemporaryUser, secret::contains_name_part};
+use provider_sdk::{Effect, Fault, Login, Password, TemporaryUser, secret::contains_name_part};
 use types::{target::SecretPolicy, time::Time};
 
 use crate::errors::CONSTRAINT_VIOLATION;
@@ -48,7 +48,7 @@ pub async fn install(
             let mut changes = vec![replace_change("unicodePwd", password::encode_unicode_pwd(secret))];
             changes.extend(enable_change(session, dn, true).await?);
             let result = session.modify(dn, changes).await?;
-            unlock(session, dn).await?;
+            unlock(session, dn).await.map_err(|fault| Fault { effect: Effect::Unknown, ..fault })?;
             result
         }
     };
@@ -183,7 +183,7 @@ pub async fn retire(session: &mut LdapSession, directory: DirectoryKind, dn: &st
                 vec![replace_change("unicodePwd", password::encode_unicode_pwd(random.expose()))];
             changes.extend(enable_change(session, dn, false).await?);
             let result = session.modify(dn, changes).await?;
-            unlock(session, dn).await?;
+            unlock(session, dn).await.map_err(|fault| Fault { effect: Effect::Unknown, ..fault })?;
             result
         }
     };
@@ -201,7 +201,7 @@ pub async fn is_enabled(
     dn: &str,
 ) -> Result<Option<bool>, Fault> {
     if directory == DirectoryKind::ActiveDirectory {
-        return Ok(Some(enable_change(session, dn, false).await?.is_some()));
+        return Ok(read_account_flags(session, dn).await?.map(|flags| flags & DISABLED == 0));
     }
     let values = read_password_values(session, dn).await?;
     Ok((!values.is_empty())
@@ -329,7 +329,7 @@ pub async fn remove_temporary(
     }
     let result = session.delete(dn).await?;
     check_result(session, &result, &[NO_SUCH_OBJECT])?;
-    Ok(format!("`{dn}` is removed"))
+    Ok(if result.rc == SUCCESS { format!("`{dn}` is removed") } else { format!("there is no entry `{dn}`") })
 }
 
 fn check_result(session: &LdapSession, result: &LdapResult, ignored_codes: &[u32]) -> Result<(), Fault> {
@@ -346,10 +346,14 @@ async fn enable_change(
     dn: &str,
     enable: bool,
 ) -> Result<Option<Mod<Vec<u8>>>, Fault> {
-    let entry = session.read_entry(dn, "(objectClass=*)", &["userAccountControl"]).await?;
-    let flags = entry.and_then(|entry| entry.attrs.get("userAccountControl")?.first()?.parse::<u32>().ok());
+    let flags = read_account_flags(session, dn).await?;
     let Some(flags) = flags.filter(|flags| (flags & DISABLED == 0) != enable) else { return Ok(None) };
     Ok(Some(replace_change("userAccountControl", to_bytes(&(flags ^ DISABLED).to_string()))))
+}
+
+async fn read_account_flags(session: &mut LdapSession, dn: &str) -> Result<Option<u32>, Fault> {
+    let entry = session.read_entry(dn, "(objectClass=*)", &["userAccountControl"]).await?;
+    Ok(entry.and_then(|entry| entry.attrs.get("userAccountControl")?.first()?.parse::<u32>().ok()))
 }
 
 fn person_attributes(login: &Login) -> EntryAttributes {

@@ -20,6 +20,7 @@ const INVALID_CREDENTIALS: u32 = 49;
 pub const INSUFFICIENT_ACCESS: u32 = 50;
 const BUSY: u32 = 51;
 const UNAVAILABLE: u32 = 52;
+const UNWILLING: u32 = 53;
 const OTHER: u32 = 80;
 pub const ENTRY_EXISTS: u32 = 68;
 
@@ -80,10 +81,14 @@ fn windows_error(text: &str) -> Option<&str> {
 /// Classifies a failed admin bind.
 pub fn classify_admin_bind(result: &LdapResult, dn: &str) -> Fault {
     match result.rc {
-        INVALID_CREDENTIALS => Fault::wrong_credential(format!(
-            "the administrative user `{dn}` is refused: {}",
-            describe_result(result)
-        )),
+        UNAVAILABLE => Fault::unreachable(describe_result(result)),
+        // 389 Directory Server uses the last two for a locked and a deactivated account.
+        INVALID_CREDENTIALS | INSUFFICIENT_ACCESS | CONSTRAINT_VIOLATION | UNWILLING => {
+            Fault::wrong_credential(format!(
+                "the administrative user `{dn}` is refused: {}",
+                describe_result(result)
+            ))
+        }
         _ => classify_result(result),
     }
 }

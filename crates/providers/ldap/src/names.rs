@@ -1,6 +1,6 @@
 //! Validates, compares and builds distinguished names (RFC 4514).
 
-use ldap3::dn_escape;
+use ldap3::{dn_escape, ldap_escape};
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not a DN such as `uid=app,ou=people,dc=example,dc=com`")]
@@ -63,6 +63,24 @@ pub fn dns_domain(dn: &str) -> String {
     labels.into_iter().map(|(_, label)| label.trim()).collect::<Vec<_>>().join(".")
 }
 
+/// A search filter for the entries that have the same first component as `dn`.
+pub fn same_name_filter(dn: &str) -> String {
+    let first = &dn[..find_separator(dn).unwrap_or(dn.len())];
+    let (attribute, value) = first.split_once('=').unwrap_or((first, ""));
+    let (mut escaped, mut rest) = (String::new(), value.trim_start());
+    // Both notations have hexadecimal escapes, but only a DN has escapes such as `\,`.
+    while let Some((plain, after)) = rest.split_once('\\') {
+        escaped.push_str(&ldap_escape(plain));
+        if after.get(..2).is_some_and(|pair| pair.bytes().all(|byte| byte.is_ascii_hexdigit())) {
+            escaped.push('\\');
+        }
+        let (next, tail) = after.split_at_checked(1).unwrap_or(("", after));
+        escaped.push_str(&ldap_escape(next));
+        rest = tail;
+    }
+    format!("({}={escaped}{})", attribute.trim(), ldap_escape(rest))
+}
+
 /// Returns the position of the first unescaped comma.
 fn find_separator(dn: &str) -> Option<usize> {
     let mut is_escaped = false;
@@ -92,6 +110,11 @@ mod tests {
     fn dns_are_compared_ignoring_case_and_spaces() {
         assert!(is_same_dn("uid=app,ou=people,dc=example", "UID=App, OU=People , dc = example"));
         assert!(!is_same_dn("uid=app,ou=people,dc=example", "uid=app,dc=example"));
+    }
+
+    #[test]
+    fn the_escapes_of_a_dn_are_converted_for_a_filter() {
+        assert_eq!(same_name_filter(r"cn=a\, b\2c\\(c),dc=example"), r"(cn=a, b\2c\5c\28c\29)");
     }
 
     #[test]

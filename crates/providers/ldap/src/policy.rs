@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use ldap3::{Scope, SearchEntry};
 use provider_sdk::{Fault, PreflightIssue, Requirements};
 use types::{
+    observation::FailureClass,
     strategy::Strategy,
     time::{Span, Time},
 };
@@ -17,6 +18,8 @@ use crate::{
 };
 
 const ANY_OBJECT: &str = "(objectClass=*)";
+/// Matches every entry, unless the attribute may not be searched.
+const LOCK_IS_VISIBLE: &str = "(|(pwdAccountLockedTime=*)(!(pwdAccountLockedTime=*)))";
 /// The `pwdAccountLockedTime` of a lock that only an admin can remove (draft-behera-ldap-password-policy, 5.3.3).
 const PERMANENT_LOCK_TIME: &str = "000001010000Z";
 /// The `userAccountControl` flag for a password that never expires.
@@ -56,6 +59,8 @@ struct EntryPolicies {
     changed_at: Option<Time>,
     expires_at: Option<Time>,
     locked_by: Option<&'static str>,
+    /// What Revolve was not allowed to read.
+    notices: Vec<PreflightIssue>,
 }
 
 /// Reports the policy issues that affect the rotation of an entry.
@@ -87,6 +92,7 @@ pub async fn check_entry(
     // 389 Directory Server stores the mark as an expiry in 1970.
     entry.expires_at = entry.expires_at.filter(|_| marked_by.is_none());
     let mut issues = entry.evaluate(dn, requirements.lifetime, is_in_use.then(now));
+    issues.append(&mut entry.notices);
     issues.extend(marked_by.map(|attribute| {
         PreflightIssue::locked_out(format!(
             "`{dn}` must change its password before it can work (`{attribute}`): clear that mark, or rotate the credential"
@@ -199,9 +205,15 @@ async fn read_openldap_policies(session: &mut LdapSession, dn: &str) -> Result<E
     let Some(entry) = session.read_entry(dn, ANY_OBJECT, &ENTRY_ATTRIBUTES).await? else {
         return Ok(EntryPolicies::default());
     };
+    let mut notices = Vec::new();
+    if session.read_entry(dn, LOCK_IS_VISIBLE, &["objectClass"]).await?.is_none() {
+        notices.push(PreflightIssue::notice(format!(
+            "a lockout of `{dn}` looks like a refused password: let Revolve read `pwdAccountLockedTime`"
+        )));
+    }
     let policy_dn = match first_value(&entry, "pwdPolicySubentry") {
         Some(policy_dn) => Some(policy_dn.to_owned()),
-        None => default_policy(session).await,
+        None => notice_if_denied(default_policy(session).await, &mut notices)?,
     };
     let mut policy_entries = Vec::new();
     if let Some(policy_dn) = policy_dn {
@@ -225,15 +237,29 @@ async fn read_openldap_policies(session: &mut LdapSession, dn: &str) -> Result<E
         expires_at: None,
         locked_by: (first_value(&entry, "pwdAccountLockedTime") == Some(PERMANENT_LOCK_TIME))
             .then_some("pwdAccountLockedTime"),
+        notices,
     })
 }
 
-/// Returns `None` if the configuration is not readable, as for most users.
-async fn default_policy(session: &mut LdapSession) -> Option<String> {
-    let found =
-        session.search("cn=config", Scope::Subtree, "(olcPPolicyDefault=*)", &["olcPPolicyDefault"]).await;
-    let [config] = &found.ok()?[..] else { return None };
-    first_value(config, "olcPPolicyDefault").map(str::to_owned)
+/// Returns `None` if the configuration is hidden, as it is from most users.
+async fn default_policy(session: &mut LdapSession) -> Result<Option<String>, Fault> {
+    let found = session.search_config("(olcPPolicyDefault=*)", &["olcPPolicyDefault"]).await?;
+    let [config] = &found[..] else { return Ok(None) };
+    Ok(first_value(config, "olcPPolicyDefault").map(str::to_owned))
+}
+
+/// A rotation does not require the right to read policies.
+fn notice_if_denied<T>(
+    read: Result<Option<T>, Fault>,
+    notices: &mut Vec<PreflightIssue>,
+) -> Result<Option<T>, Fault> {
+    match read {
+        Err(fault) if fault.class == FailureClass::RejectedByTarget => {
+            notices.push(PreflightIssue::notice(format!("the password policy could not be read: {fault}")));
+            Ok(None)
+        }
+        read => read,
+    }
 }
 
 async fn read_389_policies(
@@ -246,7 +272,9 @@ async fn read_389_policies(
         return Ok(EntryPolicies::default());
     };
     let policy_dn = first_value(&entry, "pwdpolicysubentry").unwrap_or("cn=config").to_owned();
-    let policy = session.read_entry(&policy_dn, ANY_OBJECT, &["*", "passwordAdminDN"]).await.ok().flatten();
+    let policy = session.read_entry(&policy_dn, ANY_OBJECT, &["*", "passwordAdminDN"]).await;
+    let mut notices = Vec::new();
+    let policy = notice_if_denied(policy, &mut notices)?;
     Ok(EntryPolicies {
         policies: policy
             .iter()
@@ -255,6 +283,7 @@ async fn read_389_policies(
         changed_at: None,
         expires_at: first_value(&entry, "passwordExpirationTime").and_then(password::parse_ldap_time),
         locked_by: is_on(&entry, "nsAccountLock").then_some("nsAccountLock"),
+        notices,
     })
 }
 
@@ -269,7 +298,9 @@ async fn read_active_directory_policies(session: &mut LdapSession, dn: &str) -> 
     let policy_attributes =
         ["maxPwdAge", "msDS-MaximumPasswordAge", "lockoutThreshold", "msDS-LockoutThreshold"];
     // Revolve may not be allowed to read a group's own policy, but the entry still shows the resulting expiry.
-    let policy = session.read_entry(&policy_dn, ANY_OBJECT, &policy_attributes).await.ok().flatten();
+    let policy = session.read_entry(&policy_dn, ANY_OBJECT, &policy_attributes).await;
+    let mut notices = Vec::new();
+    let policy = notice_if_denied(policy, &mut notices)?;
     let last_set = number_value(&entry, "pwdLastSet").filter(|last_set| *last_set > 0);
     let expiry = number_value(&entry, "msDS-UserPasswordExpiryTimeComputed").filter(|expiry| *expiry > 0);
     let max_age = match (last_set, expiry) {
@@ -302,7 +333,13 @@ async fn read_active_directory_policies(session: &mut LdapSession, dn: &str) -> 
         ..PasswordPolicy::default()
     };
     let expiry = expiry.filter(|expiry| *expiry < NEVER).map(password::from_windows_time);
-    Ok(EntryPolicies { policies: vec![policy], changed_at: None, expires_at: expiry, locked_by: None })
+    Ok(EntryPolicies {
+        policies: vec![policy],
+        changed_at: None,
+        expires_at: expiry,
+        locked_by: None,
+        notices,
+    })
 }
 
 impl PasswordPolicy {

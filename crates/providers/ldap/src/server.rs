@@ -1,5 +1,6 @@
 //! The LDAP provider, which acts on all servers of a directory.
 
+mod moved;
 mod optional;
 
 use async_trait::async_trait;
@@ -240,7 +241,7 @@ impl LdapProvider {
                     Err(fault) => Err(fault),
                 }
             }
-            None => entries::retire(&mut session, self.settings().directory, dn).await,
+            None => self.retire_entry(&mut session, server, dn, request.login).await,
         };
         if session.is_replica { Ok(None) } else { result.map(Some) }
     }

@@ -41,11 +41,14 @@ impl Topology for LdapProvider {
         };
         let servers = self.servers().await;
         let mut probes = self.probe_at_each(&servers.endpoints, &dn, login.password()).await;
-        for (_, probe) in &mut probes {
-            if matches!(probe, Probe::Refused(_))
-                && let Some(fault) = servers.blocking_fault()
-            {
+        for (server, (_, probe)) in servers.endpoints.iter().zip(&mut probes) {
+            if !matches!(probe, Probe::Refused(_)) {
+                continue;
+            }
+            if let Some(fault) = servers.blocking_fault() {
                 *probe = Probe::Unknown(fault.clone());
+            } else if let Some(moved) = self.probe_moved_entry(server, &dn, login).await {
+                *probe = moved;
             }
         }
         if let Some(fault) = &servers.discovery_fault
@@ -138,29 +141,22 @@ impl Inspector for LdapProvider {
                     .iter()
                     .find_map(|name| password::parse_ldap_time(first_value(&entry, name)?))
             });
-            Ok::<_, Fault>((server, last_login))
+            Ok::<_, Fault>(match last_login {
+                // Some servers record whole seconds, so a login in the same second may have been earlier.
+                Some(time) if time.0 > since.plus(Span::seconds(1)).0 => {
+                    LoginActivity::Active(format!("a login at {server}, {time}"))
+                }
+                Some(_) => LoginActivity::Idle,
+                None => LoginActivity::Unsupported,
+            })
         });
-        let results = join_all(queries).await;
-        if results.iter().all(Result::is_err)
-            && let Some(Err(fault)) = results.first()
-        {
-            return Err(fault.clone());
+        let mut results = join_all(queries).await;
+        match servers.blocking_fault() {
+            Some(fault) => results.push(Err(fault.clone())),
+            None if servers.discovery_fault.is_some() => results.push(Ok(LoginActivity::Unsupported)),
+            None => {}
         }
-        let replies: Vec<_> = results.iter().filter_map(|result| result.as_ref().ok()).collect();
-        // Some servers record whole seconds, so a login in the same second may have been earlier.
-        let is_later = |last_login: Time| last_login.0 > since.plus(Span::seconds(1)).0;
-        let recent_login = replies.iter().find_map(|(server, last_login)| {
-            last_login.filter(|last_login| is_later(*last_login)).map(|last_login| (server, last_login))
-        });
-        Ok(match recent_login {
-            Some((server, last_login)) => LoginActivity::Active(format!("a login at {server}, {last_login}")),
-            None if replies.len() == results.len()
-                && replies.iter().all(|(_, last_login)| last_login.is_some()) =>
-            {
-                LoginActivity::Idle
-            }
-            None => LoginActivity::Unsupported,
-        })
+        LoginActivity::merge(results)
     }
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {

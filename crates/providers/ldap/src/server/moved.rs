@@ -1,0 +1,95 @@
+//! Entries that were moved or renamed. Such an entry keeps its password, so a refusal under its former DN proves nothing.
+//!
+//! A temporary entry has a unique name and password, so Revolve follows it. For any other entry, one with the same name
+//! may be unrelated, so it is only reported.
+
+use ldap3::{Scope, ldap_escape};
+use provider_sdk::{Fault, Login, Probe, TEMPORARY_PREFIX, network::Endpoint};
+use types::observation::FailureClass;
+
+use super::LdapProvider;
+use crate::{entries, names, session::LdapSession};
+
+impl LdapProvider {
+    /// Removes all passwords of an entry, including a temporary one that was moved.
+    pub(super) async fn retire_entry(
+        &self,
+        session: &mut LdapSession,
+        server: &Endpoint,
+        dn: &str,
+        login: &Login,
+    ) -> Result<String, Fault> {
+        let directory = self.settings().directory;
+        let mut notes = vec![entries::retire(session, directory, dn).await?];
+        if login.principal.starts_with(TEMPORARY_PREFIX) {
+            for moved in find_candidates(session, dn, login).await? {
+                let probe = self.probe_at(server, &moved, login.password()).await;
+                if let Probe::Unknown(fault) = probe {
+                    return Err(fault);
+                }
+                if probe.is_accepted() {
+                    let note = entries::retire(session, directory, &moved).await?;
+                    notes.push(format!("it was moved, and has to be deleted manually: {note}"));
+                }
+            }
+        }
+        Ok(notes.join("; "))
+    }
+
+    /// Returns the result that replaces a refusal at `dn`, unless that refusal stands.
+    pub(super) async fn probe_moved_entry(
+        &self,
+        server: &Endpoint,
+        dn: &str,
+        login: &Login,
+    ) -> Option<Probe> {
+        let found = match self.connector.open_admin_session(server, &self.admin).await {
+            Ok(mut session) => find_candidates(&mut session, dn, login).await,
+            Err(fault) => Err(fault),
+        };
+        let candidates = match found {
+            Ok(candidates) => candidates,
+            Err(fault) if fault.class == FailureClass::RejectedByTarget => {
+                return Some(Probe::Untestable(format!("failed to check whether `{dn}` was moved: {fault}")));
+            }
+            Err(fault) => return Some(Probe::Unknown(fault)),
+        };
+        for moved in candidates {
+            if !login.principal.starts_with(TEMPORARY_PREFIX) {
+                return Some(Probe::Untestable(format!(
+                    "`{dn}` is gone, and may have been moved to `{moved}` with its password"
+                )));
+            }
+            match self.probe_at(server, &moved, login.password()).await {
+                Probe::Refused(_) => {}
+                Probe::Live | Probe::Admitted(_) => {
+                    return Some(Probe::Admitted(format!("it was moved to `{moved}`")));
+                }
+                unknown @ (Probe::Unknown(_) | Probe::Untestable(_)) => return Some(unknown),
+            }
+        }
+        None
+    }
+}
+
+/// If there is no entry at `dn`, returns the entries that it may have become.
+async fn find_candidates(session: &mut LdapSession, dn: &str, login: &Login) -> Result<Vec<String>, Fault> {
+    if session.read_entry(dn, "(objectClass=*)", &["objectClass"]).await?.is_some() {
+        return Ok(Vec::new());
+    }
+    let filter = if login.principal.starts_with(TEMPORARY_PREFIX) {
+        // A rename leaves these attributes as they are.
+        let name = ldap_escape(login.principal.as_str());
+        format!("(|(sn={name})(userPrincipalName={name}@*))")
+    } else {
+        names::same_name_filter(dn)
+    };
+    let mut candidates = Vec::new();
+    for context in session.root_dse_values("namingContexts").await? {
+        let found = session.search(&context, Scope::Subtree, &filter, &["objectClass"]).await?;
+        candidates.extend(found.into_iter().map(|entry| entry.dn));
+    }
+    // The entry may have just been replicated.
+    candidates.retain(|candidate| !names::is_same_dn(candidate, dn));
+    Ok(candidates)
+}

@@ -1,0 +1,35 @@
+//! Refusals that prove nothing.
+
+use harness::Slapd;
+use provider_sdk::{Probe, RetireRequest};
+
+use super::{ACCESS, ENTRIES, overlapping, provider, test_target};
+use crate::{exam::TestTarget, mariadb::login};
+
+#[tokio::test]
+async fn a_refused_admin_observes_neither_replicas_nor_refusals() {
+    let server = Slapd::start(ENTRIES, ACCESS).await;
+    let directory =
+        provider(&TestTarget { password: Some("outdated"), ..test_target(&server, overlapping()) });
+    directory.places().await.unwrap_err();
+    assert!(matches!(directory.probe(&login("orders", "wrong")).await, Probe::Unknown(_)));
+    assert_eq!(directory.probe(&login("orders", "known to somebody")).await, Probe::Live);
+}
+
+#[tokio::test]
+async fn a_moved_entry_is_not_called_refused() {
+    let entries = format!(
+        "{ENTRIES}\ndn: uid=kept,ou=groups,dc=example,dc=com\nobjectClass: inetOrgPerson\nuid: kept\n\
+         cn: revolve_bg_1_test\nsn: revolve_bg_1_test\nuserPassword: temporary\n"
+    );
+    let server = Slapd::start(&entries, ACCESS).await;
+    let directory = provider(&test_target(&server, overlapping()));
+    let [rotated, temporary, moved] = ["kept", "revolve_bg_1_test", "uid=kept,ou=groups,dc=example,dc=com"]
+        .map(|name| login(name, "temporary"));
+    assert!(matches!(directory.probe_everywhere(&rotated).await[..], [(_, Probe::Untestable(_))]));
+    assert!(matches!(directory.probe_everywhere(&temporary).await[..], [(_, Probe::Admitted(_))]));
+
+    directory.retire(&RetireRequest { login: &temporary, survivor: None }).await.unwrap();
+    assert!(matches!(directory.probe(&moved).await, Probe::Refused(_)));
+    assert!(matches!(directory.probe_everywhere(&temporary).await[..], [(_, Probe::Refused(_))]));
+}
