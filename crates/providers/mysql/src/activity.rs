@@ -5,7 +5,6 @@ use std::{
     time::Duration,
 };
 
-use mysql_async::Error;
 use provider_sdk::{
     Fault,
     clients::{SamplingGoal, SessionSampler},
@@ -13,6 +12,8 @@ use provider_sdk::{
 use tokio::time::sleep;
 
 use crate::errors;
+use crate::members::none_if_rejected;
+use crate::preflight::require_visible_sessions;
 use crate::session::MySqlSession;
 
 /// Polling interval for sessions.
@@ -34,6 +35,7 @@ pub type SessionsByAddress = BTreeMap<String, usize>;
 pub async fn terminate_sessions(session: &mut MySqlSession, username: &str) -> Result<u64, Fault> {
     const OPEN: &str = "SELECT ID, USER FROM information_schema.PROCESSLIST \
         WHERE ID < CONNECTION_ID() AND USER IN (?, ?)";
+    require_visible_sessions(session).await?;
     let mut terminated = BTreeSet::<u64>::new();
     let mut empty_polls = 0;
     while empty_polls < REQUIRED_EMPTY_POLLS {
@@ -91,6 +93,7 @@ pub async fn recent_clients(
 ) -> Result<SessionsByAddress, Fault> {
     const OPEN: &str = "SELECT ID, USER, HOST, COMMAND, CAST(TIME AS SIGNED) FROM information_schema.PROCESSLIST \
         WHERE USER = ?";
+    require_visible_sessions(session).await?;
     let mut sampler = SessionSampler::start(goal);
     let initial_counts = connection_counts(session, username).await?;
     let mut initial_max_id = None;
@@ -115,7 +118,11 @@ pub async fn recent_clients(
         }
     }
     let mut clients: SessionsByAddress = seen.into_iter().map(|(host, ids)| (host, ids.len())).collect();
-    for (host, count) in connection_counts(session, username).await? {
+    let Some(initial_counts) = initial_counts else { return Ok(clients) };
+    let final_counts = connection_counts(session, username)
+        .await?
+        .ok_or_else(|| Fault::retryable("the connection counts can no longer be read"))?;
+    for (host, count) in final_counts {
         let new_connections = count.saturating_sub(initial_counts.get(&host).copied().unwrap_or_default());
         if new_connections > 0 {
             let seen = clients.entry(host).or_default();
@@ -126,14 +133,14 @@ pub async fn recent_clients(
 }
 
 /// Returns how many connections a user has opened from each address since the server began to count. Empty if the
-/// server does not count them or denies access.
-async fn connection_counts(session: &mut MySqlSession, username: &str) -> Result<SessionsByAddress, Fault> {
+/// server does not count them, and `None` if it denies access.
+async fn connection_counts(
+    session: &mut MySqlSession,
+    username: &str,
+) -> Result<Option<SessionsByAddress>, Fault> {
     const QUERY: &str = "SELECT HOST, TOTAL_CONNECTIONS FROM performance_schema.accounts WHERE USER = ?";
-    match session.query_with_params::<(String, usize)>(QUERY, (username,)).await {
-        Ok(rows) => Ok(rows.into_iter().collect()),
-        Err(error @ Error::Server(_)) if !errors::ends_session(&error) => Ok(SessionsByAddress::new()),
-        Err(error) => Err(errors::classify_read_error(&error)),
-    }
+    let rows = none_if_rejected(session.query_with_params::<(String, usize)>(QUERY, (username,)).await)?;
+    Ok(rows.map(|rows| rows.into_iter().collect()))
 }
 
 /// The server lists a running event under its definer's account, whose host part can look like a client's address.

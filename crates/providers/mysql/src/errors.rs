@@ -13,6 +13,8 @@ const ACCOUNT_LOCKED: [u16; 2] = [4151, 3118];
 const PASSWORD_ACCEPTED: [u16; 6] = [1044, 1049, 1203, 1226, 1820, 1862];
 /// The server rejected the host or user without checking the password, for example after too many failed logins.
 const PASSWORD_NOT_CHECKED: [u16; 4] = [1129, 1130, 3955, 4150];
+/// The host is blocked or has no account, the password has expired, or the account is blocked after failed logins.
+const ACCOUNT_UNUSABLE: [u16; 6] = [1129, 1130, 1820, 1862, 3955, 4150];
 /// Transient errors: another session holds a lock, or the server is read-only. After a failover, its name may resolve
 /// to another server.
 const TRANSIENT: [u16; 6] = [NOT_READY, 1205, 1213, 1290, 1836, 3024];
@@ -67,12 +69,13 @@ pub fn classify_admin_login_error(error: &Error, username: &str) -> Fault {
     let Error::Server(server_error) = error else { return classify_connect_error(error) };
     let reason = server_message(server_error);
     match server_error.code {
-        code if ACCESS_DENIED.contains(&code) || ACCOUNT_LOCKED.contains(&code) => {
+        code if ACCESS_DENIED.contains(&code)
+            || ACCOUNT_LOCKED.contains(&code)
+            || ACCOUNT_UNUSABLE.contains(&code) =>
+        {
             Fault::wrong_credential(format!("the administrative user `{username}` is refused: {reason}"))
         }
-        code if PASSWORD_ACCEPTED.contains(&code) || PASSWORD_NOT_CHECKED.contains(&code) => {
-            Fault::rejected(reason)
-        }
+        code if PASSWORD_ACCEPTED.contains(&code) => Fault::rejected(reason),
         _ => Fault::unreachable(reason),
     }
 }
@@ -119,11 +122,6 @@ pub fn with_warnings(fault: Fault, warnings: &[(String, u16, String)]) -> Fault 
         ),
         false => fault,
     }
-}
-
-/// Whether the server closes the session with this error.
-pub fn ends_session(error: &Error) -> bool {
-    server_code(error).is_some_and(|code| SESSION_CLOSED.contains(&code))
 }
 
 pub const fn server_code(error: &Error) -> Option<u16> {

@@ -10,7 +10,7 @@ use crate::{
     MySqlProvider,
     activity::strip_port,
     errors,
-    preflight::{can_see_sessions, split_grant_line},
+    preflight::{require_visible_sessions, split_grant_line},
     quoting::{quote_account, quote_identifier},
     session::MySqlSession,
 };
@@ -26,9 +26,7 @@ impl MySqlProvider {
         const OPEN: &str = "SELECT USER, HOST, CAST(IF(COMMAND = 'Sleep', GREATEST(TIME, 0), 0) AS UNSIGNED) \
             FROM information_schema.PROCESSLIST WHERE HOST <> ''";
         let mut session = self.connector.open_admin_session(server, &self.admin).await?;
-        if !can_see_sessions(&mut session).await? {
-            return Err(Fault::rejected("the administrative user lacks `PROCESS`"));
-        }
+        require_visible_sessions(&mut session).await?;
         let rows: Vec<(String, String, u64)> =
             session.query(OPEN).await.map_err(|error| errors::classify_read_error(&error))?;
         let sessions = rows.into_iter().map(|(user, client, idle)| observation::TargetSession {

@@ -18,6 +18,7 @@ mod places;
 mod preflight;
 mod privileges;
 mod quoting;
+mod renamed;
 mod second_user;
 mod session;
 mod settings;
@@ -265,8 +266,7 @@ impl MySqlProvider {
 
     /// Locks a user. If that stalls, its sessions are terminated early, because they may hold the lock that the change
     /// waits for, such as the global read lock of a dump.
-    async fn lock_user(&self, login: &Login) -> Result<String, Fault> {
-        let mut users = self.user_manager().await?;
+    async fn lock_user(&self, users: &mut UserManager<'_>, login: &Login) -> Result<String, Fault> {
         let mut locking = Box::pin(users.retire(login, None));
         let stall_timeout = self.connector.settings().network.statement_timeout / 3;
         if let Ok(result) = tokio::time::timeout(stall_timeout, &mut locking).await {
@@ -292,8 +292,11 @@ impl MySqlProvider {
         requirements: Requirements<'_>,
     ) -> Result<(), Fault> {
         let checked = check_wrong_password_refused(self, &random_login(name)).await;
-        if let Some(current) = requirements.current.filter(|current| current.principal == name) {
-            self.probe(current).await;
+        if let Some(current) = requirements.current.filter(|current| current.principal == name)
+            && let Probe::Unknown(fault) = self.probe(current).await
+            && fault.class.is_transient()
+        {
+            return checked.and(Err(fault));
         }
         checked
     }
@@ -352,7 +355,7 @@ impl Provider for MySqlProvider {
 
     async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
         let note = verify(self, login).await?;
-        let mut places = self.probe_after_replication(login).await;
+        let mut places = self.probe_after_replication(login).await?;
         self.mark_lagging(login, &mut places).await?;
         Ok(Verification { note, places })
     }
@@ -364,10 +367,13 @@ impl Provider for MySqlProvider {
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
         self.protect_admin(request)?;
         let survivor = request.survivor.filter(|survivor| survivor.principal == request.login.principal);
-        match survivor {
-            Some(_) => self.user_manager().await?.retire(request.login, survivor).await,
-            None => self.lock_user(request.login).await,
+        let mut users = self.user_manager().await?;
+        if survivor.is_some() {
+            return users.retire(request.login, survivor).await;
         }
+        let mut notes = vec![self.lock_user(&mut users, request.login).await?];
+        notes.extend(self.lock_renamed(&mut users, request.login).await?);
+        Ok(notes.join("; "))
     }
 
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
@@ -499,11 +505,7 @@ impl Inspector for MySqlProvider {
     }
 
     async fn find_first_use(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
-        // A server that was not checked does not excuse the application from showing itself.
-        Ok(match self.clients_since(&login.principal, since, SamplingGoal::FirstUse).await? {
-            LoginActivity::Unsupported => LoginActivity::Idle,
-            activity @ (LoginActivity::Idle | LoginActivity::Active(_)) => activity,
-        })
+        self.clients_since(&login.principal, since, SamplingGoal::FirstUse).await
     }
 
     async fn enabled_users(&self, users: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {

@@ -12,6 +12,7 @@ use tokio::{net::lookup_host, time::timeout};
 use crate::accounts;
 use crate::accounts::Dialect;
 use crate::errors;
+use crate::preflight::has_global_privilege;
 use crate::session::MySqlSession;
 use crate::settings::MySqlSettings;
 
@@ -171,7 +172,11 @@ async fn add_aurora_readers(
         return Ok(());
     }
     let writer = &settings.network.servers[0];
-    for name in none_if_rejected(session.query::<String>(READERS).await)?.unwrap_or_default() {
+    let Some(names) = none_if_rejected(session.query::<String>(READERS).await)? else {
+        members.add(None);
+        return Ok(());
+    };
+    for name in names {
         let host = provider_sdk::rds_host::instance_host(&writer.host, &name);
         members.add(host.map(|host| Endpoint { host, port: writer.port }));
     }
@@ -191,12 +196,19 @@ async fn add_replicas(
     if readers.is_empty() {
         return Ok(());
     }
-    let list = match dialect {
-        Dialect::MariaDb => "SHOW SLAVE HOSTS",
-        Dialect::MySql => "SHOW REPLICAS",
+    let (list, privilege) = match dialect {
+        Dialect::MariaDb => ("SHOW SLAVE HOSTS", "REPLICATION MASTER ADMIN"),
+        Dialect::MySql => ("SHOW REPLICAS", "REPLICATION SLAVE"),
     };
-    // Without the privilege to see the list, the connections still show how many replicas there are.
-    let listed: Vec<Row> = none_if_rejected(session.query(list).await)?.unwrap_or_default();
+    let listed = session.query::<Row>(list).await;
+    // Without the privilege to see the list, or before MySQL 8.0.22, the connections still show how many replicas there are.
+    if let Err(error) = &listed
+        && errors::server_code(error).is_some_and(|code| code != errors::SYNTAX_ERROR)
+        && has_global_privilege(session, privilege).await?
+    {
+        return Err(errors::classify_read_error(error));
+    }
+    let listed = none_if_rejected(listed)?.unwrap_or_default();
     let client_hosts: BTreeSet<&str> = readers.iter().map(|host| without_port(host)).collect();
     let sole_client_host = if client_hosts.len() == 1 { client_hosts.first().copied() } else { None };
     let listed: Vec<(String, u16)> =
@@ -227,11 +239,11 @@ async fn read_variable(session: &mut MySqlSession, query: &str) -> Result<Option
     Ok(rows.into_iter().next().map(|(_, value)| value))
 }
 
-/// Converts an error from the server into `None`, unless it ended the session.
+/// Converts an error from the server into `None`, unless it is transient or ended the session.
 pub fn none_if_rejected<T>(result: Result<T, Error>) -> Result<Option<T>, Fault> {
     match result {
         Ok(rows) => Ok(Some(rows)),
-        Err(error @ Error::Server(_)) if !errors::ends_session(&error) => Ok(None),
+        Err(error) if !errors::classify_read_error(&error).class.is_transient() => Ok(None),
         Err(error) => Err(errors::classify_read_error(&error)),
     }
 }

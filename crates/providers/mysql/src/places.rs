@@ -15,7 +15,7 @@ use types::{observation::FailureClass, time::Time};
 
 use crate::{
     MySqlProvider, accounts, accounts::MySqlAccount, activity, activity::SessionsByAddress, members,
-    members::DiscoveredMembers, session::MySqlSession,
+    members::DiscoveredMembers, renamed::find_renamed, session::MySqlSession,
 };
 
 /// How often to poll replicas for a new password within one attempt.
@@ -32,7 +32,14 @@ impl Topology for MySqlProvider {
     }
 
     async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
-        self.probe_each_place(login).await
+        let (mut probes, discovery_fault) = self.probe_each_place(login).await;
+        // The login may work at places that only the server knows.
+        if let Some(fault) = discovery_fault
+            && let Some((_, probe @ Probe::Refused(_))) = probes.first_mut()
+        {
+            *probe = Probe::Unknown(fault);
+        }
+        probes
     }
 
     async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
@@ -132,10 +139,15 @@ impl MySqlProvider {
     async fn try_login(&self, server: &Endpoint, login: &Login) -> Probe {
         let mut probe = self.connector.probe(server, login).await;
         for _ in 0..MAX_REPEATED_LOGINS {
-            if !matches!(probe, Probe::Refused(_)) || !self.may_be_refused_by_chance(server, login).await {
+            if !matches!(probe, Probe::Refused(_)) {
                 break;
             }
-            probe = self.connector.probe(server, login).await;
+            match self.may_be_refused_by_chance(server, login).await {
+                Ok(true) => probe = self.connector.probe(server, login).await,
+                Ok(false) => break,
+                Err(fault) if self.is_replacing_own_login(login, &fault) => break,
+                Err(fault) => return Probe::Unknown(fault),
+            }
         }
         if !matches!(probe, Probe::Untestable(_)) {
             return probe;
@@ -147,11 +159,15 @@ impl MySqlProvider {
 
     /// The client library drops a final zero byte from the server's challenge, so one in 256 logins with the right
     /// password fails if the challenge is binary. Other refusals are not repeated, because they count towards a lockout.
-    async fn may_be_refused_by_chance(&self, server: &Endpoint, login: &Login) -> bool {
-        // The refusal that was observed stands if the account cannot be read.
-        let Ok(Some(account)) = self.read_declared_account(server, login).await else { return false };
+    async fn may_be_refused_by_chance(&self, server: &Endpoint, login: &Login) -> Result<bool, Fault> {
+        let Some(account) = self.read_declared_account(server, login).await? else { return Ok(false) };
         let mut methods = account.methods.iter().filter(|method| method.has_binary_challenge());
-        !account.is_locked && methods.any(|method| method.accepts(login.password()) == Some(true))
+        Ok(!account.is_locked && methods.any(|method| method.accepts(login.password()) == Some(true)))
+    }
+
+    /// While Revolve's own password is being replaced, there may be no login to read accounts with.
+    fn is_replacing_own_login(&self, login: &Login, fault: &Fault) -> bool {
+        fault.class == FailureClass::WrongCredential && login.principal == self.admin.principal
     }
 
     async fn read_declared_account(
@@ -174,18 +190,13 @@ impl MySqlProvider {
     }
 
     /// Attempts a login at each server, and compares the password with the user's accounts for other hosts.
-    pub(super) async fn probe_each_place(&self, login: &Login) -> Vec<(String, Probe)> {
+    /// Also returns the fault if only the declared servers could be tried.
+    async fn probe_each_place(&self, login: &Login) -> (Vec<(String, Probe)>, Option<Fault>) {
         let declared = self.connector.servers().iter();
         let mut probes = join_all(declared.map(|server| self.probe_at(server, login))).await;
         let (members, accounts) = match self.inspect_other_places(login).await {
             Ok(discovered) => discovered,
-            Err(fault) => {
-                // The login may work at places that only the server knows.
-                if let Some((_, probe @ Probe::Refused(_))) = probes.first_mut() {
-                    *probe = Probe::Unknown(fault);
-                }
-                return probes;
-            }
+            Err(fault) => return (probes, Some(fault)),
         };
         for (place, probe) in
             join_all(members.endpoints.iter().map(|server| self.probe_at(server, login))).await
@@ -196,7 +207,7 @@ impl MySqlProvider {
             probes.push((place, probe));
         }
         probes.extend(accounts);
-        probes
+        (probes, None)
     }
 
     /// Returns the discovered servers, and the result of comparing the password with the accounts for other hosts.
@@ -208,6 +219,16 @@ impl MySqlProvider {
         let dialect = accounts::read_server_info(&mut session).await?.dialect;
         let members = members::discover(&mut session, dialect, self.connector.settings()).await?;
         let user_accounts = accounts::read_accounts(&mut session, dialect, &login.principal).await?;
+        if user_accounts.is_empty() {
+            let renamed = find_renamed(&mut session, dialect, login).await?;
+            let probes = renamed.into_iter().filter_map(|(name, account)| {
+                Some((
+                    format!("{name}@{}", account.host),
+                    probe_from_hashes(&account, login.password(), false)?,
+                ))
+            });
+            return Ok((members, probes.collect()));
+        }
         let (declared, others) = accounts::split_declared(user_accounts, self.user_host());
         let probes = others.iter().filter_map(|other| {
             let is_rotated_together =
@@ -220,16 +241,21 @@ impl MySqlProvider {
 
     /// Probes a new password at each place, and gives replicas a short time to catch up. Returns nothing if there is
     /// only one place.
-    pub(super) async fn probe_after_replication(&self, login: &Login) -> Vec<(String, Probe)> {
-        let mut probes = self.probe_each_place(login).await;
+    pub(super) async fn probe_after_replication(&self, login: &Login) -> Result<Vec<(String, Probe)>, Fault> {
+        let (mut probes, mut discovery_fault) = self.probe_each_place(login).await;
         for _ in 1..MAX_REPLICA_POLLS {
             if !probes.iter().any(|(_, probe)| matches!(probe, Probe::Refused(_))) {
                 break;
             }
             sleep(POLL_INTERVAL).await;
-            probes = self.probe_each_place(login).await;
+            (probes, discovery_fault) = self.probe_each_place(login).await;
         }
-        if probes.len() > 1 { probes } else { Vec::new() }
+        if let Some(fault) = discovery_fault
+            && !self.is_replacing_own_login(login, &fault)
+        {
+            return Err(fault);
+        }
+        Ok(if probes.len() > 1 { probes } else { Vec::new() })
     }
 
     /// Marks the replicas that refuse a new password only because they have not replicated it yet. Temporary users do
@@ -259,8 +285,8 @@ impl MySqlProvider {
     async fn will_catch_up(&self, server: &Endpoint) -> Result<bool, Fault> {
         match self.connector.open_admin_session(server, &self.admin).await {
             Ok(mut session) => Ok(!members::is_delayed(&mut session).await?),
-            Err(fault) if is_transient(&fault) => Err(fault),
-            Err(_) => Ok(false),
+            Err(fault) if fault.class == FailureClass::WrongCredential => Ok(false),
+            Err(fault) => Err(fault),
         }
     }
 
@@ -284,6 +310,7 @@ impl MySqlProvider {
         let writer_result = self.terminate_sessions_at_writer(username).await;
         let (writer, discovered, mut count) = match &writer_result {
             Ok((server, members, count)) => (Some(*server), members.endpoints.as_slice(), *count),
+            Err(fault) if self.connector.servers().len() == 1 => return Err(fault.clone()),
             Err(_) => (None, &[][..], 0),
         };
         let declared: Vec<&Endpoint> =
@@ -307,8 +334,10 @@ impl MySqlProvider {
                 Err(fault) => missed.push((server.to_string(), fault.message)),
             }
         }
+        // If the primary responds after all, a retry can reach the servers that only it knows.
+        let is_primary_up = missed.iter().all(|(place, _)| *place != self.primary().to_string());
         match writer_result {
-            Err(fault) if missed.len() == declared.len() => Err(fault),
+            Err(fault) if is_primary_up || missed.len() == declared.len() => Err(fault),
             Ok(_) | Err(_) => Ok(ClosedSessions { count, missed }),
         }
     }
@@ -320,9 +349,9 @@ impl MySqlProvider {
     ) -> Result<(&Endpoint, DiscoveredMembers, u64), Fault> {
         let (server, mut session) = self.connect_to_writer().await?;
         let dialect = accounts::read_server_info(&mut session).await?.dialect;
-        let members = members::discover(&mut session, dialect, self.connector.settings()).await?;
+        let members = members::discover(&mut session, dialect, self.connector.settings()).await;
         let terminated = activity::terminate_sessions(&mut session, username).await;
-        Ok((server, members, terminated.map_err(|fault| fault.with_context(&server.to_string()))?))
+        Ok((server, members?, terminated.map_err(|fault| fault.with_context(&server.to_string()))?))
     }
 
     async fn terminate_sessions_at(&self, server: &Endpoint, username: &str) -> Result<u64, Fault> {
@@ -366,31 +395,31 @@ impl MySqlProvider {
         since: Time,
         goal: SamplingGoal,
     ) -> Result<LoginActivity, Fault> {
-        let discovered = self.discover_members().await?.endpoints;
-        let servers: Vec<&Endpoint> = self.connector.servers().iter().chain(&discovered).collect();
+        let members = self.discover_members().await;
+        let discovered = members.as_ref().map_or(&[][..], |members| members.endpoints.as_slice());
+        let servers: Vec<&Endpoint> = self.connector.servers().iter().chain(discovered).collect();
         let results =
             join_all(servers.iter().map(|server| self.recent_clients_at(server, username, since, goal)))
                 .await;
-        if results.iter().all(Result::is_err)
-            && let Some(Err(fault)) = results.first()
-        {
-            return Err(fault.clone());
-        }
-        let (mut clients, mut has_failures) = (Vec::new(), false);
-        for (server, result) in servers.iter().zip(results) {
-            has_failures |= result.is_err();
-            clients.extend(result.into_iter().flatten().map(|(client, count)| {
-                let sessions = if count == 1 { "session" } else { "sessions" };
-                format!("{count} {sessions} from {client} at {server}")
-            }));
-        }
-        Ok(match (clients.is_empty(), has_failures) {
-            (false, _) => LoginActivity::Active(clients.join(", ")),
-            // It may be in use at a server that was not checked.
-            (true, true) => LoginActivity::Unsupported,
-            (true, false) => LoginActivity::Idle,
-        })
+        let activities = servers.into_iter().zip(results).map(|(server, result)| to_activity(server, result));
+        let unchecked = members.as_ref().err().map(|fault| at_server(self.primary(), fault.clone()));
+        LoginActivity::merge(activities.chain(unchecked.map(Err)))
     }
+}
+
+fn to_activity(server: &Endpoint, result: Result<SessionsByAddress, Fault>) -> Result<LoginActivity, Fault> {
+    let mut clients = Vec::new();
+    for (client, count) in result.map_err(|fault| at_server(server, fault))? {
+        let sessions = if count == 1 { "session" } else { "sessions" };
+        clients.push(format!("{count} {sessions} from {client} at {server}"));
+    }
+    Ok(if clients.is_empty() { LoginActivity::Idle } else { LoginActivity::Active(clients.join(", ")) })
+}
+
+/// Makes the message name the server once.
+fn at_server(server: &Endpoint, fault: Fault) -> Fault {
+    let message = format!("{server}: {}", fault.message_without_place(&server.to_string()));
+    Fault { message, ..fault }
 }
 
 /// Whether the failure is transient, so another server may be tried instead.

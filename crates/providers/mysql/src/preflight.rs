@@ -74,9 +74,16 @@ pub async fn read_admin_info(session: &mut MySqlSession) -> Result<AdminInfo, Fa
 }
 
 /// Without `PROCESS` the server lists only the user's own sessions.
-pub async fn can_see_sessions(session: &mut MySqlSession) -> Result<bool, Fault> {
+pub async fn require_visible_sessions(session: &mut MySqlSession) -> Result<(), Fault> {
+    match has_global_privilege(session, "PROCESS").await? {
+        true => Ok(()),
+        false => Err(Fault::rejected("the administrative user lacks `PROCESS`")),
+    }
+}
+
+pub async fn has_global_privilege(session: &mut MySqlSession, privilege: &str) -> Result<bool, Fault> {
     let grants = session.query("SHOW GRANTS").await.map_err(|error| errors::classify_read_error(&error))?;
-    Ok(GrantLines(grants).has_any("*.*", &["PROCESS", "ALL PRIVILEGES"]))
+    Ok(GrantLines(grants).has_any("*.*", &[privilege, "ALL PRIVILEGES"]))
 }
 
 /// The lines of `SHOW GRANTS`.

@@ -3,7 +3,7 @@
 //! Rotated accounts are changed with `IF EXISTS`, because a replica that lacks one would otherwise stop replicating.
 
 use mysql_async::Error;
-use provider_sdk::{Fault, InstallRequest, Login, TEMPORARY_PREFIX, TemporaryUser};
+use provider_sdk::{Effect, Fault, InstallRequest, Login, TEMPORARY_PREFIX, TemporaryUser};
 use types::time::Time;
 use zeroize::Zeroizing;
 
@@ -417,7 +417,7 @@ impl UserManager<'_> {
             .session
             .query("SHOW WARNINGS")
             .await
-            .map_err(|error| errors::classify_write_error(&error))?;
+            .map_err(|error| Fault { effect: Effect::Unknown, ..errors::classify_write_error(&error) })?;
         let failure = warnings
             .iter()
             .find(|(level, code, _)| level == "Error" || *code == errors::USER_OPERATION_FAILED);
