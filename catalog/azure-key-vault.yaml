@@ -55,7 +55,7 @@ check:
       url: "{{ params.url }}/secrets/{{ path }}/{{ revision | split('/') | last }}"
       query: {api-version: "7.4"}
       json: {}
-      success: status not in [401, 403, 429]
+      success: status not in [401, 403, 408, 429, 500, 502, 503, 504]
 
 write:
   requests:

@@ -34,7 +34,7 @@ check:
     # Deleting a variable that does not exist changes nothing, and can reveal a missing permission.
     - method: DELETE
       url: "{{ params.url }}/api/v2/context/{{ params.context_id }}/environment-variable/REVOLVE_CHECK_{{ uuid() | replace('-', '') }}"
-      success: status not in [401, 403, 429]
+      success: status not in [401, 403, 408, 429, 500, 502, 503, 504]
 
 write:
   requests:

@@ -87,3 +87,9 @@ retire:
     - url: "{{ params.url }}/iam/v2/api-keys/{{ id }}"
       success: status in [200, 404] or (status == 403 and 'invalid API key' not in text)
     - {when: status == 200, method: DELETE, url: "{{ params.url }}/iam/v2/api-keys/{{ id }}"}
+    - <<: *search
+      when: status == 403
+      set: {remaining: "items | selectattr('id', 'eq', id) | list"}
+    - when: remaining
+      class: retryable
+      fail: the key is still listed, but reading it got HTTP 403; allow Revolve's key to manage it

@@ -71,6 +71,8 @@ list:
 
 describe:
   requests:
+    # Consul responds alike if the unknown token is Revolve's own, so that is ruled out first.
+    - url: &self "{{ params.url }}/v1/acl/token/self"
     - url: "{{ params.url }}/v1/acl/token/{{ id }}"
       success: status in [200, 404] or (status == 403 and 'ACL not found' in text)
   where: status == 200
@@ -84,7 +86,7 @@ describe:
 
 ownKey:
   requests:
-    - url: &self "{{ params.url }}/v1/acl/token/self"
+    - url: *self
   id: body.AccessorID
 
 ownExpiry:

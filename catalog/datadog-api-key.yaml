@@ -80,7 +80,8 @@ probe:
     - {url: "{{ params.url }}/api/v1/validate", admin: true}
     - url: "{{ params.url }}/api/v1/validate"
       headers: {DD-API-KEY: "{{ password }}"}
-  refused: status in [401, 403]
+  # A proxy's 403 does not have Datadog's list of errors.
+  refused: status == 401 or (status == 403 and body.errors)
 
 retire:
   requests:

@@ -78,7 +78,8 @@ probe:
     - {url: "{{ params.url }}/api/v2/validate_keys", admin: true}
     - url: "{{ params.url }}/api/v2/validate_keys"
       headers: {DD-API-KEY: "{{ access.api_key }}", DD-APPLICATION-KEY: "{{ password }}"}
-  refused: status in [401, 403]
+  # A proxy's 403 does not have Datadog's list of errors.
+  refused: status == 401 or (status == 403 and body.errors)
 
 retire:
   requests:

@@ -111,7 +111,7 @@ identify:
   requests:
     - url: *self
       auth: {bearer: "{{ password }}"}
-      success: body.SecretID or status in [403, 404] or 'ACL token expired' in text or 'failed to parse signed token' in text
+      success: body.SecretID or text | capture('Permission denied|ACL token not found|ACL token expired|failed to parse signed token')
   id: body.AccessorID
   expires: body.ExpirationTime
 

@@ -72,7 +72,7 @@ probe:
     - url: "{{ params.url }}/v3/scopes"
       auth: {bearer: "{{ password }}"}
       # Only a key that SendGrid has recognized can be denied this request.
-      success: status in [200, 403]
+      success: status == 200 or (status == 403 and body.errors)
 
 retire:
   requests:

@@ -4,7 +4,7 @@ use std::fs::File;
 
 use harness::{eventually, stage::WITHIN};
 
-use super::fixture::{DEPLOY_ID, KEY_FILE, SshStage, credential};
+use super::fixture::{DEPLOY_ID, KEY_FILE, SshStage, credential, try_run_in};
 
 #[tokio::test]
 async fn other_lines_the_link_the_owner_and_the_mode_are_preserved() {
@@ -80,4 +80,20 @@ async fn a_key_in_a_file_that_sshd_ignores_is_not_published_and_an_abort_removes
     assert!(output.status.success(), "{output:?}");
     stage.wait_for_rotation_stage(&id, "aborted").await;
     assert_eq!(stage.servers[0].read("home/deploy/ignored"), b"");
+}
+
+#[test]
+fn input_that_is_cut_off_leaves_the_file_as_it_was() {
+    let directory = tempfile::tempdir().unwrap();
+    let script = include_str!("../../../crates/providers/ssh/src/key_file.sh");
+    std::fs::write(directory.path().join("script"), script).unwrap();
+    let run = |script: &str| try_run_in(directory.path(), script);
+    run(r#"echo old >keys; printf '%s\n' "$(id -un)" "$PWD/keys" "write 4 $(cksum <keys)" new >input"#)
+        .unwrap();
+    for missing_bytes in [1, 4, 5] {
+        run(&format!("head -c -{missing_bytes} input | sh script")).unwrap_err();
+        assert_eq!(run("cat keys*").unwrap(), "old\n");
+    }
+    run("sh script <input").unwrap();
+    assert_eq!(run("cat keys").unwrap(), "new\n");
 }

@@ -121,11 +121,15 @@ impl Provider for CertificateProvider {
             )));
         }
         for (address, probe) in self.probe_everywhere(current).await {
-            if let Probe::Refused(reason) | Probe::Unknown(Fault { message: reason, .. }) = probe {
-                issues.push(PreflightIssue::notice(format!(
-                    "{address} does not serve the current certificate: {reason}"
-                )));
-            }
+            issues.push(PreflightIssue::notice(match probe {
+                Probe::Live | Probe::Admitted(_) => continue,
+                Probe::Refused(reason) => {
+                    format!("{address} does not serve the current certificate: {reason}")
+                }
+                Probe::Unknown(Fault { message: reason, .. }) | Probe::Untestable(reason) => {
+                    format!("cannot check which certificate {address} serves: {reason}")
+                }
+            }));
         }
         Ok(issues)
     }

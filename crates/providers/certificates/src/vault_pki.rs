@@ -155,7 +155,7 @@ impl PkiIssuer {
 #[async_trait]
 impl CertificateIssuer for PkiIssuer {
     async fn check(&self) -> Result<Vec<PreflightIssue>, Fault> {
-        let mut issues = Vec::from_iter(self.client.renew_token().await?.map(PreflightIssue::notice));
+        let mut issues = Vec::from_iter(self.client.check_token().await?.map(PreflightIssue::notice));
         for path in [&self.settings.sign_path, "revoke"] {
             let path = format!("{}/{path}", self.settings.vault.mount);
             if !self.client.may_update(&path).await? {

@@ -136,10 +136,11 @@ impl DemoProvider {
         let mut session = DemoConnection::open(&self.settings).await?;
         match session.login(&self.admin).await?.as_str() {
             "OK" => {}
-            _ => {
+            "REFUSED" => {
                 let name = &self.admin.principal;
                 return Err(Fault::wrong_credential(format!("the administrative user `{name}` is refused")));
             }
+            _ => return Err(Fault::retryable("the demo service sent an unknown response")),
         }
         let response = session
             .request(Zeroizing::new(command))

@@ -68,7 +68,10 @@ impl SecretsClient {
                 })?;
                 Ok(Some(ExistingSecret { resource_version, data: text_keys(data), applied_keys }))
             }
-            StatusCode::NOT_FOUND => Ok(None),
+            // A proxy without a route to the API server also responds with 404.
+            StatusCode::NOT_FOUND if reply.json::<Value>().is_ok_and(|body| body["reason"] == "NotFound") => {
+                Ok(None)
+            }
             _ => Err(fault_from_reply(&reply, None)),
         }
     }

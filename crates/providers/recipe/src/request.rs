@@ -197,6 +197,11 @@ impl Run<'_> {
         purpose: Purpose,
     ) -> Result<Verdict, Stop> {
         let status = response.status;
+        if self.is_unexpected_page(response) {
+            let message =
+                "HTTP 200: the response is a web page; check the URL and any proxy before the service";
+            return Err(Fault::retryable(self.scope.locate(step.line, message)).into());
+        }
         let can_refuse = purpose.is_probe && status != 429 && !status.is_server_error();
         if can_refuse && self.scope.test(self.operation.refused.as_ref(), status == 401)? {
             return Err(Stop::Refused(response.to_fault(&self.quote_body(response, "refused")).message));
@@ -224,6 +229,18 @@ impl Run<'_> {
             None if status.is_success() && step.success.is_none() => Verdict::Success,
             rule => Verdict::Error(rule),
         })
+    }
+
+    /// A proxy's sign-in or maintenance page would pass for an empty list or an accepted login. No service of the catalog
+    /// responds with a page, but that of a user's recipe may.
+    fn is_unexpected_page(&self, response: &ParsedResponse) -> bool {
+        response.status == 200
+            && response
+                .headers
+                .get(CONTENT_TYPE)
+                .is_some_and(|value| value.as_bytes().starts_with(b"text/html"))
+            && response.body.trim_ascii_start().starts_with(b"<")
+            && crate::CATALOG.iter().any(|(name, _)| *name == self.connection.recipe.name.as_str())
     }
 
     fn find_rule(&mut self, rules: &'static [ErrorRule]) -> Result<Option<&'static ErrorRule>, Stop> {

@@ -54,7 +54,8 @@ END
 IFS=: read -r changed _ max_days _ _ expires _ <<END
 $(entry /etc/shadow | cut -d: -f3-)
 END
-groups=$(id -Gn "$account" 2>/dev/null) || true
+# id also fails for a group without a name, but then prints its number.
+groups=$(id -Gn "$account" 2>/dev/null) || [ -n "$groups" ] || unreadable 'id -Gn' 'it listed no groups'
 sshd=$(sshd -T -C "user=$account,host=${1-},addr=${1-},laddr=${3-},lport=${4-}" 2>&1) ||
   { unreadable 'sshd -T' "$sshd"; sshd=; }
 

@@ -45,6 +45,8 @@ directory=$(dirname "$file")
 if [ "$action" = read ]; then
   [ -d "$directory" ] || directory=$(dirname "$directory")
   [ -w "$directory" ] || fail "$directory is missing or not writable"
+  # Without this permission, the file would seem to be absent.
+  [ -x "$directory" ] || fail "$directory is not searchable: run chmod u+x on it"
   sum=$(checksum)
   printf 'revolve-output:%s\n' "$sum"
   [ ! -e "$file" ] || cat "$file"

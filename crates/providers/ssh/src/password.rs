@@ -20,8 +20,8 @@ use crate::{
     connection::{HostError, SshConnection},
     key::split_key_name,
     provider::{
-        HostResults, SshProvider, missed_hosts, summarize, summarize_install, to_probes, with_failed_hosts,
-        worst_probe,
+        HostResults, SshProvider, enabled_or_unknown, missed_hosts, summarize, summarize_install, to_probes,
+        with_failed_hosts, worst_probe,
     },
     settings::{OTHER_SECRET, SshHost},
 };
@@ -137,26 +137,28 @@ impl AccountControl for PasswordProvider {
 impl Inspector for PasswordProvider {
     async fn describe_rights(&self, login: &Login) -> Result<Option<KeyRights>, Fault> {
         check_login(login)?;
-        // The steps that need a host report its failure.
         let results = self.manage_everywhere(AccountAction::Describe(&login.principal)).await;
+        summarize(&results, false)?;
         let hosts: Vec<_> = results.iter().filter_map(|(_, facts)| facts.as_ref().ok()).collect();
-        let is_complete = !hosts.is_empty() && !hosts.iter().any(|facts| facts.has("unreadable"));
+        // The preflight check names each command that fails, and decides whether that stops a rotation.
+        let is_complete = !hosts.iter().any(|facts| facts.has("unreadable"));
         Ok(is_complete.then(|| combined_rights(&hosts)))
     }
 
     async fn enabled_users(&self, names: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
-        let mut enabled = BTreeSet::new();
+        let (mut enabled, mut unread) = (BTreeSet::new(), None);
         for name in names {
             if split_key_name(name).is_some() {
                 return Ok(None);
             }
             let results = self.manage_everywhere(AccountAction::Status(name)).await;
             summarize(&results, true)?;
+            unread = unread.or(summarize(&results, false).err());
             if results.iter().any(|(_, facts)| facts.as_ref().is_ok_and(|facts| facts.has("enabled"))) {
                 enabled.insert(name.clone());
             }
         }
-        Ok(Some(enabled))
+        enabled_or_unknown(enabled, unread)
     }
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use async_trait::async_trait;
 use futures::future::join_all;
 use provider_sdk::{
-    AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, KeyRights, Login, PlaceKind,
-    PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology, Verification,
-    preflight::fail_if_blocking, provider::unknown_password_fault, rights::describe,
+    AccountControl, ClosedSessions, Fault, FaultCause, Inspector, InstallRequest, KeyRights, Login,
+    PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology,
+    Verification, preflight::fail_if_blocking, provider::unknown_password_fault, rights::describe,
 };
 use types::observation::FailureClass;
 
@@ -131,8 +131,8 @@ impl AccountControl for SshProvider {
 impl Inspector for SshProvider {
     async fn describe_rights(&self, login: &Login) -> Result<Option<KeyRights>, Fault> {
         let key = SshKey::of_login(login)?;
-        // The steps that need a host report its failure.
         let files = self.on_each_host(|host| KeyFile::open(self, host, &login.principal)).await;
+        summarize(&files, false)?;
         let entries = files
             .iter()
             .filter_map(|(_, file)| file.as_ref().ok())
@@ -163,10 +163,11 @@ impl Inspector for SshProvider {
             .filter(|name| **name != own_key)
             .filter_map(|name| Some((name, split_key_name(name)?)))
             .collect();
-        let mut enabled = BTreeSet::new();
+        let (mut enabled, mut unread) = (BTreeSet::new(), None);
         for account in BTreeSet::from_iter(keys.iter().map(|(_, (account, _))| *account)) {
             let files = self.on_each_host(|host| KeyFile::open(self, host, account)).await;
             summarize(&files, true)?;
+            unread = unread.or(summarize(&files, false).err());
             for file in files.iter().filter_map(|(_, file)| file.as_ref().ok()) {
                 let listed = keys.iter().filter(|(_, key)| {
                     key.0 == account && find_by_fingerprint(&file.content, key.1).is_some()
@@ -174,7 +175,7 @@ impl Inspector for SshProvider {
                 enabled.extend(listed.map(|(name, _)| (*name).clone()));
             }
         }
-        Ok(Some(enabled))
+        enabled_or_unknown(enabled, unread)
     }
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
@@ -282,6 +283,18 @@ pub(crate) fn summarize<T>(results: &HostResults<T>, may_skip_hosts: bool) -> Re
     // One of several hosts that rejects a change is retried like one that is down.
     let is_retried = succeeded > 0 && fault.class == FailureClass::RejectedByTarget;
     Err(if is_retried { Fault::unreachable(message) } else { Fault { message, ..fault } })
+}
+
+/// A login that any host has enabled is reported, so that it can be ended there. That none is enabled is known only if
+/// every host was read.
+pub(crate) fn enabled_or_unknown(
+    enabled: BTreeSet<String>,
+    unread: Option<Fault>,
+) -> Result<Option<BTreeSet<String>>, Fault> {
+    match unread {
+        Some(fault) if enabled.is_empty() => Err(fault.with_cause(FaultCause::PartlyObserved)),
+        Some(_) | None => Ok(Some(enabled)),
+    }
 }
 
 /// A host that did not respond to a change may have made it.

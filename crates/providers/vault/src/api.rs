@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use provider_sdk::{
-    Fault, Material,
+    Fault, FaultCause, Material,
     http::{OutboundHttpClient, ParsedResponse},
     parse_timestamp,
     tls::{TrustedCa, client_config_with},
@@ -242,18 +242,41 @@ impl VaultClient {
     /// Renews a supplied token as far as possible and warns if it expires soon. A short-lived token is left to its
     /// issuer to replace.
     pub async fn renew_token(&self) -> Result<Option<String>, Fault> {
+        match self.look_up_and_renew().await {
+            // A token without the policy `default` may not look itself up, and can still do its work.
+            Err(fault) if fault.cause == Some(FaultCause::Forbidden) => {
+                tracing::warn!(%fault, "failed to read when the Vault token expires");
+                Ok(None)
+            }
+            result => result,
+        }
+    }
+
+    /// Like `renew_token`, but also reports an expiry that the token may not read.
+    pub async fn check_token(&self) -> Result<Option<String>, Fault> {
+        match self.look_up_and_renew().await {
+            Err(fault) if fault.cause == Some(FaultCause::Forbidden) => {
+                Ok(Some("cannot read when its token expires: give the token the policy `default`".to_owned()))
+            }
+            result => result,
+        }
+    }
+
+    async fn look_up_and_renew(&self) -> Result<Option<String>, Fault> {
         if self.settings.auth != VaultAuth::Token {
             return Ok(None);
         }
         let reply = self.call(Method::GET, "auth/token/lookup-self", None).await?;
-        // A token without the policy `default` may not look itself up.
         if reply.status != StatusCode::OK {
-            return Ok(None);
+            return Err(reply.to_fault(&error_text(&reply)));
         }
         let TokenLookupData { creation_ttl, renewable, mut ttl } =
             reply.json::<DataResponse<TokenLookupData>>()?.data;
         if renewable && ttl < creation_ttl {
             let reply = self.call(Method::POST, "auth/token/renew-self", None).await?;
+            if reply.status.is_server_error() || reply.status == StatusCode::TOO_MANY_REQUESTS {
+                return Err(reply.to_fault(&error_text(&reply)));
+            }
             let renewed = reply.status.is_success().then(|| reply.json::<AuthResponse>()).transpose()?;
             ttl = renewed.and_then(|response| response.auth).map_or(ttl, |token| token.lease_duration);
         }

@@ -1,7 +1,7 @@
 //! Classifies AWS errors by error code and HTTP status.
 
 use aws_sdk_secretsmanager::error::{DisplayErrorContext, ProvideErrorMetadata, SdkError};
-use provider_sdk::{Effect, Fault};
+use provider_sdk::{Effect, Fault, FaultCause};
 
 /// Throttling and transient codes, from the services' error pages and the lists in AWS's own clients. Client retries
 /// are off because the cluster counts attempts.
@@ -40,10 +40,8 @@ const TRANSIENT_CODES: &[&str] = &[
     "ResourceNotFoundException",
 ];
 
-/// Authentication and authorization errors.
-const AUTH_ERROR_CODES: [&str; 12] = [
-    "AccessDenied",
-    "AccessDeniedException",
+/// Authentication errors.
+const AUTH_ERROR_CODES: [&str; 10] = [
     "UnrecognizedClientException",
     "InvalidClientTokenId",
     "InvalidAccessKeyId",
@@ -101,6 +99,9 @@ pub fn classify_error_code(code: Option<&str>, message: Option<&str>, is_server_
     match code {
         _ if is_server_error => with_unknown_effect(Fault::retryable(message)),
         _ if TRANSIENT_CODES.contains(&code) => Fault::retryable(message),
+        "AccessDenied" | "AccessDeniedException" => {
+            Fault::wrong_credential(message).with_cause(FaultCause::Forbidden)
+        }
         _ if AUTH_ERROR_CODES.contains(&code) => Fault::wrong_credential(message),
         _ => Fault::rejected(message),
     }

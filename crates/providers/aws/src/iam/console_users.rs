@@ -105,15 +105,18 @@ impl IamProvider {
     /// Denies the user all actions, also in open sessions, and deletes its password and keys.
     pub(super) async fn disable_console_user(&self, user: &str) -> Result<String, Fault> {
         let (client, name) = (self.client().await, require_temporary_user(user)?);
-        if put_deny_policy(client, name, None).await?.is_none() {
+        // Each call ends a part of the access, so a failed one must not keep the later ones from running.
+        let denied = put_deny_policy(client, name, None).await;
+        if matches!(denied, Ok(None)) {
             return Ok(format!("there is no IAM user `{user}`"));
         }
-        ignore_missing(client.call("DeleteLoginProfile", &[("UserName", name)]).await)?;
+        let mut result =
+            denied.and(ignore_missing(client.call("DeleteLoginProfile", &[("UserName", name)]).await));
         for key in self.list_key_ids(name).await?.unwrap_or_default() {
-            ignore_missing(
-                client.call("DeleteAccessKey", &[("UserName", name), ("AccessKeyId", &key)]).await,
-            )?;
+            let deleted = client.call("DeleteAccessKey", &[("UserName", name), ("AccessKeyId", &key)]).await;
+            result = result.and(ignore_missing(deleted));
         }
+        result?;
         Ok(format!("`{user}` has no password, and is forbidden everything"))
     }
 

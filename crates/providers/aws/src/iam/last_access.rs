@@ -6,10 +6,7 @@ use chrono::{DateTime, Utc};
 use provider_sdk::{Fault, TEMPORARY_PREFIX};
 use serde::Deserialize;
 use tokio::time::sleep;
-use types::{
-    observation::FailureClass,
-    usage::{AccessAction, AccessRight, ObservedUsage, UsageCoverage},
-};
+use types::usage::{AccessAction, AccessRight, ObservedUsage, UsageCoverage};
 
 use super::{
     IamProvider,
@@ -83,12 +80,7 @@ impl IamProvider {
 
     pub(super) async fn allowed_services(&self, principal: &str) -> Result<BTreeSet<AccessRight>, Fault> {
         let Some((user, _)) = self.last_use(principal).await? else { return Ok(BTreeSet::new()) };
-        match self.last_accessed_report(&user).await {
-            Ok(services) => Ok(services.iter().map(service_right).collect()),
-            // The report is optional, and `called_services` names the missing permissions.
-            Err(fault) if fault.class == FailureClass::WrongCredential => Ok(BTreeSet::new()),
-            Err(fault) => Err(fault),
-        }
+        Ok(self.last_accessed_report(&user).await?.iter().map(service_right).collect())
     }
 
     /// Counts each service once. The report covers the user, and therefore all of its keys.

@@ -26,6 +26,7 @@ use secrecy::SecretString;
 use serde::Deserialize;
 use tokio::sync::OnceCell;
 use types::{
+    observation::FailureClass,
     strategy::Strategy,
     target::Target,
     time::{Span, Time},
@@ -197,15 +198,12 @@ impl IamProvider {
         }
     }
 
-    /// Returns the user that owns the key, or `None` if the key no longer exists.
-    async fn key_owner(&self, login: &Login) -> Result<Option<String>, Fault> {
-        let fault = match self.key_use(&login.principal).await {
-            Ok(key_use) => return Ok(key_use.and_then(|key_use| key_use.user_name)),
-            Err(fault) => fault,
-        };
-        // IAM may deny a request about a key that no longer exists.
-        let is_dead = !login.material.is_empty() && matches!(self.probe(login).await, Probe::Refused(_));
-        if is_dead { Ok(None) } else { Err(fault) }
+    /// IAM may deny a request about a key that no longer exists. After any other failure, a refused key may only be
+    /// inactive, or too new for STS.
+    async fn seems_deleted(&self, login: &Login, fault: &Fault) -> bool {
+        fault.class == FailureClass::WrongCredential
+            && !login.material.is_empty()
+            && matches!(self.probe(login).await, Probe::Refused(_))
     }
 }
 
@@ -282,7 +280,18 @@ impl Provider for IamProvider {
         }
         let id = &request.login.principal;
         let already_deleted = || format!("the access key `{id}` was gone already");
-        let Some(owner) = self.key_owner(request.login).await? else { return Ok(already_deleted()) };
+        let owner = match self.key_use(id).await {
+            Ok(key_use) => key_use.and_then(|key_use| key_use.user_name),
+            Err(fault) => {
+                if self.seems_deleted(request.login, &fault).await {
+                    return Ok(format!(
+                        "the access key `{id}` is refused, but IAM does not show whether it is deleted: {fault}"
+                    ));
+                }
+                return Err(fault);
+            }
+        };
+        let Some(owner) = owner else { return Ok(already_deleted()) };
         let deleted =
             self.client().await.call("DeleteAccessKey", &[("UserName", &owner), ("AccessKeyId", id)]).await;
         Ok(match ignore_missing(deleted)? {
@@ -392,7 +401,7 @@ mod tests {
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::TcpListener,
     };
-    use types::{observation::FailureClass, target::SecretPolicy};
+    use types::target::SecretPolicy;
 
     use super::*;
 
@@ -464,6 +473,14 @@ mod tests {
             let probe = with_response(Some(&body), async |iam| iam.probe(&key).await).await;
             assert_eq!(matches!(probe, Probe::Refused(_)), is_refused, "{probe:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_denied_report_is_not_an_empty_list_of_rights() {
+        let body = "<ErrorResponse><Error><Code>AccessDenied</Code></Error></ErrorResponse>";
+        let rights =
+            with_response(Some(body), async |iam| iam.inspector().granted_rights("revolve_bg_1").await).await;
+        assert_eq!(rights.unwrap_err().cause, Some(provider_sdk::FaultCause::Forbidden));
     }
 
     #[tokio::test]

@@ -55,7 +55,7 @@ impl Provider for BundleProvider {
                 issues.extend(fault.map(|fault| PreflightIssue::notice(fault.message)));
             }
             RootSource::Vault { client, mount, .. } => {
-                issues.extend(client.renew_token().await?.map(PreflightIssue::notice));
+                issues.extend(client.check_token().await?.map(PreflightIssue::notice));
                 let path = format!("{mount}/{ROTATE_PATH}");
                 if !client.may_update(&path).await? {
                     issues.push(PreflightIssue::missing(

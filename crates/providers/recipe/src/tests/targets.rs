@@ -292,3 +292,12 @@ async fn a_check_names_the_rights_that_the_second_account_lacks() {
     let issues = connect(&server, DATABASE, &[("install:", describe)]).check(requirements).await.unwrap();
     assert_contains(provider_sdk::preflight::fail_if_blocking(&issues).unwrap_err(), "`roles` loses `write`");
 }
+
+#[tokio::test]
+async fn a_web_page_proves_no_login_at_a_service_of_the_catalog() {
+    let server = ScriptedServer::start(&[(200, "content-type: text/html", "<p>Sign in</p>"); 2]);
+    let key = login("app/7", "some-key");
+    let probe = connect(&server, MAIL, &[(MAIL, "sendgrid-api-key")]).probe(&key).await;
+    assert!(matches!(probe, Probe::Unknown(_)), "{probe:?}");
+    assert_eq!(connect(&server, MAIL, &[]).probe(&key).await, Probe::Live);
+}
