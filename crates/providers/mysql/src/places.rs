@@ -382,7 +382,13 @@ impl MySqlProvider {
         since: Time,
         goal: SamplingGoal,
     ) -> Result<SessionsByAddress, Fault> {
-        let mut session = self.connector.open_admin_session(server, &self.admin).await?;
+        let mut session = match self.connector.open_admin_session(server, &self.admin).await {
+            // A discovered server may never accept Revolve, so it counts as one that is down.
+            Err(fault) if !self.connector.servers().contains(server) => {
+                return Err(Fault::unreachable(fault));
+            }
+            opened => opened?,
+        };
         let now = accounts::read_server_info(&mut session).await?.now;
         activity::recent_clients(&mut session, username, now.saturating_sub(since.0.div_ceil(1_000)), goal)
             .await

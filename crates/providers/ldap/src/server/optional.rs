@@ -134,7 +134,13 @@ impl Inspector for LdapProvider {
         let dn = self.account_dn(&login.principal)?;
         let servers = self.servers().await;
         let queries = servers.endpoints.iter().map(async |server| {
-            let mut session = self.connector.open_admin_session(server, &self.admin).await?;
+            let mut session = match self.connector.open_admin_session(server, &self.admin).await {
+                // A discovered server may never accept Revolve, so it counts as one that is down.
+                Err(fault) if !self.settings().network.servers.contains(server) => {
+                    return Err(Fault::unreachable(fault));
+                }
+                opened => opened?,
+            };
             let entry = session.read_entry(&dn, "(objectClass=*)", &LAST_LOGIN_ATTRIBUTES).await?;
             let last_login = entry.and_then(|entry| {
                 LAST_LOGIN_ATTRIBUTES
