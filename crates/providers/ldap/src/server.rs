@@ -384,10 +384,7 @@ impl Provider for LdapProvider {
         // A successful login resets the count of failures.
         let places = self.probe_at_each(&servers.endpoints, &dn, login.password()).await;
         if let Some(fault) = servers.blocking_fault() {
-            let has_replaced_own_login = fault.class == FailureClass::WrongCredential && self.is_admin(name);
-            if !has_replaced_own_login {
-                return Err(fault.clone());
-            }
+            return Err(fault.clone());
         }
         if places.iter().any(|(_, probe)| errors::must_change(probe))
             && !places.iter().any(|(_, probe)| *probe == Probe::Live)

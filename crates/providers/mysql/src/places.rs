@@ -250,9 +250,7 @@ impl MySqlProvider {
             sleep(POLL_INTERVAL).await;
             (probes, discovery_fault) = self.probe_each_place(login).await;
         }
-        if let Some(fault) = discovery_fault
-            && !self.is_replacing_own_login(login, &fault)
-        {
+        if let Some(fault) = discovery_fault {
             return Err(fault);
         }
         Ok(if probes.len() > 1 { probes } else { Vec::new() })
