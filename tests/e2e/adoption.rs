@@ -22,7 +22,17 @@ pub struct Adopter {
 
 impl Adopter {
     pub async fn start(superuser_password: &str) -> Self {
+        Self::start_node(SingleNode::init(), superuser_password).await
+    }
+
+    /// Starts a node that surveys its targets every second.
+    pub async fn start_with_quick_surveys(superuser_password: &str) -> Self {
         let node = SingleNode::init();
+        node.run(r"printf '\n[limits]\nwatch_every_ms = 1000\n' >>node-1.toml");
+        Self::start_node(node, superuser_password).await
+    }
+
+    async fn start_node(node: SingleNode, superuser_password: &str) -> Self {
         let process = node.start("").await;
         node.run(&format!(
             "echo {OLD_PASSWORD} > app.password; echo '{superuser_password}' > superuser.password"
@@ -35,6 +45,17 @@ impl Adopter {
         format!(
             "revolve adopt '{url}' --owner team --password-file app.password --superuser-password-file superuser.password {flags}"
         )
+    }
+
+    /// Adopts `url` as `shop`, and starts an application that saves its user and password in the file `login`.
+    pub fn adopt_and_start(&self, url: &str) -> Child {
+        let output = self.node.run(&Self::command(url, "--yes --name shop"));
+        self.node.spawn("shop", &output.lines().next().unwrap().replace("-- YOUR-APPLICATION", APPLICATION))
+    }
+
+    pub async fn wait_until_nothing_is_critical(&self) {
+        let script = "revolve finding list >findings || [ $? = 2 ]; ! grep CRITICAL findings";
+        self.node.run_until_success(script).await;
     }
 
     /// Adopts the user `app`, rotates and undoes that, twice, while `log_in` is called with the application's login.

@@ -2,3 +2,4 @@
 
 mod adopt;
 mod nightly_job;
+mod restart;

@@ -185,7 +185,10 @@ def check_replacement(trial: Trial, adopted: Key) -> None:
         if rotations:
             wait_until("the rotation ends", lambda: not trial.read_status().get("rotation"))
     wait_until("the refusal is final", lambda: "refused" in trial.read_version(1))
-    trial.run_revolve("credential", "check", name)
+    # No recipe can show that the password of a retired user has not come back.
+    is_unproven = trial.is_generated and trial.strategy == "alternating-users"
+    checked = trial.run_revolve("credential", "check", name, must_fail=is_unproven)
+    assert ("is still refused" in checked) == is_unproven, checked
 
 
 def check_self_revocation(trial: Trial, port: int) -> None:

@@ -55,6 +55,7 @@ string_enum! {
         Missing = "missing",
         Refused = "refused",
         Unanswered = "unanswered",
+        Unproven = "unproven",
     }
 }
 
@@ -71,6 +72,12 @@ impl Obstacle {
     /// Returns whether the problem blocks an operation.
     #[must_use]
     pub fn is_in_the_way(&self) -> bool {
+        self.needs_attention() && self.weight != IssueWeight::Unproven.as_str()
+    }
+
+    /// Returns whether the problem keeps a check from passing.
+    #[must_use]
+    pub fn needs_attention(&self) -> bool {
         self.weight != IssueWeight::Notice.as_str()
     }
 }

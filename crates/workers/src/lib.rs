@@ -14,6 +14,7 @@ pub mod envelope;
 pub mod fuzz;
 pub mod openid;
 pub mod placement;
+mod recovery;
 pub mod remote;
 pub mod retry;
 pub mod root_key;
@@ -24,6 +25,7 @@ mod thread_pool;
 
 #[cfg(test)]
 use provider_registry as _;
+pub use recovery::access_recovery_steps;
 pub use root_key::RootKey;
 pub use seal::{DataKey, Seal};
 pub use steps::{

@@ -168,7 +168,7 @@ async fn nothing_changes_without_confirmation_or_after_a_mistake() {
 async fn an_old_password_that_is_put_back_is_ended_again() {
     let postgres = Postgres::start().await;
     let url = create_login(&postgres, "app", "shop").await;
-    let adopter = Adopter::start(postgres.password()).await;
+    let adopter = Adopter::start_with_quick_surveys(postgres.password()).await;
     let node = &adopter.node;
     let exec = node.run(&Adopter::command(&url, "--yes"));
     let exec = exec.lines().next().unwrap().replace("-- YOUR-APPLICATION", "--check true -- sleep 600");
@@ -190,6 +190,30 @@ async fn an_old_password_that_is_put_back_is_ended_again() {
     let (Ok(findings) | Err(findings)) = node.try_run("revolve finding list");
     assert!(findings.contains("CRITICAL") && findings.contains("`app` was enabled again"), "{findings}");
     node.run_until_success("revolve rotation get rot-2 | grep 'whether it is enabled.*refused'").await;
+}
+
+#[tokio::test]
+async fn a_restored_server_is_repaired_but_a_disabled_user_is_only_reported() {
+    let postgres = Postgres::start().await;
+    let adopter = Adopter::start_with_quick_surveys(postgres.password()).await;
+    let (node, admin) = (&adopter.node, postgres.admin().await);
+    let mut application = adopter.adopt_and_start(&create_login(&postgres, "app", "shop").await);
+    node.run("revolve rotate shop");
+
+    let restore =
+        format!("ALTER ROLE app LOGIN PASSWORD '{OLD_PASSWORD}'; ALTER ROLE app_b NOLOGIN PASSWORD NULL");
+    admin.batch_execute(&restore).await.unwrap();
+    node.run_until_success("revolve rotation list | grep 'rot-3 .*completed'").await;
+    let password =
+        node.run_until_success("read -r user password <login; [ $user = app ]; echo $password").await;
+    postgres.client("app", password.trim(), "shop").await.unwrap();
+    assert!(postgres.client("app", OLD_PASSWORD, "shop").await.is_err());
+    adopter.wait_until_nothing_is_critical().await;
+
+    admin.batch_execute("ALTER ROLE app NOLOGIN PASSWORD NULL").await.unwrap();
+    node.run_until_success("revolve finding list | grep 'login-refused.*locked out'").await;
+    application.stop(WITHIN).await;
+    assert!(!node.run("revolve rotation list").contains("rot-4"));
 }
 
 mod suite_topologies {

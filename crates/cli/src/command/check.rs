@@ -152,5 +152,5 @@ async fn check(app: &App, kind: Kind, name: String, view: CheckView) -> CommandR
         text.push_str(&app.output.render_table(&places));
     }
     app.output.print_text(&issues, &text)?;
-    Ok(if issues.iter().any(Obstacle::is_in_the_way) { ExitKind::Attention } else { ExitKind::Done })
+    Ok(if issues.iter().any(Obstacle::needs_attention) { ExitKind::Attention } else { ExitKind::Done })
 }

@@ -269,8 +269,10 @@ impl<'a> FindingSearch<'a> {
     fn logins_refused(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.refused_logins().filter_map(move |check| {
             let (owner, name) = (self.selected_owner_of(&check.credential)?, &check.credential);
-            let text =
-                format!("the current login of `{name}` no longer works: {}", sanitize_line(&check.note));
+            let text = format!(
+                "the current login of `{name}` no longer works, so its applications are locked out: {}",
+                sanitize_line(&check.note)
+            );
             let (object, next_step) =
                 (format!("credential/{name}"), format!("revolve credential check {name}"));
             Some(Finding::new(Kind::LoginRefused, object, check.at, text, next_step).with_owners([owner]))

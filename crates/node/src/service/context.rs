@@ -16,6 +16,7 @@ use super::{
     limits::{ConcurrencyLimit, ServiceLimits, ServiceLoad, StreamLimit},
     policy_evaluator::PolicyEvaluator,
     repeated_reads::SharedReadCounter,
+    rewound_target::RewindWatches,
 };
 use crate::{
     auth::{
@@ -69,6 +70,7 @@ pub struct ServiceParts {
     pub refusals: Arc<RefusalBatcher>,
     pub(crate) repeated_reads: SharedReadCounter,
     pub(crate) lookup_budget: LookupBudget,
+    pub(crate) rewind_watches: RewindWatches,
     /// Serializes the adoptions of one login from a store. The password's id selects the lock.
     pub(crate) adoption_locks: [tokio::sync::Mutex<()>; 32],
     /// Serializes the commits of operators' declarations, which would otherwise keep invalidating each other.
@@ -116,6 +118,7 @@ impl ServiceContext {
             adoption_locks: Default::default(),
             operator_commits: Default::default(),
             lookup_budget: LookupBudget::default(),
+            rewind_watches: RewindWatches::default(),
             stream_limit: StreamLimit::new(&limits),
             read_limit: ConcurrencyLimit::new(&limits),
             write_limit: ConcurrencyLimit::new(&limits),

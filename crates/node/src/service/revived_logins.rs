@@ -1,7 +1,9 @@
 //! Checks that the users and keys which Revolve has ended stay ended.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use api::v1;
+use document::check::IssueWeight;
 use model::{
     State,
     command::RecordRevivedLogins,
@@ -11,7 +13,10 @@ use model::{
 };
 use provider_sdk::ValueOrigin;
 
-use super::context::ServiceContext;
+use super::{
+    context::ServiceContext,
+    rewound_target::{follow_signs, version_to_test},
+};
 use crate::{cooperative::run_blocking, features::misuse::target_survey::SurveyError, task};
 
 /// A database lists all its users at once. Other targets are asked account by account, and may limit the rate of such
@@ -28,25 +33,48 @@ pub(crate) enum RevivalScope<'a> {
     Credential(&'a CredentialName),
 }
 
-/// Asks the target, and reports the logins that are enabled again.
+/// What a target's list of enabled logins has shown.
+#[derive(Default)]
+pub(super) struct LoginListing {
+    pub has_new_revival: bool,
+    /// The credentials whose current user is missing or disabled. Only databases are asked about those.
+    pub disabled: BTreeSet<CredentialName>,
+}
+
+/// Asks the target, and reports the logins that are enabled again. A survey also responds to the signs of a restore.
 pub(crate) async fn check_ended_logins(
     context: &ServiceContext,
     name: &TargetName,
     scope: RevivalScope<'_>,
     timeout: Duration,
 ) -> Result<(), SurveyError> {
+    let is_survey = matches!(scope, RevivalScope::Survey(_));
+    let listing = list_and_report(context, name, scope, timeout).await;
+    if is_survey {
+        Box::pin(follow_signs(context, name, &listing, false)).await;
+    }
+    listing.map(drop)
+}
+
+pub(super) async fn list_and_report(
+    context: &ServiceContext,
+    name: &TargetName,
+    scope: RevivalScope<'_>,
+    timeout: Duration,
+) -> Result<LoginListing, SurveyError> {
     let state = context.consensus.local();
     let Some(target) = state.targets().get(name).filter(|_| state.keeps_evidence() && !state.is_observing())
     else {
-        return Ok(());
+        return Ok(LoginListing::default());
     };
     let has_keys = context.tools.capabilities(target)?.origin == ValueOrigin::Issued;
     let is_turn = !matches!(scope, RevivalScope::Survey(number) if number % SURVEYS_PER_KEY_LISTING != 0);
     let is_database = context.tools.lists_sessions(target);
     if !(is_database || is_turn) {
-        return Ok(());
+        return Ok(LoginListing::default());
     }
     let can_be_shown = |login: &EndedLogin| is_database || has_keys || was_shown_as_disabled(&state, login);
+    let mut current = BTreeSet::new();
     let mut credentials: Vec<_> = run_blocking(|| {
         let selected =
             state.credentials_at(name).into_iter().filter_map(|name| state.credentials().get(name));
@@ -54,16 +82,18 @@ pub(crate) async fn check_ended_logins(
             selected.filter(|row| !matches!(scope, RevivalScope::Credential(only) if *only != row.name));
         selected
             .map(|row| {
-                (
-                    row.strategy.clone(),
-                    Vec::from_iter(state.ended_logins_of(row).into_iter().filter(can_be_shown)),
-                )
+                let mut logins = Vec::from_iter(state.ended_logins_of(row).into_iter().filter(can_be_shown));
+                if is_database && let Some(version) = version_to_test(&state, row) {
+                    current.insert((row.name.clone(), version.number));
+                    logins.push(EndedLogin::from(version));
+                }
+                (row.strategy.clone(), logins)
             })
-            .filter(|(_, ended)| !ended.is_empty())
+            .filter(|(_, logins)| !logins.is_empty())
             .collect()
     });
     if credentials.is_empty() {
-        return Ok(());
+        return Ok(LoginListing::default());
     }
     if !is_database {
         let listing =
@@ -74,9 +104,14 @@ pub(crate) async fn check_ended_logins(
         credentials.truncate(ACCOUNTS_PER_KEY_LISTING);
     }
     let check = task::build_check(&state, &*context.keys, name, None)?;
-    let revived =
+    let enabled =
         workers::steps::find_revived(check, credentials, Arc::clone(&context.tools), timeout).await?;
-    report(context, &context.consensus.local(), revived.unwrap_or_default()).await
+    // `describe_unwatched_users` names the users of a target that cannot list them.
+    let Some(mut revived) = enabled else { return Ok(LoginListing::default()) };
+    // This leaves the ended logins that are enabled, and the current ones that are not.
+    revived.retain(|login| !current.remove(&(login.credential.clone(), login.version)));
+    let has_new_revival = report(context, &context.consensus.local(), revived).await?;
+    Ok(LoginListing { has_new_revival, disabled: current.into_iter().map(|(name, _)| name).collect() })
 }
 
 /// Describes the retired users of a credential that [`check_ended_logins`] has to skip.
@@ -84,16 +119,37 @@ pub(crate) fn describe_unwatched_users(
     context: &ServiceContext,
     state: &State,
     credential: &Credential,
-) -> Vec<String> {
-    if state.targets().get(&credential.target).is_none_or(|target| context.tools.lists_sessions(target)) {
+) -> Vec<v1::Obstacle> {
+    let target = state.targets().get(&credential.target);
+    let Some(target) = target.filter(|target| !context.tools.lists_sessions(target)) else {
         return Vec::new();
-    }
+    };
+    let has_keys = context.tools.capabilities(target).is_ok_and(|it| it.origin == ValueOrigin::Issued);
     let (users, mut ended) = (credential.strategy.usernames(), state.ended_logins_of(credential));
     ended.retain(|login| users.contains(&login.principal.as_str()) && !was_shown_as_disabled(state, login));
+    let (name, target) = (&credential.name, &credential.target);
+    let issue = |weight: IssueWeight, what: String| v1::Obstacle {
+        weight: weight.as_str().to_owned(),
+        what,
+        mend: String::new(),
+    };
     let describe = |login: &EndedLogin| {
-        format!(
-            "Revolve cannot see whether a former password of `{}` works again: after a restore of `{}`, run `revolve rotate {}`",
-            login.principal, credential.target, credential.name
+        let (version, user) = (login.version, &login.principal);
+        // The check reports a listed key that Revolve has not recorded, but nothing shows a password.
+        if has_keys {
+            return issue(
+                IssueWeight::Notice,
+                format!(
+                    "Revolve cannot see whether a former key of `{user}` works again: after a restore of `{target}`, delete it there"
+                ),
+            );
+        }
+        issue(
+            IssueWeight::Unproven,
+            format!(
+                "it is not proven that `{name}@{version}` is still refused, because Revolve cannot see whether a former password of \
+                 `{user}` works again: after a restore of `{target}`, run `revolve rotate {name}`"
+            ),
         )
     };
     ended.iter().map(describe).collect()
@@ -104,11 +160,12 @@ fn was_shown_as_disabled(state: &State, login: &EndedLogin) -> bool {
     version.is_some_and(|version| version.listed_as().is_some())
 }
 
+/// Returns whether any of the logins was not known to be enabled.
 async fn report(
     context: &ServiceContext,
     state: &State,
     mut logins: Vec<EndedLogin>,
-) -> Result<(), SurveyError> {
+) -> Result<bool, SurveyError> {
     logins.retain(|login| state.is_revival_news(login));
     for part in logins.chunks(MAX_LOGINS_PER_COMMAND) {
         context
@@ -116,5 +173,5 @@ async fn report(
             .propose("system".into(), RecordRevivedLogins { logins: part.to_vec() }.into())
             .await??;
     }
-    Ok(())
+    Ok(!logins.is_empty())
 }

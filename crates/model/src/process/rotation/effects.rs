@@ -66,6 +66,7 @@ impl State {
         if is_current && self.keeps_evidence() && rotation.published_revision.is_some() {
             return;
         }
+        self.close_repaired_revival(&rotation.credential, to);
         self.interrupt_jobs(rotation);
         rotation.switch = None;
         self.update_versions(rotation, Some(to), |version| version.state = VersionState::Active);
