@@ -54,7 +54,9 @@ impl TestTarget<'_> {
         }
         let provider = suite.tools.provider(&suite.target, suite.access.as_ref()).unwrap();
         let logins = provider.inspector().list_logins().await.unwrap();
-        for name in self.strategy.usernames() {
+        // The Redis users are disabled until their first rotation.
+        let expected = if self.kind == "redis" { vec!["default"] } else { self.strategy.usernames() };
+        for name in expected {
             assert!(logins.iter().any(|login| login == name), "`{name}` is not in {logins:?}");
         }
         let admin = self.params.get("admin_user");

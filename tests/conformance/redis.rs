@@ -1,6 +1,7 @@
 //! Tests against a single Redis server with two passwords per user. The `servers` module covers multi-server setups.
 
 pub mod may;
+mod restarts;
 pub mod servers;
 
 use std::path::PathBuf;
@@ -124,7 +125,7 @@ async fn rotation_survives_a_redis_restart() {
 #[tokio::test]
 async fn missing_permissions_get_one_fix_and_admin_roles_are_refused() {
     let server = start().await;
-    server.run("ACL SETUSER revolve -client|kill -config|rewrite").await;
+    server.run("ACL SETUSER revolve -client|kill -acl|save").await;
     server.run("ACL SETUSER operators +@admin").await;
     let application = App(&server);
     let provider = connect(&test_target(&server, overlapping(), &application));
@@ -133,7 +134,6 @@ async fn missing_permissions_get_one_fix_and_admin_roles_are_refused() {
         Requirements { break_glass_roles: &["operators".to_owned()], ..Requirements::rotation(&strategy) };
     let missing = provider.check(requirements).await.unwrap();
     assert_eq!(missing.len(), 1, "{missing:?}");
-    assert!(missing[0].message.contains("`include`"), "{missing:?}");
     server.run(missing[0].fix.as_ref().unwrap()).await;
     let refused = provider.check(requirements).await.unwrap();
     assert_eq!(

@@ -30,6 +30,9 @@ tls-port 6379
 tls-cert-file /shared/cache.pem
 tls-key-file /shared/cache.key
 tls-auth-clients no
+aclfile /root/users.acl
+END
+cat > /root/users.acl <<END
 user default off
 user revolve on >$(cat revolve.password) +@all
 user orders off ~orders:* +@read +@write

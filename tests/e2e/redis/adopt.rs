@@ -55,7 +55,9 @@ async fn someone_else_can_run_the_commands_and_the_default_user_gets_a_warning()
     let redis = Redis::start("administrator").await;
     redis.run(&format!("ACL SETUSER app on >{OLD_PASSWORD} ~shop:* -@all +@read +ping")).await;
     let (adopter, port) = (Adopter::start("administrator").await, redis.port());
-    let run = async |command: &str| drop(redis.run(&command.replace('"', "")).await);
+    // Revolve cannot see the server yet, so it leaves the right to rewrite the configuration to the operator.
+    let run =
+        async |command: &str| drop(redis.run(&format!("{} +config|rewrite", command.replace('"', ""))).await);
     adopter.adopt_by_hand(&format!("redis://app@127.0.0.1:{port}"), run).await;
     let command =
         format!("revolve adopt redis://127.0.0.1:{port} --owner team --password-file superuser.password");
@@ -63,7 +65,6 @@ async fn someone_else_can_run_the_commands_and_the_default_user_gets_a_warning()
     let output = adopter.node.run(&format!("{command} --superuser-password-file superuser.password --yes"));
     assert!(output.contains("disables the user `default`"), "{output}");
     assert!(output.contains("`default` has several passwords"), "{output}");
-    assert!(output.contains("If an `include` file defines users"), "{output}");
     let output = adopter.node.run("! revolve credential check redis");
     assert!(output.contains("`default` has other passwords"), "{output}");
     // That user is the superuser, so the undo needs no other password.
@@ -114,6 +115,21 @@ async fn a_server_that_forgets_its_users_gets_a_warning_before_the_question() {
         output.contains("forgets its users when it restarts") && output.contains("add `--yes`"),
         "{output}"
     );
+}
+
+#[tokio::test]
+async fn a_configuration_file_is_rewritten_only_after_a_confirmation() {
+    let mut redis =
+        Redis::start_with("administrator", |_| format!("user app on >{OLD_PASSWORD} ~* +@all\n")).await;
+    let adopter = Adopter::start("administrator").await;
+    let adopt = Adopter::command(&format!("redis://app@127.0.0.1:{}", redis.port()), "--yes");
+    adopter.node.assert_refused(&adopt, "rewrite_config=true");
+    assert_eq!(redis.run("ACL DELUSER revolve app_b").await, "0");
+    adopter.node.run(&format!("{adopt} --param rewrite_config=true"));
+    redis.restart().await;
+    adopter.node.run("revolve unadopt app --yes --superuser-password-file superuser.password");
+    redis.restart().await;
+    assert_eq!(redis.run("ACL DELUSER revolve app_b").await, "0");
 }
 
 #[tokio::test]

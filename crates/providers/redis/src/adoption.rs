@@ -14,14 +14,15 @@ use crate::{
     Redis,
     change::format_server_count,
     errors,
-    session::{REWRITE_WARNING, RedisConnector, RedisSession, UserPersistence},
+    persistence::{REWRITE_ADVICE, REWRITE_RULE, UserPersistence},
+    session::{RedisConnector, RedisSession},
     settings::RedisSettings,
     user::{AclUser, hash_password},
 };
 
 /// The commands that the administrative user needs.
 const ADMIN_RULES: &str = "+acl|dryrun +acl|list +acl|setuser +acl|deluser +acl|save +client|kill +client|list \
-    +config|get +config|rewrite +info +cluster|nodes";
+    +config|get +info +cluster|nodes";
 /// No command shows whether Redis may write a file, except by writing it.
 const SAVE_WARNING: &str = "Revolve cannot check beforehand that Redis can write its ACL or configuration file. It first \
     saves the current users, and creates none if that fails.";
@@ -47,8 +48,7 @@ impl Adoptable for Redis {
     }
 
     async fn set_up(&self, request: &SetupRequest<'_>) -> Result<ServerSetup, Fault> {
-        let settings = RedisSettings::parse(request.params).map_err(Fault::permanent)?;
-        let connector = RedisConnector::new(settings, &request.inspector.material)?;
+        let connector = setup_connector(request)?;
         let servers = connector.discover_servers(request.inspector).await;
         let sessions = servers.iter().map(|server| server.session()).collect::<Result<Vec<_>, _>>()?;
         let mut users = Vec::new();
@@ -56,7 +56,7 @@ impl Adoptable for Redis {
             let lines: Vec<String> = match session.query_raw(&["ACL", "LIST"]).await {
                 Ok(lines) => lines,
                 Err(error) if error.code() == Some("NOPERM") && request.is_inspected_by_application() => {
-                    return describe_unseen_server(request);
+                    return describe_unseen_server(request, connector.settings());
                 }
                 Err(error) => return Err(errors::classify_read_error(&error)),
             };
@@ -71,41 +71,31 @@ impl Adoptable for Redis {
         let second_user = request
             .second_user_name(|name| users.iter().filter(|user| user.name == name).all(is_prepared))?;
         let admin_user = request.admin_name(|name| users.iter().any(|user| user.name == name))?;
+        let files = check_safe_to_save(&sessions).await?;
+        let rules = admin_rules(files.iter().any(|file| matches!(file, UserPersistence::ConfigFile { .. })));
 
         let (mut statements, mut changes) = (Vec::new(), Vec::new());
         if let AdminUser::New(admin) = request.admin {
-            statements.push(format!("ACL SETUSER {admin_user} on >… {ADMIN_RULES}"));
+            statements.push(format!("ACL SETUSER {admin_user} on >… {rules}"));
             let login = ["on".to_owned(), format!("#{}", hash_password(admin.password()))];
-            changes.push((
-                &admin_user,
-                login.into_iter().chain(ADMIN_RULES.split(' ').map(str::to_owned)).collect(),
-            ));
+            changes
+                .push((&admin_user, login.into_iter().chain(rules.split(' ').map(str::to_owned)).collect()));
         }
         if users.iter().filter(|user| user.name == second_user).count() < sessions.len() {
             statements.push(format!("ACL SETUSER {second_user} off {}", first.rules.join(" ")));
             changes.push((&second_user, [&["off".to_owned()], first.rules.as_slice()].concat()));
         }
         if request.is_approved(&statements)? {
-            // A server that cannot save must fail before any server has new users.
-            for session in &sessions {
-                session.save_users().await?;
-            }
-            for session in &sessions {
-                for (name, rules) in &changes {
-                    session.set_user(name, rules).await?;
-                }
-                session.save_users().await?;
-            }
+            create_users(&sessions, &changes).await?;
         }
         let product = format!("Redis or Valkey, {}", format_server_count(sessions.len()));
         // The administrative user creates the second one, and saves both.
-        let manual_statements =
-            Some(admin_statement(request, &admin_user).map_or_else(|| statements.clone(), |one| vec![one]));
+        let statement = admin_statement(request, &admin_user, &rules);
+        let manual_statements = Some(statement.map_or_else(|| statements.clone(), |one| vec![one]));
         let mut warnings = warnings(request, &second_user);
         warnings.extend(shared_user_warning(first));
-        warnings.extend(rewrite_warning(&sessions).await);
         let save_warning = (!statements.is_empty()).then(|| SAVE_WARNING.to_owned());
-        warnings.extend(restart_warning(&sessions).await.or(save_warning));
+        warnings.extend(restart_warning(&sessions, &files).or(save_warning));
         Ok(ServerSetup {
             product,
             admin_user,
@@ -121,29 +111,77 @@ impl Adoptable for Redis {
     async fn tear_down(&self, request: &TeardownRequest<'_>) -> Result<ServerTeardown, Fault> {
         let statements: Vec<_> = request.users_to_drop().map(|user| format!("ACL DELUSER {user}")).collect();
         if request.approved.is_some() || !request.is_inspected_by_application() {
-            let settings = RedisSettings::parse(request.params).map_err(Fault::permanent)?;
+            let mut settings = RedisSettings::parse(request.params).map_err(Fault::permanent)?;
+            if let Some(name) = request.admin_user {
+                name.clone_into(&mut settings.admin_user);
+            }
             let connector = RedisConnector::new(settings, &request.inspector.material)?;
             let servers = connector.discover_servers(request.inspector).await;
             let sessions = servers.iter().map(|server| server.session()).collect::<Result<Vec<_>, _>>()?;
+            let files =
+                if statements.is_empty() { Vec::new() } else { check_safe_to_save(&sessions).await? };
             if is_approved(request.approved, &statements)? {
-                for session in sessions {
+                for (session, file) in sessions.iter().zip(&files) {
                     for user in request.users_to_drop() {
                         session.execute::<u64>(&["ACL", "DELUSER", user]).await?;
                     }
-                    session.save_users().await?;
+                    session.save_users_to(file).await?;
                 }
             }
         }
-        let note = "Each server needs these commands, and then `ACL SAVE` or `CONFIG REWRITE`.".to_owned();
+        let note = "Each server needs these commands, and then `ACL SAVE`. Without an ACL file, remove the users from its \
+            configuration file.".to_owned();
         Ok(ServerTeardown { notes: Vec::from_iter((!statements.is_empty()).then_some(note)), statements })
     }
 }
 
+fn setup_connector(request: &SetupRequest<'_>) -> Result<RedisConnector, Fault> {
+    let mut settings = RedisSettings::parse(request.params).map_err(Fault::permanent)?;
+    // The rules of the user from an earlier adoption may confirm that rewriting the configuration is safe.
+    settings.admin_user = match request.admin {
+        AdminUser::New(login) => login.principal.clone(),
+        AdminUser::Existing(name) => name.clone(),
+    };
+    RedisConnector::new(settings, &request.inspector.material)
+}
+
+/// Returns where each server saves its users.
+async fn check_safe_to_save(sessions: &[&RedisSession]) -> Result<Vec<UserPersistence>, Fault> {
+    let mut files = Vec::new();
+    for session in sessions {
+        session.check_discovery()?;
+        files.push(session.check_safe_to_save().await?);
+    }
+    Ok(files)
+}
+
+async fn create_users(sessions: &[&RedisSession], users: &[(&String, Vec<String>)]) -> Result<(), Fault> {
+    // A server that cannot save must fail before any server has new users.
+    for session in sessions {
+        session.save_users().await?;
+    }
+    for session in sessions {
+        for (name, rules) in users {
+            session.set_user(name, rules).await?;
+        }
+        session.save_users().await?;
+    }
+    Ok(())
+}
+
+fn admin_rules(may_rewrite: bool) -> String {
+    if may_rewrite { format!("{ADMIN_RULES} {REWRITE_RULE}") } else { ADMIN_RULES.to_owned() }
+}
+
 /// The application may not list the users, so only the administrative user is planned. That one then sees the rest.
-fn describe_unseen_server(request: &SetupRequest<'_>) -> Result<ServerSetup, Fault> {
+fn describe_unseen_server(
+    request: &SetupRequest<'_>,
+    settings: &RedisSettings,
+) -> Result<ServerSetup, Fault> {
     let admin_user = request.admin_name(|_| matches!(request.admin, AdminUser::Existing(_)))?;
     let second_user = request.second_user_name(|_| true)?;
-    let Some(statement) = admin_statement(request, &admin_user) else {
+    let rules = admin_rules(settings.is_rewrite_confirmed);
+    let Some(statement) = admin_statement(request, &admin_user, &rules) else {
         return Err(Fault::rejected(format!(
             "`{}` may not list the users: give a superuser, or the password of `{admin_user}`",
             request.login.principal
@@ -154,10 +192,15 @@ fn describe_unseen_server(request: &SetupRequest<'_>) -> Result<ServerSetup, Fau
         "Revolve cannot list the users yet. Check with `ACL GETUSER {admin_user}` \
          that this name is free, and run the command at each server."
     ));
-    warnings.extend([format!("{REWRITE_WARNING}."), SAVE_WARNING.to_owned()]);
+    if !settings.is_rewrite_confirmed {
+        warnings.push(format!(
+            "Revolve will refuse a server that saves its users in its configuration file. {REWRITE_ADVICE}."
+        ));
+    }
+    warnings.push(SAVE_WARNING.to_owned());
     Ok(ServerSetup {
         product: "Redis or Valkey".to_owned(),
-        statements: vec![format!("ACL SETUSER {admin_user} on >… {ADMIN_RULES}")],
+        statements: vec![format!("ACL SETUSER {admin_user} on >… {rules}")],
         manual_statements: Some(vec![statement]),
         admin_user,
         second_user,
@@ -167,9 +210,9 @@ fn describe_unseen_server(request: &SetupRequest<'_>) -> Result<ServerSetup, Fau
     })
 }
 
-fn admin_statement(request: &SetupRequest<'_>, name: &str) -> Option<String> {
+fn admin_statement(request: &SetupRequest<'_>, name: &str, rules: &str) -> Option<String> {
     let AdminUser::New(admin) = request.admin else { return None };
-    Some(format!("ACL SETUSER {name} on \"#{}\" {ADMIN_RULES}", hash_password(admin.password())))
+    Some(format!("ACL SETUSER {name} on \"#{}\" {rules}", hash_password(admin.password())))
 }
 
 fn warnings(request: &SetupRequest<'_>, second_user: &str) -> Vec<String> {
@@ -180,23 +223,14 @@ fn warnings(request: &SetupRequest<'_>, second_user: &str) -> Vec<String> {
     Vec::from_iter((request.login.principal == "default").then_some(warning))
 }
 
-async fn rewrite_warning(sessions: &[&RedisSession]) -> Option<String> {
-    for session in sessions {
-        if session.may_rewrite_config().await {
-            return Some(format!("{REWRITE_WARNING}."));
-        }
-    }
-    None
-}
-
-async fn restart_warning(sessions: &[&RedisSession]) -> Option<String> {
-    for session in sessions {
-        let problem = match session.user_persistence().await {
-            Ok(UserPersistence::AclFile | UserPersistence::ConfigFile) => continue,
-            Ok(UserPersistence::MemoryOnly) => "has no ACL file or configuration file, so it forgets",
-            Ok(UserPersistence::Unknown) | Err(_) => {
-                "does not show whether it has an ACL file, so it may forget"
+fn restart_warning(sessions: &[&RedisSession], files: &[UserPersistence]) -> Option<String> {
+    for (session, file) in sessions.iter().zip(files) {
+        let problem = match file {
+            UserPersistence::AclFile | UserPersistence::ConfigFile { .. } | UserPersistence::Unsafe(_) => {
+                continue;
             }
+            UserPersistence::MemoryOnly => "has no ACL file or configuration file, so it forgets",
+            UserPersistence::Unknown => "does not show whether it has an ACL file, so it may forget",
         };
         return Some(format!(
             "{} {problem} its users when it restarts. After a rotation, that locks the application out, and the old \

@@ -18,6 +18,9 @@ impl<'a> PasswordChange<'a> {
         request: &InstallRequest<'_>,
     ) -> Result<Option<Self>, Fault> {
         let session = server.session()?;
+        if !request.is_urgent {
+            session.check_discovery()?;
+        }
         let name = &request.login.principal;
         let Some(user) = session.read_user(name).await? else {
             let message =
@@ -44,10 +47,12 @@ impl<'a> PasswordChange<'a> {
 }
 
 /// Retires a login at a server. Also installs the surviving login, in case the server was down when that was installed.
-pub async fn retire_login(server: &RedisServer, request: &RetireRequest<'_>) -> Result<(), Fault> {
+/// Returns `false` if the server has no file to save the change in.
+pub async fn retire_login(server: &RedisServer, request: &RetireRequest<'_>) -> Result<bool, Fault> {
     let session = server.session()?;
     let name = &request.login.principal;
     let survivor = request.survivor.map(|survivor| (&survivor.principal, hash_password(survivor.password())));
+    let mut is_changed = false;
     // Setting rules for a user that does not exist would create it.
     if let Some(user) = session.read_user(name).await? {
         let rules = match &survivor {
@@ -58,6 +63,7 @@ pub async fn retire_login(server: &RedisServer, request: &RetireRequest<'_>) -> 
         };
         if !rules.is_empty() {
             session.set_user(name, &rules).await?;
+            is_changed = true;
         }
     }
     if let Some((survivor_name, survivor_hash)) = survivor.filter(|(survivor_name, _)| *survivor_name != name)
@@ -66,23 +72,31 @@ pub async fn retire_login(server: &RedisServer, request: &RetireRequest<'_>) -> 
     {
         session.set_user(survivor_name, &user.rules_to_add_password(&survivor_hash, None)).await?;
     }
-    let saved = session.save_users().await;
-    // The step that closes sessions would not be reached, and those of a disabled user keep working.
-    if saved.is_err() && request.survivor.is_none_or(|survivor| survivor.principal != *name) {
-        kill_sessions(server, name).await?;
+    let saved = save_retirement(session, name).await;
+    // The step that closes sessions would not be reached, and they outlive their password.
+    if saved.is_err() && is_changed {
+        session.execute::<u64>(&["CLIENT", "KILL", "USER", name]).await?;
     }
     saved
+}
+
+async fn save_retirement(session: &RedisSession, name: &str) -> Result<bool, Fault> {
+    let saved = async { session.save_users_to(&session.user_persistence().await?).await };
+    saved.await.map_err(|fault: Fault| {
+        fault.with_context(&format!("the login of `{name}` has ended in memory, but that was not saved, so a restart would bring it back"))
+    })
 }
 
 /// Kills a user's sessions at a server. A retirement that was not persisted there is retried.
 pub async fn kill_sessions(server: &RedisServer, name: &str) -> Result<u64, Fault> {
     let session = server.session()?;
-    if session.read_user(name).await?.is_none() {
-        return Ok(0);
+    let mut count = 0;
+    if session.read_user(name).await?.is_some() {
+        // The server runs one command at a time, so all earlier connections are closed when it replies.
+        count = session.execute::<u64>(&["CLIENT", "KILL", "USER", name]).await?;
+        session.save_users().await.map_err(|fault| fault.with_context("the users were not saved"))?;
     }
-    // The server runs one command at a time, so all earlier connections are closed when it replies.
-    let count = session.execute(&["CLIENT", "KILL", "USER", name]).await?;
-    session.save_users().await?;
+    session.check_discovery()?;
     Ok(count)
 }
 
@@ -101,6 +115,7 @@ pub async fn create_temporary_user(
     let secret = format!("#{}", hash_password(temporary.login.password()));
     let mut rules = vec!["reset".to_owned(), secret, "on".to_owned()];
     rules.extend(granted);
+    session.check_safe_to_save().await?;
     session.set_user(name, &rules).await?;
     session.save_users().await
 }
@@ -108,7 +123,8 @@ pub async fn create_temporary_user(
 pub async fn delete_user(server: &RedisServer, name: &str) -> Result<(), Fault> {
     let session = server.session()?;
     session.execute::<u64>(&["ACL", "DELUSER", name]).await?;
-    session.save_users().await
+    session.save_users().await?;
+    session.check_discovery()
 }
 
 /// The results of a change at several servers.

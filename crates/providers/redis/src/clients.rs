@@ -82,51 +82,58 @@ pub async fn list(session: &RedisSession) -> Result<Option<Vec<ClientInfo>>, Fau
     }
 }
 
-/// Samples the servers that respond. Fails if none does.
+/// The clients that connected with a login since an instant, including short connections seen while sampling.
 pub async fn sample_servers(
     servers: &[RedisServer],
     login: &Login,
     since: Time,
     goal: SamplingGoal,
 ) -> Result<LoginActivity, Fault> {
-    let sessions: Vec<_> = servers.iter().filter_map(|server| server.session().ok()).collect();
-    match sessions.is_empty() {
-        true => servers[0].session().map(|_| LoginActivity::Unsupported),
-        false => sample_activity(&sessions, &login.principal, since, goal).await,
-    }
-}
-
-/// The clients that connected as `user` since an instant, including short connections seen while sampling.
-async fn sample_activity(
-    sessions: &[&RedisSession],
-    user: &str,
-    since: Time,
-    goal: SamplingGoal,
-) -> Result<LoginActivity, Fault> {
+    let mut faults: Vec<Fault> = servers
+        .iter()
+        .filter_map(|server| server.session().and_then(RedisSession::check_discovery).err())
+        .collect();
+    let mut sessions: Vec<&RedisSession> =
+        servers.iter().filter_map(|server| server.session().ok()).collect();
     let mut sampler = SessionSampler::start(goal);
     let mut seen = BTreeMap::new();
-    let mut is_listed = false;
+    let (mut is_listed, mut denied_count) = (false, 0);
     loop {
-        for (server, listed) in
-            join_all(sessions.iter().map(|session| list(session))).await.into_iter().enumerate()
-        {
-            let Some(clients) = listed? else { continue };
-            is_listed = true;
-            let now = now();
-            let active = clients
-                .into_iter()
-                .filter(|client| client.user == user && client.is_active_after(since, now));
-            seen.extend(active.map(|client| ((server, client.id), client)));
+        let lists = join_all(sessions.iter().map(|session| list(session))).await;
+        // A server that has failed is not sampled again.
+        for (session, listed) in std::mem::take(&mut sessions).into_iter().zip(lists) {
+            match listed {
+                Ok(Some(clients)) => {
+                    is_listed = true;
+                    sessions.push(session);
+                    let now = now();
+                    let active = clients.into_iter().filter(|client| {
+                        client.user == login.principal && client.is_active_after(since, now)
+                    });
+                    seen.extend(active.map(|client| ((session.place.clone(), client.id), client)));
+                }
+                Ok(None) => {
+                    denied_count += 1;
+                    faults.push(permission_fault().with_context(&session.place));
+                }
+                Err(fault) => faults.push(fault),
+            }
         }
-        if !is_listed || !sampler.next_look(!seen.is_empty()).await {
+        if sessions.is_empty() || !sampler.next_look(!seen.is_empty()).await {
             break;
         }
     }
-    Ok(match (is_listed, seen.is_empty()) {
-        (false, _) => LoginActivity::Unsupported,
-        (true, true) => LoginActivity::Idle,
-        (true, false) => LoginActivity::Active(describe_clients(seen.values())),
-    })
+    if !seen.is_empty() {
+        return Ok(LoginActivity::Active(describe_clients(seen.values())));
+    }
+    if !is_listed && denied_count == faults.len() {
+        return Ok(LoginActivity::Unsupported);
+    }
+    LoginActivity::merge(sessions.iter().map(|_| Ok(LoginActivity::Idle)).chain(faults.into_iter().map(Err)))
+}
+
+pub fn permission_fault() -> Fault {
+    Fault::rejected("the administrative user lacks `+client|list`")
 }
 
 /// Such as ``10.0.0.7 (`billing`): 3 connections``.

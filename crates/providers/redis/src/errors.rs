@@ -35,6 +35,8 @@ pub fn classify_admin_login_error(error: &RedisError, username: &str) -> Fault {
             "the administrative user `{username}` is refused: {}",
             server_message(error)
         )),
+        // The server is in protected mode, which is not an outage.
+        Some("DENIED") => Fault::rejected(server_message(error)),
         Some(_) => Fault::unreachable(server_message(error)),
         None => classify_connect_error(error),
     }

@@ -8,6 +8,7 @@ mod docs;
 mod errors;
 mod inspection;
 mod permissions;
+mod persistence;
 mod preflight;
 mod provider;
 mod servers;

@@ -8,10 +8,9 @@ use types::strategy::Strategy;
 
 use crate::clients;
 use crate::errors;
+use crate::persistence::{REWRITE_ADVICE, REWRITE_RULE, UserPersistence};
 use crate::servers::RedisServer;
-use crate::session::REWRITE_WARNING;
 use crate::session::RedisSession;
-use crate::session::UserPersistence;
 use crate::settings::RedisSettings;
 use crate::user::{AclUser, hash_password};
 
@@ -25,9 +24,9 @@ const REQUIRED_COMMANDS: [(&[&str], &str); 6] = [
     (&["info", "server"], "+info"),
 ];
 /// Commands that are needed only if the server has them.
-const REQUIRED_IF_AVAILABLE: [(&[&str], &str); 2] =
-    [(&["config", "get", "aclfile"], "+config|get"), (&["config", "rewrite"], REWRITE_RULE)];
-const REWRITE_RULE: &str = "+config|rewrite";
+const REQUIRED_IF_AVAILABLE: [(&[&str], &str); 1] = [(&["config", "get", "aclfile"], "+config|get")];
+/// The command that saves the users of a server without an ACL file.
+const REWRITE_COMMAND: (&[&str], &str) = (&["config", "rewrite"], REWRITE_RULE);
 /// Commands that can create logins.
 const LOGIN_CREATING_COMMANDS: [&[&str]; 2] =
     [&["acl", "setuser", "x"], &["config", "set", "requirepass", "x"]];
@@ -64,14 +63,20 @@ pub async fn run_checks(
     let mut result =
         PreflightResult { issues: check_admin(session, admin).await?, ..PreflightResult::default() };
     let has_admin_rights = result.issues.is_empty();
+    let mut save_issue = None;
     if has_admin_rights {
+        save_issue = check_persistence(session, admin).await?;
         result.issues.extend(check_server(session, admin, is_only_declared).await?);
+    }
+    if requirements.strategy.is_none() {
+        result.issues.extend(save_issue.take());
     }
     if !server.is_required {
         result.issues.iter_mut().for_each(|issue| issue.severity = IssueSeverity::Notice);
     }
     if let Some(strategy) = requirements.strategy.filter(|_| has_admin_rights) {
         let mut users = check_users(session, strategy, requirements, settings.manages_second_user).await?;
+        users.issues.extend(save_issue);
         if !server.is_required {
             // Applications may read at a replica, and a failover makes it the primary.
             let limit =
@@ -119,14 +124,11 @@ async fn check_admin(session: &RedisSession, admin: &str) -> Result<Vec<Prefligh
             Err(error) => return Err(errors::classify_read_error(&error).with_context(place)),
         }
     }
-    let needs_rewrite = missing_rules.contains(&REWRITE_RULE) && session.may_rewrite_config().await;
-    missing_rules.retain(|rule| needs_rewrite || *rule != REWRITE_RULE);
     if missing_rules.is_empty() {
         return Ok(Vec::new());
     }
     let rules = missing_rules.join(" ");
-    let warning = if needs_rewrite { format!(". {REWRITE_WARNING}") } else { String::new() };
-    let message = format!("`{admin}` lacks {rules} at {place}{warning}");
+    let message = format!("`{admin}` lacks {rules} at {place}");
     Ok(vec![PreflightIssue::missing(message, format!("ACL SETUSER {admin} {rules}"))])
 }
 
@@ -147,7 +149,31 @@ async fn fix_if_denied(
     Ok((!is_allowed).then(|| format!("ACL SETUSER {user} {rule}")))
 }
 
-/// Checks that a server persists its users, and that the admin user may list cluster members and connections.
+/// Checks that a server can save its users and start from the saved file.
+async fn check_persistence(session: &RedisSession, admin: &str) -> Result<Option<PreflightIssue>, Fault> {
+    let place = &session.place;
+    Ok(Some(match session.user_persistence().await? {
+        UserPersistence::AclFile => return Ok(None),
+        UserPersistence::ConfigFile { is_confirmed } => match fix_if_denied(session, admin, REWRITE_COMMAND)
+            .await?
+        {
+            Some(fix) => PreflightIssue::missing(format!("`{admin}` lacks {REWRITE_RULE} at {place}"), fix),
+            None if is_confirmed => return Ok(None),
+            None => PreflightIssue::notice(format!(
+                "{place} has no ACL file, so rotations will stop after its next restart. {REWRITE_ADVICE}"
+            )),
+        },
+        UserPersistence::MemoryOnly => PreflightIssue::notice(format!(
+            "{place} has neither an ACL file nor a configuration file: changes to its users are lost when it restarts"
+        )),
+        UserPersistence::Unknown => PreflightIssue::notice(format!(
+            "{place} has no command `CONFIG`: without an ACL file, changes to its users are lost when it restarts"
+        )),
+        UserPersistence::Unsafe(reason) => PreflightIssue::blocking(reason),
+    }))
+}
+
+/// Checks that the admin user may list cluster members and connections.
 async fn check_server(
     session: &RedisSession,
     admin: &str,
@@ -155,15 +181,6 @@ async fn check_server(
 ) -> Result<Vec<PreflightIssue>, Fault> {
     let mut issues = Vec::new();
     let place = &session.place;
-    match session.user_persistence().await? {
-        UserPersistence::AclFile | UserPersistence::ConfigFile => {}
-        UserPersistence::MemoryOnly => issues.push(PreflightIssue::notice(format!(
-            "{place} has neither an ACL file nor a configuration file: changes to its users are lost when it restarts"
-        ))),
-        UserPersistence::Unknown => issues.push(PreflightIssue::notice(format!(
-            "{place} has no command `CONFIG`: without an ACL file, changes to its users are lost when it restarts"
-        ))),
-    }
     if session.info.is_clustered
         && let Some(fix) = fix_if_denied(session, admin, CLUSTER_NODES_COMMAND).await?
     {
@@ -176,6 +193,8 @@ async fn check_server(
         } else {
             PreflightIssue::notice(message).with_fix(fix)
         });
+    } else {
+        session.check_discovery()?;
     }
     if let Some(fix) = fix_if_denied(session, admin, CLIENT_LIST_COMMAND).await? {
         let message = format!(
@@ -381,13 +400,24 @@ pub async fn check_replication_logins(
                 )));
             }
             Some(_) => {}
-            None => all_reported = false,
+            None => {
+                all_reported = false;
+                issues.push(PreflightIssue::notice(format!(
+                    "{} does not show which user it replicates as",
+                    session.place
+                )));
+            }
         }
     }
     for session in sessions {
-        for client in
-            clients::list(session).await?.unwrap_or_default().iter().filter(|client| is_shared(&client.user))
-        {
+        let Some(connections) = clients::list(session).await? else {
+            issues.push(PreflightIssue::notice(format!(
+                "{} does not show whether replicas or Sentinels log in as a rotated user",
+                session.place
+            )));
+            continue;
+        };
+        for client in connections.iter().filter(|client| is_shared(&client.user)) {
             // A replica's configuration takes precedence over its connection, which may be older.
             let purpose = client.internal_purpose().filter(|_| !client.is_replica || !all_reported);
             issues.extend(purpose.map(|purpose| {

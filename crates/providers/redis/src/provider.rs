@@ -21,7 +21,7 @@ use crate::{
     change,
     change::{ChangeResults, PasswordChange},
     check_strategy, clients, inspection, permissions, preflight,
-    servers::RedisServer,
+    servers::{RedisServer, check_all_discovered},
     session::RedisConnector,
     statistics,
 };
@@ -78,7 +78,7 @@ impl RedisProvider {
                     repairs.extend(result.repair.map(|repair| (index, repair)));
                     live_users.extend(result.live_users.into_iter().map(|name| (index, name)));
                 }
-                Err(fault) if server.is_required && !is_urgent => return Err(fault),
+                Err(fault) if server.must_respond() && !is_urgent => return Err(fault),
                 Err(fault) => faults.push(fault),
             }
         }
@@ -162,6 +162,13 @@ impl Provider for RedisProvider {
         }
         for (index, repair) in repairs {
             let session = servers[index].session()?;
+            if let Err(fault) = session.check_safe_to_save().await {
+                // The checks have let this server pass with a notice.
+                if is_urgent {
+                    continue;
+                }
+                return Err(fault);
+            }
             session.set_user(&repair.user, &repair.rules).await?;
             session.save_users().await?;
         }
@@ -179,6 +186,10 @@ impl Provider for RedisProvider {
         });
         let mut failed: Vec<Probe> =
             join_all(probes).await.into_iter().filter(|probe| *probe != Probe::Live).collect();
+        // An adoption tests the application's login as its own administrative user, which needs no rights.
+        if login.principal != self.admin.principal {
+            failed.extend(servers.iter().filter_map(RedisServer::discovery_fault).map(Probe::Unknown));
+        }
         let refused = failed.iter().position(|probe| matches!(probe, Probe::Refused(_)));
         if failed.is_empty() { Probe::Live } else { failed.swap_remove(refused.unwrap_or_default()) }
     }
@@ -190,7 +201,7 @@ impl Provider for RedisProvider {
         for server in &servers {
             match PasswordChange::prepare(server, request).await {
                 Ok(change) => changes.extend(change),
-                Err(fault) if server.is_required && !request.is_urgent => return Err(fault),
+                Err(fault) if server.must_respond() && !request.is_urgent => return Err(fault),
                 Err(fault) => results.add(Err(fault)),
             }
         }
@@ -208,6 +219,12 @@ impl Provider for RedisProvider {
     /// when it was installed.
     async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
         let servers = self.discover_servers().await;
+        if login.principal != self.admin.principal
+            && let Some(fault) =
+                servers.iter().filter(|server| server.is_required).find_map(RedisServer::discovery_fault)
+        {
+            return Err(fault.into_retryable());
+        }
         let mut places = Vec::new();
         for (server, result) in
             servers.iter().zip(Self::run_at_each(&servers, |server| self.verify_at(server, login)).await)
@@ -238,13 +255,17 @@ impl Provider for RedisProvider {
         let results =
             Self::run_at_each(&self.discover_servers().await, |server| change::retire_login(server, request))
                 .await;
-        ChangeResults::from_results(results).summarize(&match request
-            .survivor
-            .is_some_and(|survivor| survivor.principal == *name)
-        {
+        let is_unsaved = results.iter().any(|result| matches!(result, Ok(false)));
+        let description = match request.survivor.is_some_and(|survivor| survivor.principal == *name) {
             true => format!("`{name}` no longer has the old password"),
             false => format!("`{name}` is off and has no password"),
-        })
+        };
+        let mut note = ChangeResults::from_results(results.into_iter().map(|result| result.map(drop)))
+            .summarize(&description)?;
+        if is_unsaved {
+            note.push_str("; that was not saved at servers without an ACL file, so a restart undoes it");
+        }
+        Ok(note)
     }
 
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
@@ -283,6 +304,7 @@ impl Provider for RedisProvider {
 impl Topology for RedisProvider {
     async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
         let servers = self.discover_servers().await;
+        check_all_discovered(&servers)?;
         let place = |server: &RedisServer| TargetPlace {
             name: server.endpoint.to_string(),
             kind: PlaceKind::Server,
@@ -294,7 +316,11 @@ impl Topology for RedisProvider {
     async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
         let servers = self.discover_servers().await;
         let probes = servers.iter().map(|server| async move {
-            (server.endpoint.to_string(), self.connector.probe_server(server, login).await)
+            let probe = match (self.connector.probe_server(server, login).await, server.discovery_fault()) {
+                (Probe::Refused(_), Some(fault)) => Probe::Unknown(fault),
+                (probe, _) => probe,
+            };
+            (server.endpoint.to_string(), probe)
         });
         join_all(probes).await
     }
@@ -404,12 +430,10 @@ impl Inspector for RedisProvider {
     }
 
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
-        let servers = self.discover_servers().await;
-        let reachable = servers.iter().find(|server| server.session().is_ok()).unwrap_or(&servers[0]);
-        // Each line is `user NAME` and the rules.
-        let lines: Vec<String> = reachable.session()?.query(&["ACL", "LIST"]).await?;
-        let names = lines.iter().filter_map(|line| line.split(' ').nth(1));
-        Ok(names.filter(|name| *name != self.admin.principal).map(str::to_owned).collect())
+        let mut users = inspection::list_users(&self.discover_servers().await).await?;
+        users.retain(|user| user.can_log_in() && user.name != self.admin.principal);
+        let names: BTreeSet<String> = users.into_iter().map(|user| user.name).collect();
+        Ok(names.into_iter().collect())
     }
 
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
@@ -428,21 +452,14 @@ impl Inspector for RedisProvider {
 
     /// Each server has its own users, so one that restarts with an old file can enable a user again.
     async fn enabled_users(&self, users: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
-        let mut lists = Vec::new();
-        for server in &self.discover_servers().await {
-            lists.push(async { server.session()?.query::<Vec<String>>(&["ACL", "LIST"]).await }.await);
-        }
-        let lines = provider_sdk::provider::merge_server_lists(lists)?;
-        let enabled = lines.iter().filter_map(|line| {
-            let mut words = line.split(' ').skip(1);
-            let name = words.next().filter(|name| users.contains(*name))?;
-            words.any(|word| word == "on").then(|| name.to_owned())
-        });
-        Ok(Some(enabled.collect()))
+        let mut enabled = inspection::list_users(&self.discover_servers().await).await?;
+        enabled.retain(|user| user.is_enabled && users.contains(&user.name));
+        Ok(Some(enabled.into_iter().map(|user| user.name).collect()))
     }
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         let servers = self.discover_servers().await;
+        check_all_discovered(&servers)?;
         let hidden = servers.iter().filter(|server| !server.is_awaited());
         let hidden: Vec<String> =
             hidden.filter_map(|server| server.session().err()).map(|fault| fault.message).collect();

@@ -1,16 +1,21 @@
 //! Discovers the servers of a target: the declared ones and those that they report. Each keeps its own users, and
 //! changes to them are not replicated.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use provider_sdk::{
     Fault, Login, Probe,
-    network::{Endpoint, is_loopback},
+    network::{Endpoint, check_reachable, is_loopback},
 };
 use types::{caps, observation::FailureClass};
 
 use crate::session::RedisConnector;
 use crate::session::RedisSession;
 use crate::topology::ReportedServer;
+
+/// This follows a failed login, which may already have taken the whole `connect_timeout`.
+const REACHABILITY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A server and the result of the admin login there.
 pub struct RedisServer {
@@ -22,6 +27,8 @@ pub struct RedisServer {
     pub is_required: bool,
     /// Whether the other servers cannot reach it either.
     is_down: bool,
+    /// Whether it is not required and accepts connections, but the admin session broke off.
+    pub is_interrupted: bool,
     /// Whether another server reports it.
     is_reported: bool,
     session: Result<RedisSession, Fault>,
@@ -65,7 +72,17 @@ impl RedisServer {
 
     /// Whether an operation that fails here must be retried later.
     pub const fn is_awaited(&self) -> bool {
-        self.session.is_ok() || self.is_required || self.is_down
+        self.must_respond() || self.is_down
+    }
+
+    /// Whether a failure here fails a read or a planned change. The other servers are reported as unavailable places.
+    pub const fn must_respond(&self) -> bool {
+        self.session.is_ok() || self.is_required || self.is_interrupted
+    }
+
+    /// The reason why a server with an admin session did not list the other servers.
+    pub fn discovery_fault(&self) -> Option<Fault> {
+        self.session.as_ref().ok()?.check_discovery().err()
     }
 
     fn add_advice(&mut self) {
@@ -74,7 +91,7 @@ impl RedisServer {
             *fault = fault.clone().with_advice("create this user there as on the other servers");
         } else if self.is_down {
             *fault = fault.clone().with_advice("if it is gone permanently, make the other servers forget it");
-        } else {
+        } else if !self.is_interrupted {
             let advice = "the other servers can reach it: add it to `endpoints` with an address that Revolve can reach";
             *fault = fault.clone().with_advice(advice);
         }
@@ -152,6 +169,7 @@ impl RedisConnector {
             id: Some(String::new()),
             is_required: false,
             is_down: true,
+            is_interrupted: false,
             is_reported: true,
             session: Err(Fault::unreachable(format!(
                 "failed to get the list of servers from any Sentinel: {sentinel}: {reason}"
@@ -175,7 +193,17 @@ impl RedisConnector {
             Err(fault) => (Err(fault.with_context(&endpoint.to_string())), Vec::new()),
         };
         let id = session.as_ref().ok().and_then(|session| session.info.id.clone()).or(id);
-        (RedisServer { endpoint, id, is_required, is_down, is_reported: false, session }, others)
+        let is_transient =
+            |fault: &Fault| matches!(fault.class, FailureClass::Unreachable | FailureClass::Retryable);
+        let is_interrupted = !is_required
+            && !is_down
+            && session.as_ref().is_err_and(is_transient)
+            && self.check_safe_to_send(&endpoint).is_ok()
+            && check_reachable(&endpoint, REACHABILITY_TIMEOUT).await.is_ok();
+        (
+            RedisServer { endpoint, id, is_required, is_down, is_interrupted, is_reported: false, session },
+            others,
+        )
     }
 
     /// A loopback target never sends a password unencrypted to another host, whatever address a server reports.
@@ -195,8 +223,7 @@ impl RedisConnector {
         Some((place.to_string(), self.probe(place, login).await))
     }
 
-    /// Attempts a login at a server. If the server is not required and has no admin session, a successful login is
-    /// reported as unknown.
+    /// Attempts a login at a server, even if that refuses the administrative user.
     pub async fn probe_server(&self, server: &RedisServer, login: &Login) -> Probe {
         let probe = match &server.session {
             // Trying again would only wait for the same timeout.
@@ -204,15 +231,20 @@ impl RedisConnector {
             Ok(_) | Err(_) => self.probe(&server.endpoint, login).await,
         };
         match (probe, &server.session) {
-            (probe, _) if server.is_required => probe,
-            (Probe::Live, Err(fault)) => {
-                let message = format!("`{}` logs in there, and cannot be changed: {fault}", login.principal);
-                Probe::Unknown(Fault { message, ..fault.clone() })
+            (Probe::Unknown(_), Err(fault)) if !server.is_awaited() => {
+                Probe::Untestable(fault.message.clone())
             }
-            (Probe::Unknown(_), Err(fault)) if !server.is_down => Probe::Untestable(fault.message.clone()),
             (probe, _) => probe,
         }
     }
+}
+
+/// Fails if a server refused to list the others, or if the only known server could not be queried.
+pub fn check_all_discovered(servers: &[RedisServer]) -> Result<(), Fault> {
+    if let [only] = servers {
+        only.session()?;
+    }
+    servers.iter().find_map(RedisServer::discovery_fault).map_or(Ok(()), Err)
 }
 
 /// Removes servers that appear twice because they announce an address in a private network, which Revolve cannot reach.
@@ -222,7 +254,10 @@ fn remove_duplicate_addresses(servers: &mut Vec<RedisServer>, declared: &[Endpoi
     for is_replica in [false, true] {
         let is_unreachable = |server: &RedisServer| {
             let is_discovered = server.id.is_none() && !declared.contains(&server.endpoint);
-            is_discovered && server.session.is_err() && server.is_required != is_replica
+            is_discovered
+                && server.session.is_err()
+                && !server.is_interrupted
+                && server.is_required != is_replica
         };
         let is_unreported = |server: &RedisServer| {
             let session = server.session.as_ref().ok().filter(|_| !server.is_reported);

@@ -22,11 +22,6 @@ use crate::topology::parse_info;
 use crate::topology::parse_sentinel_entry;
 use crate::user::AclUser;
 
-/// `CONFIG REWRITE` copies every user into the main file, and Redis rejects a user that is defined twice. No command
-/// reports included files, so only the operator can rule this out.
-pub const REWRITE_WARNING: &str = "Without an `aclfile`, Revolve saves users with `CONFIG REWRITE`. If an `include` \
-    file defines users, move them to an `aclfile` first, or Redis will fail at its next start";
-
 /// Opens connections to the servers of one target.
 pub struct RedisConnector {
     settings: RedisSettings,
@@ -83,19 +78,34 @@ impl RedisConnector {
         let opened = self.open(server, connection_info(admin)).await;
         let connection =
             opened.map_err(|error| errors::classify_admin_login_error(&error, &admin.principal))?;
-        let mut session = RedisSession { connection, place: server.to_string(), info: ServerInfo::default() };
+        let mut session = self.start_session(connection, server);
         let Some(info) = session.query_if_allowed(&["INFO", "server", "replication", "cluster"]).await?
         else {
+            session.missing_discovery_rule = Some("+info");
             return Ok((session, Vec::new()));
         };
         let (server_info, mut others) = parse_info(&info);
         session.info = server_info;
-        if session.info.is_clustered
-            && let Some(nodes) = session.query_if_allowed(&["CLUSTER", "NODES"]).await?
-        {
-            (session.info.id, others) = parse_cluster_nodes(&nodes, self.is_encrypted());
+        if session.info.is_clustered {
+            match session.query_if_allowed(&["CLUSTER", "NODES"]).await? {
+                Some(nodes) => (session.info.id, others) = parse_cluster_nodes(&nodes, self.is_encrypted()),
+                // The members may be declared instead.
+                None if self.servers().len() > 1 => {}
+                None => session.missing_discovery_rule = Some("+cluster|nodes"),
+            }
         }
         Ok((session, others))
+    }
+
+    fn start_session(&self, connection: RedisConnection, server: &Endpoint) -> RedisSession {
+        RedisSession {
+            connection,
+            place: server.to_string(),
+            info: ServerInfo::default(),
+            admin_user: self.settings.admin_user.clone(),
+            is_rewrite_confirmed: self.settings.is_rewrite_confirmed,
+            missing_discovery_rule: None,
+        }
     }
 
     pub fn sentinels(&self) -> &[Endpoint] {
@@ -109,10 +119,12 @@ impl RedisConnector {
     ) -> Result<Vec<Vec<ReportedServer>>, Fault> {
         let opened = self.open(sentinel, self.sentinel_login.clone()).await;
         let connection = opened.map_err(|error| errors::classify_admin_login_error(&error, "default"))?;
-        let session = RedisSession { connection, place: sentinel.to_string(), info: ServerInfo::default() };
+        let session = self.start_session(connection, sentinel);
         let mut groups = Vec::new();
         for primary in session.query::<Vec<Vec<String>>>(&["SENTINEL", "MASTERS"]).await? {
-            let Some([_, name]) = primary.chunks_exact(2).find(|pair| pair[0] == "name") else { continue };
+            let Some([_, name]) = primary.chunks_exact(2).find(|pair| pair[0] == "name") else {
+                return Err(Fault::retryable("it lists a primary without a name"));
+            };
             let replicas: Vec<Vec<String>> = session.query(&["SENTINEL", "REPLICAS", name]).await?;
             groups.push(
                 [&primary]
@@ -187,19 +199,23 @@ pub struct RedisSession {
     /// The server's `host:port`, for messages.
     pub place: String,
     pub info: ServerInfo,
-}
-
-/// Where a server persists its users.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UserPersistence {
-    AclFile,
-    ConfigFile,
-    MemoryOnly,
-    /// The server has no command that reports it.
-    Unknown,
+    /// Revolve's own user. During an adoption, a superuser may be logged in instead.
+    pub admin_user: String,
+    pub is_rewrite_confirmed: bool,
+    /// The ACL rule without which the server refused to list the other servers.
+    missing_discovery_rule: Option<&'static str>,
 }
 
 impl RedisSession {
+    /// Fails if this server may know others that were not discovered.
+    pub fn check_discovery(&self) -> Result<(), Fault> {
+        let Some(rule) = self.missing_discovery_rule else { return Ok(()) };
+        Err(Fault::rejected(format!(
+            "{}: its replicas and cluster members are unknown, because the administrative user lacks `{rule}`",
+            self.place
+        )))
+    }
+
     /// Runs a read-only command.
     pub async fn query<T: FromRedisValue>(&self, args: &[&str]) -> Result<T, Fault> {
         self.query_raw(args)
@@ -257,45 +273,6 @@ impl RedisSession {
             }
             Err(error) => Err(errors::classify_read_error(&error).with_context(&self.place)),
         }
-    }
-
-    pub async fn user_persistence(&self) -> Result<UserPersistence, Fault> {
-        let file = match self.query_raw::<Vec<String>>(&["CONFIG", "GET", "aclfile"]).await {
-            Ok(file) => file,
-            Err(error) if error.code() == Some(errors::GENERIC_ERROR) => return Ok(UserPersistence::Unknown),
-            Err(error) => return Err(errors::classify_read_error(&error).with_context(&self.place)),
-        };
-        if file.get(1).is_some_and(|path| !path.is_empty()) {
-            return Ok(UserPersistence::AclFile);
-        }
-        if self.info.run_id.is_empty() {
-            // `INFO` failed when the session was opened. Run it again to get the server's error.
-            self.query::<String>(&["INFO", "server"]).await?;
-        }
-        Ok(if self.info.has_config_file { UserPersistence::ConfigFile } else { UserPersistence::MemoryOnly })
-    }
-
-    /// Whether saving the users rewrites the configuration file. Assumes so if that cannot be read.
-    pub async fn may_rewrite_config(&self) -> bool {
-        matches!(self.user_persistence().await, Ok(UserPersistence::ConfigFile) | Err(_))
-    }
-
-    /// Persists the users so that they survive a restart.
-    pub async fn save_users(&self) -> Result<(), Fault> {
-        let saved = match self.user_persistence().await? {
-            UserPersistence::AclFile => self.execute(&["ACL", "SAVE"]).await,
-            UserPersistence::ConfigFile => self.execute(&["CONFIG", "REWRITE"]).await,
-            UserPersistence::MemoryOnly => Ok(()),
-            UserPersistence::Unknown => match self.query_raw::<()>(&["ACL", "SAVE"]).await {
-                Err(error) if errors::has_no_acl_file(&error) => Ok(()),
-                saved => {
-                    saved.map_err(|error| errors::classify_write_error(&error).with_context(&self.place))
-                }
-            },
-        };
-        saved.map_err(|fault| {
-            fault.with_advice("its users would not survive a restart: give it an `aclfile` that it can write")
-        })
     }
 }
 

@@ -38,6 +38,12 @@ pub(super) static DESCRIPTION: KindDescription = KindDescription {
         CONSUMER_HOST,
         CONSUMER_PORT,
         MANAGE_SECOND_USER,
+        Param::default(
+            "rewrite_config",
+            ParamType::OneOf(&["false", "true"]),
+            "false",
+            "confirms that `CONFIG REWRITE` is safe: no `include` file or command line defines users or loads modules",
+        ),
     ],
     access: &[
         PASSWORD,
@@ -55,6 +61,7 @@ pub struct RedisSettings {
     pub sentinels: Vec<Endpoint>,
     pub admin_user: String,
     pub manages_second_user: bool,
+    pub is_rewrite_confirmed: bool,
 }
 
 impl RedisSettings {
@@ -65,6 +72,13 @@ impl RedisSettings {
         crate::check_user_name(admin_user).map_err(|error| ParamError::invalid("admin_user", error))?;
         let sentinels = parse_endpoints("sentinels", params.text("sentinels")?, SENTINEL_PORT)?;
         let manages_second_user = params.flag(MANAGE_SECOND_USER.name)?;
-        Ok(Self { network, sentinels, admin_user: admin_user.to_owned(), manages_second_user })
+        let is_rewrite_confirmed = params.flag("rewrite_config")?;
+        Ok(Self {
+            network,
+            sentinels,
+            admin_user: admin_user.to_owned(),
+            manages_second_user,
+            is_rewrite_confirmed,
+        })
     }
 }

@@ -37,6 +37,7 @@ pub async fn measure_usage(servers: &[RedisServer], admin: &str, name: &str) -> 
             Err(fault) => coverage_gaps.push(fault.message),
         }
     }
+    coverage_gaps.extend(servers.iter().filter_map(RedisServer::discovery_fault).map(|fault| fault.message));
     if per_server.is_empty() {
         return ObservedUsage::unmeasured(coverage_gaps.join("; "));
     }

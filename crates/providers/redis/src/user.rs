@@ -63,6 +63,10 @@ impl AclUser {
         if self.is_enabled && remaining == self.hashes { Vec::new() } else { rules_for_passwords(remaining) }
     }
 
+    pub fn can_log_in(&self) -> bool {
+        self.is_enabled && (self.accepts_any_password || !self.hashes.is_empty())
+    }
+
     /// Whether it accepts this password.
     pub fn accepts_hash(&self, hash: &str) -> bool {
         self.is_enabled && self.hashes.iter().any(|stored| stored == hash)

@@ -1,0 +1,167 @@
+//! Saves a server's users, unless the server might not start from the saved file.
+//!
+//! `CONFIG REWRITE` copies every user and module into the main file. Redis then fails to start if an `include` file or
+//! its command line defines one of them too, and no command shows either. So Revolve rewrites the file only if:
+//!
+//! - the target has `rewrite_config: true`;
+//! - its user was granted `+config|rewrite` by name, which confirms the same for users, but not for modules; or
+//! - the server has already rewritten the file since it started, so that doing it again adds no duplicate.
+//!
+//! Redis also writes some ACL rules in a form that it cannot read. Those prevent saving to either kind of file.
+
+use provider_sdk::Fault;
+
+use crate::{errors, session::RedisSession, user::AclUser};
+
+pub const REWRITE_RULE: &str = "+config|rewrite";
+pub const REWRITE_ADVICE: &str = "`CONFIG REWRITE` leaves Redis unable to restart if an `include` file or its command \
+    line defines users or loads modules, and Revolve cannot see those. Move the users to an `aclfile`, or confirm that \
+    there are none with the target parameter `rewrite_config: true` (`--param rewrite_config=true` for `revolve adopt`)";
+/// These are part of the server, and have no `loadmodule` line.
+const BUILT_IN_MODULES: [&str; 2] = ["lua", "vectorset"];
+
+/// Where a server persists its users.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum UserPersistence {
+    AclFile,
+    /// Without the operator's confirmation, the file may be rewritten only until the server restarts.
+    ConfigFile {
+        is_confirmed: bool,
+    },
+    MemoryOnly,
+    /// The server has no command that reports it.
+    Unknown,
+    /// The server might not start from the saved file. Holds the reason and the next step.
+    Unsafe(String),
+}
+
+impl RedisSession {
+    pub async fn user_persistence(&self) -> Result<UserPersistence, Fault> {
+        let mut persistence = self.find_user_file().await?;
+        if persistence == UserPersistence::MemoryOnly {
+            return Ok(persistence);
+        }
+        let place = &self.place;
+        let is_config_file = matches!(persistence, UserPersistence::ConfigFile { .. });
+        let lines: Vec<String> = self.query(&["ACL", "LIST"]).await?;
+        for line in &lines {
+            if let Some(problem) = find_unreadable_rule(line, is_config_file) {
+                let name = line.split(' ').nth(1).unwrap_or_default();
+                return Ok(UserPersistence::Unsafe(format!(
+                    "{place} might not restart after saving its users, because `{name}` has {problem}: change that user first"
+                )));
+            }
+        }
+        if is_config_file && !self.is_rewrite_confirmed {
+            let info: String = self.query(&["INFO", "commandstats", "modules"]).await?;
+            let is_granted = lines.iter().filter_map(|line| AclUser::parse(line)).any(|user| {
+                // Redis 7.0 can list the rule by name although it was granted with a category.
+                let has_category = user.rules.iter().any(|rule| rule.starts_with("+@"));
+                user.name == self.admin_user
+                    && !has_category
+                    && user.rules.iter().any(|rule| rule == REWRITE_RULE)
+            });
+            if is_granted && !has_loaded_modules(&info) {
+                persistence = UserPersistence::ConfigFile { is_confirmed: true };
+            } else if !has_rewritten_config(&info) {
+                persistence = UserPersistence::Unsafe(format!("{place} has no ACL file. {REWRITE_ADVICE}"));
+            }
+        }
+        Ok(persistence)
+    }
+
+    /// Fails if saving the users is unsafe. Changes nothing.
+    pub async fn check_safe_to_save(&self) -> Result<UserPersistence, Fault> {
+        let persistence = self.user_persistence().await?;
+        if let UserPersistence::Unsafe(reason) = &persistence {
+            return Err(Fault::rejected(reason));
+        }
+        Ok(persistence)
+    }
+
+    /// Persists the users so that they survive a restart, if the server has a file for them.
+    pub async fn save_users(&self) -> Result<(), Fault> {
+        self.save_users_to(&self.user_persistence().await?).await.map(drop)
+    }
+
+    /// Returns `false` if the server has no file for its users.
+    pub async fn save_users_to(&self, persistence: &UserPersistence) -> Result<bool, Fault> {
+        let command = match persistence {
+            UserPersistence::AclFile | UserPersistence::Unknown => ["ACL", "SAVE"],
+            UserPersistence::ConfigFile { .. } => ["CONFIG", "REWRITE"],
+            UserPersistence::MemoryOnly => return Ok(false),
+            UserPersistence::Unsafe(reason) => return Err(Fault::rejected(reason)),
+        };
+        match self.query_raw::<()>(&command).await {
+            Ok(()) => Ok(true),
+            Err(error) if errors::has_no_acl_file(&error) => Ok(false),
+            Err(error) => Err(errors::classify_write_error(&error).with_context(&self.place).with_advice(
+                "its users would not survive a restart: give it an `aclfile` that it can write",
+            )),
+        }
+    }
+
+    async fn find_user_file(&self) -> Result<UserPersistence, Fault> {
+        let file = match self.query_raw::<Vec<String>>(&["CONFIG", "GET", "aclfile"]).await {
+            Ok(file) => file,
+            Err(error) if error.code() == Some(errors::GENERIC_ERROR) => return Ok(UserPersistence::Unknown),
+            Err(error) => return Err(errors::classify_read_error(&error).with_context(&self.place)),
+        };
+        if file.get(1).is_some_and(|path| !path.is_empty()) {
+            return Ok(UserPersistence::AclFile);
+        }
+        if self.info.has_config_file {
+            return Ok(UserPersistence::ConfigFile { is_confirmed: self.is_rewrite_confirmed });
+        }
+        if self.info.run_id.is_empty() {
+            // `INFO` may have been refused, and only it shows a configuration file.
+            self.check_discovery()?;
+        }
+        Ok(UserPersistence::MemoryOnly)
+    }
+}
+
+/// Describes what Redis could not read back from a line of `ACL LIST`, which it saves as it is.
+fn find_unreadable_rule(line: &str, is_config_file: bool) -> Option<&'static str> {
+    if is_config_file && line.contains(['"', '\'']) {
+        return Some("a quote in its name or rules");
+    }
+    let words: Vec<&str> = line.split(' ').skip(2).collect();
+    let mut is_in_selectors = false;
+    for (word, next) in words.iter().zip(words.iter().skip(1)) {
+        is_in_selectors |= word.starts_with('(');
+        if is_in_selectors && word.ends_with(')') && !next.starts_with('(') {
+            return Some("a selector with a pattern that ends in `)`");
+        }
+        if matches!(*word, "~*" | "(~*") && next.starts_with(['~', '%']) {
+            return Some("another key pattern after `~*`");
+        }
+    }
+    None
+}
+
+/// Reads lines such as `module:name=search,ver=20810`.
+fn has_loaded_modules(info: &str) -> bool {
+    let mut names = info.lines().filter_map(|line| line.strip_prefix("module:name=")?.split(',').next());
+    names.any(|name| !BUILT_IN_MODULES.contains(&name))
+}
+
+/// Reads a line such as `cmdstat_config|rewrite:calls=2,usec=9,rejected_calls=0,failed_calls=1`.
+fn has_rewritten_config(info: &str) -> bool {
+    let line = info.lines().find_map(|line| line.strip_prefix("cmdstat_config|rewrite:"));
+    let count = |name: &str| line?.split(',').find_map(|field| field.strip_prefix(name)?.parse::<u64>().ok());
+    count("calls=").zip(count("failed_calls=")).is_some_and(|(calls, failed)| calls > failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_rewrite_and_a_built_in_module_do_not_count() {
+        assert!(has_rewritten_config("cmdstat_config|rewrite:calls=2,rejected_calls=3,failed_calls=1\r\n"));
+        assert!(!has_rewritten_config("cmdstat_config|rewrite:calls=1,rejected_calls=0,failed_calls=1\r\n"));
+        assert!(has_loaded_modules("module:name=vectorset,ver=1\r\nmodule:name=search,ver=2\r\n"));
+        assert!(!has_loaded_modules("# Modules\r\nmodule:name=vectorset,ver=1\r\n"));
+    }
+}

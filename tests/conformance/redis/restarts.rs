@@ -1,0 +1,73 @@
+//! A server starts again after everything that Revolve does there.
+
+use harness::Redis;
+use provider_sdk::{InstallRequest, IssueSeverity, Probe, Requirements, RetireRequest};
+
+use super::{App, connect, create_users, login, overlapping, test_target};
+
+const USERS: &str = "user revolve on >administrator +@all\nuser app on >the_old_password ~app:* +set\n";
+
+#[tokio::test]
+async fn included_users_are_not_rotated_but_are_revoked_in_memory() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("users.conf");
+    std::fs::write(&file, USERS).unwrap();
+    let mut server = Redis::start_with("superuser", |_| format!("include {}\n", file.display())).await;
+    let provider = connect(&test_target(&server, overlapping(), &App(&server)));
+    let [old, new] = ["the_old_password", "the_new_password"].map(login);
+    let fault = provider.preflight(Requirements::rotation(&overlapping())).await.unwrap_err();
+    assert!(fault.message.contains("`rewrite_config: true`"), "{fault}");
+    provider.install(&InstallRequest::initial(&new)).await.unwrap_err();
+    server.open("app", new.password()).await.unwrap_err();
+
+    let mut session = server.open("app", old.password()).await.unwrap();
+    let fault = provider.retire(&RetireRequest { login: &old, survivor: None }).await.unwrap_err();
+    assert!(fault.message.contains("was not saved"), "{fault}");
+    session.command("SET app:key 1").await.unwrap_err();
+    server.open("app", old.password()).await.unwrap_err();
+    assert_eq!(provider.inspector().list_logins().await.unwrap(), ["default"]);
+
+    server.restart().await;
+    // Test logins do not depend on Revolve's own user.
+    server.run("ACL DELUSER revolve").await;
+    assert_eq!(provider.probe(&old).await, Probe::Live);
+    assert!(matches!(&provider.probe_everywhere(&new).await[..], [(_, Probe::Refused(_))]));
+}
+
+#[tokio::test]
+async fn configuration_is_rewritten_once_that_is_confirmed() {
+    let mut server = Redis::start_with("superuser", |_| USERS.to_owned()).await;
+    let (unconfirmed, confirmed) = {
+        let application = App(&server);
+        let mut subject = test_target(&server, overlapping(), &application);
+        let unconfirmed = connect(&subject);
+        subject.params.insert("rewrite_config", "true".into());
+        (unconfirmed, connect(&subject))
+    };
+    let new = login("the_new_password");
+    confirmed.install(&InstallRequest::initial(&new)).await.unwrap();
+    let issues = unconfirmed.check(Requirements::default()).await.unwrap();
+    assert!(matches!(&issues[..], [issue] if issue.severity == IssueSeverity::Notice), "{issues:?}");
+    server.restart().await;
+    server.open("app", new.password()).await.unwrap();
+    unconfirmed.install(&InstallRequest::initial(&new)).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn rules_that_redis_cannot_read_back_are_not_saved() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("users.acl");
+    std::fs::write(&file, "user default on >superuser ~* &* +@all\n").unwrap();
+    let acl_file = format!("aclfile {}\n", file.display());
+    for (config, rules) in
+        [("", "\"~it's\""), (acl_file.as_str(), "%RW~* ~b"), (acl_file.as_str(), "\"(~x) +get)\"")]
+    {
+        let mut server = Redis::start_with("superuser", |_| config.to_owned()).await;
+        create_users(&server).await;
+        server.run(&format!("ACL SETUSER other {rules}")).await;
+        let provider = connect(&test_target(&server, overlapping(), &App(&server)));
+        let fault = provider.install(&InstallRequest::initial(&login("the_new_password"))).await.unwrap_err();
+        assert!(fault.message.contains("because `other` has"), "{rules}: {fault}");
+        server.restart().await;
+    }
+}
