@@ -140,6 +140,11 @@ impl Topology for ScramProvider {
                 });
                 join_all(probes).await
             }
+            // One server is enough to show that a login works, but a refusal needs all members.
+            Err(fault) if fault.class == FailureClass::WrongCredential => {
+                let probe = self.probe(login).await;
+                vec![(String::new(), if probe.is_accepted() { probe } else { Probe::Unknown(fault) })]
+            }
             Err(fault) => vec![(String::new(), Probe::Unknown(fault))],
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use provider_sdk::{Effect, Fault, Login, PreflightIssue, network::Endpoint, provider::merge_server_lists};
+use provider_sdk::{Effect, Fault, Login, PreflightIssue, network::Endpoint};
 use scram::{ClusterMember, Connector, ScramCluster, ScramMechanism};
 
 use crate::session::KafkaSession;
@@ -99,10 +99,17 @@ impl ScramCluster for KafkaCluster {
     async fn describe_open_connections(&self) -> Result<String, Fault> {
         let admin = &self.connector.admin;
         let brokers = self.list_members(admin).await?;
-        let lifetimes = brokers
-            .iter()
-            .map(|broker| async { Ok(vec![self.open(&broker.endpoint, admin).await?.lifetime_ms]) });
-        let lifetimes_ms = merge_server_lists(join_all(lifetimes).await)?;
+        let mut lifetimes_ms = Vec::new();
+        for session in join_all(brokers.iter().map(|broker| self.open(&broker.endpoint, admin))).await {
+            match session {
+                Ok(session) => lifetimes_ms.push(session.lifetime_ms),
+                Err(fault) => {
+                    return Ok(format!(
+                        "Kafka cannot close a user's connections, and it is unknown how long they keep their access at {fault}"
+                    ));
+                }
+            }
+        }
         Ok(match lifetimes_ms.iter().max().filter(|_| !lifetimes_ms.contains(&0)) {
             Some(longest_ms) => format!(
                 "Kafka cannot close a user's connections; those at this listener lose their access within {} s",

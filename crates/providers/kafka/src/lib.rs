@@ -101,6 +101,10 @@ impl TargetKind for Kafka {
         let connector = Connector::new(settings.network, Login::new(settings.admin_user, access))?;
         Ok(Box::new(ScramProvider(Box::new(KafkaCluster { connector, mechanism: settings.mechanism }))))
     }
+
+    fn keeps_connections_open(&self) -> bool {
+        true
+    }
 }
 
 struct KafkaSettings<'a> {

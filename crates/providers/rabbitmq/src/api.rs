@@ -7,7 +7,7 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use provider_sdk::{
-    Effect, Fault, Login,
+    Effect, Fault, FaultCause, Login,
     http::{OutboundHttpClient, ParsedResponse},
     shell::shell_quote,
     tls::with_certificate_advice,
@@ -158,7 +158,7 @@ impl ManagementApi {
     /// Lists the nodes of the cluster, as the queried node sees them.
     pub async fn nodes(&self) -> Result<Vec<ClusterNode>, Fault> {
         let url = self.url(&["nodes"]) + "?columns=name,running";
-        self.get_url(&url).await.map(Option::unwrap_or_default)
+        self.get_list(&url).await
     }
 
     /// Whether the broker is too old to honour the tag [`PROTECTED_TAG`].
@@ -168,12 +168,19 @@ impl ManagementApi {
     }
 
     pub async fn user(&self, name: &str) -> Result<Option<BrokerUser>, Fault> {
-        self.get_path(&["users", name]).await
+        let user: Option<BrokerUser> = self.get_path(&["users", name]).await?;
+        // A proxy without a route to the broker responds with 404 too.
+        if user.is_none() && self.users().await?.iter().any(|listed| listed == name) {
+            return Err(
+                self.with_location(Fault::retryable(format!("user `{name}` is listed, but was not found")))
+            );
+        }
+        Ok(user)
     }
 
     pub async fn users(&self) -> Result<Vec<String>, Fault> {
-        let users: Option<Vec<NamedItem>> = self.get_path(&["users"]).await?;
-        Ok(users.unwrap_or_default().into_iter().map(|user| user.name).collect())
+        let users: Vec<NamedItem> = self.get_list(&self.url(&["users"])).await?;
+        Ok(users.into_iter().map(|user| user.name).collect())
     }
 
     /// Lists the users that have a password. The hashes are not kept.
@@ -184,10 +191,10 @@ impl ManagementApi {
             password_hash: Option<String>,
         }
 
-        let users: Option<Vec<UserWithHash>> = self.get_path(&["users"]).await?;
+        let users: Vec<UserWithHash> = self.get_list(&self.url(&["users"])).await?;
         let has_password =
             |user: &UserWithHash| user.password_hash.as_ref().is_some_and(|hash| !hash.is_empty());
-        Ok(users.unwrap_or_default().into_iter().filter(has_password).map(|user| user.name).collect())
+        Ok(users.into_iter().filter(has_password).map(|user| user.name).collect())
     }
 
     /// Creates or updates a user with a password, or with none that works. The API replaces the tags, so those of
@@ -275,7 +282,7 @@ impl ManagementApi {
     pub async fn channels(&self) -> Result<Vec<ChannelStats>, Fault> {
         let url =
             self.url(&["channels"]) + "?columns=user,vhost,message_stats.publish,message_stats.deliver_get";
-        self.get_url(&url).await.map(Option::unwrap_or_default)
+        self.get_list(&url).await
     }
 
     pub async fn close_connection(&self, name: &str) -> Result<(), Fault> {
@@ -289,6 +296,12 @@ impl ManagementApi {
     /// Gets the resource at a path, or `None` if it does not exist.
     async fn get_path<T: DeserializeOwned>(&self, path: &[&str]) -> Result<Option<T>, Fault> {
         self.get_url(&self.url(path)).await
+    }
+
+    /// Gets a list that every broker has, so a 404 comes from something else, such as a proxy.
+    async fn get_list<T: DeserializeOwned>(&self, url: &str) -> Result<Vec<T>, Fault> {
+        let list = self.get_url(url).await?;
+        list.ok_or_else(|| self.with_location(Fault::unreachable("HTTP 404: check `port` and `path_prefix`")))
     }
 
     async fn get_url<T: DeserializeOwned>(&self, url: &str) -> Result<Option<T>, Fault> {
@@ -341,7 +354,8 @@ impl ManagementApi {
             401 if reason.starts_with("Not ") => Fault::rejected(format!(
                 "`{name}` lacks the tag `administrator`; run: rabbitmqctl set_user_tags {} administrator",
                 shell_quote(name)
-            )),
+            ))
+            .with_cause(FaultCause::Forbidden),
             401 => Fault::wrong_credential(format!("the administrative user `{name}` is refused: {reason}")),
             _ => reply.to_fault(&reason),
         }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use provider_sdk::{Fault, LoginActivity, clients::ClientCounts};
+use provider_sdk::{Fault, FaultCause, LoginActivity, clients::ClientCounts};
 use tokio::time::{Instant, sleep};
 use types::{observation::FailureClass, time::Time};
 
@@ -35,7 +35,9 @@ pub async fn close(api: &ManagementApi, user: &str, keeps_password: bool) -> Res
     let mut empty_polls = 0;
     while empty_polls < REQUIRED_EMPTY_POLLS {
         sleep(POLL_INTERVAL).await;
-        let mut remaining = api.connection_names(user).await?.unwrap_or_default();
+        let Some(mut remaining) = api.connection_names(user).await? else {
+            return Err(Fault::retryable(format!("the broker stopped listing the connections of `{user}`")));
+        };
         if started_at.elapsed() > STATISTICS_DELAY {
             for name in &remaining {
                 if seen.contains(name) && !api.is_in_statistics(name).await? {
@@ -96,7 +98,10 @@ pub async fn sample_activity(api: &ManagementApi, user: &str, since: Time) -> Re
         let (stats, skew_ms) = match api.connection_stats(user).await {
             Ok(stats) => stats,
             // Statistics may be switched off.
-            Err(fault) if fault.class == FailureClass::RejectedByTarget => {
+            Err(fault)
+                if fault.class == FailureClass::RejectedByTarget
+                    && fault.cause != Some(FaultCause::Forbidden) =>
+            {
                 return Ok(LoginActivity::Unsupported);
             }
             Err(fault) => return Err(fault),

@@ -193,6 +193,15 @@ impl Topology for RabbitMqProvider {
         let probe = self.probe(login).await;
         let down = match self.down_nodes().await {
             Ok(nodes) => nodes,
+            // A node that is cut off may still accept the login. A broker that refuses Revolve is reported as such, and
+            // its logins must remain testable.
+            Err(fault)
+                if matches!(probe, Probe::Refused(_)) && fault.class != FailureClass::WrongCredential =>
+            {
+                let fault =
+                    fault.with_context("one node refuses the login, but the others could not be listed");
+                return vec![(String::new(), Probe::Unknown(fault))];
+            }
             Err(fault) => {
                 tracing::debug!(%fault, "failed to list the nodes that are down");
                 Vec::new()
