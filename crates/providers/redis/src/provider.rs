@@ -112,7 +112,7 @@ impl RedisProvider {
 
     /// Logs in twice, then tries a wrong password: a server that accepts any password proves nothing.
     async fn verify_at(&self, server: &RedisServer, login: &Login) -> Result<Probe, Fault> {
-        if !server.is_relevant_for(&login.principal).await {
+        if server.is_interrupted || !server.is_relevant_for(&login.principal).await? {
             return Ok(self.connector.probe_server(server, login).await);
         }
         for _ in 0..VERIFICATIONS {
@@ -180,8 +180,13 @@ impl Provider for RedisProvider {
         let servers = self.discover_servers().await;
         let probes = servers.iter().map(|server| async move {
             match server.is_relevant_for(&login.principal).await {
-                true => self.connector.probe_server(server, login).await,
-                false => Probe::Live,
+                Ok(true) => self.connector.probe_server(server, login).await,
+                Ok(false) => Probe::Live,
+                Err(fault) => {
+                    // A refusal could also mean that this server does not have the user.
+                    let probe = self.connector.probe_server(server, login).await;
+                    if probe == Probe::Live { probe } else { Probe::Unknown(fault) }
+                }
             }
         });
         let mut failed: Vec<Probe> =

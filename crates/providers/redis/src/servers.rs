@@ -57,11 +57,12 @@ impl RedisServer {
     }
 
     /// Whether the user's login must work here. A server that is not required and does not have the user is skipped.
-    pub async fn is_relevant_for(&self, user: &str) -> bool {
+    pub async fn is_relevant_for(&self, user: &str) -> Result<bool, Fault> {
         match &self.session {
-            _ if self.is_required => true,
-            Ok(session) => session.read_user(user).await.is_ok_and(|acl_user| acl_user.is_some()),
-            Err(_) => false,
+            _ if self.is_required => Ok(true),
+            Ok(session) => Ok(session.read_user(user).await?.is_some()),
+            Err(fault) if self.is_interrupted => Err(fault.clone()),
+            Err(_) => Ok(false),
         }
     }
 
