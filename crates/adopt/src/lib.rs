@@ -39,6 +39,7 @@ use model::{
     caps::USERNAME_BYTES,
     level::Level,
     name::NameError,
+    process::attempt::FailureClass,
     resource::{credential::Strategy, target::Target},
     time::Time,
 };
@@ -255,11 +256,11 @@ impl Adoption {
                         .with_context(&context)
                         .with_advice("fix that, or drop the user and repeat the command"));
                 }
-                // The statements have not been run yet, or not all of them.
-                Err(fault) if self.setup.is_provisional => {
+                // The statements have not been run yet.
+                Err(fault) if fault.class == FailureClass::WrongCredential && !self.setup.is_provisional => {}
+                Err(fault) => {
                     self.setup.warnings.push(format!("`{}` cannot be used yet: {fault}", planned.principal));
                 }
-                Err(_) => {}
             }
         }
         Ok(reused)

@@ -200,6 +200,7 @@ fn render_details(request: &PageRequest, grant: &Grant) -> Markup {
             @if wire.revealed_ms > 0 { dt { "Login shown" } dd { "to " (wire.requester) ", " (render_time(wire.revealed_ms, now)) } }
             @if wire.ended_ms > 0 { dt { "Ended" } dd { (wire.end_reason) ", " (render_time(wire.ended_ms, now)) } }
             @if wire.refused_ms > 0 { dt { "Login refused" } dd { (render_time(wire.refused_ms, now)) } }
+            @if !wire.refused_except_at.is_empty() { dt { "Login refused except at" } dd { (wire.refused_except_at.join(", ")) } }
             @if wire.reviewed_ms > 0 { dt { "Reviewed" } dd { (wire.reviewed_by) ": " (wire.review_note) } }
             @if !wire.failure.is_empty() { dt { "Failed" } dd { (render_message(&wire.failure)) } }
             @for note in &wire.notes { dt { "Note" } dd { (render_message(note)) } }

@@ -2,7 +2,7 @@
 
 use model::{
     State,
-    evidence::{RefusalControl, UseCheckResult},
+    evidence::{RefusalControl, RefusalExceptions, UseCheckResult},
     features::{gates::gate_password::PasswordEvidence, leaks::fingerprint::LeakSubject},
     process::{
         attempt::{PlaceObservation, PlaceStatus},
@@ -92,6 +92,21 @@ impl TestResult {
         }
         format!("{}: {}", self.result, self.note)
     }
+}
+
+/// The places that keep these tests from proving a refusal, if all others have refused the value.
+pub fn find_exceptions<'a>(tests: impl IntoIterator<Item = &'a TestResult>) -> Option<RefusalExceptions> {
+    RefusalExceptions::from_results(
+        tests.into_iter().map(|test| (test.place.as_str(), parse_status(&test.result))),
+    )
+}
+
+pub(crate) fn parse_status(result: &str) -> Option<PlaceStatus> {
+    PlaceStatus::ALL.into_iter().find(|status| status.as_str() == result)
+}
+
+pub(crate) fn grant_exceptions(grant: &Grant) -> Vec<String> {
+    RefusalExceptions::from_places(grant.tested_places()).map(|it| it.places).unwrap_or_default()
 }
 
 /// The tests of a rotation: that its new version works and is used, and that the old ones are refused.

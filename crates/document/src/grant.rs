@@ -57,6 +57,9 @@ document! {
         ended: Timestamp = ended_ms,
         /// When a test login was refused
         refused: Timestamp = refused_ms,
+        /// The places that could not be closed or tested, if all others have refused the login
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        refused_except_at: Vec<String>,
         reviewed: Timestamp = reviewed_ms,
         /// When an envelope last passed a drill
         drilled: Timestamp = drilled_ms,
@@ -115,6 +118,7 @@ impl FromRow<&grant::Grant> for v1::Grant {
             end_reason: grant.ended.as_ref().map(|(end, _)| end_reason(end)).unwrap_or_default(),
             ended_ms: or_zero(grant.ended.as_ref().map(|(_, at)| *at)),
             refused_ms: or_zero(grant.proven_refused_at()),
+            refused_except_at: crate::evidence::grant_exceptions(grant),
             reviewed_by: review.map(|review| review.by.clone()).unwrap_or_default(),
             reviewed_ms: review.map_or(0, |review| review.at.0),
             review_note: review.map(|review| review.note.clone()).unwrap_or_default(),

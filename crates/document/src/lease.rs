@@ -39,6 +39,9 @@ document! {
         end_reason: Option<String>,
         /// When a test login was refused
         refused: Timestamp = refused_ms,
+        /// The places that could not be closed or tested, if all others have refused the login
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        refused_except_at: Vec<String>,
         failure: Option<String>,
     }
 }
@@ -156,6 +159,7 @@ pub fn to_wire(grant: &Grant) -> Option<v1::Lease> {
         expires_ms: or_zero(grant.expires),
         end_reason: grant.ended.as_ref().map(|(end, _)| end_reason(end)).unwrap_or_default(),
         refused_ms: or_zero(grant.proven_refused_at()),
+        refused_except_at: crate::evidence::grant_exceptions(grant),
         failure: grant
             .progress
             .retry

@@ -3,6 +3,7 @@
 use model::{
     State,
     command::CreateRevocation,
+    evidence::RefusalExceptions,
     features::gates::gate_password::PasswordEvidence,
     feed::event::{self, EventSubject, RevocationSubject},
     process::{
@@ -95,6 +96,9 @@ document! {
         state: String,
         /// When a test login was refused
         refused: Timestamp = refused_ms,
+        /// The places that could not be closed or tested, if all others have refused the login
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        refused_except_at: Vec<String> = (excepted_places),
         /// The result at each endpoint, if the target has several
         #[serde(skip_serializing_if = "Vec::is_empty")]
         places: Vec<AtPlace>,
@@ -127,6 +131,11 @@ fn receipt_state(wire: &v1::ReceiptStanding) -> &'static str {
     }
 }
 
+fn excepted_places(wire: &v1::Evidence) -> Vec<String> {
+    let results = wire.tests.iter().map(|test| (test.place.as_str(), tests::parse_status(&test.result)));
+    RefusalExceptions::from_results(results).map(|it| it.places).unwrap_or_default()
+}
+
 impl Evidence {
     /// Returns what an operator must do now that a gate's listener refuses its fixed password.
     #[must_use]
@@ -147,7 +156,8 @@ impl Evidence {
     fn is_final(&self) -> bool {
         // A grant that lapsed never had a login.
         let final_states = [VersionState::Destroyed.as_str(), UNVERIFIED, GrantStage::Lapsed.as_str()];
-        self.refused.0 > 0 || final_states.contains(&self.state.as_str())
+        let is_tested_grant = !self.tests.is_empty() && self.subject.parse::<model::name::GrantId>().is_ok();
+        self.refused.0 > 0 || is_tested_grant || final_states.contains(&self.state.as_str())
     }
 
     /// Describes each place (a server, account or address of the target) that is not yet known to refuse the login.
@@ -175,6 +185,14 @@ impl RevocationStatus {
         !self.is_refused()
             && !self.evidence.is_empty()
             && self.evidence.iter().all(|it| it.refused.0 > 0 || it.is_refused_so_far())
+    }
+
+    /// Returns the places that could not be closed or tested, if everything is refused at all others.
+    #[must_use]
+    pub fn exceptions(&self) -> Option<RefusalExceptions> {
+        let is_refused_elsewhere =
+            self.evidence.iter().all(|it| it.refused.0 > 0 || !it.refused_except_at.is_empty());
+        if is_refused_elsewhere { tests::find_exceptions(self.tests()) } else { None }
     }
 
     /// Returns whether no revoked login will get further evidence.

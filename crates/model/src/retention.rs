@@ -142,7 +142,7 @@ impl State {
     }
 
     fn prunable_revocations(&self, now: Time) -> Vec<RevocationId> {
-        let unproven = self.versions.values().filter(|version| !is_proven_invalid(version));
+        let unproven = self.versions.values().filter(|version| !is_proven_invalid(version, self.level()));
         let unproven: BTreeSet<u64> = unproven.filter_map(|version| version.revoked_revision).collect();
         let is_needed = hooks::needed_revocations(self);
         let withdrawals: BTreeSet<RevocationId> =
@@ -234,7 +234,7 @@ impl State {
             let is_kept = newer < always_kept || is_last_of_user || Some(version.number) == first;
             // A key without check URLs is never proven to be refused.
             let is_dropped_key = version.state == VersionState::Destroyed && self.is_key_ring(name);
-            if is_expired && !is_kept && (is_proven_invalid(version) || is_dropped_key) {
+            if is_expired && !is_kept && (is_proven_invalid(version, self.level()) || is_dropped_key) {
                 expired.push(version);
             }
         }
@@ -288,8 +288,10 @@ fn is_past_retention(ended: Time, now: Time) -> bool {
     now.since(ended) >= caps::HISTORY_RETENTION
 }
 
-fn is_proven_invalid(version: &Version) -> bool {
+/// Sessions that could not be closed do not keep a version, because every version of some targets has them.
+fn is_proven_invalid(version: &Version, level: Level) -> bool {
     version.state == VersionState::Destroyed && version.refused.is_some()
+        || level >= Level::SIXTH && version.is_refused_except_sessions()
 }
 
 fn last_change(revocation: &Revocation) -> Time {

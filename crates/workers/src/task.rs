@@ -116,6 +116,8 @@ pub struct ProofContext {
     pub now: Time,
     /// The evidence of the candidate and of the versions to retire.
     pub versions: BTreeMap<u32, VersionEvidence>,
+    /// The versions to retire that were revoked, rather than superseded by a rotation.
+    pub revoked: Vec<u32>,
     /// A revoked value is going to get a successor.
     pub expects_replacement: bool,
     /// A restore has lost the value that applications may still be using.

@@ -268,7 +268,11 @@ async fn abort_after_delivery(stage: &SshStage) {
 
 pub async fn wait_until_proven(stage: &SshStage, id: &str) {
     wait_for_revocation_state(stage, id, "proven", |status| {
-        !status.evidence.is_empty() && status.evidence.iter().all(|row| row.refused_ms > 0)
+        // SSH connections outlive a revocation.
+        let mut tests = status.evidence.iter().flat_map(|row| &row.tests);
+        !status.evidence.is_empty()
+            && status.evidence.iter().all(|row| row.state == "destroyed")
+            && tests.all(|test| test.result == "refused" || test.place == "open sessions")
     })
     .await;
 }

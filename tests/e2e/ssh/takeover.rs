@@ -123,7 +123,12 @@ async fn options_that_the_replacement_of_a_revoked_key_lacks_are_a_finding() {
     stage.servers[0].run(&format!("sed -i 's/^/no-pty /' {KEY_FILE}"));
     assert!(!stage.cluster.cli(["credential", "check", CREDENTIAL]).status.success());
 
-    assert!(stage.cluster.cli(["revoke", CREDENTIAL, "--yes"]).status.success());
+    let revoked = stage.cluster.cli(["revoke", CREDENTIAL, "--yes"]);
+    assert_eq!(revoked.status.code(), Some(2), "{revoked:?}");
+    assert!(
+        String::from_utf8_lossy(&revoked.stdout).contains("refused except at open sessions"),
+        "{revoked:?}"
+    );
     stage.save_current_key("replacement").await;
     assert_eq!(stage.accepted_by("replacement"), [true]);
     let findings = stage.cluster.cli(["finding", "list", "--kind=rights-changed", "--output=json"]).stdout;

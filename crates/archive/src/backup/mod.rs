@@ -97,7 +97,7 @@ impl Archive {
     }
 
     /// The header of the last intact file that leads beyond the uploads that `state` has recorded, and whether `root`
-    /// authenticates it.
+    /// authenticates it. Fails if a later file is damaged and may hide a rollback.
     pub async fn last_unrecorded_upload(
         &self,
         state: &State,
@@ -109,10 +109,10 @@ impl Archive {
         let mut files = self.list_backup_files(&cluster).await?;
         files.retain(|file| file.timeline == timeline && file.last > recorded);
         files.sort_by_key(|file| Reverse(file.last));
+        let mut damaged = None;
         for file in files {
             let (bytes, root) = (self.get(&file.path(&cluster)).await?, Arc::clone(root));
             let header = run_blocking(move || {
-                // The verification of the archive reports damaged files.
                 let Ok(reader) = BackupReader::from_bytes(bytes) else { return Ok(None) };
                 let info = reader.info().clone();
                 Ok(Some((
@@ -120,11 +120,19 @@ impl Archive {
                     reader.chunks(&root).is_ok_and(|mut chunks| matches!(chunks.next(), Some(Ok(_)))),
                 )))
             });
-            if let Some(info) = header.await.map_err(|error| self.storage_error(&error))? {
-                return Ok(Some(info));
+            let Some((info, is_authentic)) = header.await.map_err(|error| self.storage_error(&error))? else {
+                damaged = Some(file.path(&cluster));
+                continue;
+            };
+            if damaged.is_none() || info.ledger.sequence > state.ledger_head().sequence {
+                return Ok(Some((info, is_authentic)));
             }
+            break;
         }
-        Ok(None)
+        let Some(name) = damaged else { return Ok(None) };
+        let reason = "it may have changes that this cluster lacks; unless the cluster's disks were rolled back, move it \
+                      out of the archive";
+        Err(HistoryError::Damaged { name, reason: std::io::Error::other(reason) })
     }
 
     /// Deletes what no restore to `cutoff` or a later moment needs.

@@ -164,6 +164,15 @@ async fn only_the_root_key_authenticates_an_upload_that_the_cluster_lacks() {
 }
 
 #[tokio::test]
+async fn a_damaged_upload_that_the_cluster_lacks_fails_the_rollback_check() {
+    let timeline = Timeline::new(5, "test");
+    timeline.store(&[(2, 2), (2, 5)]).await;
+    fs::write(timeline.path(2, 5), "").unwrap();
+    let found = timeline.archive.last_unrecorded_upload(timeline.state(2), &timeline.root).await;
+    assert!(matches!(found, Err(HistoryError::Damaged { .. })));
+}
+
+#[tokio::test]
 async fn pruning_keeps_what_every_moment_after_the_cutoff_needs() {
     let timeline = Timeline::new(12, "test");
     let files = [(2, 2), (2, 4), (4, 7), (5, 5), (7, 12), (10, 10)];

@@ -308,7 +308,10 @@ async fn explain_missing_proof(client: &Client, status: &RevocationStatus) -> St
     let summary = summarize_unproven(status);
     let open = api::v1::ListRotationsRequest { open_only: true, ..Default::default() };
     // The cause is only a detail, so a failure to read it must not end the wait.
-    let Ok(response) = client.rotations(open).await else { return summary };
+    let response = match client.rotations(open).await {
+        Ok(response) => response,
+        Err(error) => return format!("{summary}; the cause could not be read: {error}"),
+    };
     let unproven = status.evidence.iter().filter(|evidence| evidence.refused.0 == 0);
     let versions = unproven.filter_map(|evidence| evidence.subject.split_once('@'));
     let credentials: BTreeSet<&str> = versions.map(|(credential, _)| credential).collect();

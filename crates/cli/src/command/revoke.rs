@@ -195,6 +195,10 @@ fn conclude(
         }
         _ => "no test could show that the target refuses it",
     };
+    let proof = match status.exceptions() {
+        Some(exceptions) => format!("it is {}", crate::output::escape_line(&exceptions.to_string())),
+        None => proof.to_owned(),
+    };
     let active = active_version(after);
     let replacement = match active {
         Some(number) if number == before.current_version => format!("version {number} stays current"),
@@ -231,6 +235,19 @@ mod tests {
         let status = RevocationStatus::from(&v1::GetRevocationResponse { evidence, ..Default::default() });
         let (sentence, _) = conclude("shop", &status, &Default::default(), &Default::default());
         assert!(sentence.contains("no longer valid at its issuer"), "{sentence}");
+    }
+
+    #[test]
+    fn a_place_that_was_not_tested_is_named() {
+        let tests = [("db", "refused"), ("pool:6432", "cannot be asked")].map(|(place, result)| {
+            v1::TestResult { place: place.into(), result: result.into(), ..Default::default() }
+        });
+        let evidence =
+            vec![v1::Evidence { subject: "bg-1".into(), tests: tests.to_vec(), ..Default::default() }];
+        let status = RevocationStatus::from(&v1::GetRevocationResponse { evidence, ..Default::default() });
+        let (sentence, _) = conclude("shop", &status, &Default::default(), &Default::default());
+        assert!(sentence.contains("it is refused except at pool:6432,"), "{sentence}");
+        assert!(status.is_ended() && !status.is_carried_out());
     }
 
     #[test]

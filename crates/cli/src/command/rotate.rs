@@ -1,7 +1,7 @@
 //! `revolve rotate`: rotates a credential now, and shows the steps as they happen.
 
 use api::v1::{self, GetRotationRequest, TriggerScheduleRequest, resource::Kind as Message};
-use document::{Rotation, Span, TestResult, kind::Kind, wording};
+use document::{Rotation, Span, TestResult, evidence::find_exceptions, kind::Kind, wording};
 use model::{
     caps, evidence::describe_login_use, features::gates::gate_password::PasswordEvidence,
     process::attempt::PlaceStatus, time::Time,
@@ -326,6 +326,15 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
     match rotation.stage.as_str() {
         "settled" if *old == 0 => (format!("{rotated}."), ExitKind::Done),
         "settled" => {
+            let (tests, subject) = (Rotation::from(rotation).evidence, format!("{name}@{old}"));
+            let exceptions = find_exceptions(tests.iter().filter(|test| test.subject == subject));
+            if let Some(exceptions) = exceptions {
+                let at_gates = describe_fixed_passwords(&tests);
+                return (
+                    format!("{rotated}, and version {old} is {exceptions}; {details}.{at_gates}"),
+                    ExitKind::Attention,
+                );
+            }
             (format!("{rotated}, {}", describe_proof(rotation, credential, &details)), ExitKind::Done)
         }
         "drain" if !rotation.first_use_advice.is_empty() && rotation.used_by.is_empty() => {

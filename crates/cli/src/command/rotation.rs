@@ -96,7 +96,7 @@ pub async fn run(app: &App, verb: RotationCommand) -> CommandResult {
             let page = client.rotations(request).await?;
             let mut rotations: Vec<_> = page.rotations.iter().map(Rotation::from).collect();
             if !app.output.is_machine_readable() {
-                explain_waits(&client, &mut rotations).await;
+                explain_waits(app, &client, &mut rotations).await;
             }
             app.output.print_list(&rotations)?;
             if app.output.is_table() {
@@ -140,11 +140,15 @@ pub async fn run(app: &App, verb: RotationCommand) -> CommandResult {
 }
 
 /// Adds what is known about the awaited consumers. The list is still shown if the caller cannot read them.
-async fn explain_waits(client: &Client, rotations: &mut [Rotation]) {
+async fn explain_waits(app: &App, client: &Client, rotations: &mut [Rotation]) {
     if rotations.iter().all(|rotation| rotation.waiting_for.is_empty()) {
         return;
     }
-    for resource in query::fetch_all_resources(client, Kind::Consumer).await.unwrap_or_default() {
+    let consumers = match query::fetch_all_resources(client, Kind::Consumer).await {
+        Ok(consumers) => consumers,
+        Err(error) => return app.output.print_note(&format!("consumers could not be listed: {error}")),
+    };
+    for resource in consumers {
         let Some(api::v1::resource::Kind::Consumer(consumer)) = resource.kind else { continue };
         for rotation in &mut *rotations {
             explain_unreachable_consumer(rotation, &consumer);
@@ -175,7 +179,7 @@ async fn note_halted_rollouts(app: &App, client: &Client, rotations: &[Rotation]
 /// Prints what is known about the consumers that a rotation is still waiting for.
 pub(super) async fn note_wait(app: &App, client: &Client, rotation: Rotation) {
     let mut rotations = [rotation];
-    explain_waits(client, &mut rotations).await;
+    explain_waits(app, client, &mut rotations).await;
     app.output.print_note(&escape_line(&summarize_progress(&rotations[0])));
     note_halted_rollouts(app, client, &rotations).await;
 }

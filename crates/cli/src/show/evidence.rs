@@ -1,7 +1,7 @@
 //! Renders the table of evidence.
 
 use document::TestResult;
-use model::time::Time;
+use model::{evidence::RefusalExceptions, time::Time};
 
 use crate::output::{Output, TableCell, TableRow, Tone, time_format};
 
@@ -28,6 +28,14 @@ impl TableRow for TestResult {
             self.control.clone().into(),
         ]
     }
+}
+
+/// Shows when a temporary login was refused, or else the exceptions to its refusal.
+pub fn refusal_cell(refused_ms: u64, except_at: &[String], now: Time) -> TableCell {
+    if refused_ms > 0 || except_at.is_empty() {
+        return time_format::format_with_relative(refused_ms, now).into();
+    }
+    TableCell::with_tone(RefusalExceptions { places: except_at.to_vec() }.to_string(), Tone::Warn)
 }
 
 /// Renders the table after an empty line, or nothing if there are no tests.

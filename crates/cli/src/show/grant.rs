@@ -46,7 +46,7 @@ impl TableRow for Grant {
             self.decided_by.clone().unwrap_or_default().into(),
             self.username.clone().unwrap_or_default().into(),
             time_format::format_with_relative(self.ended.0, now).into(),
-            time_format::format_with_relative(self.refused.0, now).into(),
+            super::evidence::refusal_cell(self.refused.0, &self.refused_except_at, now),
             self.reason.clone().into(),
         ]
     }

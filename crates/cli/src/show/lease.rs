@@ -45,7 +45,7 @@ impl TableRow for Lease {
             self.requester.clone().into(),
             self.username.clone().unwrap_or_default().into(),
             self.end_reason.clone().unwrap_or_default().into(),
-            time_format::format_with_relative(self.refused.0, now).into(),
+            super::evidence::refusal_cell(self.refused.0, &self.refused_except_at, now),
         ]
     }
 }

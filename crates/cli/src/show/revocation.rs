@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use document::{Receipt, Revocation, RevocationResult, RevocationStatus, wording};
-use model::{process::attempt::PlaceStatus, time::Time};
+use model::{evidence::RefusalExceptions, process::attempt::PlaceStatus, time::Time};
 
 use super::evidence::render_tests;
 use crate::output::{Output, TableCell, TableRow, TextView, Tone, escape_line, time_format};
@@ -71,15 +71,16 @@ impl TextView for RevocationStatus {
         for evidence in &self.evidence {
             let unproven_places = evidence.open_places();
             let probe_result = match evidence.refused.0 {
+                _ if !evidence.refused_except_at.is_empty() => {
+                    let exceptions = RefusalExceptions { places: evidence.refused_except_at.clone() };
+                    format!("login {}", escape_line(&exceptions.to_string()))
+                }
                 0 if evidence.is_refused_so_far() => "refused so far".to_owned(),
                 0 if evidence.tests.iter().any(|test| test.has_status(PlaceStatus::NotProven)) => {
                     "not proven".to_owned()
                 }
                 0 if unproven_places.is_empty() => "may still work".to_owned(),
                 0 => "may still work at some endpoints".to_owned(),
-                _ if evidence.tests.iter().any(|test| test.has_status(PlaceStatus::CannotBeAsked)) => {
-                    "ended, but not tested everywhere".to_owned()
-                }
                 refused_ms => {
                     format!("login refused {}", time_format::format_with_relative(refused_ms, output.now()))
                 }

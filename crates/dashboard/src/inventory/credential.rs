@@ -161,12 +161,14 @@ fn render_probe_status(request: &PageRequest, state: &State, version: &Version) 
     let last_check = state.login_checks().get(&(version.credential.clone(), version.number));
     // A check from before the refusal would read as if the version still worked.
     let last_check = last_check.filter(|check| version.refused.is_none_or(|refused| check.at > refused));
+    let exceptions = model::evidence::RefusalExceptions::from_places(&version.places);
     html! {
         div {
-            @match (version.refused, version.verified) {
-                (Some(at), _) => { "refused " (render_time(at.0, request.now)) },
-                (None, Some(at)) => { "worked " (render_time(at.0, request.now)) },
-                (None, None) => "none yet",
+            @match (version.refused, exceptions, version.verified) {
+                (Some(at), _, _) => { "refused " (render_time(at.0, request.now)) },
+                (None, Some(exceptions), _) => { (exceptions.to_string()) },
+                (None, None, Some(at)) => { "worked " (render_time(at.0, request.now)) },
+                (None, None, None) => "none yet",
             }
             @for place in version.places.iter().filter(|place| !place.place.is_empty() || version.refused.is_none()) {
                 small.below { (place.place) @if !place.place.is_empty() { ": " } (place.found.as_str()) " " (place.note) }

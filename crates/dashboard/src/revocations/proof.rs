@@ -6,6 +6,7 @@ use api::v1;
 use document::{Tone, evidence};
 use model::{
     State,
+    evidence::RefusalExceptions,
     feed::event::{EventSubject, ReasonCode, Revocation, RevocationSubject},
     name::IdentityName,
     process::{
@@ -282,6 +283,14 @@ fn compute_verdict(
     }
     if revocation.code == ReasonCode::Hold {
         return (Tone::Plain, "on hold, login not disabled".to_owned());
+    }
+    let has_refusal = |login: &str| checks.iter().any(|check| check.is_refused() && check.login == login);
+    if let Some(exceptions) =
+        RefusalExceptions::from_results(checks.iter().map(|check| (check.place, check.place_status)))
+        && pruned_logins == 0
+        && checks.iter().all(|check| check.is_refused() || has_refusal(&check.login))
+    {
+        return (Tone::Warn, format!("revoked login {exceptions}"));
     }
     let unrefused: Vec<_> = checks.iter().filter(|check| !check.is_refused()).collect();
     let tone =

@@ -31,7 +31,7 @@ async fn the_title_says_dead_only_when_every_place_refuses() {
     for (second, title) in [
         (PlaceStatus::Refused, "app: revoked login refused after 10s"),
         (PlaceStatus::NotReached, "app: refusal not proven yet (db-2 unreachable)"),
-        (PlaceStatus::CannotBeAsked, "app: refusal not proven yet (db-2 cannot be checked)"),
+        (PlaceStatus::CannotBeAsked, "app: revoked login refused except at db-2"),
     ] {
         let site = RevocationFixture::revoked(0, ReasonCode::KeyCompromise, "leaked");
         assert!(

@@ -31,9 +31,16 @@ impl Grant {
         self.evidence.as_ref().map_or(&[], |evidence| &evidence.places)
     }
 
-    /// When the login was refused at every place where it could be tried, provided that there is such a place.
+    /// When the login was refused at every known place.
     #[must_use]
     pub fn proven_refused_at(&self) -> Option<Time> {
+        let is_proven = self.tested_places().iter().all(|place| place.found == PlaceStatus::Refused);
+        if is_proven { self.refused_at } else { None }
+    }
+
+    /// When the login was refused at every place where it could be tried, provided that there is such a place. Below
+    /// feature level 6, that closes a leak.
+    pub(crate) fn refused_where_tried_at(&self) -> Option<Time> {
         let places = self.tested_places();
         let mut tried = places.iter().filter(|place| place.found != PlaceStatus::CannotBeAsked).peekable();
         let is_proven = tried.peek().is_some() && tried.all(|place| place.found == PlaceStatus::Refused);

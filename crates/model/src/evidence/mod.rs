@@ -7,6 +7,7 @@
 //!
 //! Workers judge each test. This module stores their results, from feature level 5 on.
 
+mod exceptions;
 mod grant;
 mod revival;
 mod rights;
@@ -17,6 +18,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    exceptions::{OPEN_SESSIONS, RefusalExceptions},
     grant::{GrantEvidence, TestedPlaces},
     revival::{EndedLogin, RecordRevivedLogins},
     rights::KeyRights,

@@ -17,6 +17,10 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         (version.number, VersionEvidence { accepted: state.acceptances_of(version), ..stored })
     };
     let revived = rotation.retiring.iter().filter_map(version).filter(|version| version.is_revived());
+    let revoked = rotation.retiring.iter().filter_map(version).filter(|version| {
+        let event = version.revoked_revision.and_then(|revision| state.events().get(&revision));
+        rotation.order == RotationOrder::RevokeFirst || event.is_some_and(|event| event.revocation.is_some())
+    });
     let open = credential.rotation.and_then(|id| state.rotations().get(&id));
     let in_use = state.version_in_use(rotation).as_ref().and_then(version);
     let must_confirm_idle = state.must_confirm_idle(rotation);
@@ -24,6 +28,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         keeps_evidence: state.keeps_evidence(),
         now: state.now(),
         versions: rotation.retiring.iter().chain(&rotation.to).filter_map(version).map(evidence).collect(),
+        revoked: revoked.map(|version| version.number).collect(),
         expects_replacement: open.is_some_and(|open| open.order == RotationOrder::RevokeFirst),
         is_current_lost: state.lost().get(&credential.name).is_some(),
         revived: revived.map(EndedLogin::from).collect(),

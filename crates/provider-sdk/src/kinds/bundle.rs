@@ -148,11 +148,19 @@ impl Bundle {
         String::from_utf8(text).expect("JSON is UTF-8").into()
     }
 
-    /// Like `to_json`, but keeps the unrelated keys of `other` if that is a JSON object.
+    /// Returns what to write over `stored`, whose address and unrelated keys are kept. Fails if it cannot be rewritten.
+    pub fn merge_into(&self, stored: Option<&SecretString>) -> Result<SecretString, crate::Fault> {
+        if self.is_in_place() {
+            return self.rewrite(stored);
+        }
+        Ok(self.keeping_address_of(stored)?.to_json_merged(stored))
+    }
+
+    /// Like `to_json`, but keeps the unrelated keys of `other` if that is a JSON object. A secret that cannot be
+    /// rewritten is returned unchanged, so stores should use [`Self::merge_into`].
     #[must_use]
     pub fn to_json_merged(&self, other: Option<&SecretString>) -> SecretString {
         if self.is_in_place() {
-            // `keeping_address_of` has refused a secret that cannot be rewritten.
             return self.rewrite(other).unwrap_or_else(|_| other.cloned().unwrap_or_default());
         }
         let bundle_json = self.to_json();

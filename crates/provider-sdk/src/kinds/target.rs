@@ -227,6 +227,11 @@ pub trait TargetKind: Send + Sync {
         self.capabilities(target).origin == ValueOrigin::Issued
     }
 
+    /// Whether clients hold connections that outlive their login, and that the provider cannot close.
+    fn keeps_connections_open(&self) -> bool {
+        false
+    }
+
     /// Whether the provider can list sessions and privileges.
     fn can_list_sessions(&self) -> bool {
         false

@@ -70,7 +70,7 @@ pub trait Inspector: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Lists the open sessions at each server that responds. Fails if the target hides them from the administrative
+    /// Lists the open sessions at every server. Fails if one does not respond, or hides them from the administrative
     /// user.
     async fn list_sessions(&self) -> Result<Option<Vec<TargetSession>>, Fault> {
         Ok(None)

@@ -258,8 +258,7 @@ impl Store for SecretsManager {
         if bundle.is_in_place() && current.as_ref().is_some_and(|current| bundle.has_same_login(current)) {
             return Ok(());
         }
-        let bundle = bundle.keeping_address_of(current.as_ref())?;
-        self.put_pending(path, &token, &bundle.to_json_merged(current.as_ref())).await
+        self.put_pending(path, &token, &bundle.merge_into(current.as_ref())?).await
     }
 
     async fn check(&self, path: &str, sample: &Bundle) -> Result<(), Fault> {
@@ -286,8 +285,7 @@ impl Store for SecretsManager {
         }
         let token = replacement_token(bundle, &stored.revision);
         if !stages.has_version(&token) {
-            let bundle = bundle.keeping_address_of(stored.data.as_ref())?;
-            self.put_pending(path, &token, &bundle.to_json_merged(stored.data.as_ref())).await?;
+            self.put_pending(path, &token, &bundle.merge_into(stored.data.as_ref())?).await?;
         }
         self.move_label(path, CURRENT, Some(&stored.revision), Some(&token)).await?;
         // A version that an earlier repair wrote is not pending, and AWS refuses to remove a label that it lacks.

@@ -84,6 +84,10 @@ impl TargetKind for Ldap {
         let admin = Login::new(connector.settings().admin_user.clone(), access);
         Ok(Box::new(LdapProvider::new(connector, admin)))
     }
+
+    fn keeps_connections_open(&self) -> bool {
+        true
+    }
 }
 
 fn check_strategy(settings: &LdapSettings, strategy: &Strategy) -> Result<(), StrategyError> {

@@ -143,7 +143,7 @@ impl RecipeStore {
                 "the secret exists and is not a JSON object: name another `path`{advice}"
             )));
         }
-        Ok(bundle.keeping_address_of(entry.value.as_ref())?.to_json_merged(entry.value.as_ref()))
+        bundle.merge_into(entry.value.as_ref())
     }
 
     fn has_login(&self, entry: &Entry<'_>, bundle: &Bundle) -> Result<bool, Fault> {

@@ -189,6 +189,10 @@ impl TargetKind for Ssh {
             Ok(Box::new(provider))
         }
     }
+
+    fn keeps_connections_open(&self) -> bool {
+        true
+    }
 }
 
 fn rotates_passwords(target: &Target) -> bool {

@@ -116,13 +116,12 @@ impl Store for KvStore {
 
     async fn replace(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
         let version = stored.revision.parse().map_err(|_| Fault::permanent("no version was read"))?;
-        let bundle = bundle.keeping_address_of(stored.data.as_ref())?;
-        self.0.write(path, version, &bundle.to_json_merged(stored.data.as_ref())).await
+        self.0.write(path, version, &bundle.merge_into(stored.data.as_ref())?).await
     }
 
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
         let latest = self.0.read(path).await?;
-        let updated = bundle.keeping_address_of(latest.data.as_ref())?.to_json_merged(latest.data.as_ref());
+        let updated = bundle.merge_into(latest.data.as_ref())?;
         if latest.data.is_some_and(|data| is_same_json(&data, &updated)) {
             return Ok(());
         }
@@ -134,7 +133,7 @@ impl Store for KvStore {
         // If the secret has another login, the candidate was either never promoted or has been overwritten since.
         let Some(data) = latest.data.filter(|data| candidate.has_same_login(data)) else { return Ok(()) };
         let restored = match current {
-            Some(current) => current.keeping_address_of(Some(&data))?.to_json_merged(Some(&data)),
+            Some(current) => current.merge_into(Some(&data))?,
             // The login before it was revoked, so there is nothing to go back to.
             None if candidate.is_in_place() => return Ok(()),
             None => {

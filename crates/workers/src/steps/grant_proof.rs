@@ -15,9 +15,10 @@ use model::{
 use provider_sdk::{ExpiringList, Fault, Login, Probe, Provider};
 
 use super::{
-    StepTools, done, join_notes,
+    StepTools, done, open_sessions,
     places::to_observation,
-    proof::{NO_CONTROL, PlaceProbes, accepted_before, describe, describe_acceptance},
+    proof::{NO_CONTROL, PlaceProbes, accepted_before, describe, describe_acceptance, summarize},
+    proxy::CONSUMER_PLACE,
     retry_delay,
 };
 use crate::{
@@ -28,7 +29,6 @@ use crate::{
 /// Kept short: a lease does not depend on the consumers' address, which this node may be unable to reach.
 const CONSUMER_TIMEOUT_AT_START: Duration = Duration::from_secs(1);
 const CONSUMER_TIMEOUT_AT_END: Duration = Duration::from_secs(3);
-const CONSUMER_PLACE: &str = "the consumers' address";
 /// A temporary login has no version.
 const VERSION: u32 = 0;
 
@@ -132,11 +132,17 @@ pub(super) async fn prove_refused(
     let own_count = places.len();
     let at_consumers = probe_for_consumers(grant, login, provider, CONSUMER_TIMEOUT_AT_END).await;
     places.extend(at_consumers.map(|(place, probe)| to_observation(VERSION, place, probe)));
+    // Leases end too often for another inspection of the target.
+    if !grant.id.is_lease() {
+        let hidden = open_sessions::describe(task, provider).await?;
+        let exception = open_sessions::to_exception(task, hidden.as_deref(), true);
+        places.extend(exception.map(|observation| VersionObservation { version: VERSION, observation }));
+    }
     if let Some(accepted) = &grant.accepted {
         add_controls(task, grant, provider, accepted, &mut places, own_count).await;
     }
-    let note =
-        join_notes(places[..own_count].iter().map(|place| describe(name, &place.observation)).collect());
+    let notes = places[..own_count].iter().map(|place| describe(name, &place.observation)).collect();
+    let note = summarize(notes, &places);
     let has_places = grant.accepted.is_some() || grant.id.is_lease();
     Ok(if has_places { StepOutcome::Observed { note, places } } else { done(note) })
 }

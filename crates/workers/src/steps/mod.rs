@@ -13,6 +13,7 @@ mod internal;
 mod key_lookup;
 pub(crate) mod key_ring;
 mod keys;
+mod open_sessions;
 mod placeholder;
 mod places;
 mod proof;

@@ -25,7 +25,7 @@ use provider_sdk::{
 };
 
 use super::{
-    StepTools, describe_closed_sessions, done, join_notes,
+    StepTools, describe_closed_sessions, done, join_notes, open_sessions, proxy,
     publish::is_replacement,
     rights,
     rotation::{candidate, install_request},
@@ -204,28 +204,26 @@ pub(super) async fn liveness_at_reachable_places(login: &Login, provider: &dyn P
 
 /// Reports closed sessions. Each version stays pending wherever none could be closed.
 pub(super) fn sever_outcome(
-    retiring: &[OpenedVersion],
+    task: &StepTask,
+    rotation: &RotationContext,
     closed: &ClosedSessions,
-    hidden_session_notes: Vec<String>,
+    hidden: Option<String>,
 ) -> StepOutcome {
+    let mut places = Vec::new();
+    for version in rotation.retiring.iter().map(|version| version.number) {
+        let missed = closed.missed.iter().map(|(place, reason)| missed_sessions(place, reason));
+        let exception =
+            open_sessions::to_exception(task, hidden.as_deref(), rotation.proof.revoked.contains(&version));
+        places.extend(missed.chain(exception).map(|observation| VersionObservation { version, observation }));
+    }
     let mut notes = vec![describe_closed_sessions(closed)];
-    notes.extend(hidden_session_notes);
-    let missed = |version: &OpenedVersion| {
-        let number = version.number;
-        let not_reached = |(place, reason): &(String, String)| {
-            let note = format!("its open sessions may still work: {}", strip_place_prefix(reason, place));
-            PlaceObservation::new(place, PlaceStatus::NotReached, note)
-        };
-        closed
-            .missed
-            .iter()
-            .map(move |missed_place| VersionObservation {
-                version: number,
-                observation: not_reached(missed_place),
-            })
-            .collect::<Vec<_>>()
-    };
-    StepOutcome::Observed { note: notes.join("; "), places: retiring.iter().flat_map(missed).collect() }
+    notes.extend(hidden.or_else(|| proxy::describe_unseen_clients(task).map(str::to_owned)));
+    StepOutcome::Observed { note: notes.join("; "), places }
+}
+
+pub(super) fn missed_sessions(place: &str, reason: &str) -> PlaceObservation {
+    let note = format!("its open sessions may still work: {}", strip_place_prefix(reason, place));
+    PlaceObservation::new(place, PlaceStatus::NotReached, note)
 }
 
 pub(super) fn outcome_with_places(note: String, places: Vec<VersionObservation>) -> StepOutcome {

@@ -9,15 +9,15 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::{OptionFuture, join};
 use model::{
-    evidence::{PlaceTest, RefusalControl},
+    evidence::{PlaceTest, RefusalControl, RefusalExceptions},
     process::attempt::{FailureClass, PlaceObservation, PlaceStatus, StepOutcome, VersionObservation},
     time::{Span, Time},
 };
 use provider_sdk::{Fault, KeyRules, Login, Probe, Provider};
 
 use super::{
-    StepTools, done, join_notes, places::to_observation, proxy, publish::is_replacement, retry_delay,
-    revived, steady,
+    StepTools, done, join_notes, open_sessions, places::to_observation, proxy, publish::is_replacement,
+    retry_delay, revived, steady,
 };
 use crate::deadline;
 use crate::task::{OpenedVersion, RotationContext, StepTask};
@@ -91,14 +91,11 @@ pub(super) async fn prove_refused(
         }
         let is_ended_elsewhere = observations.iter().any(|it| it.found == PlaceStatus::Refused);
         if is_ended_elsewhere {
-            match proxy::find_acceptance(task, rotation, provider, &version.login).await {
-                Ok(Some(new)) if observations.iter().all(|it| it.place != new.place) => {
-                    observations.push(new)
-                }
-                Ok(_) => {}
-                Err(note) => notes.push(note),
-            }
+            let at_proxy = proxy::test_retired_login(task, rotation, provider, &version.login).await;
+            let at_proxy = at_proxy.filter(|new| observations.iter().all(|it| it.place != new.place));
+            observations.extend(at_proxy);
         }
+        observations.extend(open_sessions::recorded_exception(rotation, version.number));
         let may_go_on = is_ended_elsewhere
             && (retry_closes_current_sessions(task, rotation, rules, name)
                 || is_replacement(rotation) && judge.since_retirement(version.number) >= LAG_PATIENCE);
@@ -131,8 +128,14 @@ pub(super) async fn prove_refused(
             places.push(VersionObservation { version: login.version, observation });
         }
     }
-    let note = join_notes(notes);
+    let note = summarize(notes, &places);
     Ok(if places.is_empty() { done(note) } else { StepOutcome::Observed { note, places } })
+}
+
+/// Joins the notes of a proof. Its exceptions come first, because the history and the audit log may shorten the text.
+pub(super) fn summarize(notes: Vec<String>, places: &[VersionObservation]) -> String {
+    let exceptions = RefusalExceptions::from_places(places.iter().map(|place| &place.observation));
+    join_notes(exceptions.map(|it| it.to_string()).into_iter().chain(notes).collect())
 }
 
 /// Whether repeating a retirement at every place would also close the sessions of the value that stays in use.

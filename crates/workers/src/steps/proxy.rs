@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use model::process::attempt::{FailureClass, PlaceObservation, PlaceStatus, Step};
-use provider_sdk::{Fault, Login, Probe, Provider, rds_host::is_rds_proxy};
+use provider_sdk::{Fault, Login, Probe, Provider, rds_host::is_rds_proxy, target::find_target_kind};
 
 use super::{places::probe_for_consumers, rotation::candidate};
 use crate::{
@@ -15,6 +15,7 @@ use crate::{
 /// Failed attempts after which a proxy is no longer expected to accept the login. The waits between them add up to about five
 /// minutes.
 const MAX_PROXY_ATTEMPTS: u32 = 24;
+pub(super) const CONSUMER_PLACE: &str = "the consumers' address";
 const PROXY_PARAMS: [&str; 3] = ["consumer_host", "consumer_port", "consumer_tls"];
 /// How long the test of a retired login at a proxy may take. This node may have no route to it.
 const RETIRED_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -68,34 +69,57 @@ pub(super) async fn verify(
 }
 
 /// Returns a pending place if a retired login still works at a proxy, as it can at a pooler with its own password list.
-/// The error is a note that names a proxy which could not be tried.
-pub(super) async fn find_acceptance(
+/// A proxy that cannot be tested is an exception to the proof. It does not stay pending, because this node may never
+/// reach it.
+pub(super) async fn test_retired_login(
     task: &StepTask,
     rotation: &RotationContext,
     provider: &dyn Provider,
     login: &Login,
-) -> Result<Option<PlaceObservation>, String> {
-    if !may_have_proxy(task) || reads_store(task, rotation) {
-        return Ok(None);
+) -> Option<PlaceObservation> {
+    if !may_have_proxy(task) {
+        return None;
     }
-    let tested = deadline::at_most(RETIRED_PROBE_TIMEOUT, provider.probe_for_consumers(login)).await;
-    match tested.ok_or("the address where consumers connect did not respond to the test in time")? {
-        Some((place, Probe::Live)) => {
-            let note = "it still logs in there: remove it from the pooler or proxy";
-            Ok(Some(PlaceObservation::new(place, PlaceStatus::NotReached, note)))
+    let test = async {
+        let first = provider.probe_for_consumers(login).await;
+        // The result is final, so one lost connection must not decide it.
+        if matches!(first, Some((_, Probe::Unknown(_)))) {
+            provider.probe_for_consumers(login).await
+        } else {
+            first
         }
-        Some((place, Probe::Unknown(Fault { message: reason, .. }) | Probe::Untestable(reason))) => {
-            Err(format!("{place}, where consumers connect, could not be tried: {reason}"))
+    };
+    let timed_out = || Some((String::new(), Probe::Untestable("it did not respond in time".to_owned())));
+    let (place, probe) = deadline::at_most(RETIRED_PROBE_TIMEOUT, test).await.unwrap_or_else(timed_out)?;
+    let (found, note) = match probe {
+        Probe::Live if reads_store(task, rotation) => {
+            (PlaceStatus::CannotBeAsked, "it logs in there until the proxy reads the store again".to_owned())
         }
-        Some((_, Probe::Admitted(_) | Probe::Refused(_))) | None => Ok(None),
-    }
+        Probe::Live => {
+            (PlaceStatus::NotReached, "it still logs in there: remove it from the pooler or proxy".to_owned())
+        }
+        Probe::Unknown(Fault { message: reason, .. }) | Probe::Untestable(reason) => {
+            (PlaceStatus::CannotBeAsked, reason)
+        }
+        Probe::Admitted(_) | Probe::Refused(_) => return None,
+    };
+    Some(PlaceObservation::new(if place.is_empty() { CONSUMER_PLACE } else { &place }, found, note))
 }
 
 /// A pooler checks a client's password only when it connects. An idle client has no session at the server to close, and
-/// shares the pool again once its user has a new password.
-pub(super) fn describe_unseen_clients(task: &StepTask) -> Option<String> {
+/// shares the pool again once its user has a new password. If the target declares `pooler`, its provider reports them.
+pub(super) fn describe_unseen_clients(task: &StepTask) -> Option<&'static str> {
     let note = "if consumers connect through a pooler, its open connections may still work: after a leak, restart it";
-    may_have_proxy(task).then(|| note.to_owned())
+    let target = &task.target;
+    if !may_have_proxy(task) || target.params.contains_key("pooler") {
+        return None;
+    }
+    let is_server = find_target_kind(&target.provider).is_ok_and(|kind| {
+        let addresses = kind.address(target).ok().zip(kind.server_address(target).ok());
+        addresses
+            .is_some_and(|(consumers, server)| consumers.host == server.host && consumers.port == server.port)
+    });
+    (!is_server).then_some(note)
 }
 
 fn may_have_proxy(task: &StepTask) -> bool {

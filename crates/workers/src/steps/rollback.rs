@@ -1,7 +1,7 @@
 //! Undoes what an aborted rotation has done, and nothing more.
 
 use model::{
-    process::attempt::{FailureClass, StepOutcome, UnfinishedStep},
+    process::attempt::{FailureClass, PlaceObservation, StepOutcome, UnfinishedStep, VersionObservation},
     time::Span,
 };
 use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, RetireRequest, ValueOrigin};
@@ -9,7 +9,9 @@ use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, RetireRequest, Value
 use super::{
     StepTools, describe_closed_sessions, done, join_notes,
     keys::{describe_lost_token, list_key_ids, overwrites_current, retire_unrecorded_keys},
-    placeholder, proof,
+    open_sessions, placeholder,
+    places::missed_sessions,
+    proof,
     rotation::{
         admin_not_disabled, bundle, candidate, disables_admin, install_request, next_user, with_store_context,
     },
@@ -85,18 +87,11 @@ async fn retire_candidate(
     }
     let may_be_ignored = rotation.waited < rules.usable_after
         && !is_known_to_target(rotation, candidate, rules, provider).await?;
-    let closes_sessions = can_distinguish_sessions(task, tools, candidate, current)?;
-    // If only a login showed the install, a retry after the retirement finds nothing to undo, and closes no session.
-    // A failure here must not prevent the retirement. The second call reports it if it lasts.
-    let closed_early = match closes_sessions && rotation.install != InstallProgress::Installed {
-        true => provider.sever(&request).await.map_or(0, |closed| closed.count),
-        false => 0,
-    };
-    notes.push(provider.retire(&request).await?);
-    if closes_sessions {
-        let mut closed = provider.sever(&request).await?;
-        closed.count += closed_early;
-        notes.push(describe_closed_sessions(&closed));
+    let mut unclosed = Vec::new();
+    if can_distinguish_sessions(task, tools, candidate, current)? {
+        unclosed = retire_and_close_sessions(task, rotation, provider, &request, &mut notes).await?;
+    } else {
+        notes.push(provider.retire(&request).await?);
     }
     if let Some(waiting) =
         wait_for_delay(rotation, rules.usable_after, "know the aborted value, and delete it")
@@ -110,7 +105,7 @@ async fn retire_candidate(
     };
     if rotation.proof.keeps_evidence && !task.target.profile().is_certificate {
         notes.push(restored);
-        return prove_candidate_refused(task, rotation, tools, provider, notes).await;
+        return prove_candidate_refused(task, rotation, tools, provider, notes, unclosed).await;
     }
     for _ in 0..steady::tests_per_round(rules.refused_after) {
         match tools.provider(&task.target, task.access.as_ref())?.probe(&candidate.login).await {
@@ -130,6 +125,35 @@ async fn retire_candidate(
     Ok(done(join_notes(notes)))
 }
 
+/// Returns the places where sessions of the candidate may still be open.
+async fn retire_and_close_sessions(
+    task: &StepTask,
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+    request: &RetireRequest<'_>,
+    notes: &mut Vec<String>,
+) -> Result<Vec<PlaceObservation>, Fault> {
+    // If only a login showed the install, a retry after the retirement finds nothing to undo, and closes no session.
+    // So a failure is retried before the retirement, but does not prevent it for long.
+    let mut closed_early = 0;
+    if rotation.install != InstallProgress::Installed {
+        match provider.sever(request).await {
+            Ok(closed) => closed_early = closed.count,
+            Err(fault) if fault.class.is_transient() && task.failures < open_sessions::MAX_RETRIES => {
+                return Err(fault);
+            }
+            Err(fault) => notes.push(format!("the first attempt to close its sessions failed: {fault}")),
+        }
+    }
+    let hidden = open_sessions::describe(task, provider).await?;
+    notes.push(provider.retire(request).await?);
+    let mut closed = provider.sever(request).await?;
+    closed.count += closed_early;
+    notes.push(describe_closed_sessions(&closed));
+    let exception = open_sessions::to_exception(task, hidden.as_deref(), false);
+    Ok(closed.missed.iter().map(|(place, reason)| missed_sessions(place, reason)).chain(exception).collect())
+}
+
 /// Tests the candidate like any retired version. If a result is provisional, a follow-up rotation repeats the test.
 async fn prove_candidate_refused(
     task: &StepTask,
@@ -137,6 +161,7 @@ async fn prove_candidate_refused(
     tools: &dyn StepTools,
     provider: &dyn Provider,
     mut notes: Vec<String>,
+    unclosed: Vec<PlaceObservation>,
 ) -> Result<StepOutcome, Fault> {
     let retirement = RotationContext {
         retiring: vec![candidate(rotation)?.clone()],
@@ -148,9 +173,14 @@ async fn prove_candidate_refused(
     if let StepOutcome::StillLive { message, .. } = outcome {
         return Err(Fault::retryable(message));
     }
-    let StepOutcome::Observed { note, places } = outcome else { return Ok(outcome) };
+    let StepOutcome::Observed { note, mut places } = outcome else { return Ok(outcome) };
+    let version = candidate(rotation)?.number;
+    for observation in unclosed {
+        places.retain(|tested| tested.observation.place != observation.place);
+        places.push(VersionObservation { version, observation });
+    }
     notes.push(note);
-    Ok(StepOutcome::Observed { note: join_notes(notes), places })
+    Ok(StepOutcome::Observed { note: proof::summarize(notes, &places), places })
 }
 
 /// A target that needs time to know a new key responds to its deletion with "not found", and accepts it later.

@@ -12,8 +12,8 @@ use provider_sdk::{
 };
 
 use super::{
-    StepTools, certificate, done, inherited, join_notes, keys, no_such_step, placeholder, places, proof,
-    proxy, publish, readers, retry_delay, rollback, steady, wait_for_delay, watch,
+    StepTools, certificate, done, inherited, join_notes, keys, no_such_step, open_sessions, placeholder,
+    places, proof, publish, readers, retry_delay, rollback, steady, wait_for_delay, watch,
 };
 use crate::{
     crash::crash_point,
@@ -302,9 +302,8 @@ async fn sever(
         total.count += closed.count;
         total.missed.extend(closed.missed);
     }
-    let hidden = provider.inspector().hidden_sessions().await?;
-    let notes = hidden.into_iter().chain(proxy::describe_unseen_clients(task)).collect();
-    Ok(places::sever_outcome(&rotation.retiring, &total, notes))
+    let hidden = open_sessions::describe(task, provider).await?;
+    Ok(places::sever_outcome(task, rotation, &total, hidden))
 }
 
 /// Returns the requirements that a rotation checks before it changes anything.

@@ -72,6 +72,15 @@ async fn retired_login_that_works_at_a_pooler_stays_pending() {
     assert_eq!(found, [PlaceStatus::Refused, PlaceStatus::NotReached], "{places:?}");
     let closed = stage.perform(Step::Sever, &run).await;
     assert!(expect_success(&closed).contains("its open connections may still work"), "{closed:?}");
+
+    // The sessions that could not be closed and an address that cannot be tested are final exceptions.
+    let StepOutcome::Observed { places, .. } = closed else { panic!("{closed:?}") };
+    let places = places.into_iter().map(|place| (place.version, vec![place.observation])).collect();
+    let closed_port = port::free();
+    stage.set_param("consumer_port", closed_port);
+    let proof = stage.perform(Step::ProveRefused, &RotationContext { places, ..run }).await;
+    let claim = format!("refused except at 127.0.0.1:{closed_port}, open sessions;");
+    assert!(proof.to_string().contains(&claim) && proof.repeat_after().is_none(), "{proof:?}");
 }
 
 #[tokio::test]

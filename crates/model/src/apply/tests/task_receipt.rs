@@ -217,10 +217,11 @@ fn a_refusal_of_a_lease_without_a_control_is_no_proof() {
     let mut machine = machine();
     machine.ok(crate::command::RaiseLevel { to: crate::level::Level::NEWEST });
     let refused = observation("db-1", PlaceStatus::Refused);
-    for (other, is_proven) in [(PlaceStatus::NotProven, false), (PlaceStatus::CannotBeAsked, true)] {
+    for (other, is_refused) in [(PlaceStatus::NotProven, false), (PlaceStatus::CannotBeAsked, true)] {
         let places = vec![observation("db-2", other), refused.clone()];
         let id = use_once(&mut machine, issue("nightly"), places.clone());
-        assert_eq!(lease(&machine, id).proven_refused_at().is_some(), is_proven);
+        assert_eq!(lease(&machine, id).proven_refused_at(), None);
+        assert_eq!(lease(&machine, id).refused_where_tried_at().is_some(), is_refused);
         assert_eq!(logins_of(&machine, "nightly").pop().unwrap().places, places);
     }
 }

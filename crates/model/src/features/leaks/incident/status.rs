@@ -7,11 +7,13 @@ use crate::{
     State,
     access::token::Token,
     caps,
+    evidence::RefusalExceptions,
     features::leaks::fingerprint::{FingerprintMatch, LeakSubject, ValueStatus},
     finding::sanitize_line,
+    level::Level,
     name::{ConsumerName, TargetName},
     process::{
-        attempt::{Job, Liveness, PlaceStatus},
+        attempt::{Job, Liveness},
         grant::Grant,
         rotation::RotationStage,
     },
@@ -181,7 +183,11 @@ impl State {
                 let step =
                     leak.found.admin_secret().map_or("disable it at the target", |_| &secret.next_step);
                 let close = format!("then run `revolve finding close {id} --reason REASON`");
-                (LeakState::Open, format!("Revolve cannot revoke it: {step}, {close}"))
+                let detail = match self.describe_exceptions(&leak.found) {
+                    Some(exceptions) => format!("{exceptions}: end its access there, {close}"),
+                    None => format!("Revolve cannot revoke it: {step}, {close}"),
+                };
+                (LeakState::Open, detail)
             }
             None => (LeakState::Closed, String::new()),
         };
@@ -276,6 +282,9 @@ impl State {
             },
             LeakSubject::Grant(_) => match self.leaked_grant(found) {
                 Some(grant) if grant.proven_refused_at().is_some() => (Refused, grant.refused_at),
+                Some(grant) if self.level() < Level::SIXTH && grant.refused_where_tried_at().is_some() => {
+                    (Refused, grant.refused_at)
+                }
                 Some(grant) if grant.refused_at.is_some() => (Unknown, None),
                 Some(grant) if grant.ended.is_none() => (Works, None),
                 Some(grant) if grant.stage.step().is_some() => (Ending, None),
@@ -303,6 +312,9 @@ impl State {
         let is_token = matches!(found.subject, LeakSubject::Token { .. });
         if let Some(explanation) = self.explain_status_at_gates(found) {
             return explanation;
+        }
+        if let Some(exceptions) = self.describe_exceptions(found) {
+            return exceptions;
         }
         match (status, refused_at) {
             (SecretStatus::Works, _) => match self.leaked_version(found) {
@@ -358,17 +370,18 @@ impl State {
         ))
     }
 
+    fn describe_exceptions(&self, found: &FingerprintMatch) -> Option<String> {
+        let places = match self.leaked_version(found) {
+            Some(version) => version.places.as_slice(),
+            None => self.leaked_grant(found)?.tested_places(),
+        };
+        Some(format!("it is {}", sanitize_line(&RefusalExceptions::from_places(places)?.to_string())))
+    }
+
     fn describe_proof(&self, found: &FingerprintMatch) -> &'static str {
         let evidence = self.leaked_version(found).and_then(|version| version.evidence.as_ref());
-        let grant = if let LeakSubject::Grant(id) = &found.subject { self.grants.get(id) } else { None };
         if evidence.is_some_and(|known| known.revived.is_some()) {
             "it had been enabled again, and the target listed it as disabled"
-        } else if grant
-            .into_iter()
-            .flat_map(|grant| grant.tested_places())
-            .any(|place| place.found != PlaceStatus::Refused)
-        {
-            "a test login was refused wherever one could be tried"
         } else {
             "a test login was refused"
         }
