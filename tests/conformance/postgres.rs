@@ -2,6 +2,7 @@
 
 mod cancelled;
 mod may;
+mod pooler;
 mod shop;
 mod used;
 

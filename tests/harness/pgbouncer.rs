@@ -51,6 +51,23 @@ impl PgBouncer {
         Self::launch(server, &auth_file(logins), "").await
     }
 
+    /// Starts a current version, whose admin console admits `revolve`. Its database `unrelated` is at another server.
+    pub async fn start_newest(server: &Postgres, unrelated: &Postgres, logins: &[(&str, &str)]) -> Self {
+        let lines = format!(
+            "admin_users = revolve\n[databases]\nunrelated = host={} port={} dbname=postgres\n",
+            unrelated.host(),
+            unrelated.port()
+        );
+        // It needs a newer C library than the host's, which is unpacked with it.
+        let root = surroundings::newest_pgbouncer_root();
+        let libraries = root.join(format!("lib/{}-linux-gnu", std::env::consts::ARCH));
+        let loader =
+            if cfg!(target_arch = "aarch64") { "ld-linux-aarch64.so.1" } else { "ld-linux-x86-64.so.2" };
+        let mut command = Command::new(libraries.join(loader));
+        command.arg("--library-path").arg(libraries).arg(root.join("sbin/pgbouncer"));
+        Self::launch_command(command, server, &auth_file(logins), &lines).await
+    }
+
     /// Replaces the auth file and makes the pooler reload it.
     pub fn set_auth_file(&mut self, logins: &[(&str, &str)]) {
         // PgBouncer does not notice a file that is rewritten with the same size within a second. It notices a new one.
@@ -73,6 +90,10 @@ impl PgBouncer {
     }
 
     async fn launch(server: &Postgres, list: &str, lines: &str) -> Self {
+        Self::launch_command(Command::new(surroundings::server("pgbouncer")), server, list, lines).await
+    }
+
+    async fn launch_command(mut command: Command, server: &Postgres, list: &str, lines: &str) -> Self {
         let folder =
             tempfile::Builder::new().prefix("revolve-pgbouncer-").tempdir().expect("a temporary directory");
         let (port, directory) = (port::free(), folder.path().display());
@@ -82,7 +103,6 @@ impl PgBouncer {
             server.host(),
             server.port(),
         );
-        let mut command = Command::new(surroundings::server("pgbouncer"));
         command.arg(folder.path().join("pgbouncer.ini"));
         let account = server_account();
         for (name, text) in [("users", list), ("pgbouncer.ini", settings.as_str())] {

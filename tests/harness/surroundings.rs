@@ -205,6 +205,12 @@ pub fn scanner(name: &str) -> PathBuf {
     }
 }
 
+/// The `usr` directory with a current PgBouncer and its libraries.
+#[must_use]
+pub fn newest_pgbouncer_root() -> PathBuf {
+    required("REVOLVE_TEST_PGBOUNCER_BIN").with_file_name("")
+}
+
 /// The binary of Pebble, an ACME server.
 #[must_use]
 pub fn pebble() -> PathBuf {

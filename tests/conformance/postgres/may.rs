@@ -3,10 +3,10 @@
 use futures::future::join_all;
 use harness::{Postgres, surroundings::other_postgres};
 use model::resource::permissions::LeasePermissions;
-use provider_sdk::{IssueSeverity, Login, RetireRequest};
+use provider_sdk::{IssueSeverity, Login, Probe, RetireRequest};
 use secrecy::SecretString;
 
-use super::shop::{Shop, TEMPLATE, assert_denied, lease_permissions, query_number};
+use super::shop::{PASSWORD, Shop, TEMPLATE, assert_denied, lease_permissions, query_number};
 
 #[tokio::test]
 async fn login_can_access_only_its_tables_columns_and_rows() {
@@ -38,21 +38,47 @@ async fn concurrent_leases_on_one_table_are_created_and_removed() {
 }
 
 #[tokio::test]
-async fn a_renamed_login_does_not_count_as_retired() {
+async fn a_renamed_temporary_role_is_ended_with_its_sessions() {
     let shop = Shop::open(Postgres::start().await).await;
     let may = lease_permissions(&["shop.orders"], &[]);
     shop.apply_fixes(&may).await;
-    let (name, _session) = shop.lease(&may).await;
-    let (provider, login) = (shop.provider(), Login::new(name.as_str(), SecretString::from("unused")));
-    let request = RetireRequest { login: &login, survivor: None };
-    shop.run(&format!("ALTER ROLE {name} RENAME TO kept")).await;
-    let (fault, fix) =
-        (provider.retire(&request).await.unwrap_err(), format!(r#"ALTER ROLE "kept" RENAME TO "{name}""#));
-    assert!(fault.message.contains(&fix), "{fault}");
-    shop.run(&fix).await;
-    assert!(provider.retire(&request).await.unwrap().contains("may not log in"));
-    provider.temporary_users().remove_user(&name, TEMPLATE).await.unwrap();
-    assert!(provider.retire(&request).await.unwrap().contains("there is no role"));
+    shop.run("CREATE ROLE similar_role LOGIN PASSWORD 'own' VALID UNTIL 'infinity' CONNECTION LIMIT 8").await;
+    let provider = shop.provider();
+    for change in ["ALTER ROLE kept PASSWORD 'other'", "COMMENT ON ROLE kept IS 'ours'"] {
+        let (name, session) = shop.lease(&may).await;
+        let login = Login::new(name.as_str(), SecretString::from(PASSWORD));
+        let request = RetireRequest { login: &login, survivor: None };
+        shop.run(&format!("ALTER ROLE {name} RENAME TO kept; {change}")).await;
+        assert!(provider.retire(&request).await.unwrap().contains("renamed to `kept`"));
+        assert_eq!(provider.sever(&request).await.unwrap().count, 1);
+        assert!(session.batch_execute("SELECT 1").await.is_err());
+        assert!(matches!(provider.probe_everywhere(&login).await[..], [(_, Probe::Refused(_))]));
+        provider.temporary_users().remove_user(&name, TEMPLATE).await.unwrap();
+        assert!(provider.retire(&request).await.unwrap().contains("there is no role"));
+    }
+    shop.server.try_login("similar_role", "own").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_missing_role_that_may_still_be_in_use_is_not_proven_refused() {
+    let shop = Shop::open(Postgres::start().await).await;
+    let provider = shop.provider();
+    for (name, change, expected) in [
+        ("app", "ALTER ROLE app RENAME TO moved", "if it was renamed"),
+        ("revolve_bg_a", "ALTER ROLE revolve_bg_a RENAME TO kept", "`kept`"),
+        ("revolve_bg_b", "DROP ROLE revolve_bg_b", "sessions of a dropped role"),
+    ] {
+        shop.run(&format!("CREATE ROLE {name} LOGIN PASSWORD '{PASSWORD}' VALID UNTIL 'infinity'")).await;
+        let _session = shop.server.client(name, PASSWORD, "postgres").await.unwrap();
+        shop.run(change).await;
+        let login = Login::new(name, SecretString::from(PASSWORD));
+        provider.retire(&RetireRequest { login: &login, survivor: None }).await.unwrap();
+        let probes = provider.probe_everywhere(&login).await;
+        assert!(
+            matches!(&probes[..], [_, (_, Probe::Untestable(reason))] if reason.contains(expected)),
+            "{probes:?}"
+        );
+    }
 }
 
 async fn check_tables_and_columns(shop: &Shop) {

@@ -138,10 +138,12 @@ pub fn classify_admin_login_error(error: &LoginError, username: &str) -> Fault {
         Err(fault) => return fault,
     };
     let reason = server_message(db_error);
+    if db_error.code == SqlState::INVALID_AUTHORIZATION_SPECIFICATION
+        || matches!(classify_pooler_login_error(error), Probe::Refused(_))
+    {
+        return Fault::wrong_credential(format!("the administrative user `{username}` is refused: {reason}"));
+    }
     match db_error.code {
-        SqlState::INVALID_PASSWORD | SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
-            Fault::wrong_credential(format!("the administrative user `{username}` is refused: {reason}"))
-        }
         SqlState::INVALID_CATALOG_NAME | SqlState::INSUFFICIENT_PRIVILEGE => Fault::rejected(reason),
         _ if is_unknown_to_pooler(db_error) => Fault::rejected(reason),
         _ => Fault::unreachable(reason),

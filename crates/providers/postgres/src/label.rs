@@ -35,12 +35,14 @@ impl RoleLabel {
         Ok(rows.first().and_then(|row| serde_json::from_str(row.get::<_, Option<&str>>(0)?).ok()))
     }
 
-    /// Returns the present name of the role that was created as `name`, if someone has renamed it.
+    /// Returns the present name of the role that was created as `name`, if someone has renamed it. A comment that
+    /// was copied to a second role identifies neither.
     pub async fn find_renamed(client: &AdminSession, name: &str) -> Result<Option<String>, Fault> {
         const QUERY: &str =
             "SELECT rolname::text FROM pg_roles WHERE strpos(shobj_description(oid, 'pg_authid'), $1) > 0";
         let field = format!("\"created_as\":{}", serde_json::Value::from(name));
-        Ok(query(client, QUERY, &[&field]).await?.first().map(|row| row.get(0)))
+        let rows = query(client, QUERY, &[&field]).await?;
+        Ok(if let [row] = &rows[..] { Some(row.get(0)) } else { None })
     }
 
     pub fn to_sql_literal(self, name: &str) -> String {

@@ -21,8 +21,10 @@ mod inspection;
 mod label;
 mod logins;
 mod permissions;
+mod pooler;
 mod preflight;
 mod rds;
+mod renamed;
 mod roles;
 mod rotation_risks;
 mod second_user;
@@ -225,6 +227,10 @@ impl Provider for PostgresProvider {
         };
         issues.extend(self.check_topology(&topology)?);
         issues.extend(self.discover_standbys().await?.describe_unchecked().map(PreflightIssue::notice));
+        issues.extend(topology.unchecked.iter().cloned().map(PreflightIssue::notice));
+        if self.connector.settings().pooler == settings::PoolerKind::PgBouncer {
+            issues.extend(self.describe_pooled_clients().await.map(PreflightIssue::notice));
+        }
         for role in requirements.break_glass_roles {
             issues.extend(preflight::check_break_glass_role(&client, &admin, role).await?);
         }
@@ -288,34 +294,18 @@ impl Provider for PostgresProvider {
             return Ok(format!("`{username}` has one password, which stays in use"));
         }
         let topology = self.topology(SessionSource::Cached).await;
-        let mut notes = Vec::new();
+        let mut results = Vec::new();
         for primary in topology.all_primaries()? {
-            notes.push(roles::retire(&primary.session, username).await?);
+            results.push(roles::retire(primary, request.login).await);
         }
+        let mut notes = results.into_iter().collect::<Result<Vec<String>, Fault>>()?;
         notes.dedup();
         Ok(notes.join("; "))
     }
 
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
         self.protect_admin(request)?;
-        let name = request.login.principal.as_str();
-        let results = self
-            .run_at_all_servers(|client| async move { roles::terminate_sessions(&client, name).await })
-            .await?;
-        let is_standby_reachable = results[1..].iter().any(|(_, result)| result.is_ok());
-        let mut closed = ClosedSessions::default();
-        for (index, (place, result)) in results.into_iter().enumerate() {
-            match result {
-                Ok(count) => closed.count += count,
-                Err(fault)
-                    if index > 0 || (is_standby_reachable && fault.class == FailureClass::Unreachable) =>
-                {
-                    closed.record_missed(place, &fault);
-                }
-                Err(fault) => return Err(fault),
-            }
-        }
-        Ok(closed)
+        self.close_sessions(request, None).await
     }
 
     fn topology(&self) -> Option<&dyn provider_sdk::Topology> {
@@ -342,12 +332,7 @@ impl provider_sdk::Topology for PostgresProvider {
     }
 
     async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
-        let mut probes = self.probe_each_server(login).await;
-        if let [(place, _)] = &mut probes[..] {
-            // A target with a single place leaves its name empty.
-            place.clear();
-        }
-        probes
+        self.probe_each_place(login).await
     }
 
     async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
@@ -360,14 +345,7 @@ impl provider_sdk::Topology for PostgresProvider {
         places: &[String],
     ) -> Result<ClosedSessions, Fault> {
         self.protect_admin(request)?;
-        let name = request.login.principal.as_str();
-        let is_selected = |place: &str| places.iter().any(|selected| selected == place);
-        let results =
-            self.run_at_servers(is_selected, |client| async move {
-                roles::terminate_sessions(&client, name).await
-            })
-            .await?;
-        Ok(results.into_iter().collect())
+        self.close_sessions(request, Some(places)).await
     }
 }
 
@@ -485,10 +463,13 @@ impl Inspector for PostgresProvider {
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         // Sessions are terminated at the standbys even while the primary is down.
-        if self.topology(SessionSource::Cached).await.primaries.is_empty() {
-            return Ok(Some("no primary was found, so undeclared standbys are not known".to_owned()));
-        }
-        Ok(self.discover_standbys().await?.describe_unchecked())
+        let standbys = if self.topology(SessionSource::Cached).await.primaries.is_empty() {
+            Some("no primary was found, so undeclared standbys are not known".to_owned())
+        } else {
+            self.discover_standbys().await?.describe_unchecked()
+        };
+        let pooled = self.describe_pooled_clients().await;
+        Ok(standbys.into_iter().chain(pooled).reduce(|first, second| format!("{first}; {second}")))
     }
 }
 

@@ -17,8 +17,9 @@ use zeroize::Zeroizing;
 use crate::admin_session::AdminSession;
 use crate::check_role_name;
 use crate::errors;
-use crate::label::RoleLabel;
+use crate::renamed;
 use crate::settings::PasswordForm;
+use crate::topology::PrimaryServer;
 use crate::verifier;
 
 /// Whether the row of `pg_roles` is not disabled in one of the ways of [`retire`].
@@ -110,16 +111,16 @@ async fn disabling_clause(client: &AdminSession, username: &str) -> Result<&'sta
 }
 
 /// Removes a role's password and its right to log in. Terminates any session whose open transaction blocks that, so no
-/// client can delay it.
-pub async fn retire(client: &AdminSession, username: &str) -> Result<String, Fault> {
+/// client can delay it. A renamed temporary role gets its name back, so that the later steps find it.
+pub async fn retire(primary: &PrimaryServer, login: &Login) -> Result<String, Fault> {
+    let (client, username) = (&*primary.session, login.principal.as_str());
     let (role, clause) = (quote_role(username)?, disabling_clause(client, username).await?);
     let timeout = LOCK_TIMEOUT.as_millis();
     // While a commit waits for a synchronous standby that is down, the password still works. Standbys are tested later.
-    let statement = format!(
-        "SET LOCAL lock_timeout = {timeout}; SET LOCAL synchronous_commit = local; \
-         ALTER ROLE {role} {clause} PASSWORD NULL"
-    );
-    let result = if clause == "NOLOGIN" {
+    let setup = format!("SET LOCAL lock_timeout = {timeout}; SET LOCAL synchronous_commit = local");
+    let disable = format!("ALTER ROLE {role} {clause} PASSWORD NULL");
+    let mut statement = format!("{setup}; {disable}");
+    let mut result = if clause == "NOLOGIN" {
         format!("`{username}` has no password and may not log in")
     } else {
         format!("`{username}` has no password, and keeps LOGIN because background work may run as that role")
@@ -132,13 +133,14 @@ pub async fn retire(client: &AdminSession, username: &str) -> Result<String, Fau
                 return Ok(format!("{result}; {terminated} sessions that kept it locked were terminated"));
             }
             Err(error) if errors::is_unknown_role(&error) => {
-                let Some(renamed) = RoleLabel::find_renamed(client, username).await? else {
+                let Some(new_name) = renamed::identify(primary, login).await? else {
                     return Ok(format!("there is no role `{username}`"));
                 };
-                return Err(Fault::rejected(format!(
-                    "`{username}` was renamed, and its password may still work: run `ALTER ROLE {} RENAME TO {role}`",
-                    escape_identifier(&renamed)
-                )));
+                statement = format!(
+                    "{setup}; ALTER ROLE {} RENAME TO {role}; {disable}",
+                    escape_identifier(&new_name)
+                );
+                result = format!("{result}; it had been renamed to `{new_name}`");
             }
             Err(error) if errors::is_lock_timeout(&error) => {
                 terminated += terminate_lock_holders(client, username).await?

@@ -59,8 +59,9 @@ pub async fn check_password_accepted(
     let Err(error) = client.batch_execute(&trial).await else { return Ok(None) };
     client.batch_execute("ROLLBACK").await.map_err(|error| errors::classify_read_error(&error))?;
     let fault = roles::classify_password_error(&error, login, form);
-    // A transient failure, such as a concurrent change to the role, is not an issue.
-    Ok((!fault.class.is_transient()).then(|| {
+    Ok(Some(if fault.class.is_transient() {
+        PreflightIssue::notice(format!("a new password for `{name}` could not be tried: {}", fault.message))
+    } else {
         PreflightIssue::refused(format!("the server rejects a new password for `{name}`: {}", fault.message))
     }))
 }

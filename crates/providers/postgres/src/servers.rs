@@ -7,21 +7,26 @@ use std::{collections::BTreeSet, future::Future, net::IpAddr, sync::Arc};
 
 use futures::future::{join, join_all};
 use provider_sdk::{
-    Fault, Login, PlaceKind, Probe, TargetPlace,
+    ClosedSessions, Fault, Login, PlaceKind, Probe, RetireRequest, TargetPlace,
     network::{Endpoint, check_reachable},
 };
 use tokio::{net::lookup_host, time::timeout};
+use types::observation::FailureClass;
 
 use crate::PostgresProvider;
 use crate::admin_session::AdminSession;
 use crate::errors;
 use crate::rds;
+use crate::renamed;
+use crate::roles;
 use crate::session::PostgresConnector;
 use crate::settings::PostgresSettings;
 use crate::topology::ServerTopology;
 use crate::topology::SessionSource;
 
 const UNDECLARED_STANDBY: &str = "this standby is not listed in `standbys`";
+const OTHER_NAMES_PLACE: &str = "other role names";
+const UNKNOWN_STANDBYS_PLACE: &str = "undeclared standbys";
 
 /// Standbys that the target does not declare.
 #[derive(Default)]
@@ -92,10 +97,14 @@ impl PostgresProvider {
         for (server, fault) in &topology.others {
             servers.push((server.clone(), fault.clone().map(Err)));
         }
-        if !topology.primaries.is_empty() {
-            for server in self.discover_standbys().await?.trusted {
-                servers.push((server, None));
-            }
+        // A failure is reported last, so that a revocation still reaches the known servers.
+        let discovered = if topology.primaries.is_empty() {
+            Ok(DiscoveredStandbys::default())
+        } else {
+            self.discover_standbys().await
+        };
+        if let Ok(discovered) = &discovered {
+            servers.extend(discovered.trusted.iter().map(|server| (server.clone(), None)));
         }
         servers.retain(|(server, _)| is_selected(&server.place_name()));
         let operation = &operation;
@@ -110,30 +119,93 @@ impl PostgresProvider {
             };
             (server.place_name(), outcome)
         });
-        Ok(join_all(operations).await)
+        let results = join_all(operations).await;
+        discovered?;
+        Ok(results)
     }
 
-    /// Tries the login at each server. Waits for an unreachable standby only if it is declared.
-    pub async fn probe_each_server(&self, login: &Login) -> Vec<(String, Probe)> {
+    /// Closes a login's sessions at the servers and at the pooler, or only at those of them that are in `places`.
+    pub async fn close_sessions(
+        &self,
+        request: &RetireRequest<'_>,
+        places: Option<&[String]>,
+    ) -> Result<ClosedSessions, Fault> {
+        let name = request.login.principal.as_str();
+        let is_selected =
+            |place: &str| places.is_none_or(|places| places.iter().any(|selected| selected == place));
+        let pooler = self.connector.settings().consumer_endpoint().to_string();
+        let is_pooler_selected = is_selected(&pooler);
+        let results =
+            self.run_at_servers(is_selected, |client| async move {
+                roles::terminate_sessions(&client, name).await
+            })
+            .await;
+        let pooled = if is_pooler_selected { self.close_pooled_clients(request).await } else { Ok(0) };
+        let mut results = results?;
+        if places.is_none()
+            && let [(_, Err(fault)), standbys @ ..] = &results[..]
+        {
+            let is_standby_reachable = standbys.iter().any(|(_, result)| result.is_ok());
+            if !is_standby_reachable || fault.class != FailureClass::Unreachable {
+                return Err(fault.clone());
+            }
+        }
+        results.push((pooler, pooled));
+        Ok(results.into_iter().collect())
+    }
+
+    /// Tries the login at each server. A refusal comes with the ways in that could not be tested.
+    pub async fn probe_each_place(&self, login: &Login) -> Vec<(String, Probe)> {
         let declared = self.declared_servers().into_iter();
         let mut probes =
             join_all(declared.map(|server| async move { (server.place_name(), server.probe(login).await) }))
                 .await;
-        if probes.iter().all(|(_, probe)| matches!(probe, Probe::Unknown(_))) {
-            return probes;
+        let is_down = probes.iter().all(|(_, probe)| matches!(probe, Probe::Unknown(_)));
+        let untested = if is_down { Ok(None) } else { self.probe_undeclared(login, &mut probes).await };
+        if let [(place, _)] = &mut probes[..] {
+            // A target with a single place leaves its name empty.
+            place.clear();
         }
-        for server in self.topology(SessionSource::Cached).await.servers() {
+        let is_incomplete = probes.iter().any(|(_, probe)| matches!(probe, Probe::Unknown(_)));
+        if let Some(refusal) = probes.iter().position(|(_, probe)| matches!(probe, Probe::Refused(_))) {
+            match untested {
+                Ok(untested) => probes.extend(untested),
+                Err(_) if is_incomplete => {}
+                Err(fault) => {
+                    probes[refusal].1 =
+                        Probe::Unknown(fault.with_context("failed to look for standbys and renamed roles"))
+                }
+            }
+        }
+        probes
+    }
+
+    /// Adds the results at undeclared servers to `probes`, and returns any other way in that cannot be tested.
+    async fn probe_undeclared(
+        &self,
+        login: &Login,
+        probes: &mut Vec<(String, Probe)>,
+    ) -> Result<Option<(String, Probe)>, Fault> {
+        let topology = self.topology(SessionSource::Cached).await;
+        for server in topology.servers() {
             if !probes.iter().any(|(place, _)| *place == server.place_name()) {
                 probes.push((server.place_name(), server.probe(login).await));
             }
         }
-        let discovered = match self.discover_standbys().await {
-            Ok(discovered) => discovered,
+        let has_outage = topology
+            .others
+            .iter()
+            .any(|(_, fault)| fault.as_ref().is_some_and(|fault| fault.class.is_transient()));
+        let primary = match topology.primary() {
+            Ok(primary) => primary,
+            Err(fault) if has_outage => return Err(fault),
+            // Logins are also tested at servers that refuse the admin login or have been demoted.
             Err(fault) => {
-                tracing::debug!(%fault, "failed to list the standbys of the server");
-                return probes;
+                return Ok(Some((UNKNOWN_STANDBYS_PLACE.to_owned(), Probe::Untestable(fault.message))));
             }
         };
+        let discovered = self.discover_standbys().await?;
+        // An unreachable standby is waited for only if it is declared.
         let trusted_probes = discovered.trusted.iter().map(|server| async move {
             let mut probe = server.probe(login).await;
             if let Probe::Unknown(fault) = probe {
@@ -148,7 +220,11 @@ impl PostgresProvider {
                 .into_iter()
                 .map(|place| (place, Probe::Untestable(UNDECLARED_STANDBY.to_owned()))),
         );
-        probes
+        if probes.iter().any(|(_, probe)| probe.is_accepted()) {
+            return Ok(None);
+        }
+        let remains = renamed::describe_remains(&primary.session, &login.principal).await?;
+        Ok(remains.map(|reason| (OTHER_NAMES_PLACE.to_owned(), Probe::Untestable(reason))))
     }
 
     /// Lists each server and the consumers' address, with the reason if one is unavailable. Cascading standbys are
@@ -246,7 +322,7 @@ async fn unmatched_addresses(
 }
 
 /// Resolves the host name. Returns an empty list if that fails.
-async fn resolve_addresses(server: &Endpoint, settings: &PostgresSettings) -> Vec<IpAddr> {
+pub async fn resolve_addresses(server: &Endpoint, settings: &PostgresSettings) -> Vec<IpAddr> {
     let resolved = timeout(settings.connect_timeout, lookup_host((server.host.as_str(), server.port))).await;
     match resolved {
         Ok(Ok(found)) => found.map(|address| address.ip()).collect(),

@@ -83,9 +83,16 @@ impl PostgresConnector {
         admin: &Login,
         database: Option<&str>,
     ) -> Result<AdminSession, Fault> {
-        let open =
-            |address| self.connect_as_admin(address, admin, database.unwrap_or(&self.settings.database));
-        let client = self.try_addresses(open).await.map_err(|failure| {
+        let client = self.open_client(admin, database.unwrap_or(&self.settings.database)).await?;
+        let setup = client.batch_execute(&self.setup_statements()).await;
+        setup.map_err(|error| errors::classify_read_error(&error).with_context(&self.place_name()))?;
+        Ok(AdminSession::new(client))
+    }
+
+    /// Logs in as the admin user, and runs no statement.
+    pub async fn open_client(&self, admin: &Login, database: &str) -> Result<Client, Fault> {
+        let open = |address| self.connect_as_admin(address, admin, database);
+        self.try_addresses(open).await.map_err(|failure| {
             match failure {
                 ConnectError::Postgres(error) => errors::classify_admin_login_error(&error, &admin.principal),
                 other @ (ConnectError::Timeout | ConnectError::Unresolved(_)) => {
@@ -93,10 +100,7 @@ impl PostgresConnector {
                 }
             }
             .with_context(&self.place_name())
-        })?;
-        let setup = client.batch_execute(&self.setup_statements()).await;
-        setup.map_err(|error| errors::classify_read_error(&error).with_context(&self.place_name()))?;
-        Ok(AdminSession::new(client))
+        })
     }
 
     pub async fn probe(&self, login: &Login) -> Probe {

@@ -64,6 +64,11 @@ pub(super) static DESCRIPTION: KindDescription = KindDescription {
             TLS_MODES,
             "TLS mode for testing a new login at the consumers' address; defaults to `tls`",
         ),
+        Param::optional(
+            "pooler",
+            ParamType::OneOf(&["pgbouncer", "none"]),
+            "what runs at the consumers' address; with `pgbouncer`, Revolve logs in to its admin console as `admin_user` to close connections. If unset, connections there are reported as not closed",
+        ),
         MANAGE_SECOND_USER,
         // Enough to keep a server busy without using up the connections of its other clients.
         Param::default(
@@ -91,6 +96,15 @@ pub enum PasswordForm {
     Plain,
 }
 
+/// What runs at the consumers' address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PoolerKind {
+    Undeclared,
+    /// Each connection there is a session at a server, as with a virtual address or a TCP load balancer.
+    Absent,
+    PgBouncer,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PostgresSettings {
     pub host: String,
@@ -107,6 +121,7 @@ pub struct PostgresSettings {
     pub consumer_port: u16,
     pub consumer_database: String,
     pub consumer_tls: TlsMode,
+    pub pooler: PoolerKind,
     pub max_connections: usize,
     pub password_form: PasswordForm,
     pub manages_second_user: bool,
@@ -155,6 +170,11 @@ impl PostgresSettings {
             consumer_port: params.port("consumer_port")?.unwrap_or(port),
             consumer_database: params.text("consumer_database")?.unwrap_or(&database).to_owned(),
             consumer_tls,
+            pooler: match params.choice("pooler")? {
+                Some("pgbouncer") => PoolerKind::PgBouncer,
+                Some(_) => PoolerKind::Absent,
+                None => PoolerKind::Undeclared,
+            },
             max_connections: params.count("max_connections")?,
             password_form,
             manages_second_user: params.flag(MANAGE_SECOND_USER.name)?,
@@ -315,6 +335,7 @@ mod tests {
             ("max_connections", "0"),
             ("password_form", "md5"),
             ("consumer_auth", "list"),
+            ("pooler", "pool:6432"),
         ] {
             let mut pairs = vec![("host", "localhost"), ("admin_user", "revolve")];
             pairs.retain(|(known, _)| *known != name);

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Connection limit of a temporary user.
-const CONNECTION_LIMIT: u8 = 8;
+pub const CONNECTION_LIMIT: u8 = 8;
 /// Maximum number of objects or rights that a note lists.
 const MAX_LISTED: usize = 20;
 
@@ -138,7 +138,8 @@ impl PostgresProvider {
             drop_role(&client, name).await?;
             return Ok(format!("`{name}` is removed; it owned nothing"));
         }
-        let has_may = RoleLabel::read(&client, name).await?.is_some_and(|label| label.has_may);
+        let label = RoleLabel::read(&client, name).await?;
+        let has_may = label.is_some_and(|label| label.has_may);
         let (superuser, may_reassign) = read_reassign_privileges(&client, new_owner).await?;
         if !superuser {
             // Reassigning the role's objects needs membership in it, which disappears when the role is dropped.
@@ -164,7 +165,7 @@ impl PostgresProvider {
             all_objects.extend(objects);
             let revoke_functions =
                 revoke_functions_statements(&session, name).await.map_err(with_database)?;
-            let revoke = if has_may {
+            let revoke = if has_may || label.is_none() {
                 grants::revoke_statements(&session, name).await.map_err(with_database)?
             } else {
                 String::new()
@@ -229,7 +230,7 @@ fn classify_cleanup_error(error: &tokio_postgres::Error, name: &str) -> Fault {
     }
 }
 
-fn summarize_list(mut items: Vec<String>) -> String {
+pub fn summarize_list(mut items: Vec<String>) -> String {
     let unlisted_count = items.len().saturating_sub(MAX_LISTED);
     items.truncate(MAX_LISTED);
     if unlisted_count > 0 {
@@ -274,7 +275,7 @@ async fn execute(client: &AdminSession, statement: &str) -> Result<(), Fault> {
     client.batch_execute(statement).await.map_err(|error| errors::classify_write_error(&error))
 }
 
-async fn role_exists(client: &AdminSession, username: &str) -> Result<bool, Fault> {
+pub async fn role_exists(client: &AdminSession, username: &str) -> Result<bool, Fault> {
     let row = client.query_opt("SELECT FROM pg_roles WHERE rolname = $1", &[&username]).await;
     row.map(|row| row.is_some()).map_err(|error| errors::classify_read_error(&error))
 }

@@ -28,6 +28,8 @@ pub struct ServerTopology {
     pub primaries: Vec<PrimaryServer>,
     /// The other servers. Without a primary, those that failed come first, with the reason.
     pub others: Vec<(PostgresConnector, Option<Fault>)>,
+    /// Describes each declared server that did not report whether it is a primary, although another one did.
+    pub unchecked: Vec<String>,
     /// Undeclared servers that the standbys replicate from.
     upstreams: Vec<Endpoint>,
 }
@@ -113,6 +115,12 @@ impl ServerTopology {
         servers
     }
 
+    fn add_unchecked(&mut self, server: PostgresConnector, fault: &Fault) {
+        let place = server.place_name();
+        self.unchecked.push(format!("{place} could not be checked: {}", fault.message_without_place(&place)));
+        self.others.push((server, None));
+    }
+
     fn no_primary_fault(&self) -> Fault {
         if let [(_, Some(fault))] = &self.others[..] {
             return fault.clone();
@@ -186,7 +194,8 @@ impl PostgresProvider {
                     self.add_to_topology(&mut topology, server, response, has_primary).await
                 }
                 Some(Err(fault)) if !has_primary => topology.others.push((server, Some(fault))),
-                Some(Err(_)) | None => topology.others.push((server, None)),
+                Some(Err(fault)) => topology.add_unchecked(server, &fault),
+                None => topology.add_unchecked(server, &Fault::unreachable("it did not respond in time")),
             }
         }
         self.follow_upstreams(&mut topology).await;

@@ -31,15 +31,21 @@ impl PostgresProvider {
         let results = self
             .run_at_all_servers(|client| async move { sample_clients(&client, name, since, goal).await })
             .await?;
-        for (index, (_, result)) in results.into_iter().enumerate() {
+        let has_response = results.iter().any(|(_, result)| result.is_ok());
+        let mut activities: Vec<Result<LoginActivity, Fault>> = Vec::new();
+        for (place, result) in results {
             match result {
                 Ok(server_clients) => clients.extend(server_clients),
-                // A standby that is down has no clients.
-                Err(_) if index > 0 => {}
-                Err(fault) => return Err(fault),
+                Err(fault) => {
+                    let message = format!("{place}: {}", fault.message_without_place(&place));
+                    activities.push(Err(Fault { message, ..fault }));
+                }
             }
         }
-        Ok(clients.into())
+        if has_response {
+            activities.push(Ok(clients.into()));
+        }
+        LoginActivity::merge(activities)
     }
 }
 
@@ -55,16 +61,21 @@ async fn sample_clients(
             coalesce(nullif(application_name, ''), nullif(backend_type, 'client backend'), 'an unnamed client'), \
             coalesce(host(client_addr), 'its own machine') \
         FROM pg_stat_activity WHERE usename = $1 AND application_name <> $2 \
-            AND backend_type IN ('client backend', 'walsender') \
+            AND (backend_start IS NULL OR backend_type IN ('client backend', 'walsender') \
             AND (greatest(backend_start, state_change) > clock_timestamp() - $3::bigint * interval '1 millisecond' \
-                OR state IN ('active', 'fastpath function call', 'idle in transaction'))";
+                OR state IN ('active', 'fastpath function call', 'idle in transaction')))";
     let (mut sampler, mut seen, mut clients) =
         (SessionSampler::start(goal), BTreeSet::<(i32, String)>::new(), ClientCounts::default());
     loop {
         let age_ms = i64::try_from(age(since).as_millis()).unwrap_or(i64::MAX);
         let sessions = client.query(QUERY, &[&username, &APPLICATION_NAME, &age_ms]).await;
         for session in sessions.map_err(|error| errors::classify_read_error(&error))? {
-            if seen.insert((session.get(0), session.get(1))) {
+            let Some(started_at) = session.get::<_, Option<String>>(1) else {
+                return Err(Fault::rejected(format!(
+                    "the sessions of `{username}` are hidden: grant `pg_read_all_stats` to the administrative user"
+                )));
+            };
+            if seen.insert((session.get(0), started_at)) {
                 clients.add(session.get(2), session.get(3));
             }
         }

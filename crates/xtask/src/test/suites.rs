@@ -133,7 +133,7 @@ pub const SUITES: &[Suite] = &[
     Suite::new("ssh", E2E, &[tools::OPENSSH], "The `ssh` kind, with OpenSSH's server and client"),
     Suite::new("topologies", BOTH,
         &[tools::POSTGRES, tools::OTHER_POSTGRES, tools::PGBOUNCER, tools::MARIADB, tools::MYSQL, tools::REDIS, tools::OPENLDAP,
-          tools::OTHER_DIRECTORIES],
+          tools::OTHER_DIRECTORIES, tools::NEWEST_PGBOUNCER],
         "Replicas, clusters, Active Directory, 389 Directory Server, and PostgreSQL 13, 17 and 18"),
     Suite::new("test-tools", E2E, &[tools::POSTGRES, tools::MOTO, tools::PYTHON], "The test harness and the simulated disk"),
     Suite::new(PACKAGES, &[], &[tools::PACKAGING, tools::CONTAINERS, tools::XZ, &[Tool::Releases]],

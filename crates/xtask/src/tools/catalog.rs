@@ -53,6 +53,11 @@ pub const OTHER_POSTGRES: Tools = &[Tool::Conda(
     "",
 )];
 pub const PGBOUNCER: Tools = &[program("pgbouncer", "pgbouncer")];
+/// Debian 12's PgBouncer has no `KILL_CLIENT`.
+pub const NEWEST_PGBOUNCER: Tools = &[Tool::Sid(
+    "REVOLVE_TEST_PGBOUNCER_BIN",
+    &SidPackages { name: "pgbouncer", packages: "pgbouncer libc6 libldap2" },
+)];
 pub const MARIADB_CLIENT: Tools = &[program("mariadb", "mariadb-client-core")];
 pub const MARIADB: Tools = &[
     program("mariadbd", "mariadb-server"),

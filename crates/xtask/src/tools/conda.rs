@@ -40,11 +40,17 @@ impl CondaEnvironment {
     }
 
     fn cache(&self) -> CachedInstall<'static> {
-        // Under root the servers run as another user, who may not be able to read the build directory. An environment
-        // cannot be moved after its installation.
-        let parent = if is_root() { PathBuf::from("/var/cache/revolve-tests") } else { test_env_dir() };
-        CachedInstall { directory: parent.join(format!("conda-{}", self.name)), packages: self.package }
+        CachedInstall {
+            directory: server_cache_dir().join(format!("conda-{}", self.name)),
+            packages: self.package,
+        }
     }
+}
+
+/// Under root the servers run as another user, who may not be able to read the build directory. An environment cannot be
+/// moved after its installation.
+pub fn server_cache_dir() -> PathBuf {
+    if is_root() { PathBuf::from("/var/cache/revolve-tests") } else { test_env_dir() }
 }
 
 /// Returns instructions for the user if the installer is missing.

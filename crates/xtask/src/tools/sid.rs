@@ -8,7 +8,8 @@ use anyhow::{Context, Result};
 
 use super::CachedInstall;
 use super::apt::apt_get;
-use crate::cargo::{run_checked, test_env_dir};
+use super::conda::server_cache_dir;
+use crate::cargo::run_checked;
 
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
@@ -62,7 +63,7 @@ impl SidPackages {
 
     fn cache(&self) -> CachedInstall<'static> {
         CachedInstall {
-            directory: test_env_dir().join(format!("sid-{}", self.name)),
+            directory: server_cache_dir().join(format!("sid-{}", self.name)),
             packages: self.packages,
         }
     }

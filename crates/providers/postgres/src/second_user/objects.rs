@@ -132,7 +132,9 @@ pub async fn check(
             match connector.open_admin_session(&pair.server.admin, Some(database)).await {
                 Ok(session) => comparison.inspect(&session).await?,
                 Err(fault) if fault.class.is_transient() => return Err(fault),
-                Err(_) if comparison.is_one_role() => continue,
+                Err(fault) if comparison.is_one_role() => vec![PreflightIssue::notice(format!(
+                    "the database `{database}` could not be checked for uses of the login's name: {fault}"
+                ))],
                 Err(fault) => comparison.estimate(pair, &fault).await?,
             }
         });

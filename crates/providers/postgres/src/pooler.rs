@@ -1,0 +1,185 @@
+//! Closes a role's connections at PgBouncer. A pooler checks a password only when the client connects, so an idle client
+//! has no session at the server to terminate, and can run queries again once its role has a new password.
+//!
+//! The admin login is sent to the consumers' address only if the target declares `pooler: pgbouncer`.
+
+use std::time::Duration;
+
+use provider_sdk::{Fault, RetireRequest, certificate::ClientCertificate, network::is_loopback};
+use tokio::time::timeout;
+use tokio_postgres::{Client, SimpleQueryMessage};
+
+use crate::{
+    PostgresProvider, errors,
+    servers::resolve_addresses,
+    session::PostgresConnector,
+    settings::{PoolerKind, PostgresSettings},
+};
+
+const CONSOLE_DATABASE: &str = "pgbouncer";
+/// The first version with `KILL_CLIENT`. The older `KILL` closes the connections of every user.
+const KILL_CLIENT_SINCE: (u32, u32) = (1, 24);
+
+impl PostgresProvider {
+    /// Describes the connections at the consumers' address that Revolve cannot close.
+    pub async fn describe_pooled_clients(&self) -> Option<String> {
+        let settings = self.connector.settings();
+        let address = settings.consumer_endpoint();
+        let is_server = address == settings.endpoint() || settings.standbys.contains(&address);
+        let reason = match settings.pooler {
+            PoolerKind::Absent => return None,
+            PoolerKind::Undeclared if is_server => return None,
+            PoolerKind::Undeclared => "the target does not declare `pooler`".to_owned(),
+            PoolerKind::PgBouncer => match self.find_console_limit().await {
+                Ok(limit) => limit?.to_owned(),
+                Err(fault) => fault.message_without_place(&address.to_string()).to_owned(),
+            },
+        };
+        Some(format!(
+            "if {address} is a pooler, its open connections may still work ({reason}): after a leak, restart it"
+        ))
+    }
+
+    /// Closes the login's connections at a declared PgBouncer, unless the surviving login has the same role. PgBouncer
+    /// does not show which password a client has used.
+    pub async fn close_pooled_clients(&self, request: &RetireRequest<'_>) -> Result<u64, Fault> {
+        let name = request.login.principal.as_str();
+        if request.survivor.is_some_and(|survivor| survivor.principal == name) {
+            return Ok(0);
+        }
+        let Some(console) = self.open_console().await? else { return Ok(0) };
+        if !console.can_close_clients().await? {
+            return Ok(0);
+        }
+        console.close_clients(name, self.connector.settings()).await
+    }
+
+    /// Returns why the console does not reach every client.
+    async fn find_console_limit(&self) -> Result<Option<&'static str>, Fault> {
+        let Some(console) = self.open_console().await? else {
+            return Ok(Some("the address is local to each consumer's host"));
+        };
+        if !console.can_close_clients().await? {
+            return Ok(Some("closing them needs PgBouncer 1.24 or later"));
+        }
+        let settings = self.connector.settings();
+        let addresses = resolve_addresses(&settings.consumer_endpoint(), settings).await;
+        let has_several_hosts = addresses
+            .iter()
+            .any(|one| addresses.iter().any(|other| one != other && one.is_ipv4() == other.is_ipv4()));
+        let config = console.show("SHOW CONFIG", ["key", "value"]).await?;
+        let shares_port = config.iter().any(|[key, value]| key == "so_reuseport" && value != "0");
+        Ok((has_several_hosts || shares_port).then_some("several processes may serve that address"))
+    }
+
+    /// Returns `None` if no console is declared, or if each consumer runs a pooler of its own.
+    async fn open_console(&self) -> Result<Option<AdminConsole>, Fault> {
+        let settings = self.connector.settings();
+        let consumer =
+            settings.consumer_settings().map_or_else(|| settings.clone(), |(_, consumer)| consumer);
+        let is_local_to_consumers = is_loopback(&consumer.host) && !is_loopback(&settings.host);
+        if settings.pooler != PoolerKind::PgBouncer || is_local_to_consumers {
+            return Ok(None);
+        }
+        let connector =
+            PostgresConnector::new(consumer, ClientCertificate::from_access(&self.admin.material)?.as_ref())?;
+        let client = connector.open_client(&self.admin, CONSOLE_DATABASE).await.map_err(|fault| {
+            fault.with_advice("check that PgBouncer is running, and its `admin_users` and `auth_dbname`")
+        })?;
+        Ok(Some(AdminConsole { client, timeout: settings.connect_timeout }))
+    }
+}
+
+struct AdminConsole {
+    client: Client,
+    timeout: Duration,
+}
+
+impl AdminConsole {
+    async fn can_close_clients(&self) -> Result<bool, Fault> {
+        let rows = self.show("SHOW VERSION", ["version"]).await?;
+        let version = rows.first().and_then(|[text]| parse_version(text));
+        Ok(version.ok_or_else(|| unexpected_response("SHOW VERSION"))? >= KILL_CLIENT_SINCE)
+    }
+
+    /// One PgBouncer can serve unrelated servers, where a role of the same name is another user.
+    async fn close_clients(&self, name: &str, settings: &PostgresSettings) -> Result<u64, Fault> {
+        let mut clients = self.show("SHOW CLIENTS", ["user", "database", "id"]).await?;
+        clients.retain(|[user, database, _]| user == name && database != CONSOLE_DATABASE);
+        let databases = self.show("SHOW DATABASES", ["name", "host", "port"]).await?;
+        let server_of = |database: &str| {
+            let row = databases.iter().find(|[alias, ..]| alias == database);
+            row.map(|[_, host, port]| (host.clone(), port.clone()))
+        };
+        let consumers_server = server_of(&settings.consumer_database);
+        let mut servers = vec![(settings.host.clone(), settings.port.to_string())];
+        servers
+            .extend(settings.standbys.iter().map(|standby| (standby.host.clone(), standby.port.to_string())));
+        servers.extend(consumers_server.clone());
+        let (mut count, mut unknown_database) = (0, None);
+        for [_, database, id] in &clients {
+            match server_of(database) {
+                Some(server) if servers.contains(&server) => count += u64::from(self.close_client(id).await?),
+                Some(_) if consumers_server.is_some() => {}
+                Some(_) | None => unknown_database = Some(database),
+            }
+        }
+        match unknown_database {
+            None => Ok(count),
+            Some(database) => Err(Fault::retryable(format!(
+                "`{name}` is connected to the database `{database}`, which may be at another server: check `consumer_database`"
+            ))),
+        }
+    }
+
+    /// Returns `false` if the client has already left.
+    async fn close_client(&self, id: &str) -> Result<bool, Fault> {
+        let id: u64 = id.parse().map_err(|_| unexpected_response("SHOW CLIENTS"))?;
+        match self.send(&format!("KILL_CLIENT {id}")).await? {
+            Ok(_) => Ok(true),
+            // The console has one code for all errors.
+            Err(error) if error.as_db_error().is_some_and(|error| error.message() == "client not found") => {
+                Ok(false)
+            }
+            Err(error) => Err(errors::classify_write_error(&error)),
+        }
+    }
+
+    /// Returns these columns of each row. A null, such as the host of a Unix socket, is empty.
+    async fn show<const N: usize>(
+        &self,
+        command: &str,
+        columns: [&'static str; N],
+    ) -> Result<Vec<[String; N]>, Fault> {
+        let messages = self.send(command).await?.map_err(|error| errors::classify_read_error(&error))?;
+        let mut rows = Vec::new();
+        for message in messages {
+            let SimpleQueryMessage::Row(row) = message else { continue };
+            let mut values = columns.map(|_| String::new());
+            for (value, column) in values.iter_mut().zip(columns) {
+                value.push_str(
+                    row.try_get(column).map_err(|_| unexpected_response(command))?.unwrap_or_default(),
+                );
+            }
+            rows.push(values);
+        }
+        Ok(rows)
+    }
+
+    async fn send(
+        &self,
+        command: &str,
+    ) -> Result<Result<Vec<SimpleQueryMessage>, tokio_postgres::Error>, Fault> {
+        let response = timeout(self.timeout, self.client.simple_query(command)).await;
+        response.map_err(|_| Fault::unreachable(format!("PgBouncer did not respond to `{command}` in time")))
+    }
+}
+
+fn parse_version(text: &str) -> Option<(u32, u32)> {
+    let mut numbers = text.strip_prefix("PgBouncer ")?.split('.');
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
+fn unexpected_response(command: &str) -> Fault {
+    Fault::rejected(format!("PgBouncer sent an unexpected response to `{command}`"))
+}

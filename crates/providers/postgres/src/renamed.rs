@@ -1,0 +1,80 @@
+//! Looks for a role that no longer exists under its name. A renamed role keeps its password and its sessions, and a
+//! dropped one keeps its sessions, so a refusal of the old name proves little.
+//!
+//! A temporary role is identified by its comment or by its random password. Failing that, it can be any role with
+//! `VALID UNTIL`, which no statement removes. Other roles have no mark, and may share a password.
+
+use provider_sdk::{Fault, Login, Probe, TEMPORARY_PREFIX};
+
+use crate::{
+    admin_session::AdminSession,
+    catalog::query,
+    label::RoleLabel,
+    temporary::{CONNECTION_LIMIT, role_exists, summarize_list},
+    topology::PrimaryServer,
+};
+
+/// Returns the present name of a missing temporary role, if it is certain.
+pub async fn identify(primary: &PrimaryServer, login: &Login) -> Result<Option<String>, Fault> {
+    if !login.principal.starts_with(TEMPORARY_PREFIX) {
+        return Ok(None);
+    }
+    if let Some(name) = RoleLabel::find_renamed(&primary.session, &login.principal).await? {
+        return Ok(Some(name));
+    }
+    for (name, connection_limit) in list_candidates(&primary.session).await? {
+        // Failed logins can lock an unrelated role, so only the likely ones are tried.
+        if connection_limit != i32::from(CONNECTION_LIMIT) {
+            continue;
+        }
+        let test = primary.connector.test(&Login::new(name.as_str(), login.material.clone())).await;
+        // Without a method, the server may have admitted the role without checking the password.
+        if test.probe.is_accepted() && test.method.is_some() {
+            return Ok(Some(name));
+        }
+        if let Probe::Unknown(fault) = test.probe
+            && fault.class.is_transient()
+        {
+            return Err(fault);
+        }
+    }
+    Ok(None)
+}
+
+/// If the role is missing, describes how it may still be in use.
+pub async fn describe_remains(client: &AdminSession, name: &str) -> Result<Option<String>, Fault> {
+    // The server no longer knows whose sessions these are, so they are not terminated.
+    const ORPHANS: &str =
+        "SELECT pid::text FROM pg_stat_activity WHERE usesysid IS NOT NULL AND usename IS NULL ORDER BY 1";
+    if role_exists(client, name).await? {
+        return Ok(None);
+    }
+    let mut remains = Vec::new();
+    if name.starts_with(TEMPORARY_PREFIX) {
+        let names: Vec<String> =
+            list_candidates(client).await?.iter().map(|(role, _)| format!("`{role}`")).collect();
+        if !names.is_empty() {
+            remains.push(format!("it may have been renamed to one of these: {}", summarize_list(names)));
+        }
+    } else {
+        remains.push("if it was renamed, its password and its sessions still work".to_owned());
+    }
+    let pids: Vec<String> = query(client, ORPHANS, &[]).await?.iter().map(|row| row.get(0)).collect();
+    if !pids.is_empty() {
+        remains.push(format!(
+            "sessions of a dropped role are open: run `pg_terminate_backend` for {}",
+            summarize_list(pids)
+        ));
+    }
+    Ok((!remains.is_empty()).then(|| format!("there is no role `{name}`; {}", remains.join("; "))))
+}
+
+/// Lists the usable roles that may be renamed temporary roles, with their connection limits.
+async fn list_candidates(client: &AdminSession) -> Result<Vec<(String, i32)>, Fault> {
+    const QUERY: &str = "SELECT rolname::text, rolconnlimit FROM pg_roles \
+        WHERE rolvaliduntil IS NOT NULL AND rolname <> session_user \
+            AND (rolcanlogin AND rolvaliduntil > now() OR oid IN (SELECT usesysid FROM pg_stat_activity)) \
+            AND strpos(coalesce(shobj_description(oid, 'pg_authid'), ''), '\"created_as\":' || to_json(rolname)::text) = 0 \
+        ORDER BY oid DESC";
+    Ok(query(client, QUERY, &[]).await?.iter().map(|row| (row.get(0), row.get(1))).collect())
+}

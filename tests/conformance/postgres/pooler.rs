@@ -1,0 +1,73 @@
+//! A retired login's idle connections at PgBouncer are closed, or reported as open.
+
+use harness::{PgBouncer, Postgres, port, postgres::connect};
+use provider_sdk::{ClosedSessions, Login, Material, NodeSettings, Provider, RetireRequest};
+use secrecy::SecretString;
+
+use super::{App, SETUP, test_target};
+
+const PASSWORD: &str = "of an application";
+
+async fn start_server() -> Postgres {
+    let server = Postgres::start().await;
+    let setup = format!(
+        "{SETUP}; ALTER ROLE orders_a PASSWORD '{PASSWORD}'; ALTER ROLE orders_b PASSWORD '{PASSWORD}'"
+    );
+    server.admin().await.batch_execute(&setup).await.unwrap();
+    server
+}
+
+fn provider_behind(server: &Postgres, pooler: &PgBouncer, kind: Option<&str>) -> Box<dyn Provider> {
+    let application = App(server.address());
+    let mut subject = test_target(server, &application);
+    subject.params.insert("consumer_port", pooler.port().to_string());
+    subject.params.extend(kind.map(|kind| ("pooler", kind.to_owned())));
+    let access: Material = SecretString::from("administrator").into();
+    provider_sdk::target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap()
+}
+
+#[tokio::test]
+async fn connections_that_cannot_be_closed_are_reported() {
+    let server = start_server().await;
+    let pooler = PgBouncer::start_with_auth_file(&server, &[("orders_a", PASSWORD)]).await;
+    let login = Login::new("orders_a", SecretString::from(PASSWORD));
+    let request = RetireRequest { login: &login, survivor: None };
+    for (kind, reason, missed) in
+        [(None, "does not declare `pooler`", 0), (Some("pgbouncer"), "admin_users", 1)]
+    {
+        let provider = provider_behind(&server, &pooler, kind);
+        let hidden = provider.inspector().hidden_sessions().await.unwrap().unwrap();
+        assert!(hidden.contains(reason), "{hidden}");
+        assert_eq!(provider.sever(&request).await.unwrap().missed.len(), missed);
+    }
+    let provider = provider_behind(&server, &pooler, Some("none"));
+    assert_eq!(provider.inspector().hidden_sessions().await.unwrap(), None);
+}
+
+mod suite_topologies {
+    use super::*;
+
+    #[tokio::test]
+    async fn console_closes_only_the_connections_of_the_retired_login() {
+        let (server, unrelated) = tokio::join!(start_server(), start_server());
+        let logins = [("revolve", "administrator"), ("orders_a", PASSWORD), ("orders_b", PASSWORD)];
+        let pooler = PgBouncer::start_newest(&server, &unrelated, &logins).await;
+        let address = port::loopback(pooler.port());
+        let retired = connect(address, "orders_a", PASSWORD, "postgres").await.unwrap();
+        let surviving = connect(address, "orders_b", PASSWORD, "postgres").await.unwrap();
+        let namesake = connect(address, "orders_a", PASSWORD, "unrelated").await.unwrap();
+        let [old, new] = ["orders_a", "orders_b"].map(|name| Login::new(name, SecretString::from(PASSWORD)));
+        let provider = provider_behind(&server, &pooler, Some("pgbouncer"));
+        assert_eq!(provider.inspector().hidden_sessions().await.unwrap(), None);
+
+        // The roles keep their passwords and their sessions at the server, so only the console can end a connection.
+        let places = [address.to_string()];
+        for (survivor, count) in [(&old, 0_u64), (&new, 1), (&new, 0)] {
+            let request = RetireRequest { login: &old, survivor: Some(survivor) };
+            assert_eq!(provider.sever_at(&request, &places).await.unwrap(), ClosedSessions::from(count));
+        }
+        assert!(retired.batch_execute("SELECT 1").await.is_err());
+        surviving.batch_execute("SELECT 1").await.unwrap();
+        namesake.batch_execute("SELECT 1").await.unwrap();
+    }
+}
