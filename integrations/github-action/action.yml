@@ -33,7 +33,7 @@ inputs:
   prune:
     description: A label selector. With it, plan and apply remove matching resources that are not in the files.
   allow-empty:
-    description: If true, leak check accepts empty files.
+    description: If true, leak check accepts an empty pipe. Earlier releases also need it for empty files.
   allow-limited-token:
     description: If true, leak check accepts that a limited token finds only the secrets in its scope.
   token:

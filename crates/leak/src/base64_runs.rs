@@ -52,7 +52,8 @@ pub(crate) fn decode_into(run: &[u8], decoded: &mut Vec<u8>) {
 /// Whether a run may be one line of longer base64. Ids and paths rarely have letters of both cases.
 pub(crate) fn may_be_wrapped(run: &[u8]) -> bool {
     let has_both_cases = || run.iter().any(u8::is_ascii_uppercase) && run.iter().any(u8::is_ascii_lowercase);
-    run.len() >= MIN_WRAP_COLUMNS && has_both_cases() || is_hex_line(run)
+    // The padding of a tar file is encoded as `A`.
+    run.len() >= MIN_WRAP_COLUMNS && (has_both_cases() || run.ends_with(b"AAAAAAAA")) || is_hex_line(run)
 }
 
 /// `xxd -p` wraps hexadecimal digits at a width that no hash has.

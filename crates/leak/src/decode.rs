@@ -3,17 +3,18 @@
 use std::{
     cell::Cell,
     collections::{BTreeSet, HashMap},
-    io::Read as _,
     ops::{ControlFlow, Range},
 };
 
-use flate2::bufread::{GzDecoder, ZlibDecoder};
 use text::escapes::EscapeLayers;
 use zeroize::Zeroizing;
 
 use crate::{
-    MAX_INPUT_BYTES, base64_runs,
+    MAX_INPUT_BYTES,
+    archive::{self, gunzip, inflate, is_archive, is_gzip},
+    base64_runs,
     gap::SearchGap,
+    joined,
     private_key::{self, MIN_NUMBER_BYTES},
     unescape,
 };
@@ -36,6 +37,8 @@ pub(crate) const MIN_RUN_BYTES: usize = 8;
 const MIN_HEX_BYTES: usize = 16;
 /// Other characters may be glued to the start of a run, which puts a header this far into the decoded bytes.
 const MAX_HEADER_OFFSET: usize = 64;
+/// A longer run is not one line of wrapped base64.
+const MAX_WRAP_COLUMNS: usize = 128;
 
 /// Stops the search when the work limit is reached.
 pub(crate) type SearchFlow = ControlFlow<()>;
@@ -46,26 +49,41 @@ pub(crate) enum DecodedPart<'a> {
     Text(&'a str, LineOf<'a>),
     /// The secret number of a key, and its line.
     PrivateKey(&'a [u8], usize),
+    /// A file to unpack, and its line.
+    Archive(&'a [u8], usize),
     Gap(SearchGap, usize),
 }
 
 /// The number of bytes that a search may still process.
-pub(crate) struct WorkBudget(Cell<usize>);
+pub(crate) struct WorkBudget {
+    remaining: Cell<usize>,
+    file_bytes: Cell<usize>,
+}
 
 impl WorkBudget {
-    /// A log needs a few passes. A small input may be full of escapes, and so gets more.
     pub(crate) fn for_input(bytes: usize) -> Self {
-        Self(Cell::new(48 * bytes + (2048 * (bytes + 1024)).min(512 << 20)))
+        Self { remaining: Cell::new(Self::allowance(bytes)), file_bytes: Cell::new(bytes) }
+    }
+
+    /// Many small files get as much as one file of their total size.
+    pub(crate) fn add_file(&self, bytes: usize) {
+        let before = self.file_bytes.replace(self.file_bytes.get() + bytes);
+        self.remaining.set(self.remaining.get() + Self::allowance(before + bytes) - Self::allowance(before));
+    }
+
+    /// A log needs a few passes. A small input may be full of escapes, and so gets more.
+    fn allowance(bytes: usize) -> usize {
+        48 * bytes + (2048 * (bytes + 1024)).min(512 << 20)
     }
 
     pub(crate) fn spend(&self, bytes: usize) -> SearchFlow {
-        let rest = self.0.get().checked_sub(bytes);
-        self.0.set(rest.unwrap_or(0));
+        let rest = self.remaining.get().checked_sub(bytes);
+        self.remaining.set(rest.unwrap_or(0));
         if rest.is_some() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     }
 
     fn add_input(&self, bytes: usize) {
-        self.0.set(self.0.get() + 48 * bytes);
+        self.remaining.set(self.remaining.get() + 48 * bytes);
     }
 }
 
@@ -80,6 +98,8 @@ pub(crate) struct InputDecoder<'a> {
     depth: u8,
     /// The depth of the outermost run that is only a part of its base64.
     fragment_depth: Option<u8>,
+    /// Whether the current run is a line that is also decoded together with the lines around it.
+    is_inner_line: bool,
     /// One line may be read in several ways, of which only one has all of its gzip data.
     gzip_results: BTreeSet<(usize, bool)>,
 }
@@ -99,6 +119,7 @@ impl<'a> InputDecoder<'a> {
             progress: None,
             depth: 0,
             fragment_depth: None,
+            is_inner_line: false,
             gzip_results: BTreeSet::new(),
         }
     }
@@ -149,6 +170,19 @@ impl<'a> InputDecoder<'a> {
                 self.unescape_line(&joined, &line_of)?;
             }
             (start, previous) = (start + line.len() + 1, line);
+        }
+        for joined in joined::wrapped_columns(text).into_iter().chain(joined::recorded_streams(text)) {
+            let line_of = |position: usize| line_of(joined.line_start(position));
+            self.visit_text(&joined.text, &line_of)?;
+            self.unescape_line(&joined.text, &line_of)?;
+            unescape::erase(joined.text);
+        }
+        for dump in joined::hex_dumps(text) {
+            let mut bytes = Zeroizing::new(Vec::<u8>::new());
+            self.decode_run(dump.text.as_bytes(), &mut bytes, &|it| line_of(dump.line_start(it)))?;
+        }
+        if let Some((gap, position)) = archive::gap_in_text(text) {
+            (self.visit)(DecodedPart::Gap(gap, line_of(position)))?;
         }
         if let Some(mail) = unescape::quoted_printable(text) {
             self.decode_nested(&mail, &|position| line_of(position * text.len() / mail.len().max(1)))?;
@@ -256,7 +290,11 @@ impl<'a> InputDecoder<'a> {
                 lines.iter().enumerate().skip(1).map(|(index, it)| (it.end, index + 1 == lines.len())),
             );
             let is_fragment = !joins_lines || is_continuation.is_some() || lines.len() > 1;
+            let was_inner_line = self.is_inner_line;
+            self.is_inner_line |=
+                run.len() <= MAX_WRAP_COLUMNS && (!joins_lines || is_continuation == Some(false));
             self.as_fragment(is_fragment, |decoder| decoder.decode_run(run, &mut bytes, &line_of_run))?;
+            self.is_inner_line = was_inner_line;
             if lines.len() > 1 {
                 self.as_fragment(is_continuation.is_some(), |it| {
                     it.decode_wrapped(text, &lines, &mut bytes, line_of)
@@ -319,19 +357,19 @@ impl<'a> InputDecoder<'a> {
             (controls + usize::from(is_binary_byte(*byte)), high + usize::from(*byte >= 0x80))
         });
         let is_latin1 = bytes.len() >= 10 && 3 * high <= bytes.len();
-        if controls == 0 && (is_latin1 || str::from_utf8(bytes).is_ok()) {
+        if controls == 0 && !is_archive(bytes) && (is_latin1 || str::from_utf8(bytes).is_ok()) {
             return unescape::with_file_text(bytes, |text| self.decode_nested(text, line_of));
         }
-        if is_archive(bytes) {
-            self.report_gap(SearchGap::Archive, line_of(0))?;
-        }
-        if let Some(start) = (0..bytes.len().min(MAX_HEADER_OFFSET)).find(|start| is_gzip(&bytes[*start..])) {
-            return self.decode_gzip(&bytes[start..], line_of(start));
+        if self.decode_containers(bytes, line_of)? {
+            return ControlFlow::Continue(());
         }
         if let Some(inflated) = inflate(bytes, &mut self.expansion_bytes) {
             self.budget.add_input(inflated.len());
             if self.expansion_bytes == 0 {
                 self.report_gap(SearchGap::TooMuchExpansion, line_of(0))?;
+            }
+            if self.decode_inflated(&inflated, line_of(0))? {
+                return ControlFlow::Continue(());
             }
             return unescape::with_file_text(&inflated, |text| self.decode_nested(text, &|_| line_of(0)));
         }
@@ -357,12 +395,58 @@ impl<'a> InputDecoder<'a> {
         ControlFlow::Continue(())
     }
 
-    fn decode_gzip(&mut self, mut compressed: &[u8], line: usize) -> SearchFlow {
-        let (bytes, gap) = gunzip(&mut compressed, &mut self.expansion_bytes);
+    /// Handles compressed data wherever it starts. Returns true if the bytes start with some that was unpacked.
+    fn decode_containers(&mut self, bytes: &[u8], line_of: LineOf<'_>) -> ControlFlow<(), bool> {
+        let (mut next, mut is_unpacked) = (0, false);
+        while let Some(offset) = archive::find_signature(&bytes[next..]) {
+            let start = next + offset;
+            let mut rest = &bytes[start..];
+            if is_gzip(rest) {
+                self.decode_gzip(&mut rest, line_of(start))?;
+                is_unpacked |= start < MAX_HEADER_OFFSET;
+            } else if is_archive(rest) {
+                self.report_archive(rest, line_of(start))?;
+                return ControlFlow::Continue(start == 0);
+            } else {
+                let gap = if archive::is_pdf(rest) { SearchGap::Pdf } else { SearchGap::Archive };
+                (self.visit)(DecodedPart::Gap(gap, line_of(start)))?;
+            }
+            next = (bytes.len() - rest.len()).max(start + 1);
+        }
+        ControlFlow::Continue(is_unpacked)
+    }
+
+    /// Returns true if decompressed bytes are packed once more, and have been handed to the visitor.
+    fn decode_inflated(&mut self, bytes: &[u8], line: usize) -> ControlFlow<(), bool> {
+        let is_packed = is_archive(bytes) || is_gzip(bytes) || archive::is_unsupported(bytes);
+        if is_packed {
+            self.report_archive(bytes, line)?;
+        }
+        ControlFlow::Continue(is_packed)
+    }
+
+    /// The visitor keeps a copy, which counts as decompressed data.
+    fn report_archive(&mut self, bytes: &[u8], line: usize) -> SearchFlow {
+        if self.is_inner_line {
+            return ControlFlow::Continue(());
+        }
+        let Some(remaining) = self.expansion_bytes.checked_sub(bytes.len().max(SMALL_PIECE_BYTES)) else {
+            return (self.visit)(DecodedPart::Gap(SearchGap::TooMuchExpansion, line));
+        };
+        self.expansion_bytes = remaining;
+        (self.visit)(DecodedPart::Archive(bytes, line))
+    }
+
+    fn decode_gzip(&mut self, compressed: &mut &[u8], line: usize) -> SearchFlow {
+        let (bytes, gap) = gunzip(compressed, &mut self.expansion_bytes);
         self.budget.add_input(bytes.len());
         let is_broken = gap == Some(SearchGap::BrokenGzip);
-        if !is_broken || !self.is_in_fragment() {
+        let may_be_cut = self.is_in_fragment() || self.is_inner_line;
+        if !is_broken || !may_be_cut {
             self.gzip_results.insert((line, !is_broken));
+        }
+        if self.decode_inflated(&bytes, line)? {
+            return ControlFlow::Continue(());
         }
         unescape::with_file_text(&bytes, |text| {
             match gap.or(binary_gap(text).map(|(gap, _)| gap)) {
@@ -376,48 +460,6 @@ impl<'a> InputDecoder<'a> {
             flow
         })
     }
-}
-
-/// Consumes the gzip data and some of `limit`. Returns what could be decompressed, and why that is not everything.
-pub(crate) fn gunzip(compressed: &mut &[u8], limit: &mut usize) -> (Zeroizing<Vec<u8>>, Option<SearchGap>) {
-    let (mut bytes, mut gap) = (Zeroizing::new(Vec::new()), None);
-    while gap.is_none() && is_gzip(compressed) {
-        let allowed = (*limit + 1 - bytes.len()) as u64;
-        gap = match GzDecoder::new(&mut *compressed).take(allowed).read_to_end(&mut bytes) {
-            Err(_) => Some(SearchGap::BrokenGzip),
-            Ok(_) => (bytes.len() > *limit).then_some(SearchGap::TooMuchExpansion),
-        };
-    }
-    *limit = limit.saturating_sub(bytes.len());
-    (bytes, gap)
-}
-
-/// Noise often has zlib's short header, so data that cannot be decompressed is no gap.
-fn inflate(bytes: &[u8], limit: &mut usize) -> Option<Zeroizing<Vec<u8>>> {
-    let [0x78, 0x01 | 0x5e | 0x9c | 0xda, ..] = bytes else { return None };
-    let mut inflated = Zeroizing::new(Vec::new());
-    let outcome = ZlibDecoder::new(bytes).take(*limit as u64).read_to_end(&mut inflated);
-    *limit -= inflated.len();
-    outcome.ok().map(|_| inflated)
-}
-
-/// Checks the flags and the operating system too, because noise would have the three bytes of the signature too often.
-pub(crate) const fn is_gzip(bytes: &[u8]) -> bool {
-    matches!(bytes, [0x1f, 0x8b, 8, ..32, _, _, _, _, _, ..20 | 255, ..])
-}
-
-/// Whether the bytes start like a zip, zstd, xz, bzip2 or 7z file, a Java key store, or PKCS #12.
-pub(crate) const fn is_archive(bytes: &[u8]) -> bool {
-    matches!(
-        bytes,
-        [b'P', b'K', 3, 4, ..]
-            | [0x28, 0xb5, 0x2f, 0xfd, ..]
-            | [0xfd, b'7', b'z', b'X', b'Z', ..]
-            | [b'B', b'Z', b'h', _, b'1', b'A', b'Y', ..]
-            | [b'7', b'z', 0xbc, 0xaf, ..]
-            | [0xfe, 0xed, 0xfe, 0xed, ..]
-            | [0x30, 0x82, _, _, 2, 1, 3, 0x30, ..]
-    )
 }
 
 /// The first part of a text that has too many control codes to be text, with its position.

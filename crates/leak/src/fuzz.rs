@@ -28,6 +28,11 @@ pub fn report(data: &[u8]) {
             assert!(!(is_token && location.contains(value)));
         }
     }
+    // A fuzzer rarely finds the checksum of a tar header, so the input is also searched as a member.
+    let (mut builder, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
+    header.set_size(data.len() as u64);
+    builder.append_data(&mut header, "member", data).expect("writing to memory succeeds");
+    assert_eq!(Report::new(&known).add_input("input", builder.get_ref()), Ok(()));
     let text = format!(
         "log: {}\nx={}\n",
         String::from_utf8_lossy(data).replace('\0', " "),

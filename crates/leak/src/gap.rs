@@ -1,11 +1,15 @@
 //! The reasons why a part of the input was not searched. With any of them, "no match" is not an all-clear.
 
-use crate::{MAX_CANDIDATES, decode::MAX_DEPTH};
+use crate::{MAX_CANDIDATES, archive::MAX_MEMBERS, decode::MAX_DEPTH};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SearchGap {
     Binary,
     Archive,
+    Pdf,
+    BrokenArchive,
+    UnreadableMember,
+    TooManyMembers,
     BrokenGzip,
     TooMuchExpansion,
     HexDump,
@@ -28,12 +32,22 @@ impl SearchGap {
     pub(crate) fn describe(self) -> String {
         let (problem, next_step) = match self {
             Self::Binary => ("is binary, and only the plain text in it was searched", "export it as text"),
-            Self::Archive => ("has an encoded archive or key store, which was not searched", "unpack it"),
+            Self::Archive => ("has an archive or key store that cannot be opened", "unpack it"),
+            Self::Pdf => ("has a PDF, whose pages were not searched", "export it as text"),
+            Self::BrokenArchive => {
+                ("has an archive that is damaged or cut off", "check the original as a file")
+            }
+            Self::UnreadableMember => ("is encrypted, damaged or packed in an unsupported way", "unpack it"),
+            Self::TooManyMembers => {
+                return format!("exceeds the limit of {MAX_MEMBERS} archive members: check it in parts");
+            }
             Self::BrokenGzip => ("has gzip data that is damaged or cut off", "check the original"),
             Self::TooMuchExpansion => {
                 ("expands beyond the limit on the input's size", "unpack it, and check it in parts")
             }
-            Self::HexDump => ("has a hex dump, which was not decoded", "convert it with `xxd -r`"),
+            Self::HexDump => {
+                ("has a hex dump, which may not have been decoded fully", "convert it with `xxd -r`")
+            }
             Self::TooDeep => return format!("is encoded more than {MAX_DEPTH} times: decode it first"),
             Self::TooManyEscapes => ("has escapes that are nested too deeply", "decode them first"),
             Self::TooMuchWork => {

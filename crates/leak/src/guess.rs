@@ -3,7 +3,7 @@
 //! A password may contain the characters that delimit it elsewhere, so the text is split in several ways. A wrong
 //! guess only costs a lookup.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use zeroize::Zeroizing;
 
@@ -28,11 +28,15 @@ const ALPHABETS: [&str; 8] = [
     "",
 ];
 
-/// Receives a guess and the position of its line.
+/// Receives a guess and its position.
 type GuessSink<'a> = &'a mut dyn FnMut(&str, usize) -> SearchFlow;
 
 pub(crate) fn find_guesses(text: &str, sink: GuessSink<'_>) -> SearchFlow {
-    let mut search = GuessSearch { sink, position: text.len() - text.trim_start().len() };
+    let mut search = GuessSearch {
+        sink,
+        addresses: text.as_bytes().as_ptr_range(),
+        position: text.len() - text.trim_start().len(),
+    };
     search.offer_whole(text)?;
     search.position = 0;
     for line in text.split('\n') {
@@ -44,6 +48,7 @@ pub(crate) fn find_guesses(text: &str, sink: GuessSink<'_>) -> SearchFlow {
 
 struct GuessSearch<'a> {
     sink: GuessSink<'a>,
+    addresses: Range<*const u8>,
     position: usize,
 }
 
@@ -201,9 +206,14 @@ impl GuessSearch<'_> {
         if value.len() > MAX_VALUE_BYTES {
             return ControlFlow::Continue(());
         }
-        (self.sink)(value, self.position)?;
+        // A line may have been joined from several, so a piece of the text needs its exact position.
+        let position = match self.addresses.contains(&value.as_ptr()) {
+            true => self.position.max(value.as_ptr().addr() - self.addresses.start.addr()),
+            false => self.position,
+        };
+        (self.sink)(value, position)?;
         // A decoded delimiter would split the value if only the whole line were decoded.
-        unescape::direct_readings(value).iter().try_for_each(|reading| (self.sink)(reading, self.position))
+        unescape::direct_readings(value).iter().try_for_each(|reading| (self.sink)(reading, position))
     }
 }
 

@@ -4,6 +4,7 @@
 //! piece that has a generated value's checksum, a private key's structure or one of those shapes. The cluster then looks
 //! up their digests. What cannot be read becomes a warning. The crate does no I/O, and takes linear time.
 
+mod archive;
 mod base64_runs;
 mod candidates;
 mod coverage;
@@ -12,6 +13,7 @@ mod decode;
 pub mod fuzz;
 mod gap;
 mod guess;
+mod joined;
 mod masked;
 mod private_key;
 mod report;
@@ -59,7 +61,7 @@ pub struct KnownValues {
 pub enum ReportError {
     #[error("the input is empty")]
     Empty,
-    #[error("the input is a compressed archive or a key store")]
+    #[error("the input is a key store, or compressed in a format that cannot be read")]
     Compressed,
     #[error("the report is cut off at line {line}")]
     Truncated { line: usize },

@@ -13,6 +13,7 @@ const REPORTS_WITHOUT_VALUES: [(&str, &[&str]); 8] = [
     ("Trivy", &[" (secrets)", "Total: ", "****"]),
     ("TruffleHog", &["::warning file=", "verified ", " result"]),
 ];
+const SCANNER_MARKS: [&str; 5] = ["RuleID", "Finding:", "DetectorName", "\"snippet\"", "[REDACTED:"];
 /// A JSON report has a list of findings, each with a file and a line.
 const REPORT_KEYS: [&[&str]; 3] = [
     &[
@@ -54,7 +55,9 @@ pub(crate) fn gaps_of_text(text: &str) -> Vec<(SearchGap, usize)> {
     let printed_key = find("Private-Key:").filter(|_| has_all(&["priv:"]) || has_all(&["privateExponent:"]));
     let dump = dump.or(printed_key.map(|position| (SearchGap::UnreadableKey, position)));
     let unknown = || is_unknown_report(text).then_some((SearchGap::UnknownReport, 0));
-    let redacted = if text.trim().contains('\n') { find("REDACTED") } else { is_masked(text).then_some(0) };
+    // A log that masks a value has not leaked it, but a scanner that masks one has seen it somewhere.
+    let is_report = || SCANNER_MARKS.iter().any(|mark| text.contains(mark));
+    let redacted = if text.contains("REDACTED") && is_report() { find("REDACTED") } else { None };
     let redacted = redacted.map(|position| (SearchGap::RedactedValue, position));
     report.or(gitleaks).or_else(unknown).into_iter().chain(redacted).chain(dump).collect()
 }
@@ -94,4 +97,11 @@ pub(crate) fn is_masked(value: &str) -> bool {
         || value.ends_with("...")
         || value.ends_with("***")
         || ["REDACTED", "****", ":***@", "…", "••"].iter().any(|mask| value.contains(mask))
+}
+
+/// Whether an input is a single value that is partly hidden, and not a log.
+pub(crate) fn is_masked_input(text: &str) -> bool {
+    let text = text.trim();
+    let is_log = text.contains('\n') || (text.contains("REDACTED") && text.contains([' ', '"']));
+    !is_log && is_masked(text)
 }

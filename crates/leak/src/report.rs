@@ -1,18 +1,21 @@
 //! Collects the candidates of one or more inputs, with the places where they were found.
 
+mod files;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
 };
 
+use self::files::InputFile;
 use crate::{
-    KnownValues, MAX_FINDINGS, MAX_INPUT_BYTES, MIN_SHAPE_BYTES, ReportError, Scrubber,
+    KnownValues, MAX_FINDINGS, MAX_INPUT_BYTES, MIN_SHAPE_BYTES, ReportError, Scrubber, archive,
     candidates::{CandidateKind, InputPlace, MAX_LOCATIONS},
     decode::{self, WorkBudget},
     gap::SearchGap,
     guess::MIN_EMBEDDED_BYTES,
     masked::{self, is_masked, is_placeholder},
-    private_key, private_key_digests,
+    private_key_digests,
     scanner::{self, ReportFormat, ScannerFinding},
     search::ValueSearch,
     unescape::{self, SecretText},
@@ -23,6 +26,10 @@ pub struct Report {
     search: ValueSearch,
     findings: Vec<Finding>,
     text_names: Vec<SecretText>,
+    /// For each name, the input that contains it. An archive gets one warning of each kind.
+    outermost_inputs: Vec<usize>,
+    /// How many more members of archives may be read.
+    member_limit: usize,
     format: Option<ReportFormat>,
     /// The lengths of the values that are too short for some searches.
     short_lengths: BTreeSet<usize>,
@@ -42,6 +49,8 @@ impl Report {
             search: ValueSearch::new(known),
             findings: Vec::new(),
             text_names: Vec::new(),
+            outermost_inputs: Vec::new(),
+            member_limit: archive::MAX_MEMBERS,
             format: None,
             short_lengths: known
                 .shapes
@@ -78,34 +87,28 @@ impl Report {
         progress: &mut dyn FnMut(usize),
     ) -> Result<(), ReportError> {
         self.admit(bytes.len())?;
-        self.text_names.push(name.to_owned().into());
-        let unpacked = decode::is_gzip(bytes).then(|| {
-            let mut rest = bytes;
-            let (mut unpacked, gap) = decode::gunzip(&mut rest, &mut self.search.expansion_bytes);
-            // Text may have been appended to the compressed file.
-            unpacked.extend(if gap.is_none() { rest } else { &[] });
-            (unpacked, gap)
-        });
+        let (input, budget) = (self.add_name(name.to_owned().into(), None), WorkBudget::for_input(0));
+        let file = InputFile { input, depth: 0, is_embedded: false, budget: &budget };
+        let unpacked =
+            archive::is_gzip(bytes).then(|| archive::gunzip_file(bytes, &mut self.search.expansion_bytes));
         let (bytes, gap) = unpacked.as_ref().map_or((bytes, None), |(bytes, gap)| (bytes, *gap));
-        if let Some(gap) = gap {
-            self.search.candidates.add_gap(gap, self.line_of_last_input(1));
+        self.add_file_gap(file, gap);
+        if archive::is_archive(bytes) || archive::is_gzip(bytes) {
+            self.add_file(file, bytes);
+            return Ok(());
         }
-        if decode::is_archive(bytes) || bytes.starts_with(b"\x1f\x8b") || (gap.is_some() && bytes.is_empty())
+        if archive::is_unsupported(bytes)
+            || bytes.starts_with(b"\x1f\x8b")
+            || (gap.is_some() && bytes.is_empty())
         {
             return Err(ReportError::Compressed);
         }
-        unescape::with_file_text(bytes, |text| {
-            if let Some((gap, position)) = decode::binary_gap(text) {
-                let place = self.line_of_last_input(1);
-                let mut keys = private_key::binary_keys(bytes).peekable();
-                // A key in DER is the one binary file that is read whole.
-                if keys.peek().is_none() || der_length(bytes) != Some(bytes.len()) {
-                    self.add_text_gap(gap, text, position);
-                }
-                keys.for_each(|(_, number)| self.search.add_private_key(number, place));
-            }
-            self.add_document(text, progress)
-        })
+        let outcome = unescape::with_file_text(bytes, |text| {
+            self.check_binary(file, bytes, text);
+            self.add_document(file, text, progress)
+        });
+        self.add_embedded_archives(0, &budget);
+        outcome
     }
 
     /// The digests of the distinct candidates.
@@ -188,7 +191,7 @@ impl Report {
         limits.into_iter().filter(|(applies, _)| *applies).map(|(_, limit)| limit).collect()
     }
 
-    /// Lowers the number of bytes that gzip data may expand to.
+    /// Lowers the number of bytes that compressed data may expand to.
     pub const fn limit_expansion(&mut self, bytes: usize) {
         self.search.expansion_bytes = bytes;
     }
@@ -218,7 +221,8 @@ impl Report {
         let recorded =
             search.candidates.gaps.iter().flat_map(|(gap, places)| places.iter().map(|place| (*gap, *place)));
         for (gap, place) in recorded.chain(search.late_gaps()).chain(unmatched) {
-            gaps.entry((place.input(), gap)).or_default().insert(place);
+            let input = place.input().map(|input| self.outermost_inputs[input]);
+            gaps.entry((input, gap)).or_default().insert(place);
         }
         let first_of = |((_, gap), places): ((_, _), BTreeSet<_>)| {
             Some((gap, self.describe_place(*places.first()?), places.len() > 1))
@@ -262,44 +266,44 @@ impl Report {
         if self.input_bytes > MAX_INPUT_BYTES { Err(ReportError::TooManyBytes) } else { Ok(()) }
     }
 
-    fn line_of_last_input(&self, line: usize) -> InputPlace {
-        InputPlace::Text { input: self.text_names.len() - 1, line }
-    }
-
-    fn add_text_gap(&mut self, gap: SearchGap, text: &str, position: usize) {
+    fn add_text_gap(&mut self, file: InputFile<'_>, gap: SearchGap, text: &str, position: usize) {
         let line = 1 + text.bytes().take(position).filter(|byte| *byte == b'\n').count();
-        self.search.candidates.add_gap(gap, self.line_of_last_input(line));
+        self.search.candidates.add_gap(gap, file.line(line));
     }
 
-    fn add_document(&mut self, text: &str, progress: &mut dyn FnMut(usize)) -> Result<(), ReportError> {
+    fn add_document(
+        &mut self,
+        file: InputFile<'_>,
+        text: &str,
+        progress: &mut dyn FnMut(usize),
+    ) -> Result<(), ReportError> {
         if text.trim().is_empty() {
             return Err(ReportError::Empty);
         }
-        let budget = WorkBudget::for_input(text.len());
-        let Some(format) = ReportFormat::detect(text) else { return self.add_text(text, &budget, progress) };
-        self.format.get_or_insert(format);
-        let report = scanner::read_report(text.trim_end())?;
-        self.add_findings(report.findings, &budget)?;
-        report.other_documents.iter().try_for_each(|document| self.add_text(document, &budget, &mut |_| {}))
-    }
-
-    fn add_text(
-        &mut self,
-        text: &str,
-        budget: &WorkBudget,
-        progress: &mut dyn FnMut(usize),
-    ) -> Result<(), ReportError> {
-        if is_placeholder(text) {
+        if is_placeholder(text) && ReportFormat::detect(text).is_none() {
             return Err(ReportError::Redacted);
         }
+        file.budget.add_file(text.len());
+        let Some(format) = ReportFormat::detect(text) else {
+            self.add_file_gap(file, masked::is_masked_input(text).then_some(SearchGap::RedactedValue));
+            self.add_text(file, text, progress);
+            return Ok(());
+        };
+        self.format.get_or_insert(format);
+        let report = scanner::read_report(text.trim_end())?;
+        self.add_findings(report.findings, file.budget)?;
+        report.other_documents.iter().for_each(|document| self.add_text(file, document, &mut |_| {}));
+        Ok(())
+    }
+
+    fn add_text(&mut self, file: InputFile<'_>, text: &str, progress: &mut dyn FnMut(usize)) {
         let truncated = scanner::is_truncated_json(text).then_some((SearchGap::TruncatedJson, text.len()));
         for (gap, position) in masked::gaps_of_text(text).into_iter().chain(truncated) {
-            self.add_text_gap(gap, text, position);
+            self.add_text_gap(file, gap, text, position);
         }
-        let input = self.text_names.len() - 1;
-        let place_of = |line| InputPlace::Text { input, line };
-        self.search.search(text, budget, &place_of, &mut |done| progress(100 * done / text.len()));
-        Ok(())
+        self.search.search(text, file.budget, &|line| file.line(line), &mut |done| {
+            progress(100 * done / text.len())
+        });
     }
 
     fn add_findings(
@@ -332,6 +336,7 @@ impl Report {
             }
             self.findings.push(Finding { values, location, leaked_at_ms });
         }
+        self.add_embedded_archives(0, budget);
         Ok(())
     }
 }

@@ -126,7 +126,7 @@ impl<'a> Scrubber<'a> {
                 DecodedPart::Text(text, _) => {
                     (0..text.len()).any(|start| self.longest_value_at(&text.as_bytes()[start..]) > 0)
                 }
-                DecodedPart::PrivateKey(..) => true,
+                DecodedPart::PrivateKey(..) | DecodedPart::Archive(..) => true,
                 DecodedPart::Gap(..) => false,
             };
             if is_secret { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

@@ -41,6 +41,8 @@ pub(crate) struct ValueSearch {
     pub private_keys: BTreeSet<usize>,
     /// How many more bytes may be decompressed.
     pub expansion_bytes: usize,
+    /// The archives that were decoded from text, and are not yet opened.
+    pub archives: Vec<(InputPlace, Zeroizing<Vec<u8>>)>,
     shapes: ShapeIndex,
     is_foreign_key: Option<fn(&str) -> bool>,
     key_places: BTreeSet<InputPlace>,
@@ -66,6 +68,7 @@ impl ValueSearch {
             candidates,
             private_keys: BTreeSet::new(),
             expansion_bytes: MAX_INPUT_BYTES,
+            archives: Vec::new(),
             shapes: ShapeIndex::new(&known.shapes),
             is_foreign_key: known.is_foreign_key,
             key_places: BTreeSet::new(),
@@ -88,6 +91,9 @@ impl ValueSearch {
             match decoded {
                 DecodedPart::Text(text, line_of) => return self.search_text(text, line_of, place_of, budget),
                 DecodedPart::PrivateKey(number, line) => self.add_private_key(number, place_of(line)),
+                DecodedPart::Archive(bytes, line) => {
+                    self.archives.push((place_of(line), bytes.to_vec().into()))
+                }
                 DecodedPart::Gap(gap, line) => self.candidates.add_gap(gap, place_of(line)),
             }
             ControlFlow::Continue(())

@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::*;
 
+mod archives;
 mod gaps;
 mod keys;
 mod serializers;
@@ -223,6 +224,37 @@ fn wrapped_base64_is_joined_whatever_surrounds_its_lines() {
 }
 
 #[test]
+fn a_value_that_is_wrapped_in_a_column_or_typed_in_a_recording_is_joined() {
+    let frames: [fn(usize, &str) -> String; 5] = [
+        |_, line| format!("{:29}{line:51}\n", ""),
+        |number, line| {
+            if number == 0 { format!("WARNING  {line} job.py:41\n") } else { format!("{:9}{line}\n", "") }
+        },
+        |number, line| format!("10:00:0{number}Z     \x1b[4;94m{line}\x1b[0m  \r\n"),
+        |number, line| format!("│ {number} │ {line:40} │ db │\n"),
+        |number, line| format!("{}\n", json!([number, "o", line])),
+    ];
+    let url = format!("postgresql://shop_app:{VALUE}@db.example.com/shop");
+    for width in 12..=40 {
+        let lines: Vec<_> = url.as_bytes().chunks(width).map(|line| str::from_utf8(line).unwrap()).collect();
+        for frame in frames {
+            find(framed(&lines.join("\n"), frame), VALUE);
+        }
+    }
+}
+
+#[test]
+fn hex_dumps_are_read() {
+    for dump in [
+        "00000000: 5041 5353 574f 5244 3d6b 385a 7154 376d  PASSWORD=k8ZqT7m\n00000010: 7732 78  w2x\n",
+        "0000  50 41 53 53 57 4f 52 44  3d 6b 38 5a 71 54 37 6d  |PASSWORD=k8ZqT7m|\n0010  77 32 78  |w2x|",
+        "sent 6B 38 5A 71 54 37 6D 77 32 78",
+    ] {
+        find(dump, "k8ZqT7mw2x");
+    }
+}
+
+#[test]
 fn mail_hexadecimal_and_base64_of_other_character_sets_are_read() {
     let value = "Grüße=aus-Köln1";
     let mut zlib = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::best());
@@ -314,6 +346,7 @@ fn each_line_with_a_value_is_listed_or_counted_once() {
         report.scrubber([index]).locations(&[index]).lines().collect::<Vec<_>>()
     };
     assert_eq!(lines(format!("\n{value}\n\n")), ["input:2"]);
+    assert_eq!(lines(format!("{:#}", json!({"a": "x".repeat(60), "b": value, "c": 1}))), ["input:3"]);
     for form in [value.clone(), STANDARD.encode(&value)] {
         let line = format!("password=\"{form}\"\n");
         assert_eq!(lines(format!("{line}other\n{line}")), ["input:1", "input:3"]);
@@ -370,5 +403,6 @@ fn mutated_input_is_survived() {
     let mut seeds = reports(VALUE).map(|(_, text)| text.into_bytes()).to_vec();
     seeds.push(r#"u="a://b:c%41é\ud83d\udd11@d" -----BEGIN A----- YTpiY2RlZmdo -----END A-----"#.into());
     seeds.push(framed(&wrapped(gzip(wrapped(VALUE, 20)), 24), LINE_FRAMES[6]).into());
+    seeds.extend([archives::ZIP64.to_vec(), archives::STREAMED.to_vec(), archives::tar_of("a", b"b")]);
     fuzzing::survives(fuzzing::INPUTS / 5, seeds, fuzz::report);
 }

@@ -56,7 +56,7 @@ pub(crate) fn direct_readings(text: &str) -> Vec<SecretText> {
         decode_escapes(text, '%', append_unescaped),
         decode_escapes(text, '&', append_unescaped),
         decode_escapes(text, '`', append_powershell_escape),
-        decode_escapes(text, '\x1b', |code, _| colour_code_length(code)),
+        without_colours(text),
         // UTF-16 that was appended to a file in another encoding.
         decode_escapes(text, '\0', |_, _| Some(1)),
     ];
@@ -91,6 +91,9 @@ pub(crate) fn unfolded(first: &str, second: &str) -> Option<SecretText> {
     let next_word = || unindented.find(' ').unwrap_or(unindented.len());
     let (first, space, rest) = if let Some(first) = first.strip_suffix('\\') {
         (first, "", unindented)
+    } else if first.ends_with("  ") && second.starts_with("  ") {
+        // A padded column was wrapped between two words.
+        (first.trim_end(), " ", unindented)
     } else if let Some(rest) = continuation_of_cut_line(first, second) {
         (first, "", rest)
     } else if unindented.len() < second.len() && first.len() + next_word() >= MIN_FOLDED_COLUMNS {
@@ -141,6 +144,10 @@ pub(crate) fn blank_colour_codes(text: &mut [u8]) {
             text[start..start + length].fill(b' ');
         }
     }
+}
+
+pub(crate) fn without_colours(text: &str) -> Option<SecretText> {
+    decode_escapes(text, '\x1b', |code, _| colour_code_length(code))
 }
 
 fn colour_code_length(text: &[u8]) -> Option<usize> {

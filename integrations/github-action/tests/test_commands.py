@@ -78,7 +78,7 @@ def test_leak_check_takes_a_stored_token_and_can_accept_an_empty_report(reposito
     (repository.root / ".secrets").write_text(f"REVOLVE_SCANNER_TOKEN={token}")
     inputs = {"command": "leak check", "files": "--report", "token": "${{ secrets.REVOLVE_SCANNER_TOKEN }}"}
     (repository.root / "--report").touch()
-    repository.run(workflow(action(**inputs)), succeeds=False)
+    repository.run(workflow(action(**inputs)))
     repository.run(workflow(action(**inputs, allow_empty=True)))
 
 

@@ -302,6 +302,9 @@ async fn mistaken_input_gives_no_all_clear_and_is_not_echoed() {
     assert!(cli.run("check missing.log", "", 64).contains("check the file's name"));
     assert!(cli.run("check /dev/null -", secret, 1).contains("warning: cannot check `/dev/null`"));
     cli.run("check --allow-empty", "", 0);
+    let empty = stage.cluster.token_file().with_file_name("empty.log");
+    std::fs::write(&empty, "").unwrap();
+    cli.run(&format!("check {}", empty.display()), "", 0);
     cli.run("check", secret, 0);
     cli.run("revoke --yes", secret, 2);
     cli.run("revoke --yes", "[]", 0);

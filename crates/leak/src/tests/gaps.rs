@@ -28,7 +28,7 @@ fn binary_damaged_and_deeply_nested_parts_are_named() {
 #[test]
 fn expansion_is_limited() {
     let mut limit = 1_000;
-    let (bytes, gap) = decode::gunzip(&mut &gzip([b'a'; 5_000])[..], &mut limit);
+    let (bytes, gap) = archive::gunzip(&mut &gzip([b'a'; 5_000])[..], &mut limit);
     assert_eq!((bytes.len(), gap, limit), (1_001, Some(gap::SearchGap::TooMuchExpansion), 0));
 }
 
@@ -116,5 +116,12 @@ fn the_projects_own_manual_and_lock_file_give_no_warning() {
     {
         let report = search(std::fs::read(&path).unwrap(), &[VALUE, COMMIT, "k8Zq;T7m$w2"]).unwrap();
         assert_eq!(warnings(&report), "", "{}", path.display());
+    }
+}
+
+#[test]
+fn a_log_that_masks_its_values_is_complete() {
+    for log in ["start\npassword=[REDACTED]\n", "login with [REDACTED]\n", r#"{"password":"[REDACTED]"}"#] {
+        assert_eq!(warnings(&parse(log).unwrap()), "", "{log}");
     }
 }

@@ -36,7 +36,7 @@ pub struct InputArgs {
     /// File with a value, any text, or a report of gitleaks, TruffleHog or Kingfisher (JSON or SARIF); - is stdin
     #[arg(value_name = "FILE", default_value = "-")]
     files: Vec<PathBuf>,
-    /// Accept empty input, which is how TruffleHog reports that it found nothing
+    /// Accept an empty pipe, which is how TruffleHog reports that it found nothing
     #[arg(long)]
     allow_empty: bool,
     /// Accept that a limited token finds only the secrets in its scope, instead of exiting with 1
@@ -74,13 +74,15 @@ impl InputArgs {
         known: &KnownValues,
     ) -> Result<(Report, Vec<String>), CommandError> {
         let (mut report, mut warnings) = (Report::new(known), Vec::new());
-        for (name, bytes) in inputs.0 {
+        for ((name, bytes), path) in inputs.0.into_iter().zip(&self.files) {
+            // An empty pipe may come from a scanner that has failed.
+            let may_be_empty = self.allow_empty || (path != Path::new("-") && path.is_file());
             if bytes.len() >= LARGE_INPUT_BYTES {
                 output.print_note(&format!("Searching {} MiB of input", bytes.len() >> 20));
             }
             let mut progress = BatchProgress::new(output, "percent searched", 100);
             match report.add_input_with_progress(&name, &bytes, &mut |percent| progress.advance_to(percent)) {
-                Err(ReportError::Empty) if self.allow_empty => {}
+                Err(ReportError::Empty) if may_be_empty => {}
                 Err(error) if self.files.len() > 1 && !error.is_too_large() => {
                     warnings.push(format!("cannot check `{name}`: {error}; {}", error.next_step()));
                 }
