@@ -7,6 +7,7 @@ mod crash;
 mod declared_tasks;
 mod drain;
 mod feed_protocols;
+mod health;
 mod jobs;
 mod leases;
 mod least_privilege;

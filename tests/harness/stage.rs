@@ -226,7 +226,7 @@ pub fn aws_store(moto: &Moto) -> v1::Store {
         kind: "aws-secrets-manager".into(),
         params: [("region".into(), "us-east-1".into()), ("endpoint_url".into(), moto.endpoint())].into(),
         access: [("access_key_id".into(), key()), ("secret_access_key".into(), key())].into(),
-        has_access: false,
+        ..Default::default()
     }
 }
 

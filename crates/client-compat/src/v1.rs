@@ -45,6 +45,21 @@ pub struct Target {
 
 #[derive(Clone, PartialEq, prost::Message)]
 #[prost(skip_debug)]
+pub struct Store {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(string, tag = "2")]
+    pub kind: String,
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub params: BTreeMap<String, String>,
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub access: BTreeMap<String, String>,
+    #[prost(bool, tag = "5")]
+    pub has_access: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+#[prost(skip_debug)]
 pub struct Credential {
     #[prost(string, tag = "1")]
     pub name: String,
@@ -313,6 +328,12 @@ kinds!(Identity = "1", Target = "2", Store = "3", Credential = "4", Schedule = "
 impl fmt::Debug for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         convert::<proto::Target>(self).fmt(f)
+    }
+}
+
+impl fmt::Debug for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        convert::<proto::Store>(self).fmt(f)
     }
 }
 

@@ -171,10 +171,13 @@ pub(super) async fn detail_page(
     let non_null = |value: Option<Value>| value.filter(|value| !value.is_null());
     let spec = serde_json::to_value(item.spec.clone().without_deprecated_names()).ok();
     let status = serde_json::to_value(&item.status).ok();
+    let health_cause =
+        status.as_ref().and_then(|status| status["health"]["cause"].as_str()).map(str::to_owned);
     // A credential's page renders its full status itself.
     let shows_generic_status = kind != Kind::Credential;
     let body = html! {
         @if shows_generic_status { p id="summary" { (item.summary.about) " " (render_status(&state, &item, request.now)) } }
+        @if let Some(cause) = health_cause { p id="health-cause" { "Cause: " (cause) } }
         (buttons::render_source(&state, kind, &name))
         div id="about-findings" { (findings) }
         div id="beside" { (details) }

@@ -27,6 +27,7 @@ pub mod freeze;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod grant;
+pub mod health;
 pub mod identity;
 pub mod key;
 pub mod key_ring;

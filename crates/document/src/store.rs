@@ -7,7 +7,7 @@ use model::{
     command::{Command, PutStore, RemoveStore},
     name::StoreName,
     refusal::Code,
-    resource::store::Store,
+    resource::{credential::ManagedSystem, store::Store},
     table::Table,
     time::Time,
 };
@@ -16,6 +16,7 @@ use crate::{
     FromRow, SecretRef, Summary,
     conversion::{conversions, sealed_later},
     field::document,
+    health::{self, SystemHealth},
     kind::ResourceMessage,
     scalar,
 };
@@ -40,6 +41,8 @@ document! {
     /// Read-only status
     struct StoreStatus shows v1::Store {
         has_access: bool,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        health: Option<SystemHealth>,
     }
 }
 
@@ -63,8 +66,9 @@ impl ResourceMessage for v1::Store {
         state.stores()
     }
 
-    fn of_row(_state: &State, row: &Store, _now: Time) -> Self {
-        v1::Store::from_row(row)
+    fn of_row(state: &State, row: &Store, _now: Time) -> Self {
+        let health = Some(health::to_wire(state, &ManagedSystem::Store(row.name.clone())));
+        Self { health, ..v1::Store::from_row(row) }
     }
 
     fn removal(name: StoreName) -> Command {
@@ -76,7 +80,7 @@ impl ResourceMessage for v1::Store {
     }
 
     fn summary(&self) -> Summary {
-        Summary { about: self.kind.clone(), state: "declared".to_owned(), ..Summary::default() }
+        Summary { about: self.kind.clone(), ..health::summarize(self.health.as_ref(), "declared") }
     }
 
     fn concerns(&self, credential: &v1::Credential) -> bool {

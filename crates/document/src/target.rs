@@ -7,7 +7,10 @@ use model::{
     command::{Command, PutTarget, RemoveTarget},
     name::TargetName,
     refusal::Code,
-    resource::target::{Alphabet, SecretPolicy, Target, WithoutApproverPolicy},
+    resource::{
+        credential::ManagedSystem,
+        target::{Alphabet, SecretPolicy, Target, WithoutApproverPolicy},
+    },
     table::Table,
     time::Time,
 };
@@ -16,6 +19,7 @@ use crate::{
     FieldError, FromRow, SecretRef, Summary,
     conversion::{conversions, sealed_later},
     field::document,
+    health::{self, SystemHealth},
     kind::ResourceMessage,
     names::names,
     scalar,
@@ -85,6 +89,8 @@ document! {
     /// Read-only status
     struct TargetStatus shows v1::Target {
         has_admin_password: bool,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        health: Option<SystemHealth>,
     }
 }
 
@@ -137,8 +143,9 @@ impl ResourceMessage for v1::Target {
         state.targets()
     }
 
-    fn of_row(_state: &State, row: &Target, _now: Time) -> Self {
-        v1::Target::from_row(row)
+    fn of_row(state: &State, row: &Target, _now: Time) -> Self {
+        let health = Some(health::to_wire(state, &ManagedSystem::Target(row.name.clone())));
+        Self { health, ..v1::Target::from_row(row) }
     }
 
     fn removal(name: TargetName) -> Command {
@@ -150,14 +157,12 @@ impl ResourceMessage for v1::Target {
     }
 
     fn summary(&self) -> Summary {
-        // Only a check knows whether the target works.
-        let state = if self.has_admin_password { "declared" } else { "no access secrets" };
+        let fallback = if self.has_admin_password { "declared" } else { "no access secrets" };
         let network = if self.network.is_empty() { String::new() } else { format!(" in {}", self.network) };
         Summary {
             about: format!("{}{network}", self.provider),
-            state: state.to_owned(),
             target: Some(self.name.clone()),
-            ..Summary::default()
+            ..health::summarize(self.health.as_ref(), fallback)
         }
     }
 

@@ -239,6 +239,7 @@ crate::features::hooks::commands_with_features! {
     721 "resource.provenance" RecordProvenance in resource::provenance;
     722 "login.revived" RecordRevivedLogins in evidence;
     723 "access.expiry" RecordAccessExpiry in resource::access_expiry;
+    820 "access.health" RecordHealth in resource::health;
     724 "history.backup" RecordBackupProgress in restore;
     540 "resource.source" RecordSources in resource::generation;
     210 "identity.lock" LockIdentity in feed::lock;

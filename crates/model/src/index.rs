@@ -209,6 +209,14 @@ impl SecondaryIndex {
         self.store_paths.get(&(store.clone(), path.into()))
     }
 
+    pub(crate) fn credentials_in_store(&self, store: &StoreName) -> impl Iterator<Item = &CredentialName> {
+        let first = (store.clone(), SmolStr::from(""));
+        self.store_paths
+            .range(first..)
+            .take_while(move |((other, _), _)| other == store)
+            .map(|(_, name)| name)
+    }
+
     pub(crate) fn schedule_of(&self, credential: &CredentialName) -> Option<&ScheduleName> {
         self.schedules.get(credential)
     }

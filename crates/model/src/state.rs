@@ -231,6 +231,7 @@ crate::resource::tables_with_resources! {
     generations: crate::resource::generation::Generation;
     former_servers: crate::resource::former_server::FormerServers;
     access_expiries: crate::resource::access_expiry::AccessExpiry;
+    pub health_records: crate::resource::health::SystemHealth;
     fingerprint_keys: crate::cluster::key::FingerprintKey;
     /// By `kind/name`.
     pub provenances: crate::resource::provenance::Provenance;

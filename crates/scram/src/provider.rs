@@ -164,6 +164,10 @@ impl AccountControl for ScramProvider {
 
 #[async_trait]
 impl Inspector for ScramProvider {
+    async fn test_access(&self, _: &str) -> Result<bool, Fault> {
+        self.0.check_users(&[]).await.map(|_| true)
+    }
+
     async fn enabled_users(&self, users: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
         let mut enabled = BTreeSet::new();
         for user in users {

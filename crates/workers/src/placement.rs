@@ -149,6 +149,10 @@ impl Store for PlacementStore {
         self.store.check(path, &sample).await
     }
 
+    async fn test_access(&self, path: &str, sample: &Bundle) -> Result<bool, Fault> {
+        self.store.test_access(path, sample).await
+    }
+
     async fn renew_access(&self) -> Result<Option<String>, Fault> {
         self.store.renew_access().await
     }

@@ -109,7 +109,7 @@ impl FindingSearch<'_> {
     }
 }
 
-const fn outage_name(class: FailureClass) -> Option<&'static str> {
+pub(super) const fn outage_name(class: FailureClass) -> Option<&'static str> {
     match class {
         FailureClass::Unreachable | FailureClass::Retryable => Some("unavailable"),
         FailureClass::WrongCredential => Some("admin-login"),

@@ -64,6 +64,7 @@ impl<'a> FindingSearch<'a> {
             Kind::RevokedKeyTrusted => Box::new(self.revoked_keys_trusted()),
             Kind::DestinationUnapproved => Box::new(self.destinations_unapproved()),
             Kind::WorkerMissing => Box::new(self.workers_missing()),
+            Kind::AccessRefused | Kind::ServerUnreachable => Box::new(self.systems_failing(kind).into_iter()),
             Kind::NodeAway => Box::new(self.nodes_unreachable()),
             Kind::BackupOld | Kind::BackupMissing => {
                 Box::new(self.backup_finding().filter(|finding| finding.kind == kind).into_iter())
@@ -281,6 +282,9 @@ impl<'a> FindingSearch<'a> {
 
     fn stores_outdated(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.failed_store_checks().filter_map(move |check| {
+            if self.repeats_store_outage(&check.credential, check.at) {
+                return None;
+            }
             let (owner, name) = (self.selected_owner_of(&check.credential)?, &check.credential);
             let text =
                 format!("a store of `{name}` is outdated or not writable: {}", sanitize_line(&check.stores));

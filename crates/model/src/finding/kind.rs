@@ -328,6 +328,12 @@ kinds! {
     DeliveryFailing = "delivery-failing", Warning, "new values cannot be delivered",
         "New values may not reach an application",
         "Rotations wait, and the replacement of a revoked value would not reach the application.";
+    AccessRefused = "access-refused", Critical, "servers refuse Revolve",
+        "Target or store refuses Revolve",
+        "Rotations and revocations may fail there, and an old secret could work again unnoticed.";
+    ServerUnreachable = "server-unreachable", Warning, "servers are unreachable",
+        "Target or store is unreachable",
+        "Rotations and revocations wait, and nothing is checked there.";
 }
 
 impl Kind {

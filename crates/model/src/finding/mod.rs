@@ -18,6 +18,7 @@ pub(crate) mod derive;
 mod destination;
 mod ending;
 mod expiry;
+mod health;
 mod key_expiry;
 mod key_ring;
 mod kind;

@@ -173,8 +173,10 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn rotations_failing(self) -> impl Iterator<Item = Finding> + 'a {
-        let failing = self.open_rotations().filter(|rotation| {
-            rotation.stage != RotationStage::Quarantined && rotation.progress.retry.count > 0
+        let failing = self.open_rotations().filter(move |rotation| {
+            rotation.stage != RotationStage::Quarantined
+                && rotation.progress.retry.count > 0
+                && !self.repeats_target_outage(rotation)
         });
         failing.filter_map(move |rotation| {
             let (id, retry, owner) =

@@ -36,11 +36,8 @@ pub struct RecordAccessExpiry {
 impl RecordAccessExpiry {
     #[must_use]
     pub fn changes_state(&self, state: &State) -> bool {
-        let exists = match &self.system {
-            ManagedSystem::Target(name) => state.targets.contains(name),
-            ManagedSystem::Store(name) => state.stores.contains(name),
-        };
-        exists && state.access_expiries.get(&self.system).map(|row| row.expires) != self.expires
+        state.has_system(&self.system)
+            && state.access_expiries.get(&self.system).map(|row| row.expires) != self.expires
     }
 
     /// Describes an expiry that is near.

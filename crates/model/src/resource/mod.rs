@@ -8,6 +8,7 @@ mod exception;
 pub mod former_server;
 pub mod freeze;
 pub mod generation;
+pub mod health;
 pub mod identity;
 pub mod if_unchanged;
 pub mod key_loss;

@@ -248,6 +248,7 @@ impl Apply for PutNotification {
     fn level(&self) -> Level {
         // Kinds are ordered by the level that added them, so the last one decides.
         match self.settings.events.last() {
+            Some(newest) if *newest >= finding::Kind::AccessRefused => Level::SIXTH,
             Some(newest) if *newest >= finding::Kind::DestinationUnapproved => Level::FIFTH,
             Some(newest) if *newest >= finding::Kind::RolloutHalted => Level::FOURTH,
             Some(newest) if *newest >= finding::Kind::EndOutstanding => Level::THIRD,

@@ -63,6 +63,9 @@ impl Apply for PutStore {
         if old.is_some_and(|old| old.access != store.access) {
             state.forget_access_expiry(&ManagedSystem::Store(self.name.clone()));
         }
+        if state.stores.get(&self.name) != Some(&store) {
+            state.invalidate_health(&ManagedSystem::Store(self.name.clone()));
+        }
         Ok(put_if_changed(&mut state.stores, self.name.clone(), store))
     }
 }
@@ -90,6 +93,7 @@ impl Apply for RemoveStore {
             );
         }
         state.stores.remove(&self.name);
+        state.health_records.remove(&ManagedSystem::Store(self.name.clone()));
         state.forget_access_expiry(&ManagedSystem::Store(self.name.clone()));
         Ok(CommandEffect::Changed)
     }

@@ -82,6 +82,9 @@ impl Apply for PutTarget {
         if let Some(old) = old {
             state.record_target_move(old, &target)?;
             state.index.remove_target(old);
+            if (&old.params, &old.admin, &old.network) != (&target.params, &target.admin, &target.network) {
+                state.invalidate_health(&ManagedSystem::Target(self.name.clone()));
+            }
             if old.admin != target.admin {
                 state.forget_access_expiry(&ManagedSystem::Target(self.name.clone()));
             }
@@ -137,6 +140,7 @@ impl Apply for RemoveTarget {
         }
         hooks::announce(state, CoreEvent::TargetRemoved(&self.name));
         state.former_servers.remove(&self.name);
+        state.health_records.remove(&ManagedSystem::Target(self.name.clone()));
         state.forget_access_expiry(&ManagedSystem::Target(self.name.clone()));
         state.sync_networks(None);
         Ok(CommandEffect::Changed)

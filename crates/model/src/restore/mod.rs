@@ -151,6 +151,7 @@ impl Apply for RecordRestore {
             is_from_archive: self.is_from_archive,
         };
         state.restoration.put(0, restoration);
+        state.clear_health();
         state.clear_login_checks();
         state.flush_and_rebuild_derived();
         hooks::announce(state, CoreEvent::Restored { has_loss: self.accepted_loss.is_some() });

@@ -9,6 +9,7 @@ use model::{
     State,
     finding::{Finding, FindingFilter, Kind},
     process::{attempt::Job, grant::GrantStage, rotation::RotationStage},
+    resource::{credential::ManagedSystem, health::HealthStatus},
     time::{Span, Time},
 };
 use prometheus_client::{
@@ -71,6 +72,7 @@ fn render_metrics(
     register_resources(&mut metrics, state, now);
     register_jobs(&mut metrics, state, now);
     register_findings(&mut metrics, findings);
+    register_health(&mut metrics, state);
     register_keys(&mut metrics, state);
     let mut text = String::new();
     encode_registry(&mut text, &registry)
@@ -127,6 +129,20 @@ fn register_findings(metrics: &mut GaugeRegistry, findings: &[Finding]) {
         family.get_or_create(&[("kind", kind.as_str()), ("severity", severity.as_str())]).inc_by(count);
     }
     metrics.0.register("findings_open", "All findings", family);
+}
+
+fn register_health(metrics: &mut GaugeRegistry, state: &State) {
+    let family = Family::<[(&str, &str); 2], Gauge>::default();
+    for kind in ["target", "store"] {
+        for status in HealthStatus::ALL {
+            family.get_or_create(&[("kind", kind), ("health", status.as_str())]).set(0);
+        }
+    }
+    for system in state.managed_systems() {
+        let kind = if matches!(system, ManagedSystem::Target(_)) { "target" } else { "store" };
+        family.get_or_create(&[("kind", kind), ("health", state.health_of(&system).status.as_str())]).inc();
+    }
+    metrics.0.register("systems", "Targets and stores, by health", family);
 }
 
 fn register_raft(metrics: &mut GaugeRegistry, status: &ClusterNodeStatus) {

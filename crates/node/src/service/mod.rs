@@ -7,6 +7,7 @@ pub mod context;
 pub mod exchange;
 pub mod feed;
 pub(crate) mod feed_batches;
+pub(crate) mod health;
 pub mod history;
 pub mod join;
 pub mod key_ring;

@@ -120,6 +120,11 @@ pub trait Store: Send + Sync {
         Ok(())
     }
 
+    /// Sends a cheap request that changes nothing, and returns `false` if the store has no such request.
+    async fn test_access(&self, path: &str, _sample: &Bundle) -> Result<bool, Fault> {
+        Ok(self.read(path).await?.is_some())
+    }
+
     /// Renews the credentials if possible. Returns a warning if they still expire soon.
     async fn renew_access(&self) -> Result<Option<String>, Fault> {
         Ok(None)

@@ -91,6 +91,12 @@ pub trait Inspector: Send + Sync {
         Ok(None)
     }
 
+    /// Sends a cheap request with the administrative login, and returns `false` if the target has no such request.
+    /// `account` is that of a credential, or empty. This is not called for a kind that lists sessions.
+    async fn test_access(&self, _account: &str) -> Result<bool, Fault> {
+        Ok(false)
+    }
+
     /// When the administrative secret expires, if the target reports that.
     async fn access_expiry(&self) -> Result<Option<Time>, Fault> {
         Ok(None)

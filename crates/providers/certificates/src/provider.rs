@@ -187,6 +187,10 @@ impl Provider for CertificateProvider {
 
 #[async_trait]
 impl Inspector for CertificateProvider {
+    async fn test_access(&self, _: &str) -> Result<bool, Fault> {
+        self.issuer.check().await.map(|_| true)
+    }
+
     async fn describe_rights(&self, login: &Login) -> Result<Option<KeyRights>, Fault> {
         Ok(Some(rights::describe(&CertificateChain::from_login(login)?, &self.settings)))
     }

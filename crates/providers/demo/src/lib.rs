@@ -131,8 +131,7 @@ struct DemoProvider {
 }
 
 impl DemoProvider {
-    /// Logs the administrator in and sends one command. Until it is sent, nothing can have taken effect.
-    async fn admin_command(&self, command: String) -> Result<String, Fault> {
+    async fn admin_session(&self) -> Result<DemoConnection, Fault> {
         let mut session = DemoConnection::open(&self.settings).await?;
         match session.login(&self.admin).await?.as_str() {
             "OK" => {}
@@ -142,6 +141,12 @@ impl DemoProvider {
             }
             _ => return Err(Fault::retryable("the demo service sent an unknown response")),
         }
+        Ok(session)
+    }
+
+    /// Logs the administrator in and sends one command. Until it is sent, nothing can have taken effect.
+    async fn admin_command(&self, command: String) -> Result<String, Fault> {
+        let mut session = self.admin_session().await?;
         let response = session
             .request(Zeroizing::new(command))
             .await
@@ -154,7 +159,18 @@ impl DemoProvider {
 }
 
 #[async_trait]
+impl provider_sdk::Inspector for DemoProvider {
+    async fn test_access(&self, _: &str) -> Result<bool, Fault> {
+        self.admin_session().await.map(|_| true)
+    }
+}
+
+#[async_trait]
 impl Provider for DemoProvider {
+    fn inspector(&self) -> &dyn provider_sdk::Inspector {
+        self
+    }
+
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let strategy_error = requirements.strategy.map(check_strategy).and_then(Result::err);
         Ok(strategy_error.map(PreflightIssue::refused).into_iter().collect())

@@ -352,6 +352,16 @@ impl AccountControl for ExecProvider {
 
 #[async_trait]
 impl Inspector for ExecProvider {
+    async fn test_access(&self, account: &str) -> Result<bool, Fault> {
+        if self.values.origin == ValueOrigin::Issued && !account.is_empty() {
+            return self.list_keys(account).await.map(|_| true);
+        }
+        let Some(check) = self.programs.find("check")? else { return Ok(false) };
+        let input = json!({ "strategy": null, "accounts": [], "roles": [] });
+        let _: CheckOutput = check.call(input, &[]).await?;
+        Ok(true)
+    }
+
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         let has_sever = self.programs.find("sever")?.is_some();
         Ok((!has_sever).then(|| "there is no program `sever`: open sessions are not closed".to_owned()))

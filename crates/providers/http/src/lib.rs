@@ -378,6 +378,12 @@ impl AccountControl for HttpProvider {
 
 #[async_trait]
 impl Inspector for HttpProvider {
+    async fn test_access(&self, account: &str) -> Result<bool, Fault> {
+        let request = self.requests.get(RequestVerb::Check).or_else(|| self.requests.get(RequestVerb::List));
+        let (Some(request), false) = (request, account.is_empty()) else { return Ok(false) };
+        self.client.send_checked(request, &[("account", account), ("page", "1")]).await.map(|_| true)
+    }
+
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         Ok(Some(match self.requests.get(RequestVerb::Sever) {
             Some(_) => "the request `sever` does not report how many sessions it closed".to_owned(),

@@ -359,6 +359,10 @@ impl AccountControl for RecipeProvider {
 
 #[async_trait]
 impl Inspector for RecipeProvider {
+    async fn test_access(&self, account: &str) -> Result<bool, Fault> {
+        self.test_access_to(account).await
+    }
+
     async fn describe_rights(&self, login: &Login) -> Result<Option<KeyRights>, Fault> {
         if !self.has(Verb::Describe) {
             return Ok(None);

@@ -247,6 +247,13 @@ impl Store for RecipeStore {
         self.stage(path, sample).await
     }
 
+    async fn test_access(&self, path: &str, sample: &Bundle) -> Result<bool, Fault> {
+        if self.read_entry(path).await?.exists.is_some() {
+            return Ok(true);
+        }
+        self.stage(path, sample).await.map(|()| self.kind.recipe.has(Verb::Check))
+    }
+
     async fn access_expiry(&self) -> Result<Option<Time>, Fault> {
         read_access_expiry(&self.connection).await
     }

@@ -135,6 +135,10 @@ impl AccountControl for PasswordProvider {
 
 #[async_trait]
 impl Inspector for PasswordProvider {
+    async fn test_access(&self, account: &str) -> Result<bool, Fault> {
+        Inspector::test_access(&self.0, account).await
+    }
+
     async fn describe_rights(&self, login: &Login) -> Result<Option<KeyRights>, Fault> {
         check_login(login)?;
         let results = self.manage_everywhere(AccountAction::Describe(&login.principal)).await;

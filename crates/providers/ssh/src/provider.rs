@@ -129,6 +129,13 @@ impl AccountControl for SshProvider {
 
 #[async_trait]
 impl Inspector for SshProvider {
+    async fn test_access(&self, _: &str) -> Result<bool, Fault> {
+        let results = self.on_each_host(|host| self.connect_as_login_user(host)).await;
+        let faults = results.into_iter().filter_map(|(host, result)| Some(result.err()?.to_fault(&host)));
+        // A host that is down must not hide one that refuses the login.
+        faults.min_by_key(|fault| fault.class.is_transient()).map_or(Ok(true), Err)
+    }
+
     async fn describe_rights(&self, login: &Login) -> Result<Option<KeyRights>, Fault> {
         let key = SshKey::of_login(login)?;
         let files = self.on_each_host(|host| KeyFile::open(self, host, &login.principal)).await;

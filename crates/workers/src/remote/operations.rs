@@ -156,6 +156,7 @@ operations! {
         Reads hidden_sessions: Unseen -> Result<Option<String>, Fault>;
         Reads list_rights: Rights(names: &BTreeSet<String> as Plain<BTreeSet<String>>) -> Result<RightsByName, Fault>;
         Reads describe_rights: DescribeRights(login: &Login as SentLogin) -> Result<Option<KeyRights>, Fault>;
+        Reads test_access: TestAccess(account: &str as String) -> Result<bool, Fault>;
         Reads access_expiry: AccessExpiry -> Result<Option<Time>, Fault>;
         Reads granted_rights: Granted(principal: &str as String) -> Result<BTreeSet<AccessRight>, Fault>;
         Reads access_stats: Used(principal: &str as String) -> Result<ObservedUsage, Fault>;

@@ -339,6 +339,7 @@ impl Argument for SentTemporary {
 pub(super) trait PlainResult: Serialize + DeserializeOwned {}
 
 impl PlainResult for () {}
+impl PlainResult for bool {}
 impl PlainResult for String {}
 impl PlainResult for ClosedSessions {}
 impl PlainResult for RightsByName {}

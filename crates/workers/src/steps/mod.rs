@@ -8,6 +8,7 @@ mod check;
 mod former_server;
 mod grant;
 mod grant_proof;
+mod health;
 mod inherited;
 mod internal;
 mod key_lookup;
@@ -38,6 +39,7 @@ pub use check::{
 };
 pub use former_server::{FormerLogin, FormerRefusal, end_at_former_server};
 pub use grant_proof::TestedLeases;
+pub use health::{test_store_access, test_target_access};
 pub use internal::is_internal;
 pub use key_lookup::{KeyMatchError, find_adopted_key, read_key_times};
 use model::{

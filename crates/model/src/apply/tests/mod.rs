@@ -29,6 +29,7 @@ mod fuzz;
 mod gate_caller;
 mod gate_password;
 mod golden;
+mod health;
 mod history;
 mod incident;
 mod inherited;

@@ -1,9 +1,16 @@
 //! The leader surveys each target's sessions, logins and rights, and commits the changes. The model interprets them.
+//! The same loop checks the health of all targets and stores.
 
-use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use model::{level::Level, name::TargetName, refusal::Refusal};
+use model::{
+    State,
+    level::Level,
+    name::TargetName,
+    refusal::Refusal,
+    resource::{credential::ManagedSystem, health::HealthStatus},
+};
 use provider_sdk::Fault;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -13,16 +20,22 @@ use crate::{
     service::{
         access_expiry::check_access_expiry,
         context::ServiceContext,
+        health::{
+            self, HealthResult,
+            schedule::{CheckHistory, CheckQueue, SLOW_INTERVALS},
+        },
         revived_logins::{RevivalScope, check_ended_logins},
+        rewound_target::test_logins_now,
     },
     task::{self, TaskError},
 };
 
 /// How often sessions are checked while a break-glass login waits for its first use.
-const TICK: Duration = Duration::from_secs(1);
+const SESSION_INTERVAL: Duration = Duration::from_millis(900);
+/// One regular check starts per tick. Many targets therefore stretch the interval instead of adding load.
+const TICK: Duration = Duration::from_millis(250);
 /// About once an hour.
 const SURVEYS_PER_EXPIRY_CHECK: u64 = 120;
-const MAX_CONCURRENT_SURVEYS: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// A slow target is surveyed less often: the next survey waits this many times as long as the last one took.
 const BACKOFF_FACTOR: u32 = 20;
@@ -45,81 +58,155 @@ pub(crate) enum SurveyError {
     Refused(#[from] Refusal),
 }
 
-struct SurveySchedule {
-    due: Instant,
-    is_running: bool,
-    /// The number of the next complete survey.
-    number: u64,
-}
-
 pub async fn run(context: &ServiceContext) -> Infallible {
-    let survey_interval = context.limits.survey_interval;
-    let mut schedules: BTreeMap<TargetName, SurveySchedule> = BTreeMap::new();
+    let mut queue = CheckQueue::default();
+    // The rate of starts and the timeouts bound this, so stuck systems cannot use up the places of others.
     let mut running = FuturesUnordered::new();
+    let (mut awaiting_use, mut scanned_digest, mut next_session_check) = (Vec::new(), None, Instant::now());
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
-            Some((name, schedule)) = running.next() => {
-                schedules.insert(name, schedule);
+            Some((system, due, history)) = running.next() => {
+                queue.finish(system, due, history);
                 continue;
             }
         }
-        if !context.consensus.watch().borrow().is_leader {
+        let (state, now) = (context.consensus.local(), Instant::now());
+        if !context.consensus.watch().borrow().is_leader || state.is_observing() {
+            if scanned_digest.take().is_some() {
+                running.clear();
+                queue = CheckQueue::default();
+            }
+            next_session_check = now;
             continue;
         }
-        let (state, now) = (context.consensus.local(), Instant::now());
-        schedules.retain(|name, _| state.targets().contains(name));
-        let mut candidates = Vec::new();
-        for (name, _) in state.targets().iter() {
-            let schedule = schedules.entry(name.clone()).or_insert(SurveySchedule {
-                due: now + survey_interval,
-                is_running: false,
-                number: 0,
-            });
-            let awaits_use = state.has_unused_break_glass_at(name);
-            if !schedule.is_running && (awaits_use || schedule.due <= now) {
-                candidates.push((!awaits_use, schedule.due, name.clone(), schedule.number));
-            }
+        queue.follow(&state, now, context.limits.survey_interval);
+        if let Some((system, history)) = queue.start_next(now) {
+            running.push(run_scheduled_check(context, system, now, history));
         }
-        candidates.sort();
-        for (_, due, name, number) in candidates.into_iter().take(MAX_CONCURRENT_SURVEYS - running.len()) {
-            schedules.insert(name.clone(), SurveySchedule { due, is_running: true, number });
-            running.push(run_scheduled_survey(context, name, due, number));
+        if now < next_session_check {
+            continue;
+        }
+        next_session_check = now + SESSION_INTERVAL;
+        if scanned_digest.replace(state.digest()) != Some(state.digest()) {
+            awaiting_use = targets_awaiting_use(&state);
+        }
+        for system in &awaiting_use {
+            if let Some((due, history)) = queue.start(system) {
+                running.push(run_scheduled_check(context, system.clone(), due, history));
+            }
         }
     }
 }
 
-/// Surveys a target, and returns its next schedule.
-async fn run_scheduled_survey(
+fn targets_awaiting_use(state: &State) -> Vec<ManagedSystem> {
+    let targets = state.targets().values().filter(|target| state.has_unused_break_glass_at(&target.name));
+    targets.map(|target| ManagedSystem::Target(target.name.clone())).collect()
+}
+
+/// Checks a system, and returns when it is due again. Before `due`, only the sessions are listed.
+async fn run_scheduled_check(
     context: &ServiceContext,
-    name: TargetName,
+    system: ManagedSystem,
     due: Instant,
-    number: u64,
-) -> (TargetName, SurveySchedule) {
-    let started = Instant::now();
-    let depth = if due <= started { SurveyDepth::Everything } else { SurveyDepth::Sessions };
-    if let Err(error) = survey_target(context, &name, depth, TIMEOUT).await {
-        tracing::info!(target = %name, error = error.to_string(), "failed to survey sessions and rights");
+    mut history: CheckHistory,
+) -> (ManagedSystem, Instant, CheckHistory) {
+    let (state, started, previous) = (context.consensus.local(), Instant::now(), history.last);
+    let (result, regular) = match &system {
+        ManagedSystem::Target(name) if started < due => {
+            let is_newly_refused = !history.is_login_refused()
+                && is_login_refused(&survey_and_log(context, name, SurveyDepth::Sessions).await);
+            return (system, if is_newly_refused { started } else { due }, history);
+        }
+        ManagedSystem::Target(name) if health::is_database(context, &state, name) => {
+            (check_database(context, name, history.number).await, 1)
+        }
+        ManagedSystem::Target(name) => {
+            (check_service(context, &state, name, history.number).await, SLOW_INTERVALS)
+        }
+        ManagedSystem::Store(_) => {
+            (health::test_access(context, &state, &system, TIMEOUT).await, SLOW_INTERVALS)
+        }
+    };
+    let is_reached = result.status() == HealthStatus::Reached;
+    let is_costly = is_reached && regular == 1;
+    let min_pause = if is_costly { started.elapsed() * BACKOFF_FACTOR } else { Duration::ZERO };
+    history.add_result(&result);
+    if !history.is_flapping() && !health::record(context, &state, &system, &result).await {
+        history.last = previous;
     }
-    if depth == SurveyDepth::Sessions {
-        return (name, SurveySchedule { due, is_running: false, number });
-    }
-    let pause = context.limits.survey_interval.max(started.elapsed() * BACKOFF_FACTOR);
-    if let Err(error) = check_ended_logins(context, &name, RevivalScope::Survey(number), TIMEOUT).await {
-        tracing::warn!(target = %name, error = error.to_string(), "failed to check that ended logins stay disabled");
-    }
-    if number.is_multiple_of(SURVEYS_PER_EXPIRY_CHECK) {
-        let state = context.consensus.local();
-        let credentials =
-            state.credentials_at(&name).into_iter().filter_map(|name| state.credentials().get(name));
-        if let Err(error) = check_access_expiry(context, &state, &name, credentials.collect(), TIMEOUT).await
-        {
-            tracing::info!(target = %name, error = error.to_string(), "failed to read when Revolve's access expires");
+    if let ManagedSystem::Target(name) = &system {
+        let has_recovered = is_reached && previous.is_failing();
+        let starts_refusing = history.last == HealthStatus::Refused && previous != HealthStatus::Refused;
+        if has_recovered || starts_refusing {
+            test_logins_now(context, name).await;
+        }
+        if history.number.is_multiple_of(SURVEYS_PER_EXPIRY_CHECK) && !result.is_login_refused() {
+            check_expiry(context, name).await;
         }
     }
-    (name, SurveySchedule { due: Instant::now() + pause, is_running: false, number: number + 1 })
+    history.number += u64::from(regular);
+    let pause = min_pause.max(context.limits.survey_interval * history.intervals_to_wait(regular));
+    (system, Instant::now() + pause, history)
+}
+
+async fn check_database(context: &ServiceContext, name: &TargetName, number: u64) -> HealthResult {
+    let survey = survey_and_log(context, name, SurveyDepth::Everything).await;
+    let ended =
+        if is_login_refused(&survey) { Ok(()) } else { check_ended_and_log(context, name, number).await };
+    HealthResult::of_survey(&survey, &ended)
+}
+
+async fn check_service(
+    context: &ServiceContext,
+    state: &State,
+    name: &TargetName,
+    number: u64,
+) -> HealthResult {
+    if let Some(skipped) = health::skip_if_shared_user_is_refused(state, name) {
+        return skipped;
+    }
+    let result = health::test_access(context, state, &ManagedSystem::Target(name.clone()), TIMEOUT).await;
+    if !result.is_login_refused() {
+        // Accounts take turns in this check, so its result would make the health flap.
+        let _ = check_ended_and_log(context, name, number).await;
+    }
+    result
+}
+
+fn is_login_refused(survey: &Result<(), SurveyError>) -> bool {
+    HealthResult::of_survey(survey, &Ok(())).is_login_refused()
+}
+
+async fn survey_and_log(
+    context: &ServiceContext,
+    name: &TargetName,
+    depth: SurveyDepth,
+) -> Result<(), SurveyError> {
+    survey_target(context, name, depth, TIMEOUT).await.inspect_err(|error| {
+        tracing::info!(target = %name, error = error.to_string(), "failed to survey sessions and rights");
+    })
+}
+
+async fn check_ended_and_log(
+    context: &ServiceContext,
+    name: &TargetName,
+    number: u64,
+) -> Result<(), SurveyError> {
+    check_ended_logins(context, name, RevivalScope::Survey(number), TIMEOUT).await.inspect_err(|error| {
+        tracing::warn!(target = %name, error = error.to_string(), "failed to check that ended logins stay disabled");
+    })
+}
+
+async fn check_expiry(context: &ServiceContext, name: &TargetName) {
+    let state = context.consensus.local();
+    let credentials: Vec<_> =
+        state.credentials_at(name).into_iter().filter_map(|name| state.credentials().get(name)).collect();
+    if let Err(error) = check_access_expiry(context, &state, name, credentials, TIMEOUT).await {
+        tracing::info!(target = %name, error = error.to_string(), "failed to read when Revolve's access expires");
+    }
 }
 
 /// Surveys one target and commits the changes.

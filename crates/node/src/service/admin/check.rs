@@ -16,7 +16,7 @@ use model::{
     name::{CredentialName, TargetName, TemplateName},
     process::attempt::Liveness,
     refusal::Code,
-    resource::credential::Credential,
+    resource::credential::{Credential, ManagedSystem},
 };
 use provider_sdk::{Fault, IssueSeverity, PlaceKind, PreflightIssue, TargetPlace};
 use tokio::time::Instant;
@@ -32,6 +32,7 @@ use crate::{
     service::{
         access_expiry::check_access_expiry,
         call::ApiCall,
+        health::{self, HealthResult},
         revived_logins::{RevivalScope, check_ended_logins, describe_unwatched_users},
     },
     task::{self, shared_access::shared_admin_issues},
@@ -97,6 +98,7 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
         Err(fault) => vec![fault_to_wire(&fault)],
     };
     if let Some(stored) = checked {
+        wire_issues.extend(describe_unwatched_users(&call.context, &state, stored));
         wire_issues.extend(shared_admin_issues(&state, keys, stored).iter().map(issue_to_wire));
     }
     wire_issues.extend(store_report.issues.iter().map(issue_to_wire));
@@ -119,19 +121,21 @@ async fn survey(
             }
         }
     };
-    let (accounts, ended, expiry) = tokio::join!(
+    let (accounts, ended, expiry, ()) = tokio::join!(
         accounts,
         check_ended_logins(&call.context, target, scope, TIMEOUT),
-        check_access_expiry(&call.context, state, target, Vec::from_iter(credential), TIMEOUT)
+        check_access_expiry(&call.context, state, target, Vec::from_iter(credential), TIMEOUT),
+        health::retest_failing(&call.context, state, target, credential, TIMEOUT)
     );
+    if credential.is_none() && health::is_database(&call.context, state, target) {
+        let result = HealthResult::of_survey(&accounts, &ended);
+        health::record(&call.context, state, &ManagedSystem::Target(target.clone()), &result).await;
+    }
     let unwatched =
         accounts.and(ended).err().map(|error| format!("its sessions and rights are not watched: {error}"));
     let expiry = expiry
         .unwrap_or_else(|error| vec![format!("the expiry of Revolve's own access is not known: {error}")]);
-    let users = credential
-        .into_iter()
-        .flat_map(|credential| describe_unwatched_users(&call.context, state, credential));
-    unwatched.into_iter().chain(users).chain(expiry).map(PreflightIssue::notice).collect()
+    unwatched.into_iter().chain(expiry).map(PreflightIssue::notice).collect()
 }
 
 /// Finds issues that prevent a target from granting leases their permissions, and roles that are too broad for
@@ -270,6 +274,7 @@ async fn record_login_check(
             version,
             problems: store_problems,
             repairs: String::new(),
+            first_servers: Vec::new(),
         });
         let login_checks = vec![LoginCheckResult {
             credential,

@@ -355,6 +355,10 @@ impl TemporaryUsers for IamProvider {
 
 #[async_trait]
 impl Inspector for IamProvider {
+    async fn test_access(&self, account: &str) -> Result<bool, Fault> {
+        if account.is_empty() { Ok(false) } else { self.list_key_ids(account).await.map(|_| true) }
+    }
+
     async fn granted_rights(&self, principal: &str) -> Result<BTreeSet<AccessRight>, Fault> {
         self.allowed_services(principal).await
     }

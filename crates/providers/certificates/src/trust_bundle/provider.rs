@@ -42,7 +42,19 @@ impl BundleProvider {
 }
 
 #[async_trait]
+impl provider_sdk::Inspector for BundleProvider {
+    async fn test_access(&self, _: &str) -> Result<bool, Fault> {
+        self.check(Requirements::default()).await?;
+        Ok(matches!(self.source, RootSource::Vault { .. }))
+    }
+}
+
+#[async_trait]
 impl Provider for BundleProvider {
+    fn inspector(&self) -> &dyn provider_sdk::Inspector {
+        self
+    }
+
     async fn check(&self, _: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let mut issues = Vec::new();
         if self.has_check_urls {

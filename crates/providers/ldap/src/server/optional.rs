@@ -115,6 +115,10 @@ impl AccountControl for LdapProvider {
 
 #[async_trait]
 impl Inspector for LdapProvider {
+    async fn test_access(&self, _: &str) -> Result<bool, Fault> {
+        provider_sdk::Provider::check(self, provider_sdk::Requirements::default()).await.map(|_| true)
+    }
+
     async fn enabled_users(&self, users: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
         let (mut session, mut enabled) = (self.failover().await.next_session().await?, None);
         for user in users {

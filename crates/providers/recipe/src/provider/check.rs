@@ -13,6 +13,23 @@ use crate::{
 };
 
 impl RecipeProvider {
+    pub(super) async fn test_access_to(&self, account: &str) -> Result<bool, Fault> {
+        if account.is_empty() {
+            return Ok(false);
+        }
+        if self.has(Verb::List) {
+            return self.list_keys(account).await.map(|_| true);
+        }
+        if !self.has(Verb::Check) || rights::next(&self.connection, None).is_err() {
+            return Ok(false);
+        }
+        match self.check_account(account, Requirements::default()).await {
+            // `check` also rejects an account that is unfit for a rotation, which is not a refusal of Revolve.
+            Err(fault) if fault.class == FailureClass::RejectedByTarget && fault.cause.is_none() => Ok(true),
+            checked => checked.map(|_| true),
+        }
+    }
+
     pub(super) async fn find_issues(
         &self,
         requirements: Requirements<'_>,
