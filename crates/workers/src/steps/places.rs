@@ -209,6 +209,8 @@ pub(super) fn sever_outcome(
     closed: &ClosedSessions,
     hidden: Option<String>,
 ) -> StepOutcome {
+    let spared = proxy::describe_spared_clients(task, rotation);
+    let hidden = hidden.into_iter().chain(spared).reduce(|first, second| format!("{first}; {second}"));
     let mut places = Vec::new();
     for version in rotation.retiring.iter().map(|version| version.number) {
         let missed = closed.missed.iter().map(|(place, reason)| missed_sessions(place, reason));

@@ -89,6 +89,7 @@ pub(super) async fn prove_refused(
                 }
             }
         }
+        proxy::keep_missed_pooler(task, rotation, version.number, &mut observations);
         let is_ended_elsewhere = observations.iter().any(|it| it.found == PlaceStatus::Refused);
         if is_ended_elsewhere {
             let at_proxy = proxy::test_retired_login(task, rotation, provider, &version.login).await;

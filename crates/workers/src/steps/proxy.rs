@@ -122,6 +122,39 @@ pub(super) fn describe_unseen_clients(task: &StepTask) -> Option<&'static str> {
     (!is_server).then_some(note)
 }
 
+/// A pooler does not show which password a client has used, so a user that stays in use keeps its connections there.
+pub(super) fn describe_spared_clients(task: &StepTask, rotation: &RotationContext) -> Option<String> {
+    let user = &rotation.survivor.as_ref()?.login.principal;
+    let is_spared = declares_pooler(task) && rotation.retiring.iter().any(|old| old.login.principal == *user);
+    is_spared.then(|| {
+        format!(
+            "`{user}` stays in use, so its connections at the pooler remain open: after a leak, restart it"
+        )
+    })
+}
+
+/// A pooler whose connections could not be closed stays pending, although it is not among the tested servers.
+pub(super) fn keep_missed_pooler(
+    task: &StepTask,
+    rotation: &RotationContext,
+    version: u32,
+    observations: &mut Vec<PlaceObservation>,
+) {
+    if !declares_pooler(task) {
+        return;
+    }
+    for earlier in rotation.places.get(&version).into_iter().flatten() {
+        if earlier.found == PlaceStatus::NotReached && observations.iter().all(|it| it.place != earlier.place)
+        {
+            observations.push(earlier.clone());
+        }
+    }
+}
+
+fn declares_pooler(task: &StepTask) -> bool {
+    task.target.params.get("pooler").is_some_and(|kind| kind.trim() != "none")
+}
+
 fn may_have_proxy(task: &StepTask) -> bool {
     PROXY_PARAMS.iter().any(|name| task.target.params.contains_key(*name))
 }

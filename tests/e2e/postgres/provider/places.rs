@@ -84,6 +84,29 @@ async fn retired_login_that_works_at_a_pooler_stays_pending() {
 }
 
 #[tokio::test]
+async fn connections_left_at_a_declared_pooler_limit_the_proof() {
+    let mut stage = ProviderFixture::new().await;
+    let run = stage.single_user_rotation();
+    let old = stage.publish_version(&run, None, 1).await;
+    let new = stage.publish_version(&run, Some(&old), 2).await;
+    let pooler = PgBouncer::start_with_auth_file(&stage.postgres, &[("app", "another password")]).await;
+    stage.set_param("consumer_port", pooler.port());
+    stage.set_param("pooler", "pgbouncer");
+    let run = RotationContext { retiring: vec![old], survivor: Some(new), ..run };
+    let spared = stage.perform(Step::Sever, &run).await;
+    assert!(expect_success(&spared).contains("`app` stays in use"), "{spared:?}");
+
+    // The console does not admit Revolve.
+    let mut run = RotationContext { survivor: None, ..run };
+    let StepOutcome::Observed { places, .. } = stage.perform(Step::Sever, &run).await else { panic!() };
+    run.places.insert(1, places.into_iter().map(|place| place.observation).collect());
+    let StepOutcome::Observed { places, .. } = stage.perform(Step::ProveRefused, &run).await else {
+        panic!()
+    };
+    assert!(places.iter().any(|place| place.observation.found == PlaceStatus::NotReached), "{places:?}");
+}
+
+#[tokio::test]
 async fn new_sessions_with_an_old_login_are_detected() {
     let stage = ProviderFixture::new().await;
     let run = stage.alternating_rotation();
