@@ -28,6 +28,8 @@ pub enum FaultCause {
     NonPublicAddress,
     /// The worker is too old for the call.
     UnknownCall,
+    /// One of a target's servers gave no answer, and the others showed no use of the login.
+    PartlyObserved,
     /// A cause that a later release has added.
     #[serde(other)]
     Other,

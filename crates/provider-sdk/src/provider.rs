@@ -191,6 +191,28 @@ pub enum LoginActivity {
     Active(String),
 }
 
+impl LoginActivity {
+    /// Combines the answers of a target's servers. A login is idle only if every server says so.
+    pub fn merge(results: impl IntoIterator<Item = Result<Self, Fault>>) -> Result<Self, Fault> {
+        let (mut clients, mut others, mut faults) = (Vec::new(), Vec::new(), Vec::new());
+        for result in results {
+            match result {
+                Ok(Self::Active(client)) => clients.push(client),
+                Ok(other) => others.push(other),
+                Err(fault) => faults.push(fault),
+            }
+        }
+        // An outage must not hide the fault of a server that is up.
+        match faults.into_iter().min_by_key(|fault| fault.class == FailureClass::Unreachable) {
+            _ if !clients.is_empty() => Ok(Self::Active(clients.join(", "))),
+            Some(fault) if others.is_empty() => Err(fault),
+            Some(fault) => Err(fault.with_cause(crate::FaultCause::PartlyObserved)),
+            None if others.is_empty() || others.contains(&Self::Unsupported) => Ok(Self::Unsupported),
+            None => Ok(Self::Idle),
+        }
+    }
+}
+
 /// The privileges of users and roles, by name. Each string is one privilege, and never contains a password hash.
 pub type RightsByName = BTreeMap<String, BTreeSet<String>>;
 
@@ -301,14 +323,16 @@ impl dyn Provider + '_ {
     }
 }
 
-/// Concatenates the lists that several servers returned. Fails only if all servers failed.
+/// Concatenates the lists that several servers returned. A partial list is an error, with the cause
+/// [`crate::FaultCause::PartlyObserved`].
 pub fn merge_server_lists<T>(
     responses: impl IntoIterator<Item = Result<Vec<T>, Fault>>,
 ) -> Result<Vec<T>, Fault> {
     let (lists, faults): (Vec<_>, Vec<_>) = responses.into_iter().partition(Result::is_ok);
     match faults.into_iter().next() {
         Some(fault) if lists.is_empty() => fault,
-        Some(_) | None => Ok(lists.into_iter().flatten().flatten().collect()),
+        Some(fault) => fault.map_err(|fault| fault.with_cause(crate::FaultCause::PartlyObserved)),
+        None => Ok(lists.into_iter().flatten().flatten().collect()),
     }
 }
 

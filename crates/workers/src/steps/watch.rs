@@ -4,10 +4,10 @@ use futures::future::join;
 use model::{
     caps,
     evidence::UseCheckResult,
-    process::attempt::{PlaceObservation, PlaceStatus, StepOutcome, VersionObservation},
+    process::attempt::{FailureClass, PlaceObservation, PlaceStatus, StepOutcome, VersionObservation},
     time::{Span, Time},
 };
-use provider_sdk::{Fault, KeyRules, LoginActivity, Provider, ValueOrigin};
+use provider_sdk::{Fault, FaultCause, KeyRules, LoginActivity, Provider, ValueOrigin};
 
 use super::{StepTools, done, keys, readers, wait_for_delay};
 use crate::task::{RotationContext, StepTask};
@@ -27,7 +27,10 @@ pub(super) async fn watch(
     };
     let (old_use, new_use) = join(find_old_use(task, rotation, tools, provider), new_use).await;
     let outcome = old_use?;
-    if let StepOutcome::InUse { by, retry_after, .. } = outcome {
+    if let StepOutcome::InUse { mut by, retry_after, .. } = outcome {
+        if let Err(fault) = &stores {
+            by = format!("{by}; in addition, {fault}");
+        }
         // A failed search for the new version must not hide the users of the old one.
         let new_use = new_use.ok().flatten().map(|(_, place)| {
             if place.observation.found == PlaceStatus::Works {
@@ -77,7 +80,10 @@ async fn find_new_use(
     let activity = match closely {
         Some(Ok(activity)) => activity,
         // A worker of release 0.4 does not know the call. Any other fault happens again.
-        Some(Err(_)) | None => inspector.logins_since(&new.login, since).await?,
+        Some(Err(_)) | None => match inspector.logins_since(&new.login, since).await {
+            Err(fault) if is_partial_outage(&fault) => LoginActivity::Idle,
+            result => result?,
+        },
     };
     let (finding, found, note) = match activity {
         LoginActivity::Active(clients) => (format!("`{name}` is in use"), PlaceStatus::Works, clients),
@@ -105,10 +111,21 @@ pub(super) async fn find_old_use(
     let since = if counts_idle_sessions { Time(0) } else { rotation.watched_since };
     let newest = rotation.survivor.as_ref().map(|version| &version.login.principal);
     let mut users = Vec::new();
-    let mut is_reported = false;
+    let (mut is_reported, mut outage) = (false, None);
     for version in rotation.retiring.iter().filter(|version| Some(&version.login.principal) != newest) {
         let name = &version.login.principal;
-        let mut activity = provider.inspector().logins_since(&version.login, since).await?;
+        let mut result = provider.inspector().logins_since(&version.login, since).await;
+        if result.as_ref().is_err_and(is_partial_outage) {
+            // One lost connection does not show that a server is down.
+            result = provider.inspector().logins_since(&version.login, since).await;
+        }
+        let mut activity = match result {
+            Err(fault) if is_partial_outage(&fault) && !needs_every_server(rotation) => {
+                outage = Some(fault);
+                continue;
+            }
+            result => result?,
+        };
         if activity == LoginActivity::Unsupported && origin == ValueOrigin::Issued {
             activity = keys::reported_activity(rotation, &version.login, provider).await?;
         }
@@ -122,6 +139,11 @@ pub(super) async fn find_old_use(
             LoginActivity::Active(client) => users.push(format!("`{name}`: {client}")),
         }
     }
+    if let Some(fault) = outage.filter(|_| users.is_empty()) {
+        return Ok(done(format!(
+            "the servers that respond show no use of the old version; not checked: {fault}"
+        )));
+    }
     Ok(match (users.is_empty(), is_reported, rotation.last_used) {
         (false, _, _) => {
             StepOutcome::InUse { by: users.join("; "), retry_after: caps::WATCH_INTERVAL, new_use: None }
@@ -130,4 +152,17 @@ pub(super) async fn find_old_use(
         (true, true, None) => done("the target shows no further use of the old version"),
         (true, false, None) => done("the target does not report who uses the old version"),
     })
+}
+
+fn is_partial_outage(fault: &Fault) -> bool {
+    fault.cause == Some(FaultCause::PartlyObserved) && fault.class == FailureClass::Unreachable
+}
+
+/// Whether a client that was seen, and for which no consumer speaks, may be at a server that has stopped responding.
+/// A server that was already down when the new version was tested does not hold up the others.
+fn needs_every_server(rotation: &RotationContext) -> bool {
+    let mut tests = rotation.survivor.iter().filter_map(|new| rotation.places.get(&new.number)).flatten();
+    rotation.proof.counts_idle_sessions
+        && rotation.last_used.is_some()
+        && tests.all(|test| test.found != PlaceStatus::NotReached)
 }
