@@ -172,8 +172,15 @@ async fn check_stores(
         tracing::warn!(%credential, mended = repair, "a store did not hold the version in use");
     }
     let (problems, repairs) = (result.summary(), result.repaired.join("; "));
-    let should_report = !problems.is_empty() || !repairs.is_empty();
-    should_report.then(|| StoreCheckResult { credential: credential.clone(), version, problems, repairs })
+    let first_servers = if state.level() >= Level::SIXTH { result.first_servers } else { Vec::new() };
+    let should_report = !problems.is_empty() || !repairs.is_empty() || !first_servers.is_empty();
+    should_report.then(|| StoreCheckResult {
+        credential: credential.clone(),
+        version,
+        problems,
+        repairs,
+        first_servers,
+    })
 }
 
 #[cfg(test)]

@@ -55,6 +55,70 @@ async fn a_writer_that_keeps_rolling_back_stops_the_rotation() {
     log_in(&vault.get("shop").await).await.unwrap();
 }
 
+#[tokio::test]
+async fn a_key_ring_and_a_manual_target_wait_for_a_store_that_was_rolled_back() {
+    let estate = Estate::start().await;
+    let vault = estate.add_vault().await;
+    estate.declare(
+        "Identity",
+        "app",
+        "owner: o, purpose: p, workload: w, environment: test, reviewBy: 2099-01-01",
+        "",
+    );
+    for (name, target, credential) in [
+        ("ring", "provider: signing-key, params: {algorithm: random}", "keyRing: {tokenLifetime: 1s}"),
+        ("erp", "provider: manual", "strategy: overlapping, usernames: [app]"),
+    ] {
+        estate.declare("Target", name, target, "");
+        let stores = format!("stores: [{{store: estate, path: {name}}}]");
+        estate.declare(
+            "Credential",
+            name,
+            &format!("identity: app, target: {name}, {credential}, {stores}"),
+            "",
+        );
+        estate.declare(
+            "Schedule",
+            name,
+            &format!("credential: {name}, timing: {{every: 30d}}, policy: {{overlapMax: 1s}}"),
+            "",
+        );
+        let confirm = async |arguments: &str| {
+            if name == "erp" {
+                estate
+                    .node
+                    .run_until_success(&format!("revolve rotation confirm erp --evidence CHG-1 {arguments}"))
+                    .await;
+            }
+        };
+        let rotate_until = async |stage: &str| {
+            let id = trigger(&estate, name);
+            estate.node.run(&format!("umask 077; echo the-value-of-{id} >value"));
+            confirm(&format!("--secret-file value --principal key-{id}")).await;
+            wait_for_rotation(&estate, &id, |it| it.stage == stage).await;
+            (id, vault.get(name).await)
+        };
+        let (_, old) = rotate_until("settled").await;
+        pause_before(&estate, "retire");
+        let (id, new) = rotate_until("retire").await;
+        estate.node.assert_refused(
+            &format!("revolve rotation confirm {id} --evidence CHG-1"),
+            "waits for no person",
+        );
+        vault.put(name, old).await;
+        pause_before(&estate, "");
+        confirm("").await;
+        let rotation = wait_for_rotation(&estate, &id, |it| it.stage == "settled").await;
+        let repair = rotation.history.iter().find(|entry| entry.note.contains("after a repair"));
+        assert!(
+            repair.is_some_and(|it| rotation.ended_ms >= it.at_ms + 1_000),
+            "{}",
+            describe_rotation(&rotation)
+        );
+        assert_eq!(vault.get(name).await["version"], new["version"]);
+    }
+}
+
 /// A store as its other clients see it.
 pub(super) trait StoreClient {
     async fn create(&self, path: &str, secret: &Value);

@@ -2,6 +2,7 @@
 
 mod address;
 mod controls;
+mod first_servers;
 mod leak_action;
 mod removal;
 mod strategy;
@@ -31,6 +32,7 @@ use crate::{
     time::{Span, Time},
 };
 
+pub use self::first_servers::FirstServers;
 pub use super::exception::RuleException;
 pub use super::own_login::{AccessFor, ManagedSystem};
 pub use super::version::{KeyTimes, Version, VersionState};
@@ -72,6 +74,8 @@ pub struct Credential {
     /// The versions below this number were issued before the `issued_by` bundle changed its authority.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub reissue_below: u32,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub first_servers: Vec<FirstServers>,
 }
 
 /// The declared fields that a credential takes from [`PutCredential`] unchanged. New ones belong here.
@@ -212,6 +216,7 @@ impl Apply for PutCredential {
             placeholder: old.and_then(|old| old.placeholder.clone()),
             jwks_cached_until: old.and_then(|old| old.jwks_cached_until_after(self, state.now())),
             reissue_below: old.map_or(0, |old| old.reissue_below),
+            first_servers: old.map(|old| old.first_servers_among(&self.stores)).unwrap_or_default(),
         };
         let old_issuer = state.issuer_of(&self.name);
         let controls_changed =

@@ -13,7 +13,7 @@ use crate::{
     outcome::{CommandEffect, CommandOutcome},
     process::attempt::Liveness,
     refusal::Code,
-    resource::credential::{Credential, KeyTimes, Version, VersionState},
+    resource::credential::{Credential, FirstServers, KeyTimes, Version, VersionState},
     stored,
     time::Time,
 };
@@ -68,6 +68,8 @@ pub struct StoreCheckResult {
     /// What was repaired.
     #[serde(rename = "mended")]
     pub repairs: String,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub first_servers: Vec<FirstServers>,
 }
 
 impl Apply for RecordBackupStarted {
@@ -169,6 +171,11 @@ impl Apply for RecordLoginChecks {
             state.login_checks.put(key, LoginCheck { credential, version, at: now, found, note, stores });
         }
         if state.level() >= Level::SIXTH {
+            for result in &self.stores {
+                for first in &result.first_servers {
+                    state.record_first_servers(&result.credential, first);
+                }
+            }
             for result in self.stores.iter().filter(|result| !result.repairs.is_empty()) {
                 state.report_store_repair(
                     &result.credential,
@@ -220,7 +227,10 @@ impl State {
         {
             return true;
         }
+        let lacks_servers =
+            self.credentials.get(&version.credential).is_some_and(|it| self.lacks_first_servers(it));
         let due = match last_check {
+            _ if lacks_servers => last_check.map(|it| it.at.plus(caps::REFUSED_LOGIN_CHECK_INTERVAL)),
             Some(result) if result.found == Liveness::Live && result.stores.is_empty() => {
                 Some(result.at.plus(caps::LOGIN_CHECK_INTERVAL))
             }

@@ -382,7 +382,8 @@ fn open_stores_of(
 ) -> Result<Vec<StorePlacement>, TaskError> {
     let mut placements = open_placements(state, secrets, &credential.stores)?;
     for placement in &mut placements {
-        placement.claims.set_logins(OwnLogins::of(state, credential));
+        let logins = OwnLogins::of(state, credential, placement);
+        placement.claims.set_logins(logins);
     }
     Ok(placements)
 }

@@ -80,7 +80,7 @@ impl StepExecutor for FakeProber {
     ) -> BoxFuture<'a, StoreCheckReport> {
         self.stores.lock().unwrap().push(credential.to_string());
         let problems = vec![PreflightIssue::refused("store `vault`: the token has ended")];
-        Box::pin(async { StoreCheckReport { issues: problems, repaired: Vec::new() } })
+        Box::pin(async { StoreCheckReport { issues: problems, ..StoreCheckReport::default() } })
     }
 
     fn perform<'a>(

@@ -3,12 +3,14 @@
 use model::{State, resource::credential::Credential};
 use provider_sdk::{
     Fault, TargetAddress, ValueOrigin,
-    bundle::{Bundle, IN_PLACE_AT, parse_json_object, server_name},
-    connection_string::ConnectionString,
+    bundle::{Bundle, IN_PLACE, IN_PLACE_AT, SecretServers, parse_json_object, server_name},
+    connection_string::{ConnectionString, parse_host},
     target::kind_of,
 };
 use secrecy::SecretString;
-use serde_json::Value;
+use serde_json::{Map, Value};
+
+use super::StorePlacement;
 
 /// The users and servers that a credential's secrets may name. Without users, any user is accepted.
 #[derive(Clone, Debug, Default)]
@@ -18,7 +20,12 @@ pub struct OwnLogins {
     pub(super) principals: Vec<String>,
     /// Each version has a name of its own, so a name that is not recorded may still be the credential's.
     pub(super) has_changing_names: bool,
+    /// The versions whose names are certain. After a restore, a store may hold another value under any other number.
+    pub(super) verified_versions: Vec<u64>,
+    pub(super) has_key_ring: bool,
     pub(super) servers: Vec<TargetAddress>,
+    /// The servers that the secret named at its first check.
+    pub(super) first_servers: Option<Vec<TargetAddress>>,
     pub(super) default_port: Option<u16>,
 }
 
@@ -29,13 +36,22 @@ impl OwnLogins {
     }
 
     #[must_use]
-    pub fn of(state: &State, credential: &Credential) -> Self {
+    pub fn of(state: &State, credential: &Credential, placement: &StorePlacement) -> Self {
         let mut logins = Self {
             principals: state
                 .versions_of(&credential.name)
                 .map(|version| version.principal.clone())
                 .collect(),
+            verified_versions: state
+                .versions_of(&credential.name)
+                .filter(|version| version.verified.is_some())
+                .map(|version| u64::from(version.number))
+                .collect(),
             has_changing_names: state.has_key_ring(credential),
+            has_key_ring: state.has_key_ring(credential),
+            first_servers: credential
+                .first_servers_at(&placement.store.name, &placement.path)
+                .map(|first| first.servers.iter().map(|server| parse_host(server)).collect()),
             ..Self::of_users(credential.strategy.usernames().into_iter().map(str::to_owned).collect())
         };
         if let Some(target) = state.targets().get(&credential.target)
@@ -52,7 +68,7 @@ impl OwnLogins {
     pub(super) fn check(&self, stored: &SecretString, bundle: &Bundle) -> Result<(), Fault> {
         self.check_users(stored, bundle)?;
         // Without a record, the server may be a pooler that the secret has always named, or the target's former address.
-        if bundle.servers_in(stored).recorded.is_empty() {
+        if self.servers_in(stored, bundle).recorded.is_empty() {
             return Ok(());
         }
         let Some(server) = self.find_unknown_server(stored, bundle) else { return Ok(()) };
@@ -73,10 +89,39 @@ impl OwnLogins {
             let host = address.host.as_deref().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
             (host, address.port.or(self.default_port))
         };
-        let servers = bundle.servers_in(stored);
+        let servers = self.servers_in(stored, bundle);
         let known: Vec<_> =
             servers.recorded.iter().chain(&self.servers).chain([&bundle.address]).map(normalize).collect();
         servers.named.iter().find(|named| !known.contains(&normalize(named))).and_then(server_name)
+    }
+
+    /// The servers of a secret that Revolve has taken over, if nothing records them yet.
+    pub(crate) fn servers_to_record(&self, stored: &SecretString, bundle: &Bundle) -> Option<Vec<String>> {
+        let SecretServers { named, recorded } = bundle.servers_in(stored);
+        let is_marked = parse_json_object(Some(stored)).contains_key("credential");
+        let lacks_record = bundle.templates.values().any(|source| source == IN_PLACE)
+            || is_marked && recorded.is_empty() && !named.is_empty();
+        (lacks_record && self.first_servers.is_none()).then(|| named.iter().filter_map(server_name).collect())
+    }
+
+    fn servers_in(&self, stored: &SecretString, bundle: &Bundle) -> SecretServers {
+        let mut servers = bundle.servers_in(stored);
+        if servers.recorded.is_empty() {
+            servers.recorded.extend(self.first_servers.iter().flatten().cloned());
+        }
+        servers
+    }
+
+    /// Whether a name that is not recorded may be one that Revolve has written into this secret.
+    fn may_have_written(&self, fields: &Map<String, Value>, bundle: &Bundle) -> bool {
+        if self.has_key_ring {
+            let name = fields.get("username").and_then(Value::as_str).unwrap_or_default();
+            return name.starts_with(&format!("{}@", bundle.credential));
+        }
+        let version = fields.get("version").and_then(|it| it.as_u64().or_else(|| it.as_str()?.parse().ok()));
+        self.has_changing_names
+            && !version
+                .is_some_and(|it| it < u64::from(bundle.version) && self.verified_versions.contains(&it))
     }
 
     fn check_users(&self, stored: &SecretString, bundle: &Bundle) -> Result<(), Fault> {
@@ -92,7 +137,11 @@ impl OwnLogins {
             .is_none_or(|version| version.as_u64() == Some(0) || version.as_str() == Some("0"));
         let accept = match fields.get("credential").and_then(Value::as_str) {
             // The caller has made sure that another owner has given the secret up.
-            Some(owner) if owner != credential || is_handed_over || self.has_changing_names => return Ok(()),
+            Some(owner)
+                if owner != credential || is_handed_over || self.may_have_written(&fields, bundle) =>
+            {
+                return Ok(());
+            }
             Some(_) => "set its key `version` to 0".to_owned(),
             None => format!("write `{credential}` into its key `credential`"),
         };

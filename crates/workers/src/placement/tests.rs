@@ -3,15 +3,28 @@ use serde_json::json;
 
 use super::*;
 
-/// Checks a write by the credential `shop`, whose one declared key is filled from `source`.
-fn assert_check(source: &str, readers: Option<ReaderLogin>, secret: &Value, refusal: Option<&str>) {
-    let logins = OwnLogins {
+fn own_logins() -> OwnLogins {
+    OwnLogins {
         users: vec!["app".into(), "app_b".into()],
         principals: vec!["former".into()],
-        has_changing_names: false,
         servers: vec![parse_host("db:5432")],
         default_port: Some(5432),
-    };
+        ..OwnLogins::default()
+    }
+}
+
+fn assert_check(source: &str, readers: Option<ReaderLogin>, secret: &Value, refusal: Option<&str>) {
+    assert_check_by(own_logins(), source, readers, secret, refusal);
+}
+
+/// Checks a write by the credential `shop`, whose one declared key is filled from `source`.
+fn assert_check_by(
+    logins: OwnLogins,
+    source: &str,
+    readers: Option<ReaderLogin>,
+    secret: &Value,
+    refusal: Option<&str>,
+) {
     let bundle = Bundle {
         credential: "shop".parse().unwrap(),
         version: 2,
@@ -45,6 +58,8 @@ fn a_secret_may_name_only_the_target_or_a_recorded_server() {
         let advice = format!("`in-place at {named}`");
         assert_check(&format!("in-place at {recorded}"), None, &url, is_refused.then_some(advice.as_str()));
         assert_check("in-place", None, &url, None);
+        let checked = OwnLogins { first_servers: Some(vec![parse_host(recorded)]), ..own_logins() };
+        assert_check_by(checked, "in-place", None, &url, is_refused.then_some(advice.as_str()));
 
         let server = parse_host(named);
         let mut kept = json!({ "host": server.host, "port": server.port, "revolve_keeps": "host,port" });
@@ -105,5 +120,26 @@ fn a_secret_that_revolve_created_follows_the_target_but_keeps_an_edited_address(
         let secret =
             json!({ "credential": "shop", "version": 1, "host": host, "revolve_keeps": "at=former:5432" });
         assert_check("password", None, &secret, refusal);
+    }
+}
+
+#[test]
+fn a_foreign_key_is_kept_but_one_that_a_restore_has_lost_is_replaced() {
+    for (has_key_ring, id, version, is_refused) in [
+        (false, "former", 1, false),
+        (false, "other", 1, true),
+        (false, "lost", 2, false),
+        (false, "lost", 3, false),
+        (true, "shop@1,2", 1, false),
+        (true, "other", 1, true),
+    ] {
+        let logins = OwnLogins {
+            has_changing_names: true,
+            has_key_ring,
+            verified_versions: vec![1, 2],
+            ..own_logins()
+        };
+        let secret = json!({ "username": id, "credential": "shop", "version": version });
+        assert_check_by(logins, "password", None, &secret, is_refused.then_some("another user"));
     }
 }

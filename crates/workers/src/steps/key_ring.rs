@@ -4,7 +4,7 @@ use std::{cell::Cell, collections::BTreeMap, convert::Infallible};
 
 use model::{
     name::CredentialName,
-    process::attempt::{Liveness, ProbeResult, Step, StepOutcome},
+    process::attempt::{Liveness, ProbeResult, Step, StepOutcome, UnfinishedStep},
     resource::target::Target,
     time::Span,
 };
@@ -26,11 +26,12 @@ use super::{
 };
 use crate::{
     placement::StorePlacement,
-    task::{InstallProgress, RingContext, RotationContext, StepTask},
+    task::{InstallProgress, Publication, RingContext, RotationContext, StepTask},
 };
 
 /// Failed tests at check URLs after which the replacement of a revoked key goes on.
 const REPLACEMENT_TESTS: u32 = 3;
+const RING_REPAIRED: &str = "it held other keys, and has the key ring in use again";
 
 pub(super) async fn step(
     task: &StepTask,
@@ -57,6 +58,12 @@ pub(super) async fn step(
             return rotation::step(task, rotation, tools).await;
         }
     };
+    if matches!(
+        outcome,
+        StepOutcome::Unfinished(UnfinishedStep::StoreChanged { .. } | UnfinishedStep::StoreRepaired { .. })
+    ) {
+        return Ok(outcome);
+    }
     // A store that is down must not keep a revoked key in the others.
     let mut result = Ok(outcome);
     for placement in &ring.stores {
@@ -123,7 +130,29 @@ pub(super) async fn repair_store(
         )));
     }
     store.replace(path, stored, bundle).await?;
-    Ok(StoreStatus::Repaired("it held other keys, and has the key ring in use again".to_owned()))
+    Ok(StoreStatus::Repaired(RING_REPAIRED.to_owned()))
+}
+
+/// Makes sure that the readers of a store get the published ring, before a key leaves it. An earlier attempt may
+/// already have written `next`, the ring without that key.
+pub(super) async fn confirm_store(
+    published: &Publication,
+    next: &KeyRing,
+    placement: &StorePlacement,
+    tools: &dyn StepTools,
+    mode: RepairMode,
+) -> Result<StoreStatus, Fault> {
+    let (bundle, store) = (published.bundle(placement)?, tools.store(placement).await?);
+    let next = ring_bundle(&published.credential, &published.target, next, placement)?;
+    let is_changed = |it: &StoredSecret| !holds_ring(it, &bundle) && !holds_ring(it, &next);
+    let Some(stored) = store.read(&placement.path).await?.filter(is_changed) else {
+        return Ok(StoreStatus::InSync);
+    };
+    if mode != RepairMode::WhereSafe {
+        return Ok(StoreStatus::Problem(missing_issue("it does not hold the key ring in use")));
+    }
+    store.replace(&placement.path, &stored, &bundle).await?;
+    Ok(StoreStatus::Repaired(RING_REPAIRED.to_owned()))
 }
 
 fn holds_ring(stored: &StoredSecret, bundle: &Bundle) -> bool {

@@ -7,7 +7,7 @@ use model::process::attempt::{StepOutcome, UnfinishedStep};
 use provider_sdk::{Fault, Provider};
 
 use super::{
-    StepTools,
+    StepTools, key_ring,
     stores::{RepairMode, StoreStatus, confirm_store},
     watch::find_old_use,
 };
@@ -29,6 +29,9 @@ pub(super) async fn check_before_retiring(
     if let Some(outcome) = confirm_stores(rotation, tools).await? {
         return Ok(Some(outcome));
     }
+    if task.target.is_manual() {
+        return Ok(Some(StepOutcome::Unfinished(UnfinishedStep::StoresConfirmed)));
+    }
     if rotation.proof.must_confirm_idle
         && let StepOutcome::InUse { by, .. } = find_old_use(task, rotation, tools, provider).await?
     {
@@ -48,7 +51,12 @@ pub(super) async fn confirm_stores(
     let mode = if recorded.is_some() { RepairMode::WhereSafe } else { RepairMode::AfterRecording };
     let mut checks = Vec::new();
     for placement in &published.stores {
-        checks.push(at_most(STORE_TIMEOUT, confirm_store(published, placement, tools, mode)));
+        checks.push(at_most(STORE_TIMEOUT, async move {
+            match &rotation.ring {
+                Some(ring) => key_ring::confirm_store(published, &ring.keys, placement, tools, mode).await,
+                None => confirm_store(published, placement, tools, mode).await,
+            }
+        }));
     }
     let statuses = join_all(checks).await;
     let (mut repairs, mut changes, mut faults) = (Vec::new(), Vec::new(), Vec::new());

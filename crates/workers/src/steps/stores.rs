@@ -6,9 +6,10 @@ mod drift;
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use model::resource::credential::FirstServers;
 use provider_sdk::{
     Fault, IssueSeverity, Login, Material, PreflightIssue, UsernameChange,
-    bundle::{Bundle, IN_PLACE_AT, parse_json_object, server_name},
+    bundle::{Bundle, parse_json_object},
     secret_document::{PasswordSearch, SecretDocument},
     store::{Store, StoredSecret, find_store_kind},
 };
@@ -37,6 +38,8 @@ pub struct StoreCheckReport {
     pub issues: Vec<PreflightIssue>,
     /// Problems that were repaired.
     pub repaired: Vec<String>,
+    /// The servers that have to be recorded.
+    pub first_servers: Vec<FirstServers>,
 }
 
 impl StoreCheckReport {
@@ -75,12 +78,14 @@ pub async fn check_stores(
     let report = thread_pool::run(secrets, async move {
         let mut report = StoreCheckReport::default();
         for placement in &published.stores {
-            let (mut notices, mut refusal) = (Vec::new(), None);
+            let mut remarks = StoreRemarks::default();
             let status = respond_within(
                 per_store,
-                check_store(&published, placement, &*tools, repair_mode, &mut notices, &mut refusal),
+                check_store(&published, placement, &*tools, repair_mode, &mut remarks),
             )
             .await;
+            let StoreRemarks { notices, refusal, first_servers } = remarks;
+            report.first_servers.extend(first_servers);
             let location = format!("store `{}`, secret `{}`", placement.store.name, placement.path);
             report
                 .issues
@@ -105,7 +110,7 @@ pub async fn check_stores(
     });
     report.await.unwrap_or_else(|fault| StoreCheckReport {
         issues: vec![missing_issue(fault.message)],
-        repaired: Vec::new(),
+        ..StoreCheckReport::default()
     })
 }
 
@@ -119,14 +124,21 @@ pub(super) fn missing_issue(message: impl Into<String>) -> PreflightIssue {
     PreflightIssue { severity: IssueSeverity::Missing, message: message.into(), fix: None }
 }
 
-/// Sets `refusal` to a problem that stops the next rotation, but not a repair.
+/// What a check has found so far, even if it then fails or times out.
+#[derive(Default)]
+struct StoreRemarks {
+    notices: Vec<String>,
+    /// A problem that stops the next rotation, but not a repair.
+    refusal: Option<String>,
+    first_servers: Option<FirstServers>,
+}
+
 async fn check_store(
     published: &Publication,
     placement: &StorePlacement,
     tools: &dyn StepTools,
     repair_mode: RepairMode,
-    notices: &mut Vec<String>,
-    refusal: &mut Option<String>,
+    StoreRemarks { notices, refusal, first_servers }: &mut StoreRemarks,
 ) -> Result<StoreStatus, Fault> {
     let (store, path) = (tools.store(placement).await?, placement.path.as_str());
     let bundle = published.bundle(placement)?;
@@ -141,8 +153,10 @@ async fn check_store(
     }
     let data = stored.as_ref().and_then(|stored| stored.data.as_ref());
     notices.extend(bundle.address_notices(data));
-    notices.extend(data.and_then(|data| describe_unrecorded_server(&bundle, data)));
     bundle.keeping_address_of(data)?;
+    *first_servers = data
+        .and_then(|data| placement.claims.logins.servers_to_record(data, &bundle))
+        .map(|servers| FirstServers { store: placement.store.name.clone(), path: path.to_owned(), servers });
     store.check(path, &bundle).await?;
     let readers =
         ReaderLogin::new(tools.key_rules(&published.target).has_id_as_username, Some(&bundle.login));
@@ -313,18 +327,6 @@ async fn write_if_safe(
     }
     write.await?;
     Ok(StoreStatus::Repaired(format!("it held {description}, and has version {version} again")))
-}
-
-fn describe_unrecorded_server(bundle: &Bundle, stored: &SecretString) -> Option<String> {
-    let servers = bundle.servers_in(stored);
-    let mut names: Vec<String> = servers.named.iter().filter_map(server_name).collect();
-    names.dedup();
-    (bundle.is_in_place() && servers.recorded.is_empty() && !names.is_empty()).then(|| {
-        format!(
-            "a rotation would not notice if the secret named another server: if its address leads to the target, declare `{IN_PLACE_AT}{}` in the store's `keys`",
-            names.join(",")
-        )
-    })
 }
 
 /// Reports the limits that follow from the kind of store.

@@ -217,7 +217,13 @@ fn quarantined_rotations_refused_logins_and_outdated_stores_are_findings() {
     assert!(found.text.ends_with("no such user"), "{found:?}");
 
     let (credential, wrong) = (name("orders-db"), "store `vault`: the token has ended".to_owned());
-    let stores = vec![StoreCheckResult { credential, version: 1, problems: wrong, repairs: String::new() }];
+    let stores = vec![StoreCheckResult {
+        credential,
+        version: 1,
+        problems: wrong,
+        repairs: String::new(),
+        first_servers: Vec::new(),
+    }];
     let login_check = LoginCheckResult {
         credential: name("orders-db"),
         version: 1,

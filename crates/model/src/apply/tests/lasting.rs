@@ -306,6 +306,7 @@ fn a_failed_store_check_is_reported_and_repeated_soon() {
             version,
             problems: wrong.into(),
             repairs: mended.into(),
+            first_servers: Vec::new(),
         };
         let login = LoginCheckResult {
             credential,

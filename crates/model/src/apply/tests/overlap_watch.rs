@@ -3,7 +3,10 @@
 use super::machine::{Machine, alternating, consumer, credential, failed, name, revoke, schedule};
 use crate::{
     caps,
-    command::{AbortRotation, PutCredential, PutStore, RaiseLevel, RetryRotation, TriggerSchedule},
+    command::{
+        AbortRotation, PutCredential, PutStore, RaiseLevel, RecordLoginChecks, RetryRotation,
+        StoreCheckResult, TriggerSchedule,
+    },
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
@@ -13,7 +16,10 @@ use crate::{
         rotation::RotationStage,
     },
     refusal::Code,
-    resource::{credential::SecretPlacement, schedule::OverlapEndAction},
+    resource::{
+        credential::{FirstServers, SecretPlacement},
+        schedule::OverlapEndAction,
+    },
     time::Span,
 };
 
@@ -212,4 +218,28 @@ fn an_outage_of_the_target_does_not_count_as_idle_time() {
         watch_for(&mut machine, id, Span::minutes(4), &idle());
         assert_eq!(machine.stage(id), stage);
     }
+}
+
+#[test]
+fn the_first_servers_of_a_secret_are_read_soon_and_kept_while_it_is_declared() {
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine.ok(PutStore { name: name("kv"), kind: "vault".into(), params: [].into(), access: None });
+    let keys = [("URL".to_owned(), "in-place".to_owned())].into();
+    let stores = vec![SecretPlacement { store: name("kv"), path: "orders".into(), keys }];
+    let declared = PutCredential { stores, ..credential("orders-db", alternating()) };
+    machine.ok(declared.clone());
+    assert!(machine.state.lacks_first_servers(&machine.credential()));
+    for server in ["pool", "other"] {
+        let first_servers =
+            vec![FirstServers { store: name("kv"), path: "orders".into(), servers: vec![server.into()] }];
+        let (problems, repairs) = Default::default();
+        let result =
+            StoreCheckResult { credential: name("orders-db"), version: 1, problems, repairs, first_servers };
+        machine.ok(RecordLoginChecks { login_checks: Vec::new(), stores: vec![result] });
+        machine.ok(declared.clone());
+    }
+    assert_eq!(machine.credential().first_servers_at(&name("kv"), "orders").unwrap().servers, ["pool"]);
+    machine.ok(credential("orders-db", alternating()));
+    assert_eq!(machine.credential().first_servers, []);
 }

@@ -105,7 +105,9 @@ impl Apply for FinishAttempt {
             StepOutcome::Observed { .. } | StepOutcome::InUse { .. } => Level::THIRD,
             StepOutcome::Unfinished(UnfinishedStep::OtherRights { .. }) => Level::FIFTH,
             StepOutcome::Unfinished(
-                UnfinishedStep::StoreChanged { .. } | UnfinishedStep::StoreRepaired { .. },
+                UnfinishedStep::StoreChanged { .. }
+                | UnfinishedStep::StoreRepaired { .. }
+                | UnfinishedStep::StoresConfirmed,
             ) => Level::SIXTH,
             StepOutcome::Unfinished(_) => Level::FOURTH,
             StepOutcome::Prepared { .. }

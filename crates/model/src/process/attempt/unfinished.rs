@@ -23,6 +23,8 @@ pub enum UnfinishedStep {
     StoreChanged { change: String },
     /// Another writer had changed a store, so its readers need the overlap again. Requires feature level 6.
     StoreRepaired { repairs: String },
+    /// The stores hold the current version, and a person does the rest of the step. Requires feature level 6.
+    StoresConfirmed,
 }
 
 /// A key whose secret is discarded. It lets Revolve delete all other keys at a service that refuses to delete the last one.
@@ -43,6 +45,7 @@ impl UnfinishedStep {
                 Step::Prepare | Step::Verify | Step::Watch | Step::ProveRefused | Step::Rollback
             ),
             Self::Placeholder(_) => matches!(step, Step::Retire | Step::Rollback),
+            Self::StoresConfirmed => matches!(step, Step::Retire),
             Self::Irreversible => matches!(step, Step::Rollback),
             Self::OtherRights { .. } => matches!(step, Step::Verify),
             Self::StoreChanged { .. } | Self::StoreRepaired { .. } => {
@@ -57,6 +60,7 @@ impl UnfinishedStep {
             Self::Waiting { retry_after, .. } => (self.to_string(), *retry_after),
             Self::Placeholder(_)
             | Self::Irreversible
+            | Self::StoresConfirmed
             | Self::OtherRights { .. }
             | Self::StoreChanged { .. }
             | Self::StoreRepaired { .. } => {
@@ -83,6 +87,7 @@ impl fmt::Display for UnfinishedStep {
             Self::OtherRights { difference } => {
                 write!(f, "warning: the new value has other rights than expected: {difference}")
             }
+            Self::StoresConfirmed => f.write_str("the stores hold the current version"),
             Self::StoreChanged { change } => f.write_str(change),
             Self::StoreRepaired { repairs } => write!(f, "repaired {repairs}"),
             Self::Irreversible => {

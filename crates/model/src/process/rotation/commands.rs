@@ -205,6 +205,7 @@ impl State {
         }
         let (id, stage, credential) = (rotation.id, rotation.stage, rotation.credential.clone());
         rotation.reset_ring_wait(self.now());
+        rotation.readers.are_stores_confirmed = false;
         if stage != RotationStage::Drain || !rotation.is_acknowledged {
             rotation.watch = OverlapWatch::default();
         }

@@ -26,13 +26,13 @@ impl State {
                 && (rotation.is_closing_gate_connections || rotation.is_past_deadline())
                 || is_held_in_drain(rotation) && rotation.drain_until.is_some_and(|end| end <= self.now())
         };
-        self.open_rotation_of(credential).filter(is_overdue).map_or(&[], |rotation| &rotation.retiring)
+        self.open_rotation_of(&credential.name).filter(is_overdue).map_or(&[], |rotation| &rotation.retiring)
     }
 
     /// The version that consumers are moving away from, while it may still be used.
     #[must_use]
     pub fn replaced_version_of(&self, credential: &Credential) -> Option<&Version> {
-        let rotation = self.open_rotation_of(credential)?;
+        let rotation = self.open_rotation_of(&credential.name)?;
         let overlaps = credential.strategy.has_overlap()
             && (rotation.stage == RotationStage::Drain || is_held_in_drain(rotation));
         let number = self
@@ -73,10 +73,6 @@ impl State {
             self.write_rotation(rotation);
         }
         is_due
-    }
-
-    fn open_rotation_of(&self, credential: &Credential) -> Option<&Rotation> {
-        self.rotations.get(&credential.rotation?)
     }
 }
 

@@ -104,7 +104,18 @@ impl State {
     pub fn pending_manual_step(&self, job: Job) -> Option<Step> {
         let step = self.job_process(job)?.step()?;
         let is_manual = self.target_of_job(job).is_some_and(|target| target.is_manual());
-        (is_manual && !matches!(step, Step::Prepare | Step::Publish)).then_some(step)
+        let is_automatic = || {
+            matches!(step, Step::Prepare | Step::Publish)
+                || step == Step::Retire && self.awaits_store_check(job)
+        };
+        (is_manual && !is_automatic()).then_some(step)
+    }
+
+    fn awaits_store_check(&self, job: Job) -> bool {
+        let Job::Rotation(id) = job else { return false };
+        self.rotations
+            .get(&id)
+            .is_some_and(|it| !it.readers.are_stores_confirmed && self.must_confirm_stores(it))
     }
 
     /// The deadline of the manual step, if the target sets one.

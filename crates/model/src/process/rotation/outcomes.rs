@@ -41,6 +41,8 @@ impl State {
             self.restart_overlap_after_repair(rotation, repairs);
         } else if let StepOutcome::Unfinished(UnfinishedStep::StoreChanged { change }) = outcome {
             self.record_store_change(rotation, change);
+        } else if matches!(outcome, StepOutcome::Unfinished(UnfinishedStep::StoresConfirmed)) {
+            self.record_stores_confirmed(rotation);
         } else if rotation.has_early_check() {
             self.finish_early_check(rotation, outcome);
         } else {
@@ -172,7 +174,8 @@ impl State {
             StepOutcome::Unfinished(
                 UnfinishedStep::Waiting { .. }
                 | UnfinishedStep::StoreChanged { .. }
-                | UnfinishedStep::StoreRepaired { .. },
+                | UnfinishedStep::StoreRepaired { .. }
+                | UnfinishedStep::StoresConfirmed,
             )
             | StepOutcome::Failed { .. }
             | StepOutcome::Unknown { .. }

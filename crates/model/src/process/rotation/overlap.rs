@@ -242,7 +242,7 @@ impl State {
         cause: RotationCause,
         policy: RotationPolicy,
     ) -> RotationId {
-        let in_use = self.open_rotation_named(credential).filter(|it| it.is_seen_in_use()).cloned();
+        let in_use = self.open_rotation_of(credential).filter(|it| it.is_seen_in_use()).cloned();
         if let Some(previous) = in_use {
             self.report_ended_in_use(&previous);
         }
@@ -285,14 +285,14 @@ impl State {
     /// The rotation that prevents another rotation of `credential` from starting.
     #[must_use]
     pub fn blocking_rotation(&self, credential: &CredentialName) -> Option<RotationId> {
-        let rotation = self.open_rotation_named(credential)?;
+        let rotation = self.open_rotation_of(credential)?;
         let has_readers = rotation.is_seen_in_use()
             || rotation.readers.store_change.is_some()
             || rotation.readers.store_repairs > 0;
         if has_readers { Some(rotation.id) } else { self.unfinished_rotation(credential) }
     }
 
-    fn open_rotation_named(&self, credential: &CredentialName) -> Option<&Rotation> {
+    pub(super) fn open_rotation_of(&self, credential: &CredentialName) -> Option<&Rotation> {
         self.rotations.get(&self.credentials.get(credential)?.rotation?)
     }
 

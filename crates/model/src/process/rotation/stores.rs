@@ -28,6 +28,8 @@ pub struct ReaderGuard {
     pub store_repairs: u32,
     /// An exposed value waits for this rotation, so no reader may delay it.
     pub is_waived: bool,
+    /// The stores hold the current version, so a person may be asked to end the old one.
+    pub are_stores_confirmed: bool,
 }
 
 impl State {
@@ -57,13 +59,11 @@ impl State {
     }
 
     /// Nothing delays the end of a value that is revoked, exposed or expired, or a renewal that is needed now.
-    /// A key leaves its ring by a write to the stores.
     fn may_delay_retirement(&self, rotation: &Rotation) -> bool {
         let name = &rotation.credential;
         let current =
             self.credentials.get(name).and_then(|it| self.versions.get(&(name.clone(), it.current?)));
         self.level() >= Level::SIXTH
-            && rotation.ring.is_none()
             && current.is_some_and(|it| !it.is_about_to_expire(self.now()))
             && !rotation.replaces_exposed_value()
             && rotation.retiring.iter().all(|number| self.is_live(name, *number))
@@ -94,6 +94,12 @@ impl State {
     pub(super) fn record_store_change(&mut self, mut rotation: Rotation, change: &str) {
         self.add_history_entry(&mut rotation, change.to_owned());
         rotation.readers.store_change = Some(truncate_str(change, caps::TEXT_BYTES).to_owned());
+        (rotation.progress.attempt, rotation.progress.retry) = (None, rotation.progress.retry.reset());
+        self.write_rotation(rotation);
+    }
+
+    pub(super) fn record_stores_confirmed(&mut self, mut rotation: Rotation) {
+        rotation.readers.are_stores_confirmed = true;
         (rotation.progress.attempt, rotation.progress.retry) = (None, rotation.progress.retry.reset());
         self.write_rotation(rotation);
     }

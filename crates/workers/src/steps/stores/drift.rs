@@ -127,7 +127,10 @@ impl StoreDrift {
             DriftKind::OwnedKeys | DriftKind::Former => None,
             DriftKind::Login(login) | DriftKind::Earlier(login) => Some(login),
         };
-        if !published.is_written || !matches!(provider.probe(&published.version.login).await, Probe::Live) {
+        // At a manual target, a person has confirmed that the login works.
+        if !published.is_written
+            || !published.target.is_manual() && provider.probe(&published.version.login).await != Probe::Live
+        {
             return false;
         }
         let Some(login) = login else { return true };

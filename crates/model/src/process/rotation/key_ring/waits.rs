@@ -116,7 +116,12 @@ impl State {
         let is_switch_reported = policy.encrypts_data
             || self.subscribers_of(name).any(is_signer)
             || self.index.certificates_of(name).next().is_some();
-        let overlap = if is_switch_reported { Span(0) } else { rotation.policy.overlap_max };
+        // A signer that has acknowledged may have read the old ring again, before a store was repaired.
+        let overlap = if is_switch_reported && rotation.readers.store_repairs == 0 {
+            Span(0)
+        } else {
+            rotation.policy.overlap_max
+        };
         let lifetime =
             if is_mutated(Mutation::TokenLifetimeSkipped) { Span(0) } else { policy.token_lifetime };
         let ring = rotation.ring.get_or_insert_default();
