@@ -3,7 +3,11 @@
 
 use std::sync::Arc;
 
-use harness::{Moto, certificates::now};
+use harness::{
+    Moto,
+    certificates::now,
+    sweep::{FaultSweep, SweptCalls},
+};
 use model::{
     features::usage::{AccessAction, AccessRight, UsageCoverage},
     process::attempt::FailureClass,
@@ -96,6 +100,15 @@ async fn missing_admin_permissions_are_not_mistaken_for_a_missing_key() {
     let fault = unprivileged.retire(&RetireRequest { login: &key, survivor: None }).await.unwrap_err();
     assert_eq!(fault.class, FailureClass::WrongCredential, "{fault}");
     assert!(!fault.message.contains(&secret));
+}
+
+#[tokio::test]
+async fn iam_users_pass_the_sweep() {
+    let ((moto, access), calls) = (start_with_access_checks(&["deploy"]).await, SweptCalls::default());
+    let mut subject = test_target(&moto);
+    subject.params.insert("endpoint_url", calls.relay_url(&moto.endpoint()));
+    let access = ["access_key_id", "secret_access_key"].map(|name| (name, access.get(name)));
+    FaultSweep::new(&calls, subject.kind, subject.params, &access, subject.strategy).run().await;
 }
 
 /// Starts moto with these users and access checks enabled, and returns the admin's credentials.

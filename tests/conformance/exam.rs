@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, fmt::Write as _, sync::Arc, time::Duration};
 
-use harness::eventually;
+use harness::{
+    eventually,
+    sweep::{FaultSweep, SweptCalls, WireProtocol},
+};
 use model::resource::{
     credential::Strategy,
     target::{SecretPolicy, Target},
@@ -31,7 +34,17 @@ pub struct TestTarget<'a> {
     pub outage: Option<&'a dyn ServerOutage>,
 }
 
-impl TestTarget<'_> {
+impl<'a> TestTarget<'a> {
+    /// Prepares a sweep with a relay before the target's `port`.
+    pub fn sweep(&self, calls: &SweptCalls, protocol: WireProtocol) -> FaultSweep<'a> {
+        let mut params = self.params.clone();
+        params.insert("port", calls.relay(protocol, params["port"].parse().unwrap()).to_string());
+        let access = [("password", self.password.unwrap())];
+        let mut sweep = FaultSweep::new(calls, self.kind, params, &access, self.strategy.clone());
+        sweep.applications.extend(self.application);
+        sweep
+    }
+
     pub fn target(&self) -> Target {
         let params = self.params.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
         Target {

@@ -4,7 +4,11 @@ mod server;
 
 use std::fs;
 
-use harness::{certificates::write_self_signed, eventually, port};
+use harness::{
+    certificates::write_self_signed,
+    eventually, port,
+    sweep::{FaultSweep, SweptCalls, WireProtocol},
+};
 use model::resource::credential::Strategy;
 use provider_conformance::ServerOutage as _;
 use provider_sdk::{InstallRequest, Login, NodeSettings, Probe, Requirements, RetireRequest};
@@ -34,7 +38,7 @@ fn test_target<'a>(broker: &Broker, listener: Listener) -> TestTarget<'a> {
 }
 
 #[tokio::test]
-async fn kafka_passes_the_conformance_suite() {
+async fn kafka_passes_the_conformance_suite_and_the_sweep() {
     let directory = tempfile::Builder::new().prefix("revolve-kafka-").tempdir().unwrap();
     let files = write_self_signed(directory.path());
     let identity = files.each_ref().map(|file| fs::read_to_string(file).unwrap());
@@ -43,6 +47,12 @@ async fn kafka_passes_the_conformance_suite() {
         Broker::start(directory.path(), None, &["root", "revolve", "orders_a", "orders_b", "reports"]).await;
     missing_acls_are_reported_until_they_are_granted(&first).await;
     only_reauthentication_ends_an_open_connection(&first).await;
+
+    let (calls, relayed) = (SweptCalls::default(), test_target(&first, Listener::Relay));
+    calls.relay_from(first.port(Listener::Relay), WireProtocol::Kafka, first.port(Listener::Swept));
+    FaultSweep::new(&calls, "kafka", relayed.params, &[("password", INITIAL_PASSWORD)], relayed.strategy)
+        .run()
+        .await;
 
     let mut subject = test_target(&first, Listener::Tls);
     checks::tls_modes(&subject, &initial_login("revolve").material, &files[0]).await;

@@ -1,6 +1,7 @@
 //! Tests against OpenLDAP (several passwords per entry, alternating entries, password policies and a replica), 389 Directory
 //! Server, and an Active Directory domain controller.
 
+mod sweep;
 mod unobserved;
 
 use std::collections::BTreeMap;

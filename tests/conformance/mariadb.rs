@@ -2,6 +2,7 @@
 
 pub mod may;
 pub mod second_user;
+mod sweep;
 mod unobserved;
 
 use std::time::Duration;

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use harness::{
     certificates::{Client, write_self_signed},
     eventually, port,
+    sweep::{SweptCalls, WireProtocol},
 };
 use model::resource::credential::Strategy;
 use provider_conformance::{ApplicationSession, BoxError, TestApplication};
@@ -186,4 +187,14 @@ impl ApplicationSession for AppSession {
         let result = self.0.request(json!(["orders", "find", "items", {}])).await;
         result.inspect_err(|error| assert!(error.contains("requires authentication"), "{error}")).is_ok()
     }
+}
+
+#[tokio::test]
+async fn mongodb_passes_the_sweep() {
+    let server = Mongod::new("--quiet");
+    server.start().await;
+    server.create_users().await;
+    let application = App(server.port);
+    let subject = TestTarget { application: Some(&application), ..test_target(&server) };
+    subject.sweep(&SweptCalls::default(), WireProtocol::MongoDb).run().await;
 }

@@ -4,6 +4,7 @@ mod cancelled;
 mod may;
 mod pooler;
 mod shop;
+mod sweep;
 mod used;
 
 use std::net::SocketAddr;

@@ -7,6 +7,7 @@ use harness::{
     RabbitMq,
     certificates::{Client, now},
     eventually,
+    sweep::{SweptCalls, WireProtocol},
 };
 use model::{
     features::usage::{AccessAction, AccessRight, UsageCoverage},
@@ -250,4 +251,13 @@ async fn read_frame(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
 fn frame(number: u16, arguments: &[u8]) -> Vec<u8> {
     let size = u32::try_from(arguments.len() + 4).unwrap().to_be_bytes();
     [&[1, 0, 0], &size[..], &[0, 10], &number.to_be_bytes(), arguments, &[0xCE]].concat()
+}
+
+#[tokio::test]
+async fn rabbitmq_passes_the_sweep() {
+    let (broker, calls) = (RabbitMq::start(&definitions()).await, SweptCalls::default());
+    let application = App(broker.amqp(false));
+    let mut subject = test_target(&broker, false, Some(&application));
+    subject.params.insert("amqp_port", calls.relay(WireProtocol::Opaque, broker.amqp(false)).to_string());
+    subject.sweep(&calls, WireProtocol::Http).run().await;
 }

@@ -3,6 +3,7 @@
 mod deployment;
 mod mock;
 mod stores;
+mod sweep;
 
 use std::{fs, path::Path, time::Duration};
 
@@ -13,18 +14,34 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Declares a test for each recipe of a target or key, named like its module in `tests/recipes/services`.
 macro_rules! target_tests {
-    ($($module:ident,)*) => {
-        const TARGET_MODULES: &[&str] = &[$(stringify!($module)),*];
+    (keys: $($key:ident),*; targets: $($module:ident,)*) => {
+        const TARGET_MODULES: &[&str] = &[$(stringify!($key),)* $(stringify!($module)),*];
+        $(
+            #[tokio::test]
+            async fn $key() {
+                test_target(&stringify!($key).replace('_', "-")).await;
+            }
+        )*
         $(
             #[tokio::test]
             async fn $module() {
                 test_target(&stringify!($module).replace('_', "-")).await;
             }
         )*
+        mod sweeps {
+            $(
+                #[tokio::test]
+                async fn $module() {
+                    super::sweep::sweep_mock(&stringify!($module).replace('_', "-")).await;
+                }
+            )*
+        }
     };
 }
 
 target_tests! {
+    keys: github_token, gitlab_token, slack_token;
+    targets:
     auth0_client_secret,
     azure_storage_key,
     cloudflare_api_token,
@@ -35,10 +52,8 @@ target_tests! {
     datadog_application_key,
     entra_client_secret,
     github_deploy_key,
-    github_token,
     gitlab_access_token,
     gitlab_self_rotating_token,
-    gitlab_token,
     google_api_key,
     google_service_account_key,
     grafana_token,
@@ -47,7 +62,6 @@ target_tests! {
     okta_client_secret,
     openai_api_key,
     sendgrid_api_key,
-    slack_token,
     snowflake_key_pair,
     twilio_api_key,
 }
@@ -59,6 +73,11 @@ mod suite_mongodb {
     #[tokio::test]
     async fn mongodb_atlas_database_user() {
         super::test_target(super::ATLAS_USER).await;
+    }
+
+    #[tokio::test]
+    async fn the_atlas_user_passes_the_sweep() {
+        super::sweep::sweep_mock(super::ATLAS_USER).await;
     }
 }
 

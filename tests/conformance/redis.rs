@@ -3,6 +3,7 @@
 pub mod may;
 mod restarts;
 pub mod servers;
+mod sweep;
 
 use std::path::PathBuf;
 

@@ -4,4 +4,5 @@ mod files;
 pub mod fixture;
 mod password;
 mod rotation;
+mod sweep;
 mod takeover;

@@ -44,6 +44,8 @@ pub mod slapd;
 #[expect(clippy::unwrap_used, reason = "a failure here is a failure of the test")]
 pub mod stage;
 pub mod surroundings;
+#[expect(clippy::unwrap_used, reason = "a failure here is a failure of the test")]
+pub mod sweep;
 pub mod tinyproxy;
 pub mod tls_front;
 

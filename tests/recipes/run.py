@@ -273,12 +273,14 @@ def main() -> None:
     parser.add_argument("--variant", help="only this variant of the mock")
     parser.add_argument("--revolve", type=Path, default=CATALOG.parent / "target/debug/revolve", help="the binary")
     parser.add_argument("--port", type=int, help="the first of two free ports for `revolve dev`")
+    parser.add_argument("--relay", type=int, help="the port at which clients reach the served mock")
     options = parser.parse_args()
     variants = [options.variant] if options.variant else load_mock(options.recipe).variants
     if options.action == "serve":
-        service = MockServer(options.recipe, variants[0]).service
-        names = ("url", "params", "access", "refused_access", "accounts")
-        print(json.dumps({name: getattr(service, name, None) for name in names}), flush=True)
+        server = MockServer(options.recipe, variants[0], options.relay)
+        names = ("url", "params", "access", "refused_access", "accounts", "first_value")
+        settings = {name: getattr(server.service, name, None) for name in names}
+        print(json.dumps(settings | {"port": server.port}), flush=True)
         signal.pause()
         return
     port = options.port or find_free_port()

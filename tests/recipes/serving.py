@@ -28,11 +28,14 @@ def load_mock(recipe: str) -> type[Service]:
 class MockServer:
     """Runs until the process exits. One thread handles all requests, so an abandoned one is not overtaken."""
 
-    def __init__(self, recipe: str, variant: str) -> None:
+    def __init__(self, recipe: str, variant: str, relay: int | None = None) -> None:
+        """Behind a `relay`, the mock announces that port, and applies each change at once."""
         listener = socket.create_server(("127.0.0.1", 0))
         self.recipe: Json = yaml.safe_load((CATALOG / f"{recipe}.yaml").read_text())
-        self.service = load_mock(recipe)(f"http://127.0.0.1:{listener.getsockname()[1]}", variant)
-        self.service.delays = {"usableAfter", "refusedAfter"} & self.recipe.get("keys", {}).keys()
+        self.port: int = listener.getsockname()[1]
+        self.service = load_mock(recipe)(f"http://127.0.0.1:{relay or self.port}", variant)
+        if relay is None:
+            self.service.delays = {"usableAfter", "refusedAfter"} & self.recipe.get("keys", {}).keys()
         self.failures: list[str] = []
         self._assert_hosts_are_mocked()
         threading.Thread(target=asyncio.run, args=[self._serve(listener)], daemon=True).start()

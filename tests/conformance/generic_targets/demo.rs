@@ -1,5 +1,6 @@
 //! The demo service.
 
+use harness::sweep::{SweptCalls, WireProtocol};
 use model::resource::credential::Strategy;
 use provider_sdk::{Login, NodeSettings};
 use secrecy::SecretString;
@@ -8,7 +9,7 @@ use tokio::net::TcpListener;
 use crate::exam::TestTarget;
 
 #[tokio::test]
-async fn demo_service_passes_the_conformance_suite() {
+async fn demo_service_passes_the_conformance_suite_and_the_sweep() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
     let admin = Login::new("admin", SecretString::from("administrator"));
@@ -24,4 +25,5 @@ async fn demo_service_passes_the_conformance_suite() {
         outage: None,
     };
     subject.run_suite().await;
+    subject.sweep(&SweptCalls::default(), WireProtocol::Demo).run().await;
 }

@@ -2,18 +2,24 @@
 
 use std::{
     fs,
-    os::unix::fs::{PermissionsExt as _, symlink},
+    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, symlink},
 };
 
+use harness::sweep::{FaultSweep, SweptCalls};
 use model::resource::credential::Strategy;
 use provider_sdk::NodeSettings;
 
 use crate::exam::{TestTarget, assert_covered};
 
 const GUIDE: &str = include_str!("../../../docs/guides/programs.md");
+const FAILING_CALL: &str = r#"case $fault in
+  Cut) "$PWD/$call" >/dev/null; kill -KILL $$ ;;
+  Deny) cat >/dev/null; echo '{"failed": "denied", "class": "rejected-by-target", "effect": "none"}' ;;
+  *) exec "$PWD/$call" ;;
+esac"#;
 
 #[tokio::test]
-async fn example_program_from_the_guide_passes_the_conformance_suite() {
+async fn example_program_from_the_guide_passes_the_conformance_suite_and_the_sweep() {
     let directory = tempfile::tempdir().unwrap();
     let programs = directory.path().join("erp");
     fs::create_dir(&programs).unwrap();
@@ -37,4 +43,19 @@ async fn example_program_from_the_guide_passes_the_conformance_suite() {
     };
     let reports = subject.run_suite().await;
     assert_covered("exec", "the program of its guide", &reports);
+
+    let (calls, wrappers) = (SweptCalls::default(), directory.path().join("swept"));
+    fs::DirBuilder::new().mode(0o755).create(&wrappers).unwrap();
+    for verb in ["probe", "install", "retire"] {
+        let script = format!(
+            "#!/bin/bash\ncall={verb}; {}; cd '{}'\n{FAILING_CALL}",
+            calls.shell_hook(),
+            programs.display()
+        );
+        fs::write(wrappers.join(verb), script).unwrap();
+        fs::set_permissions(wrappers.join(verb), fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let mut sweep = FaultSweep::new(&calls, "exec", [("programs", "swept")], &[], subject.strategy);
+    sweep.node = subject.node;
+    sweep.run().await;
 }

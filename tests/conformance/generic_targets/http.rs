@@ -5,6 +5,7 @@ mod service;
 use std::{collections::BTreeMap, fs, path::Path};
 
 use document::{Declaration, kind::Spec};
+use harness::sweep::{FaultSweep, SweptCalls};
 use harness::tls_front::TlsFront;
 use model::{
     caps,
@@ -89,6 +90,21 @@ async fn web_api_that_accepts_passwords_passes_the_conformance_suite() {
     };
     let reports = subject.run_suite_with_access(Some(access())).await;
     assert_covered("http", "a service of the tests", &reports);
+}
+
+#[tokio::test]
+async fn both_web_apis_pass_the_sweep() {
+    let alternating = Strategy::AlternatingUsers { usernames: ["orders_a".into(), "orders_b".into()] };
+    let overlapping = Strategy::Overlapping { username: "orders_a".into() };
+    for (requests, others, strategy) in
+        [(PASSWORDS, &[][..], alternating), (KEYS, &[("value", "issued"), ("overlap", "many")], overlapping)]
+    {
+        let (service, calls) = (Service::start(&["orders_a", "orders_b"]).await, SweptCalls::default());
+        service.make_reliable();
+        let mut params = params(&service, requests, others);
+        params.insert("url", calls.relay_url(&service.url()));
+        FaultSweep::new(&calls, "http", params, &[("token", ADMIN)], strategy).run().await;
+    }
 }
 
 #[tokio::test]

@@ -21,6 +21,9 @@ pub enum Listener {
     Reauth,
     Internal,
     Controller,
+    /// Announces the port of `Relay`, on which the broker does not listen.
+    Swept,
+    Relay,
 }
 
 pub struct Broker<'a> {
@@ -34,7 +37,7 @@ pub struct Broker<'a> {
 impl<'a> Broker<'a> {
     /// Starts a broker. Without a `controller` it is one itself, and creates `users` with both mechanisms.
     pub async fn start(directory: &'a Path, controller: Option<&Self>, users: &[&str]) -> Self {
-        let broker = Self { process: RefCell::default(), directory, id: port::free_range(5) };
+        let broker = Self { process: RefCell::default(), directory, id: port::free_range(7) };
         fs::write(directory.join(broker.config_file()), broker.config(controller.unwrap_or(&broker)))
             .unwrap();
         let mut format = broker.java("kafka.tools.StorageTool");
@@ -105,10 +108,15 @@ impl<'a> Broker<'a> {
                 controller.id,
                 controller.port(Listener::Controller)
             ),
-            format!("listeners={}", listeners.join(",")),
+            format!("listeners={},{}", listeners.join(","), url(Listener::Swept)),
+            format!(
+                "advertised.listeners={},SWEPT://127.0.0.1:{}",
+                listeners.join(","),
+                self.port(Listener::Relay)
+            ),
         ];
         let module = "org.apache.kafka.common.security.scram.ScramLoginModule required;";
-        for listener in ["plain", "tls", "reauth"] {
+        for listener in ["plain", "tls", "reauth", "swept"] {
             lines.extend(
                 [256, 512].map(|bits| {
                     format!("listener.name.{listener}.scram-sha-{bits}.sasl.jaas.config={module}")

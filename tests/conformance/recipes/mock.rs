@@ -22,25 +22,35 @@ pub fn python_command(arguments: &[&str]) -> Command {
     command
 }
 
-pub struct MockStore {
-    recipe: &'static str,
-    /// The mock's `url`, `params`, `access` and `refused_access`.
-    settings: Value,
-    process: Child,
+pub struct MockProcess {
+    /// The mock's `url`, `params`, `access` and more.
+    pub settings: Value,
+    pub process: Child,
     _logs: TempDir,
 }
 
-impl MockStore {
-    pub async fn start(recipe: &'static str, variant: &str) -> Self {
+impl MockProcess {
+    pub async fn start(arguments: &[&str]) -> Self {
         let logs = tempfile::tempdir().unwrap();
-        let command = python_command(&["run.py", "serve", recipe, "--variant", variant]);
+        let command = python_command(&[&["run.py", "serve"], arguments].concat());
         let mut process = Child::spawn("mock", logs.path(), command);
         let settings = eventually("the mock to print its settings", super::TIMEOUT, async || {
             assert!(process.exit_status().is_none(), "the mock exited\n{}", process.tail());
             serde_json::from_str::<Value>(&process.stdout())
         })
         .await;
-        Self { recipe, settings, process, _logs: logs }
+        Self { settings, process, _logs: logs }
+    }
+}
+
+pub struct MockStore {
+    recipe: &'static str,
+    mock: MockProcess,
+}
+
+impl MockStore {
+    pub async fn start(recipe: &'static str, variant: &str) -> Self {
+        Self { recipe, mock: MockProcess::start(&[recipe, "--variant", variant]).await }
     }
 
     /// Reads an entry as a consumer would.
@@ -55,7 +65,7 @@ impl MockStore {
 
     /// Calls the mock's route `/_mock/ACTION`.
     pub async fn control(&self, action: &str, body: Value) -> Value {
-        let address = self.settings["url"].as_str().unwrap().trim_start_matches("http://");
+        let address = self.mock.settings["url"].as_str().unwrap().trim_start_matches("http://");
         let mut stream = TcpStream::connect(address).await.unwrap();
         let body = body.to_string();
         let request = format!(
@@ -65,7 +75,7 @@ impl MockStore {
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut response = String::new();
         stream.read_to_string(&mut response).await.unwrap();
-        assert_eq!(self.process.stderr(), "", "the mock received an unexpected request");
+        assert_eq!(self.mock.process.stderr(), "", "the mock received an unexpected request");
         serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
     }
 
@@ -74,8 +84,8 @@ impl MockStore {
         revolve_client::v1::Store {
             name: name.into(),
             kind: self.recipe.into(),
-            params: serde_json::from_value(self.settings["params"].clone()).unwrap(),
-            access: serde_json::from_value(self.settings["access"].clone()).unwrap(),
+            params: serde_json::from_value(self.mock.settings["params"].clone()).unwrap(),
+            access: serde_json::from_value(self.mock.settings["access"].clone()).unwrap(),
             ..Default::default()
         }
     }
@@ -88,11 +98,11 @@ impl MockStore {
     }
 
     fn config_with(&self, access: &str) -> StoreConfig {
-        let params = self.settings["params"].as_object().unwrap();
+        let params = self.mock.settings["params"].as_object().unwrap();
         let params: Vec<_> =
             params.iter().map(|(name, value)| (name.as_str(), value.as_str().unwrap())).collect();
         StoreConfig {
-            access: Some(self.settings[access].to_string().into()),
+            access: Some(self.mock.settings[access].to_string().into()),
             ..StoreConfig::new(self.recipe, &params)
         }
     }

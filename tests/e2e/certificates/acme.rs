@@ -3,7 +3,10 @@
 use harness::{
     eventually, port,
     stage::{SingleNode, WITHIN},
+    sweep::{FaultSweep, SweptCalls, WireProtocol},
+    tls_front::TlsFront,
 };
+use provider_sdk::Login;
 
 use super::{
     servers::{Nginx, Pebble},
@@ -146,6 +149,31 @@ async fn a_certificate_of_another_account_is_revoked_with_its_own_key() {
         ));
         eventually("the revocation", WITHIN, async || pebble.status(node, &serial) == "Revoked").await;
     }
+}
+
+#[tokio::test]
+async fn pebble_passes_the_sweep() {
+    let node = &SingleNode::init();
+    let (_process, pebble) = (node.start("").await, Pebble::start(node).await);
+    node.run(&declaration("shop", &pebble.target("domains: shop.test"), ""));
+    let _challenges = answer_challenges(node, &pebble).await;
+    let (calls, mut front) = (SweptCalls::default(), TlsFront::default());
+    let url = format!(
+        "https://127.0.0.1:{}/dir",
+        front.port(calls.relay(WireProtocol::HttpOverTls, pebble.port)).await
+    );
+    let ca_file = front.ca_file().display().to_string();
+    let params = [("url", &*url), ("ca_file", &ca_file), ("accept_terms", "true"), ("domains", "shop.test")];
+    let is_valid = |login: &Login| pebble.status(node, &login.principal.replace(':', "")) == "Valid";
+    let mut sweep = FaultSweep::for_accounts(
+        &calls,
+        "acme",
+        params,
+        &[("account_key", &node.run("cat account.key"))],
+        &["shop"],
+    );
+    sweep.is_valid = Some(&is_valid);
+    sweep.run().await;
 }
 
 /// Starts nginx with the guide's rule for HTTP-01.

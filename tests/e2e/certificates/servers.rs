@@ -58,7 +58,7 @@ impl Drop for Nginx {
 /// An ACME server that really validates challenges, with a name server for `shop.test`. Its CA is in `root.pem`.
 pub struct Pebble {
     _processes: [Child; 2],
-    port: u16,
+    pub port: u16,
     management_port: u16,
     pub dns_port: u16,
     /// Stands in for port 80.

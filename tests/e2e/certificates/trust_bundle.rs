@@ -5,6 +5,7 @@ use std::fs;
 use harness::{
     Child, Openbao, port,
     stage::{SingleNode, WITHIN},
+    sweep::{FaultSweep, SweptCalls},
 };
 use serde_json::json;
 
@@ -164,6 +165,22 @@ fn declare_certificate(node: &SingleNode, bao: &Openbao, name: &str, params: &st
     // Acknowledgements end the overlap, however long the agents take.
     let schedule = format!("credential: {name}, timing: {{every: 365d}}, policy: {{overlapMax: 1h}}");
     node.run(&SingleNode::apply("Schedule", name, &schedule));
+}
+
+#[tokio::test]
+async fn openbao_passes_the_sweep() {
+    let node = &SingleNode::init();
+    let (bao, calls) = (start_pki(node).await, SweptCalls::default());
+    let params = [("url", calls.relay_url(&bao.url()))];
+    FaultSweep::for_accounts(
+        &calls,
+        "trust-bundle",
+        params,
+        &[("token", &node.run("cat bao.token"))],
+        &["ca"],
+    )
+    .run()
+    .await;
 }
 
 fn target(bao: &Openbao, kind: &str, params: &str) -> String {

@@ -5,7 +5,9 @@ use std::{fs, time::Duration};
 use harness::{
     Openbao, eventually, port,
     stage::{SingleNode, WITHIN},
+    sweep::{FaultSweep, SweptCalls},
 };
+use provider_sdk::Login;
 
 use super::{
     servers::Nginx,
@@ -159,6 +161,31 @@ async fn changed_names_are_announced_and_a_changed_subject_or_usage_stops_the_re
 async fn wait_for_one_pending_version(node: &SingleNode) {
     let filter = r#"[.status.versions[] | select(.state == "revoked")] | length == 1"#;
     wait_for_output(node, &format!("revolve credential get shop -o json | jq '{filter}'"), "true").await;
+}
+
+#[tokio::test]
+async fn openbao_passes_the_sweep() {
+    let node = &SingleNode::init();
+    let (bao, calls) = (start_pki(node).await, SweptCalls::default());
+    let params = [
+        ("url", &*calls.relay_url(&bao.url())),
+        ("pki_role", "web"),
+        ("domains", "shop.test"),
+        ("ttl", "1d"),
+    ];
+    let is_valid = |login: &Login| {
+        let list = node.run(&format!("curl -fsS {}/v1/pki/crl/pem | openssl crl -noout -text", bao.url()));
+        !list.contains(&login.principal.replace(':', "").to_uppercase())
+    };
+    let mut sweep = FaultSweep::for_accounts(
+        &calls,
+        "vault-pki",
+        params,
+        &[("token", &node.run("cat bao.token"))],
+        &["shop"],
+    );
+    sweep.is_valid = Some(&is_valid);
+    sweep.run().await;
 }
 
 async fn start_pki(node: &SingleNode) -> Openbao {

@@ -36,6 +36,7 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
     };
 
     target.assert_conforms(&["orders"]);
+    target.sweep(&["orders"]).await;
     target.with_param("account_type", "policy").assert_conforms(&["settings"]);
     target.with_access(&unrelated).assert_test_fails("orders", r#"needs a policy with `acl = "write"`"#);
 

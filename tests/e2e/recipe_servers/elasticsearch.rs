@@ -34,6 +34,7 @@ async fn keys_conform_and_keep_the_privileges_of_the_adopted_one() {
     declared.assert_test_fails("tested", "a key cannot exceed its creator");
     grant("o*");
     declared.assert_conforms_with_any_account(&["tested"]);
+    declared.sweep(&["tested"]).await;
 
     let create_key = |expiration: &str| {
         let key = json!({ "name": "orders", "role_descriptors": roles, "expiration": expiration });

@@ -43,6 +43,7 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
     };
 
     target.with_param("scopes", "read:notification, read:repository").assert_conforms(&["orders"]);
+    target.with_param("scopes", "read:notification, read:repository").sweep(&["orders"]).await;
 
     let scopes = json!(["read:notification", "write:package"]);
     let [adopted, unrelated @ ..] = ["app-1", "laptop", "phone"]

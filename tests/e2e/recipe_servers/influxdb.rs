@@ -34,6 +34,7 @@ async fn passwords_conform_and_are_adopted_rotated_and_revoked() {
     };
 
     target.assert_conforms(&["spare_a", "spare_b"]);
+    target.sweep(&["spare_a", "spare_b"]).await;
     target.assert_test_fails("revolve", "is Revolve's own user");
     target
         .with_param("admin_user", "reader")

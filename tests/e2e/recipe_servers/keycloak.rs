@@ -31,6 +31,7 @@ async fn secrets_conform_and_rotate_under_a_running_client_without_a_failed_requ
     };
 
     target.assert_conforms(&["tested"]);
+    target.sweep(&["tested"]).await;
     target.assert_conforms(&["web-a", "web-b"]);
     target.assert_test_fails("revolve", "the client that Revolve signs in as");
     target.assert_test_fails("public", "has no secret");

@@ -40,6 +40,7 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
     let adopted = create_legacy_token(&admin).await;
 
     target.assert_conforms(&["orders"]);
+    target.sweep(&["orders"]).await;
     target.with_access(&unbound).assert_test_fails("revolve", "needs `delete` on `secrets`");
 
     let secrets = format!("{SHOP}/secrets");

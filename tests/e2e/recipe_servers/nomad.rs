@@ -42,6 +42,7 @@ async fn tokens_conform_and_are_adopted_rotated_and_revoked() {
         .with_param("policies", "nodes, variables")
         .with_param("roles", "writer")
         .assert_conforms_with_any_account(&["orders"]);
+    target.with_param("policies", "nodes, variables").with_param("roles", "writer").sweep(&["orders"]).await;
     target.assert_test_fails("orders", "set the target's `policies` or `roles`");
     target.with_param("policies", "missing").assert_test_fails("orders", "no policy `missing`");
     target.with_access(&unrelated).assert_test_fails("orders", "must be a valid management token");

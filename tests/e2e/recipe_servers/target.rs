@@ -9,7 +9,10 @@ use harness::stage::{
     CREDENTIAL, Consumer, Deployment, Login, TARGET, WITHIN, credential, describe_rotation, identity,
     no_overlap, schedule,
 };
-use harness::{Cluster, eventually, sample_until};
+use harness::{
+    Cluster, eventually, sample_until,
+    sweep::{FaultSweep, SweptCalls},
+};
 use model::resource::credential::Strategy;
 use revolve_client::v1;
 use serde_json::json;
@@ -43,6 +46,16 @@ impl RecipeTarget {
         let (has_passed, output) = self.run_conformance_suite(accounts);
         assert!(has_passed && output.contains("both logged in"), "{output}");
         output
+    }
+
+    /// Fails each call to the server in turn.
+    pub async fn sweep(&self, accounts: &[&str]) {
+        let calls = SweptCalls::default();
+        let mut params = self.with_param("url", &calls.relay_url(&self.params["url"])).params;
+        params.remove("ca_cert");
+        FaultSweep::for_accounts(&calls, self.recipe, params, &[(self.access.0, &self.access.1)], accounts)
+            .run()
+            .await;
     }
 
     pub fn assert_test_fails(&self, account: &str, message: &str) {

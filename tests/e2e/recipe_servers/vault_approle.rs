@@ -29,6 +29,7 @@ async fn secret_ids_conform_without_a_login() {
         async || bao.run(&["list", "auth/token/accessors"], "").await.unwrap().as_array().unwrap().len();
     let tokens = count_tokens().await;
     target.assert_conforms(&["orders"]);
+    target.sweep(&["orders"]).await;
     assert_eq!(count_tokens().await, tokens);
 
     target.with_param("num_uses", "2").assert_test_fails("orders", "set the target's `num_uses`");

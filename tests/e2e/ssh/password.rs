@@ -214,11 +214,11 @@ fn single_user() -> Strategy {
     Strategy::SingleUser { username: "deploy".into() }
 }
 
-fn alternating_users() -> Strategy {
+pub(super) fn alternating_users() -> Strategy {
     Strategy::AlternatingUsers { usernames: ["deploy".into(), "deploy_b".into()] }
 }
 
-async fn start(server_count: usize) -> SshStage {
+pub(super) async fn start(server_count: usize) -> SshStage {
     let mut stage = SshStage::start(server_count).await;
     for (server, disabled) in stage.servers.iter_mut().zip(["KbdInteractive", "Password"]) {
         server.stop();

@@ -39,6 +39,7 @@ struct State {
     keys: BTreeMap<u64, (String, String)>,
     /// The user of each session, by session id.
     sessions: BTreeMap<u64, String>,
+    is_reliable: bool,
     request_count: u64,
     write_count: u64,
     last_id: u64,
@@ -62,6 +63,10 @@ impl Drop for Service {
 }
 
 impl Service {
+    pub fn make_reliable(&self) {
+        self.state.lock().unwrap().is_reliable = true;
+    }
+
     pub async fn start(users: &[&str]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -181,7 +186,7 @@ impl State {
     fn respond(&mut self, request: &Request) -> Response {
         let path: Vec<&str> = request.path.iter().map(String::as_str).collect();
         self.request_count += 1;
-        if self.request_count.is_multiple_of(RATE_LIMIT_EVERY) {
+        if !self.is_reliable && self.request_count.is_multiple_of(RATE_LIMIT_EVERY) {
             return (429, json!({ "message": "not so fast" }), true);
         }
         if path == ["me"] {
@@ -198,7 +203,9 @@ impl State {
                 true,
             );
         }
-        let is_write = matches!(request.method.as_str(), "POST" | "PUT") && request.body["name"] != "exam";
+        let is_write = !self.is_reliable
+            && matches!(request.method.as_str(), "POST" | "PUT")
+            && request.body["name"] != "exam";
         self.write_count += u64::from(is_write);
         match self.write_count % 4 {
             1 if is_write => (500, json!({ "message": "nothing was done" }), true),
