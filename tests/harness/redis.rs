@@ -28,19 +28,16 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Starts a server with a configuration file that it has rewritten, so Revolve may rewrite it too. The user
-    /// `default` has `password`.
+    /// Starts a server with a configuration file; the user `default` has `password`.
     ///
     /// # Panics
     ///
     /// If Redis is missing or does not start.
     pub async fn start(password: &'static str) -> Self {
-        let server = Self::start_with(password, |_| String::new()).await;
-        server.run("CONFIG REWRITE").await;
-        server
+        Self::start_with(password, |_| String::new()).await
     }
 
-    /// Like [`Redis::start`], without the rewrite, and with extra configuration lines for the server's port.
+    /// Like [`Redis::start`], with extra configuration lines that are generated from the server's port.
     ///
     /// # Panics
     ///

@@ -16,7 +16,7 @@ async fn included_users_are_not_rotated_but_are_revoked_in_memory() {
     let provider = connect(&test_target(&server, overlapping(), &App(&server)));
     let [old, new] = ["the_old_password", "the_new_password"].map(login);
     let fault = provider.preflight(Requirements::rotation(&overlapping())).await.unwrap_err();
-    assert!(fault.message.contains("`rewrite_config: true`"), "{fault}");
+    assert!(fault.message.contains("an `include` file defines users"), "{fault}");
     provider.install(&InstallRequest::initial(&new)).await.unwrap_err();
     server.open("app", new.password()).await.unwrap_err();
 
@@ -36,7 +36,8 @@ async fn included_users_are_not_rotated_but_are_revoked_in_memory() {
 
 #[tokio::test]
 async fn configuration_is_rewritten_once_that_is_confirmed() {
-    let mut server = Redis::start_with("superuser", |_| USERS.to_owned()).await;
+    // Without its title, Revolve does not recognize the server as a process of this host.
+    let mut server = Redis::start_with("superuser", |_| format!("set-proc-title no\n{USERS}")).await;
     let (unconfirmed, confirmed) = {
         let application = App(&server);
         let mut subject = test_target(&server, overlapping(), &application);

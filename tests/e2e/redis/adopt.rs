@@ -119,8 +119,11 @@ async fn a_server_that_forgets_its_users_gets_a_warning_before_the_question() {
 
 #[tokio::test]
 async fn a_configuration_file_is_rewritten_only_after_a_confirmation() {
-    let mut redis =
-        Redis::start_with("administrator", |_| format!("user app on >{OLD_PASSWORD} ~* +@all\n")).await;
+    // Without its title, Revolve does not recognize the server as a process of this host.
+    let mut redis = Redis::start_with("administrator", |_| {
+        format!("set-proc-title no\nuser app on >{OLD_PASSWORD} ~* +@all\n")
+    })
+    .await;
     let adopter = Adopter::start("administrator").await;
     let adopt = Adopter::command(&format!("redis://app@127.0.0.1:{}", redis.port()), "--yes");
     adopter.node.assert_refused(&adopt, "rewrite_config=true");

@@ -7,6 +7,7 @@ mod clients;
 mod docs;
 mod errors;
 mod inspection;
+mod local_config;
 mod permissions;
 mod persistence;
 mod preflight;

@@ -3,6 +3,7 @@
 //! `CONFIG REWRITE` copies every user and module into the main file. Redis then fails to start if an `include` file or
 //! its command line defines one of them too, and no command shows either. So Revolve rewrites the file only if:
 //!
+//! - the server runs on this host, and its files show that this is safe. If they show the opposite, nothing else counts;
 //! - the target has `rewrite_config: true`;
 //! - its user was granted `+config|rewrite` by name, which confirms the same for users, but not for modules; or
 //! - the server has already rewritten the file since it started, so that doing it again adds no duplicate.
@@ -11,7 +12,12 @@
 
 use provider_sdk::Fault;
 
-use crate::{errors, session::RedisSession, user::AclUser};
+use crate::{
+    errors,
+    local_config::{RewriteRisk, assess_rewrite},
+    session::RedisSession,
+    user::AclUser,
+};
 
 pub const REWRITE_RULE: &str = "+config|rewrite";
 pub const REWRITE_ADVICE: &str = "`CONFIG REWRITE` leaves Redis unable to restart if an `include` file or its command \
@@ -52,8 +58,9 @@ impl RedisSession {
                 )));
             }
         }
-        if is_config_file && !self.is_rewrite_confirmed {
-            let info: String = self.query(&["INFO", "commandstats", "modules"]).await?;
+        if is_config_file {
+            let info: String = self.query(&["INFO", "server", "commandstats", "modules"]).await?;
+            let risk = if self.is_on_loopback { assess_rewrite(&info, &lines) } else { RewriteRisk::Unknown };
             let is_granted = lines.iter().filter_map(|line| AclUser::parse(line)).any(|user| {
                 // Redis 7.0 can list the rule by name although it was granted with a category.
                 let has_category = user.rules.iter().any(|rule| rule.starts_with("+@"));
@@ -61,9 +68,15 @@ impl RedisSession {
                     && !has_category
                     && user.rules.iter().any(|rule| rule == REWRITE_RULE)
             });
-            if is_granted && !has_loaded_modules(&info) {
+            if risk == RewriteRisk::Duplicates {
+                persistence = UserPersistence::Unsafe(format!(
+                    "{place} could not restart after `CONFIG REWRITE`, because an `include` file defines users or loads modules: move the users to an `aclfile`"
+                ));
+            } else if self.is_rewrite_confirmed
+                || (is_granted || risk == RewriteRisk::None) && !has_loaded_modules(&info)
+            {
                 persistence = UserPersistence::ConfigFile { is_confirmed: true };
-            } else if !has_rewritten_config(&info) {
+            } else if count_calls(&info, "config|rewrite") == 0 {
                 persistence = UserPersistence::Unsafe(format!("{place} has no ACL file. {REWRITE_ADVICE}"));
             }
         }
@@ -146,11 +159,12 @@ fn has_loaded_modules(info: &str) -> bool {
     names.any(|name| !BUILT_IN_MODULES.contains(&name))
 }
 
-/// Reads a line such as `cmdstat_config|rewrite:calls=2,usec=9,rejected_calls=0,failed_calls=1`.
-fn has_rewritten_config(info: &str) -> bool {
-    let line = info.lines().find_map(|line| line.strip_prefix("cmdstat_config|rewrite:"));
-    let count = |name: &str| line?.split(',').find_map(|field| field.strip_prefix(name)?.parse::<u64>().ok());
-    count("calls=").zip(count("failed_calls=")).is_some_and(|(calls, failed)| calls > failed)
+/// Counts a command's successful calls, from a line such as `cmdstat_config|rewrite:calls=2,usec=9,failed_calls=1`.
+pub fn count_calls(info: &str, command: &str) -> usize {
+    let line = info.lines().find_map(|line| line.strip_prefix(&format!("cmdstat_{command}:")));
+    let count =
+        |name: &str| line?.split(',').find_map(|field| field.strip_prefix(name)?.parse::<usize>().ok());
+    count("calls=").zip(count("failed_calls=")).map_or(0, |(calls, failed)| calls.saturating_sub(failed))
 }
 
 #[cfg(test)]
@@ -159,8 +173,8 @@ mod tests {
 
     #[test]
     fn a_failed_rewrite_and_a_built_in_module_do_not_count() {
-        assert!(has_rewritten_config("cmdstat_config|rewrite:calls=2,rejected_calls=3,failed_calls=1\r\n"));
-        assert!(!has_rewritten_config("cmdstat_config|rewrite:calls=1,rejected_calls=0,failed_calls=1\r\n"));
+        let info = "cmdstat_config|rewrite:calls=2,rejected_calls=3,failed_calls=1\r\n";
+        assert_eq!(["config|rewrite", "config"].map(|command| count_calls(info, command)), [1, 0]);
         assert!(has_loaded_modules("module:name=vectorset,ver=1\r\nmodule:name=search,ver=2\r\n"));
         assert!(!has_loaded_modules("# Modules\r\nmodule:name=vectorset,ver=1\r\n"));
     }

@@ -104,6 +104,7 @@ impl RedisConnector {
             info: ServerInfo::default(),
             admin_user: self.settings.admin_user.clone(),
             is_rewrite_confirmed: self.settings.is_rewrite_confirmed,
+            is_on_loopback: provider_sdk::network::is_loopback(&server.host),
             missing_discovery_rule: None,
         }
     }
@@ -202,6 +203,7 @@ pub struct RedisSession {
     /// Revolve's own user. During an adoption, a superuser may be logged in instead.
     pub admin_user: String,
     pub is_rewrite_confirmed: bool,
+    pub is_on_loopback: bool,
     /// The ACL rule without which the server refused to list the other servers.
     missing_discovery_rule: Option<&'static str>,
 }

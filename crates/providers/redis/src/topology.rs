@@ -103,7 +103,7 @@ fn parse_endpoint(host: &str, port: &str) -> Option<Endpoint> {
 }
 
 /// Returns the value of a field in `INFO`.
-fn info_field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+pub fn info_field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
 }
 
