@@ -78,10 +78,9 @@ list:
 
 ownExpiry:
   requests:
-    # Revolve may lack the permission to read its own application.
     - url: "{{ params.url }}/v1.0/applications(appId='{{ params.client_id }}')"
       query: {$select: passwordCredentials}
-      success: status in [200, 403, 404]
+      success: status in [200, 404]
   expires: (body.passwordCredentials or []) | selectattr('hint', 'eq', access.client_secret[:3]) | map(attribute='endDateTime') | max
 
 identify:

@@ -74,9 +74,8 @@ ownKey:
 ownExpiry:
   requests:
     - set: {key: access.key_file | fromjson}
-    # Revolve may lack the permission to read its own keys.
     - url: "{{ params.url }}/v1/projects/{{ key.project_id or params.project }}/serviceAccounts/{{ key.client_email }}/keys/{{ key.private_key_id }}"
-      success: status in [200, 403, 404]
+      success: status in [200, 404]
   expires: body.validBeforeTime if status == 200 and body.validBeforeTime < '9999'
 
 identify:

@@ -66,7 +66,7 @@ check:
 
 ownExpiry:
   requests:
-    - {url: "{{ params.url }}/v5/user/tokens/current", success: "status in [200, 403, 404]"}
+    - {url: "{{ params.url }}/v5/user/tokens/current", success: "status in [200, 404]"}
   expires: body.token.expiresAt
 
 write:

@@ -11,6 +11,7 @@ use model::{
     evidence::KeyRights,
     level::Level,
     name::CredentialName,
+    process::attempt::Liveness,
     resource::credential::{Credential, KeyTimes},
 };
 use node::cooperative::run_blocking;
@@ -88,7 +89,17 @@ async fn check_next_batch(
         // The test login comes second, because the target counts it as a use.
         let times = read_key_times(context, state, &credential, version).await;
         let rights = read_rights(context, state, &credential, version).await;
-        let (liveness, note) = context.executor.probe_login(state, &credential, version, LOGIN_TIMEOUT).await;
+        let (liveness, mut note) =
+            context.executor.probe_login(state, &credential, version, LOGIN_TIMEOUT).await;
+        for problem in [times.as_ref().err(), rights.as_ref().err()].into_iter().flatten() {
+            tracing::warn!(%credential, %problem, "a login check is incomplete");
+            // The reason for a failed login needs the room.
+            if liveness == Liveness::Live {
+                note = if note.is_empty() { problem.clone() } else { format!("{note}; {problem}") };
+            }
+        }
+        // The defaults leave the recorded values as they are.
+        let (times, rights) = (times.unwrap_or_default(), rights.unwrap_or_default());
         let stores = check_stores(context, confirmed, &credential, version).await;
         (LoginCheckResult { credential, version, found: liveness, note, times, rights }, stores)
     });
@@ -110,17 +121,13 @@ async fn read_key_times(
     state: &State,
     credential: &CredentialName,
     version: u32,
-) -> KeyTimes {
+) -> Result<KeyTimes, String> {
     // Recording them needs feature level 4.
     if state.level() < Level::FOURTH {
-        return KeyTimes::default();
+        return Ok(KeyTimes::default());
     }
     let times = context.executor.read_key_times(state, credential, version, LOGIN_TIMEOUT).await;
-    times
-        .inspect_err(
-            |fault| tracing::warn!(%credential, %fault, "failed to read the key's expiry and last use"),
-        )
-        .unwrap_or_default()
+    times.map_err(|fault| format!("its expiry and last use are unknown: {fault}"))
 }
 
 async fn read_rights(
@@ -128,15 +135,14 @@ async fn read_rights(
     state: &State,
     credential: &CredentialName,
     version: u32,
-) -> Option<KeyRights> {
+) -> Result<Option<KeyRights>, String> {
     if !state.keeps_evidence() {
-        return None;
+        return Ok(None);
     }
     let rights = context.executor.read_rights(state, credential, version, LOGIN_TIMEOUT).await;
-    let rights =
-        rights.inspect_err(|fault| tracing::warn!(%credential, %fault, "failed to read the key's rights"));
+    let rights = rights.map_err(|fault| format!("its rights are unknown: {fault}"))?;
     // An unchanged record needs no room in the log.
-    rights.ok()?.filter(|rights| rights.is_storable() && state.recorded_rights(credential) != Some(rights))
+    Ok(rights.filter(|rights| rights.is_storable() && state.recorded_rights(credential) != Some(rights)))
 }
 
 /// A leader-confirmed state for store checks, so that repairs never write stale values. A restored cluster writes

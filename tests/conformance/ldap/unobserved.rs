@@ -17,6 +17,17 @@ async fn a_refused_admin_observes_neither_replicas_nor_refusals() {
 }
 
 #[tokio::test]
+async fn a_denied_configuration_is_a_notice_and_does_not_limit_the_proof() {
+    let server = Slapd::start_with_overlays(ENTRIES, ACCESS, "database config\naccess to * by * auth").await;
+    let directory = provider(&test_target(&server, overlapping()));
+    let issues = directory.check(provider_sdk::Requirements::default()).await.unwrap();
+    assert!(issues.iter().any(|issue| issue.message.contains("could not be listed")), "{issues:?}");
+    assert!(directory.places().await.unwrap().is_empty());
+    let probes = directory.probe_everywhere(&login("orders", "wrong")).await;
+    assert!(matches!(probes[..], [(_, Probe::Refused(_))]), "{probes:?}");
+}
+
+#[tokio::test]
 async fn a_moved_entry_is_not_called_refused() {
     let entries = format!(
         "{ENTRIES}\ndn: uid=kept,ou=groups,dc=example,dc=com\nobjectClass: inetOrgPerson\nuid: kept\n\

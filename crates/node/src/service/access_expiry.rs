@@ -8,12 +8,12 @@ use model::{
     name::TargetName,
     resource::credential::{Credential, ManagedSystem},
 };
-use provider_sdk::store::find_store_kind;
+use provider_sdk::{Fault, store::find_store_kind};
 
 use super::context::ServiceContext;
 use crate::{features::misuse::target_survey::SurveyError, task};
 
-/// Asks a target, and the stores of its `credentials`. Returns a warning for each expiry that is near.
+/// Asks a target, and the stores of its `credentials`. Returns a warning for each expiry that is near or unknown.
 pub(crate) async fn check_access_expiry<'a>(
     context: &ServiceContext,
     state: &'a State,
@@ -25,8 +25,11 @@ pub(crate) async fn check_access_expiry<'a>(
     let check = task::build_check(state, keys, name, None)?;
     // The expiry of a rotated access is that of its credential, which has a finding of its own.
     let is_declared = check.access.is_some() && task::admin_credential(state, keys, &check.target)?.is_none();
-    let expires =
-        if is_declared { workers::steps::read_access_expiry(check, tools(), timeout).await? } else { None };
+    let expires = if is_declared {
+        workers::steps::read_access_expiry(check, tools(), timeout).await
+    } else {
+        Ok(None)
+    };
     let mut warnings = Vec::from_iter(record(context, ManagedSystem::Target(name.clone()), expires).await?);
 
     let placements = credentials.into_iter().flat_map(|credential| &credential.stores);
@@ -40,7 +43,7 @@ pub(crate) async fn check_access_expiry<'a>(
             continue;
         }
         for opened in task::open_placements(state, keys, std::slice::from_ref(placement))? {
-            let expires = workers::steps::read_store_access_expiry(opened, tools(), timeout).await?;
+            let expires = workers::steps::read_store_access_expiry(opened, tools(), timeout).await;
             warnings.extend(record(context, system.clone(), expires).await?);
         }
     }
@@ -50,8 +53,15 @@ pub(crate) async fn check_access_expiry<'a>(
 async fn record(
     context: &ServiceContext,
     system: ManagedSystem,
-    expires: Option<model::time::Time>,
+    expires: Result<Option<model::time::Time>, Fault>,
 ) -> Result<Option<String>, SurveyError> {
+    let expires = match expires {
+        // Revolve does not require the right to read the expiry, and still has to ask the other systems.
+        Err(fault) if !fault.class.is_transient() => {
+            return Ok(Some(format!("the expiry of Revolve's own access to {system} is not known: {fault}")));
+        }
+        result => result?,
+    };
     let (command, state) = (RecordAccessExpiry { system, expires }, context.consensus.local());
     let warning = command.warning(state.now());
     if state.keeps_evidence() && command.changes_state(&state) {

@@ -162,13 +162,16 @@ async fn invalidate_previous_password(
     dn: &str,
     new: &str,
 ) -> Result<String, Fault> {
-    for secret in [random_password().expose(), new] {
-        let result = session
-            .modify(dn, vec![replace_change("unicodePwd", password::encode_unicode_pwd(secret))])
-            .await?;
-        check_result(session, &result, &[NO_SUCH_OBJECT])?;
-    }
+    reset_password(session, dn, random_password().expose()).await?;
+    reset_password(session, dn, new).await?;
     Ok(format!("`{dn}` has only its newer password"))
+}
+
+/// Sets a password in Active Directory, without enabling or unlocking the account.
+pub async fn reset_password(session: &mut LdapSession, dn: &str, secret: &str) -> Result<(), Fault> {
+    let change = replace_change("unicodePwd", password::encode_unicode_pwd(secret));
+    let result = session.modify(dn, vec![change]).await?;
+    check_result(session, &result, &[NO_SUCH_OBJECT])
 }
 
 /// Leaves an entry without any password that works.

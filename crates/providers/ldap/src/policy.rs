@@ -12,6 +12,7 @@ use types::{
 };
 
 use crate::{
+    errors::PASSWORD_POLICY,
     must_change, names, password,
     session::{LdapSession, attribute_values, first_value},
     settings::{DirectoryKind, LdapSettings},
@@ -206,7 +207,10 @@ async fn read_openldap_policies(session: &mut LdapSession, dn: &str) -> Result<E
         return Ok(EntryPolicies::default());
     };
     let mut notices = Vec::new();
-    if session.read_entry(dn, LOCK_IS_VISIBLE, &["objectClass"]).await?.is_none() {
+    // A server without password policies does not know the attribute, and locks no account.
+    let has_policies =
+        session.root_dse_values("supportedControl").await?.iter().any(|it| it == PASSWORD_POLICY);
+    if has_policies && session.read_entry(dn, LOCK_IS_VISIBLE, &["objectClass"]).await?.is_none() {
         notices.push(PreflightIssue::notice(format!(
             "a lockout of `{dn}` looks like a refused password: let Revolve read `pwdAccountLockedTime`"
         )));

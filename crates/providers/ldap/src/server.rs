@@ -92,7 +92,13 @@ impl LdapProvider {
         for (index, server) in declared.iter().enumerate() {
             let is_last = index + 1 == declared.len();
             let discovered = match self.connector.open_admin_session(server, &self.admin).await {
-                Ok(mut session) => replicas::discover(&mut session, self.settings()).await?,
+                Ok(mut session) => match replicas::discover(&mut session, self.settings()).await {
+                    // A denial limits the proof to the declared servers, so it has to be confirmed.
+                    Err(fault) if fault.class == FailureClass::RejectedByTarget => {
+                        replicas::discover(&mut session, self.settings()).await?
+                    }
+                    result => result?,
+                },
                 Err(fault) if fault.class.is_transient() && !is_last => continue,
                 Err(fault) => return Err(fault),
             };
@@ -253,12 +259,21 @@ impl LdapProvider {
         dn: &str,
         passwords: [&str; 2],
     ) -> Result<String, Fault> {
-        if let Some(note) =
-            entries::remove_password(session, self.settings().directory, dn, passwords).await?
-        {
+        let (directory, [old, new]) = (self.settings().directory, passwords);
+        let removed = entries::remove_password(session, directory, dn, passwords).await;
+        if removed.is_err() && directory == DirectoryKind::ActiveDirectory && !session.is_replica {
+            // The entry may be left with a random password, and its applications cannot wait for the next attempt.
+            let unrestored = |fault: Fault| Fault {
+                effect: Effect::Unknown,
+                ..fault.with_advice("the new password may be refused until this step succeeds")
+            };
+            let reopened = self.connector.open_admin_session(server, &self.admin).await;
+            let mut reopened = reopened.map_err(unrestored)?;
+            entries::reset_password(&mut reopened, dn, new).await.map_err(unrestored)?;
+        }
+        if let Some(note) = removed? {
             return Ok(note);
         }
-        let [old, new] = passwords;
         let already_removed = || Ok(format!("`{dn}` no longer has this password"));
         if entries::has_only_password(session, dn, new).await? {
             return already_removed();

@@ -6,7 +6,7 @@ use std::{
 };
 
 use provider_sdk::{
-    Fault,
+    Fault, PreflightIssue,
     clients::{SamplingGoal, SessionSampler},
 };
 use tokio::time::sleep;
@@ -130,6 +130,18 @@ pub async fn recent_clients(
         }
     }
     Ok(clients)
+}
+
+/// Returns a notice if the server counts connections, but Revolve may not read the counts.
+pub async fn check_connection_counts(session: &mut MySqlSession) -> Result<Option<PreflightIssue>, Fault> {
+    let setting = session.query::<bool>("SELECT @@performance_schema").await;
+    let is_counting = setting.map_err(|error| errors::classify_read_error(&error))? == [true];
+    let is_denied = is_counting && connection_counts(session, "").await?.is_none();
+    Ok(is_denied.then(|| {
+        PreflightIssue::notice(
+            "Revolve may miss short connections with an old login: grant it SELECT on `performance_schema.accounts`",
+        )
+    }))
 }
 
 /// Returns how many connections a user has opened from each address since the server began to count. Empty if the

@@ -197,6 +197,9 @@ impl MySqlProvider {
                 report.comparison =
                     second_user::compare(&mut session, &admin, [first, second], host, requirements.current)
                         .await?;
+                if requirements.current.is_some() {
+                    report.issues.extend(activity::check_connection_counts(&mut session).await?);
+                }
             }
             self.check_users(&mut session, &admin, strategy, requirements, &mut report).await?;
             report.issues.extend(report.comparison.to_issues(self.connector.settings().manages_second_user));

@@ -208,7 +208,12 @@ async fn add_replicas(
     {
         return Err(errors::classify_read_error(error));
     }
-    let listed = none_if_rejected(listed)?.unwrap_or_default();
+    let Some(listed) = none_if_rejected(listed)? else {
+        members.unlocated_count += readers.len();
+        return Ok(());
+    };
+    // A reader that is not listed is a backup or change data capture tool, and has no accounts.
+    let replica_count = listed.len();
     let client_hosts: BTreeSet<&str> = readers.iter().map(|host| without_port(host)).collect();
     let sole_client_host = if client_hosts.len() == 1 { client_hosts.first().copied() } else { None };
     let listed: Vec<(String, u16)> =
@@ -218,7 +223,7 @@ async fn add_replicas(
         let server = host.map(|host| Endpoint { host: host.to_owned(), port: *port });
         members.add(server.filter(|server| is_trusted_replica(server, settings)));
     }
-    members.unlocated_count += readers.len().saturating_sub(listed.len());
+    members.unlocated_count += replica_count.saturating_sub(listed.len());
     Ok(())
 }
 

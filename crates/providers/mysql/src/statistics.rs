@@ -31,6 +31,8 @@ struct AccountCounters {
     rows: u64,
     /// Only for MySQL. MariaDB counts refused statements together with wrong passwords, which Revolve tries itself.
     refused: u64,
+    /// Whether the server denied access to some of the counters.
+    is_incomplete: bool,
 }
 
 /// A statement type's name, its executions and errors, and the rows it sent and changed.
@@ -46,6 +48,10 @@ impl MySqlProvider {
                 Ok(counters) => per_server.push(counters),
                 Err(fault) => coverage_gaps.push(fault.message),
             }
+        }
+        if per_server.iter().any(|counters| counters.is_incomplete) {
+            coverage_gaps
+                .push("some counters could not be read: grant SELECT on `performance_schema.*`".to_owned());
         }
         if members.unlocated_count > 0 {
             coverage_gaps.push("other servers were not checked: add them to `endpoints`".to_owned());
@@ -178,20 +184,18 @@ async fn read_performance_schema(
     else {
         return Ok(None);
     };
-    let table_locks = none_if_rejected(session.query_with_params::<u64>(TABLE_LOCKS, (name,)).await)?
-        .into_iter()
-        .flatten()
-        .next();
-    let mut counters = AccountCounters::from_statements(&statements, table_locks);
-    counters.rows =
-        none_if_rejected(session.query_with_params::<u64>(ROWS, (name,)).await)?.into_iter().flatten().sum();
-    if dialect == Dialect::MySql {
-        counters.refused = none_if_rejected(session.query_with_params::<u64>(REFUSED, (name,)).await)?
-            .into_iter()
-            .flatten()
-            .sum();
-    }
-    Ok(Some(counters))
+    let table_locks = none_if_rejected(session.query_with_params::<u64>(TABLE_LOCKS, (name,)).await)?;
+    let rows = none_if_rejected(session.query_with_params::<u64>(ROWS, (name,)).await)?;
+    let refused = match dialect {
+        Dialect::MySql => none_if_rejected(session.query_with_params::<u64>(REFUSED, (name,)).await)?,
+        Dialect::MariaDb => Some(Vec::new()),
+    };
+    Ok(Some(AccountCounters {
+        is_incomplete: table_locks.is_none() || rows.is_none() || refused.is_none(),
+        rows: rows.into_iter().flatten().sum(),
+        refused: refused.into_iter().flatten().sum(),
+        ..AccountCounters::from_statements(&statements, table_locks.into_iter().flatten().next())
+    }))
 }
 
 async fn read_user_statistics(

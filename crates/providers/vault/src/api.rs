@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use provider_sdk::{
-    Fault, FaultCause, Material,
+    Fault, Material,
     http::{OutboundHttpClient, ParsedResponse},
     parse_timestamp,
     tls::{TrustedCa, client_config_with},
@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use text::placeholder::percent_encode;
 use types::{
     caps::expiry_warning_period,
+    observation::FailureClass,
     time::{Span, Time},
 };
 use zeroize::Zeroizing;
@@ -244,7 +245,7 @@ impl VaultClient {
     pub async fn renew_token(&self) -> Result<Option<String>, Fault> {
         match self.look_up_and_renew().await {
             // A token without the policy `default` may not look itself up, and can still do its work.
-            Err(fault) if fault.cause == Some(FaultCause::Forbidden) => {
+            Err(fault) if fault.class == FailureClass::RejectedByTarget => {
                 tracing::warn!(%fault, "failed to read when the Vault token expires");
                 Ok(None)
             }
@@ -255,14 +256,14 @@ impl VaultClient {
     /// Like `renew_token`, but also reports an expiry that the token may not read.
     pub async fn check_token(&self) -> Result<Option<String>, Fault> {
         match self.look_up_and_renew().await {
-            Err(fault) if fault.cause == Some(FaultCause::Forbidden) => {
+            Err(fault) if fault.class == FailureClass::RejectedByTarget => {
                 Ok(Some("cannot read when its token expires: give the token the policy `default`".to_owned()))
             }
             result => result,
         }
     }
 
-    async fn look_up_and_renew(&self) -> Result<Option<String>, Fault> {
+    pub(crate) async fn look_up_and_renew(&self) -> Result<Option<String>, Fault> {
         if self.settings.auth != VaultAuth::Token {
             return Ok(None);
         }
@@ -440,7 +441,7 @@ impl VaultClient {
         }
         let fault = reply.to_fault(&format!("the login at `{api_path}` was refused"));
         Err(match reply.status.as_u16() {
-            400 | 403 => Fault { class: types::observation::FailureClass::WrongCredential, ..fault },
+            400 | 403 => Fault { class: FailureClass::WrongCredential, ..fault },
             _ => fault,
         })
     }

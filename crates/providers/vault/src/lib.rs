@@ -101,7 +101,7 @@ impl Store for KvStore {
     }
 
     async fn renew_access(&self) -> Result<Option<String>, Fault> {
-        self.0.renew_token().await
+        self.0.look_up_and_renew().await
     }
 
     async fn deletion_time(&self, path: &str) -> Result<Option<Time>, Fault> {

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use model::{evidence::EndedLogin, resource::credential::Strategy};
-use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, ValueOrigin};
+use provider_sdk::{Fault, FaultCause, KeyRules, Login, Probe, Provider, ValueOrigin};
 
 use super::{StepTools, keys::list_key_ids};
 use crate::{
@@ -63,7 +63,11 @@ pub(super) async fn name_to_watch(
     {
         return Ok(None);
     }
-    let enabled = none_if_unknown(provider.inspector().enabled_users(&[name.clone()].into()).await)?;
+    let enabled = match provider.inspector().enabled_users(&[name.clone()].into()).await {
+        // The servers that respond show it as disabled.
+        Err(fault) if fault.cause == Some(FaultCause::PartlyObserved) => return Ok(Some(name)),
+        result => none_if_unknown(result)?,
+    };
     Ok(enabled.is_some_and(|enabled| enabled.is_empty()).then_some(name))
 }
 
@@ -80,7 +84,14 @@ pub(super) async fn probe_all<'a>(
     }
     let (rules, are_keys) =
         (tools.key_rules(&task.target), tools.capabilities(&task.target)?.origin == ValueOrigin::Issued);
-    let enabled = enabled_principals(logins, are_keys.then_some(accounts), rules, provider).await?;
+    let enabled = match enabled_principals(logins, are_keys.then_some(accounts), rules, provider).await {
+        // A server that is down must not hold up a replacement.
+        Err(fault) if fault.cause == Some(FaultCause::PartlyObserved) => {
+            let reason = format!("it may still be enabled at {}", fault.message);
+            return Ok(logins.iter().map(|login| (login, Probe::Untestable(reason.clone()))).collect());
+        }
+        result => result?,
+    };
     let to_probe =
         |login: &EndedLogin| match enabled.as_ref().map(|enabled| enabled.contains(&login.principal)) {
             Some(true) => Probe::Admitted("the target lists it as enabled".to_owned()),

@@ -6,7 +6,7 @@ mod drift;
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use model::resource::credential::FirstServers;
+use model::{process::attempt::FailureClass, resource::credential::FirstServers};
 use provider_sdk::{
     Fault, IssueSeverity, Login, Material, PreflightIssue, UsernameChange,
     bundle::{Bundle, parse_json_object},
@@ -181,8 +181,13 @@ async fn check_store(
              secret a shorter `ttl` key, or raise the schedule's `overlapMax`"
         ));
     }
-    if let Some(expiry_warning) = renewal? {
-        return Ok(StoreStatus::Problem(missing_issue(expiry_warning)));
+    match renewal {
+        Ok(None) => {}
+        Ok(Some(expiry_warning)) => return Ok(StoreStatus::Problem(missing_issue(expiry_warning))),
+        Err(fault) if fault.class == FailureClass::RejectedByTarget => {
+            notices.push(format!("Revolve may not renew its own access or read its expiry: {fault}"));
+        }
+        Err(fault) => return Err(fault),
     }
     let Some(stored) = stored.filter(|_| !bundle.login.material.is_empty()) else {
         return repair_values(published, placement, tools, store.as_ref(), repair_mode).await;

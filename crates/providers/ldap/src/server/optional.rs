@@ -10,8 +10,12 @@ use provider_sdk::{
 };
 use types::time::{Span, Time};
 
-use super::{KnownServers, LdapProvider};
-use crate::{entries, groups, password, preflight, session::first_value, settings::DESCRIPTION};
+use super::LdapProvider;
+use crate::{
+    entries, groups, password, preflight,
+    session::first_value,
+    settings::{DESCRIPTION, DirectoryKind},
+};
 
 /// Attributes in which OpenLDAP records the last login: with `lastbind on` since version 2.5, with a module before.
 const LAST_LOGIN_ATTRIBUTES: [&str; 2] = ["pwdLastSuccess", "authTimestamp"];
@@ -19,10 +23,11 @@ const LAST_LOGIN_ATTRIBUTES: [&str; 2] = ["pwdLastSuccess", "authTimestamp"];
 #[async_trait]
 impl Topology for LdapProvider {
     async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
-        let KnownServers { endpoints: servers, discovery_fault } = self.servers().await;
-        if let Some(fault) = discovery_fault {
-            return Err(fault);
+        let known = self.servers().await;
+        if let Some(fault) = known.blocking_fault() {
+            return Err(fault.clone());
         }
+        let servers = known.endpoints;
         if servers.len() == 1 {
             return Ok(Vec::new());
         }
@@ -51,7 +56,9 @@ impl Topology for LdapProvider {
                 *probe = moved;
             }
         }
-        if let Some(fault) = &servers.discovery_fault
+        // Other directories usually hide their configuration, and then `endpoints` has to list the replicas.
+        if self.settings().directory == DirectoryKind::ActiveDirectory
+            && let Some(fault) = &servers.discovery_fault
             && servers.blocking_fault().is_none()
         {
             let reason = format!("they could not be listed: {fault}");
@@ -120,16 +127,17 @@ impl Inspector for LdapProvider {
     }
 
     async fn enabled_users(&self, users: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
-        let (mut session, mut enabled) = (self.failover().await.next_session().await?, None);
+        let mut session = self.failover().await.next_session().await?;
+        let (mut enabled, mut is_complete) = (BTreeSet::new(), true);
         for user in users {
             let dn = self.account_dn(user)?;
-            if let Some(is_enabled) =
-                entries::is_enabled(&mut session, self.settings().directory, &dn).await?
-            {
-                enabled.get_or_insert_with(BTreeSet::new).extend(is_enabled.then(|| user.clone()));
+            match entries::is_enabled(&mut session, self.settings().directory, &dn).await? {
+                Some(is_enabled) => enabled.extend(is_enabled.then(|| user.clone())),
+                None => is_complete = false,
             }
         }
-        Ok(enabled)
+        // An unreadable entry must not hide an enabled one. That none is enabled is known only if all were read.
+        Ok((is_complete || !enabled.is_empty()).then_some(enabled))
     }
 
     /// Uses the last login time, which each OpenLDAP server records separately if configured. Active Directory does not
@@ -161,11 +169,7 @@ impl Inspector for LdapProvider {
             })
         });
         let mut results = join_all(queries).await;
-        match servers.blocking_fault() {
-            Some(fault) => results.push(Err(fault.clone())),
-            None if servers.discovery_fault.is_some() => results.push(Ok(LoginActivity::Unsupported)),
-            None => {}
-        }
+        results.extend(servers.blocking_fault().cloned().map(Err));
         LoginActivity::merge(results)
     }
 

@@ -19,7 +19,7 @@ use model::{
     resource::credential::{Credential, SecretPlacement},
 };
 use provider_sdk::{
-    IssueSeverity,
+    IssueSeverity, PreflightIssue,
     bundle::{IN_PLACE, IN_PLACE_AT},
     store,
 };
@@ -120,13 +120,20 @@ async fn inspect_stores(
     deadline: Instant,
 ) -> StoreCheckReport {
     let Some(credential) = credential else { return StoreCheckReport::default() };
+    let unchecked = |reason: &str| StoreCheckReport {
+        issues: vec![PreflightIssue::notice(format!(
+            "the stores were not checked, because {reason}: run `revolve credential check {}`",
+            credential.name
+        ))],
+        ..StoreCheckReport::default()
+    };
     // If this node cannot unseal the secrets, the node that rotates may be able to.
     let Ok(publication) = task::build_publication(after, &*call.context.keys, credential) else {
-        return StoreCheckReport::default();
+        return unchecked("this node cannot read the secrets");
     };
     let tools = Arc::clone(&call.context.tools);
     let inspection = workers::check_stores(publication, tools, TIMEOUT, RepairMode::Never);
-    timeout_at(deadline, inspection).await.unwrap_or_default()
+    timeout_at(deadline, inspection).await.unwrap_or_else(|_| unchecked("the time limit was reached"))
 }
 
 /// Refuses two credentials that would share one secret. Two stores with different access can point to the same backend.
