@@ -290,8 +290,7 @@ fn is_past_retention(ended: Time, now: Time) -> bool {
 
 /// Sessions that could not be closed do not keep a version, because every version of some targets has them.
 fn is_proven_invalid(version: &Version, level: Level) -> bool {
-    version.state == VersionState::Destroyed && version.refused.is_some()
-        || level >= Level::SIXTH && version.is_refused_except_sessions()
+    version.state == VersionState::Destroyed && version.is_login_refused(level)
 }
 
 fn last_change(revocation: &Revocation) -> Time {

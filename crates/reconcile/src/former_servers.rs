@@ -196,6 +196,9 @@ pub(super) async fn invalidate_logins(
             .ok()
             .and_then(|refusal| refusal.control.or(former.accepted.map(RefusalControl::AcceptedBefore)));
         let (status, detail) = match result {
+            Ok(FormerRefusal { untested, .. }) if !untested.is_empty() => {
+                (PlaceStatus::CannotBeAsked, untested.join("; "))
+            }
             Ok(FormerRefusal { reason, .. }) if control.is_some() => (PlaceStatus::Refused, reason),
             Ok(FormerRefusal { reason, .. }) => {
                 (PlaceStatus::NotProven, format!("this test has not accepted any value here; {reason}"))

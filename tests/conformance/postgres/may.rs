@@ -64,7 +64,7 @@ async fn a_missing_role_that_may_still_be_in_use_is_not_proven_refused() {
     let shop = Shop::open(Postgres::start().await).await;
     let provider = shop.provider();
     for (name, change, expected) in [
-        ("app", "ALTER ROLE app RENAME TO moved", "if it was renamed"),
+        ("app", "ALTER ROLE app RENAME TO moved", "`moved`"),
         ("revolve_bg_a", "ALTER ROLE revolve_bg_a RENAME TO kept", "`kept`"),
         ("revolve_bg_b", "DROP ROLE revolve_bg_b", "sessions of a dropped role"),
     ] {

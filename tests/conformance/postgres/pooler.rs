@@ -32,16 +32,15 @@ async fn connections_that_cannot_be_closed_are_reported() {
     let pooler = PgBouncer::start_with_auth_file(&server, &[("orders_a", PASSWORD)]).await;
     let login = Login::new("orders_a", SecretString::from(PASSWORD));
     let request = RetireRequest { login: &login, survivor: None };
-    for (kind, reason, missed) in
-        [(None, "does not declare `pooler`", 0), (Some("pgbouncer"), "admin_users", 1)]
-    {
+    let provider = provider_behind(&server, &pooler, Some("pgbouncer"));
+    let hidden = provider.inspector().hidden_sessions().await.unwrap().unwrap();
+    assert!(hidden.contains("admin_users"), "{hidden}");
+    assert_eq!(provider.sever(&request).await.unwrap().missed.len(), 1);
+    for kind in [None, Some("none")] {
         let provider = provider_behind(&server, &pooler, kind);
-        let hidden = provider.inspector().hidden_sessions().await.unwrap().unwrap();
-        assert!(hidden.contains(reason), "{hidden}");
-        assert_eq!(provider.sever(&request).await.unwrap().missed.len(), missed);
+        assert_eq!(provider.inspector().hidden_sessions().await.unwrap(), None);
+        assert!(provider.sever(&request).await.unwrap().missed.is_empty());
     }
-    let provider = provider_behind(&server, &pooler, Some("none"));
-    assert_eq!(provider.inspector().hidden_sessions().await.unwrap(), None);
 }
 
 mod suite_topologies {

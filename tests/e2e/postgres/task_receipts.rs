@@ -102,6 +102,7 @@ async fn start_fixture() -> Stage {
     let pool = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (mut direct, mut pooled) = (stage.target(ROTATOR_PASSWORD), stage.target(ROTATOR_PASSWORD));
     direct.params.insert("consumer_host".into(), "localhost".into());
+    direct.params.insert("pooler".into(), "none".into());
     pooled.params.insert("consumer_port".into(), pool.local_addr().unwrap().port().to_string());
     pooled.name = POOLED.into();
     tokio::spawn(async move { while pool.accept().await.is_ok() {} });

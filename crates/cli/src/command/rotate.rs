@@ -277,6 +277,8 @@ fn describe_proof(rotation: &v1::Rotation, credential: &v1::Credential, details:
         format!("and version {old} is no longer valid at its issuer.")
     } else if is_refused {
         format!("and the target refuses version {old}.{}", describe_fixed_passwords(&tests))
+    } else if let Some(exceptions) = find_exceptions(of_old()) {
+        format!("and version {old} is {exceptions}; {details}.{}", describe_fixed_passwords(&tests))
     } else if is_refused_so_far {
         format!(
             "and version {old} is refused so far. Revolve tests it until the target's delay has passed; {details}."
@@ -326,15 +328,6 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
     match rotation.stage.as_str() {
         "settled" if *old == 0 => (format!("{rotated}."), ExitKind::Done),
         "settled" => {
-            let (tests, subject) = (Rotation::from(rotation).evidence, format!("{name}@{old}"));
-            let exceptions = find_exceptions(tests.iter().filter(|test| test.subject == subject));
-            if let Some(exceptions) = exceptions {
-                let at_gates = describe_fixed_passwords(&tests);
-                return (
-                    format!("{rotated}, and version {old} is {exceptions}; {details}.{at_gates}"),
-                    ExitKind::Attention,
-                );
-            }
             (format!("{rotated}, {}", describe_proof(rotation, credential, &details)), ExitKind::Done)
         }
         "drain" if !rotation.first_use_advice.is_empty() && rotation.used_by.is_empty() => {

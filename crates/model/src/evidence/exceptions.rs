@@ -4,6 +4,7 @@
 use std::fmt;
 
 use crate::{
+    level::Level,
     process::attempt::{PlaceObservation, PlaceStatus},
     resource::credential::Version,
 };
@@ -46,11 +47,16 @@ impl fmt::Display for RefusalExceptions {
     }
 }
 
+/// Whether every place has refused a new login, and only sessions may remain. Older nodes do not know this result.
+pub(crate) fn is_refused_except_sessions(places: &[PlaceObservation], level: Level) -> bool {
+    level >= Level::SIXTH
+        && RefusalExceptions::from_places(places).is_some_and(|it| it.places == [OPEN_SESSIONS])
+}
+
 impl Version {
-    /// Whether every place has refused a new login, and only sessions may have outlived the version.
-    pub(crate) fn is_refused_except_sessions(&self) -> bool {
-        self.is_destroyed()
-            && RefusalExceptions::from_places(&self.places).is_some_and(|it| it.places == [OPEN_SESSIONS])
+    /// Whether the version is proven to open no new session.
+    pub(crate) fn is_login_refused(&self, level: Level) -> bool {
+        self.refused.is_some() || self.is_destroyed() && is_refused_except_sessions(&self.places, level)
     }
 }
 

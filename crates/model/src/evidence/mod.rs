@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::exceptions::is_refused_except_sessions;
 pub use self::{
     exceptions::{OPEN_SESSIONS, RefusalExceptions},
     grant::{GrantEvidence, TestedPlaces},

@@ -109,7 +109,7 @@ impl State {
             // A deleted key may stay listed for a while, so only one that was proven refused counts.
             ended.is_some_and(|at| at > known_since)
                 && (users.contains(&version.principal.as_str())
-                    || version.refused.is_some()
+                    || version.is_login_refused(self.level())
                     || version.places.iter().any(|place| place.found == PlaceStatus::Works))
         };
         let newest_first = || self.versions_of(&credential.name).rev().filter(|_| is_testable && !is_lost);

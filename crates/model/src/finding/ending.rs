@@ -89,7 +89,8 @@ impl<'a> FindingSearch<'a> {
     fn is_unused_candidate(self, version: &Version) -> bool {
         let mut others = self.state.versions_of(&version.credential);
         self.state.acceptances_of(version).is_empty()
-            && others.any(|other| other.revoked == version.revoked && other.refused.is_some())
+            && others
+                .any(|other| other.revoked == version.revoked && other.is_login_refused(self.state.level()))
     }
 
     /// A refusal may lack its control for a moment, while the replacement is being created.

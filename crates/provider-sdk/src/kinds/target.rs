@@ -227,8 +227,8 @@ pub trait TargetKind: Send + Sync {
         self.capabilities(target).origin == ValueOrigin::Issued
     }
 
-    /// Whether clients hold connections that outlive their login, and that the provider cannot close.
-    fn keeps_connections_open(&self) -> bool {
+    /// Whether this note of the provider's `hidden_sessions` means that connections outlive a revoked login.
+    fn keeps_connections_open(&self, _note: &str) -> bool {
         false
     }
 

@@ -102,7 +102,7 @@ impl TargetKind for Kafka {
         Ok(Box::new(ScramProvider(Box::new(KafkaCluster { connector, mechanism: settings.mechanism }))))
     }
 
-    fn keeps_connections_open(&self) -> bool {
+    fn keeps_connections_open(&self, _note: &str) -> bool {
         true
     }
 }

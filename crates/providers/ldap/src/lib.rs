@@ -85,7 +85,7 @@ impl TargetKind for Ldap {
         Ok(Box::new(LdapProvider::new(connector, admin)))
     }
 
-    fn keeps_connections_open(&self) -> bool {
+    fn keeps_connections_open(&self, _note: &str) -> bool {
         true
     }
 }

@@ -105,9 +105,7 @@ impl ScramCluster for MongoCluster {
 
     async fn describe_open_connections(&self) -> Result<String, Fault> {
         let description = match AdminPrivileges::read(&mut self.open_admin().await?).await?.can_log_out()? {
-            true => {
-                "MongoDB cannot count connections; they are logged out at their next command, unless the same user has the new password"
-            }
+            true => preflight::LOGS_OUT,
             false => CANNOT_LOG_OUT,
         };
         Ok(description.to_owned())

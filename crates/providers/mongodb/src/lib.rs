@@ -83,6 +83,10 @@ impl TargetKind for MongoDb {
         scram::check_strategy(strategy, "a MongoDB user")
     }
 
+    fn keeps_connections_open(&self, note: &str) -> bool {
+        note != preflight::LOGS_OUT
+    }
+
     fn profile(&self) -> ProviderProfile {
         ProviderProfile { default_port: Some(DEFAULT_PORT), ..ProviderProfile::default() }
     }

@@ -222,10 +222,13 @@ impl MySqlProvider {
         if user_accounts.is_empty() {
             let renamed = find_renamed(&mut session, dialect, login).await?;
             let probes = renamed.into_iter().filter_map(|(name, account)| {
-                Some((
-                    format!("{name}@{}", account.host),
-                    probe_from_hashes(&account, login.password(), false)?,
-                ))
+                let probe = if login.principal.starts_with(TEMPORARY_PREFIX) {
+                    probe_from_hashes(&account, login.password(), false)?
+                } else {
+                    // It may be an unrelated user, so Revolve does not lock it.
+                    Probe::Untestable("it has the same password, and may be the renamed user".into())
+                };
+                Some((format!("{name}@{}", account.host), probe))
             });
             return Ok((members, probes.collect()));
         }

@@ -12,16 +12,14 @@ use crate::{
     users::UserManager,
 };
 
-/// If a temporary user no longer exists, returns the accounts that have its password, each with its user name.
+/// If a user no longer exists, returns the accounts that have its password, each with its user name.
 pub async fn find_renamed(
     session: &mut MySqlSession,
     dialect: Dialect,
     login: &Login,
 ) -> Result<Vec<(String, MySqlAccount)>, Fault> {
     let mut renamed = Vec::new();
-    if !login.principal.starts_with(TEMPORARY_PREFIX)
-        || !read_accounts(session, dialect, &login.principal).await?.is_empty()
-    {
+    if !read_accounts(session, dialect, &login.principal).await?.is_empty() {
         return Ok(renamed);
     }
     let names: Vec<String> =
@@ -45,6 +43,9 @@ impl MySqlProvider {
         login: &Login,
     ) -> Result<Vec<String>, Fault> {
         let mut notes = Vec::new();
+        if !login.principal.starts_with(TEMPORARY_PREFIX) {
+            return Ok(notes);
+        }
         for (name, account) in find_renamed(&mut users.session, users.server_info.dialect, login).await? {
             let user = quote_account(&name, &account.host);
             let lock = format!("ALTER USER IF EXISTS {user} ACCOUNT LOCK");

@@ -228,9 +228,7 @@ impl Provider for PostgresProvider {
         issues.extend(self.check_topology(&topology)?);
         issues.extend(self.discover_standbys().await?.describe_unchecked().map(PreflightIssue::notice));
         issues.extend(topology.unchecked.iter().cloned().map(PreflightIssue::notice));
-        if self.connector.settings().pooler == settings::PoolerKind::PgBouncer {
-            issues.extend(self.describe_pooled_clients().await.map(PreflightIssue::notice));
-        }
+        issues.extend(self.describe_pooled_clients().await.map(PreflightIssue::notice));
         for role in requirements.break_glass_roles {
             issues.extend(preflight::check_break_glass_role(&client, &admin, role).await?);
         }
@@ -463,7 +461,12 @@ impl Inspector for PostgresProvider {
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         // Sessions are terminated at the standbys even while the primary is down.
-        let standbys = if self.topology(SessionSource::Cached).await.primaries.is_empty() {
+        let topology = self.topology(SessionSource::Cached).await;
+        let standbys = if topology.primaries.is_empty() {
+            let mut faults = topology.others.iter().filter_map(|(_, fault)| fault.as_ref());
+            if let Some(fault) = faults.find(|fault| fault.class.is_transient()) {
+                return Err(fault.clone());
+            }
             Some("no primary was found, so undeclared standbys are not known".to_owned())
         } else {
             self.discover_standbys().await?.describe_unchecked()

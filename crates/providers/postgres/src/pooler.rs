@@ -10,10 +10,8 @@ use tokio::time::timeout;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::{
-    PostgresProvider, errors,
-    servers::resolve_addresses,
-    session::PostgresConnector,
-    settings::{PoolerKind, PostgresSettings},
+    PostgresProvider, errors, servers::resolve_addresses, session::PostgresConnector,
+    settings::PostgresSettings,
 };
 
 const CONSOLE_DATABASE: &str = "pgbouncer";
@@ -21,22 +19,24 @@ const CONSOLE_DATABASE: &str = "pgbouncer";
 const KILL_CLIENT_SINCE: (u32, u32) = (1, 24);
 
 impl PostgresProvider {
-    /// Describes the connections at the consumers' address that Revolve cannot close.
+    /// Describes the connections at a declared PgBouncer that Revolve cannot close.
     pub async fn describe_pooled_clients(&self) -> Option<String> {
         let settings = self.connector.settings();
-        let address = settings.consumer_endpoint();
-        let is_server = address == settings.endpoint() || settings.standbys.contains(&address);
-        let reason = match settings.pooler {
-            PoolerKind::Absent => return None,
-            PoolerKind::Undeclared if is_server => return None,
-            PoolerKind::Undeclared => "the target does not declare `pooler`".to_owned(),
-            PoolerKind::PgBouncer => match self.find_console_limit().await {
-                Ok(limit) => limit?.to_owned(),
-                Err(fault) => fault.message_without_place(&address.to_string()).to_owned(),
-            },
+        if !settings.has_pgbouncer {
+            return None;
+        }
+        let mut limit = self.find_console_limit().await;
+        // The result is final, so one lost connection must not decide it.
+        if limit.as_ref().is_err_and(|fault| fault.class.is_transient()) {
+            limit = self.find_console_limit().await;
+        }
+        let address = settings.consumer_endpoint().to_string();
+        let reason = match limit {
+            Ok(limit) => limit?.to_owned(),
+            Err(fault) => fault.message_without_place(&address).to_owned(),
         };
         Some(format!(
-            "if {address} is a pooler, its open connections may still work ({reason}): after a leak, restart it"
+            "open connections at {address} may still work ({reason}): after a leak, restart PgBouncer"
         ))
     }
 
@@ -78,7 +78,7 @@ impl PostgresProvider {
         let consumer =
             settings.consumer_settings().map_or_else(|| settings.clone(), |(_, consumer)| consumer);
         let is_local_to_consumers = is_loopback(&consumer.host) && !is_loopback(&settings.host);
-        if settings.pooler != PoolerKind::PgBouncer || is_local_to_consumers {
+        if !settings.has_pgbouncer || is_local_to_consumers {
             return Ok(None);
         }
         let connector =

@@ -22,7 +22,7 @@ pub async fn identify(primary: &PrimaryServer, login: &Login) -> Result<Option<S
     if let Some(name) = RoleLabel::find_renamed(&primary.session, &login.principal).await? {
         return Ok(Some(name));
     }
-    for (name, connection_limit) in list_candidates(&primary.session).await? {
+    for (name, connection_limit) in list_candidates(&primary.session, true).await? {
         // Failed logins can lock an unrelated role, so only the likely ones are tried.
         if connection_limit != i32::from(CONNECTION_LIMIT) {
             continue;
@@ -50,14 +50,10 @@ pub async fn describe_remains(client: &AdminSession, name: &str) -> Result<Optio
         return Ok(None);
     }
     let mut remains = Vec::new();
-    if name.starts_with(TEMPORARY_PREFIX) {
-        let names: Vec<String> =
-            list_candidates(client).await?.iter().map(|(role, _)| format!("`{role}`")).collect();
-        if !names.is_empty() {
-            remains.push(format!("it may have been renamed to one of these: {}", summarize_list(names)));
-        }
-    } else {
-        remains.push("if it was renamed, its password and its sessions still work".to_owned());
+    let candidates = list_candidates(client, name.starts_with(TEMPORARY_PREFIX)).await?;
+    let names: Vec<String> = candidates.iter().map(|(role, _)| format!("`{role}`")).collect();
+    if !names.is_empty() {
+        remains.push(format!("it may have been renamed to one of these: {}", summarize_list(names)));
     }
     let pids: Vec<String> = query(client, ORPHANS, &[]).await?.iter().map(|row| row.get(0)).collect();
     if !pids.is_empty() {
@@ -69,12 +65,14 @@ pub async fn describe_remains(client: &AdminSession, name: &str) -> Result<Optio
     Ok((!remains.is_empty()).then(|| format!("there is no role `{name}`; {}", remains.join("; "))))
 }
 
-/// Lists the usable roles that may be renamed temporary roles, with their connection limits.
-async fn list_candidates(client: &AdminSession) -> Result<Vec<(String, i32)>, Fault> {
+/// Lists the usable roles that a missing role may have become, with their connection limits. The role with OID 10
+/// is the server's first superuser.
+async fn list_candidates(client: &AdminSession, is_temporary: bool) -> Result<Vec<(String, i32)>, Fault> {
     const QUERY: &str = "SELECT rolname::text, rolconnlimit FROM pg_roles \
-        WHERE rolvaliduntil IS NOT NULL AND rolname <> session_user \
-            AND (rolcanlogin AND rolvaliduntil > now() OR oid IN (SELECT usesysid FROM pg_stat_activity)) \
+        WHERE (rolvaliduntil IS NOT NULL OR NOT $1::boolean) AND oid <> 10 AND rolname <> session_user \
+            AND (rolcanlogin AND coalesce(rolvaliduntil > now(), true) \
+                OR oid IN (SELECT usesysid FROM pg_stat_activity)) \
             AND strpos(coalesce(shobj_description(oid, 'pg_authid'), ''), '\"created_as\":' || to_json(rolname)::text) = 0 \
         ORDER BY oid DESC";
-    Ok(query(client, QUERY, &[]).await?.iter().map(|row| (row.get(0), row.get(1))).collect())
+    Ok(query(client, QUERY, &[&is_temporary]).await?.iter().map(|row| (row.get(0), row.get(1))).collect())
 }

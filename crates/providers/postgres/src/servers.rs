@@ -10,7 +10,10 @@ use provider_sdk::{
     ClosedSessions, Fault, Login, PlaceKind, Probe, RetireRequest, TargetPlace,
     network::{Endpoint, check_reachable},
 };
-use tokio::{net::lookup_host, time::timeout};
+use tokio::{
+    net::lookup_host,
+    time::{Instant, timeout},
+};
 use types::observation::FailureClass;
 
 use crate::PostgresProvider;
@@ -207,7 +210,12 @@ impl PostgresProvider {
         let discovered = self.discover_standbys().await?;
         // An unreachable standby is waited for only if it is declared.
         let trusted_probes = discovered.trusted.iter().map(|server| async move {
+            let started = Instant::now();
             let mut probe = server.probe(login).await;
+            // The result is final, so one lost connection must not decide it.
+            if matches!(probe, Probe::Unknown(_)) && started.elapsed() < server.settings().connect_timeout {
+                probe = server.probe(login).await;
+            }
             if let Probe::Unknown(fault) = probe {
                 probe = Probe::Untestable(format!("{UNDECLARED_STANDBY}: {fault}"));
             }

@@ -96,15 +96,6 @@ pub enum PasswordForm {
     Plain,
 }
 
-/// What runs at the consumers' address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PoolerKind {
-    Undeclared,
-    /// Each connection there is a session at a server, as with a virtual address or a TCP load balancer.
-    Absent,
-    PgBouncer,
-}
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PostgresSettings {
     pub host: String,
@@ -121,7 +112,7 @@ pub struct PostgresSettings {
     pub consumer_port: u16,
     pub consumer_database: String,
     pub consumer_tls: TlsMode,
-    pub pooler: PoolerKind,
+    pub has_pgbouncer: bool,
     pub max_connections: usize,
     pub password_form: PasswordForm,
     pub manages_second_user: bool,
@@ -170,11 +161,7 @@ impl PostgresSettings {
             consumer_port: params.port("consumer_port")?.unwrap_or(port),
             consumer_database: params.text("consumer_database")?.unwrap_or(&database).to_owned(),
             consumer_tls,
-            pooler: match params.choice("pooler")? {
-                Some("pgbouncer") => PoolerKind::PgBouncer,
-                Some(_) => PoolerKind::Absent,
-                None => PoolerKind::Undeclared,
-            },
+            has_pgbouncer: params.choice("pooler")? == Some("pgbouncer"),
             max_connections: params.count("max_connections")?,
             password_form,
             manages_second_user: params.flag(MANAGE_SECOND_USER.name)?,

@@ -190,7 +190,7 @@ impl TargetKind for Ssh {
         }
     }
 
-    fn keeps_connections_open(&self) -> bool {
+    fn keeps_connections_open(&self, _note: &str) -> bool {
         true
     }
 }

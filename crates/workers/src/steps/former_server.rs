@@ -37,11 +37,13 @@ pub struct FormerRefusal {
     pub reason: String,
     /// `None` if the server has accepted nothing during this step.
     pub control: Option<RefusalControl>,
+    /// The other ways in at that server that could not be tested, each with the reason.
+    pub untested: Vec<String>,
 }
 
 impl FormerRefusal {
     fn stated(reason: String) -> Self {
-        Self { reason, control: Some(RefusalControl::IssuerStatement) }
+        Self { reason, control: Some(RefusalControl::IssuerStatement), untested: Vec::new() }
     }
 }
 
@@ -86,7 +88,7 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<For
     };
     // If the user stays in use, a server that refuses the old password has the new one, so it is not a former server.
     if let Some(reason) = initial_refusal.filter(|_| survivor.is_some() || !former.can_administer) {
-        return Ok(FormerRefusal { reason, control });
+        return Ok(FormerRefusal { reason, control, untested: Vec::new() });
     }
     if !former.can_administer {
         return Err(Fault::rejected(format!(
@@ -108,21 +110,40 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<For
         Some(_) | None => None,
     };
     let request = RetireRequest { login, survivor: working_survivor };
+    Ok(FormerRefusal { control, ..retire_and_test(former, provider, &request, was_live).await? })
+}
+
+async fn retire_and_test(
+    former: &FormerLogin,
+    provider: &dyn Provider,
+    request: &RetireRequest<'_>,
+    was_live: bool,
+) -> Result<FormerRefusal, Fault> {
+    let login = request.login;
     // A replica refuses the change, and does not need it once it refuses the login.
-    if let (Err(fault), true) = (provider.retire(&request).await, was_live) {
-        return Err(fault);
-    }
-    if let Some((place, reason)) = provider.sever(&request).await?.missed.first() {
+    let is_replica = match provider.retire(request).await {
+        Err(fault) if was_live => return Err(fault),
+        result => result.is_err(),
+    };
+    if let Some((place, reason)) = provider.sever(request).await?.missed.first() {
         return Err(Fault::unreachable(format!("sessions may still be open at {place}: {reason}")));
     }
     let still_live = || Fault::retryable(format!("`{}` still logs in", login.principal));
-    let mut reason = probe_refusal(provider, login).await?.ok_or_else(still_live)?;
+    let probes = provider.probe_everywhere(login).await;
+    let mut untested = Vec::new();
+    for (place, probe) in &probes {
+        // A replica's other places are tested through its primary.
+        if !is_replica && let Probe::Untestable(reason) = probe {
+            untested.push(format!("{place}: {reason}"));
+        }
+    }
+    let mut reason = find_refusal(probes)?.ok_or_else(still_live)?;
     if let Some(role) = &former.temporary_role
         && let Err(fault) = provider.temporary_users().remove_user(&login.principal, role).await
     {
         reason = format!("{reason}; the disabled user remains: {fault}");
     }
-    Ok(FormerRefusal { reason, control })
+    Ok(FormerRefusal { reason, control: None, untested })
 }
 
 /// Whether retiring `login` removes whichever password its user has at each host.
@@ -140,9 +161,13 @@ async fn accepts_survivor(former: &FormerLogin, provider: &dyn Provider) -> Opti
 
 /// Returns the server's reason for refusing a login, or `None` if any place accepts it.
 async fn probe_refusal(provider: &dyn Provider, login: &Login) -> Result<Option<String>, Fault> {
+    find_refusal(provider.probe_everywhere(login).await)
+}
+
+fn find_refusal(probes: Vec<(String, Probe)>) -> Result<Option<String>, Fault> {
     let mut refusal = Err(Fault::permanent("the login cannot be tried from here"));
     let mut last_fault = None;
-    for (_, probe) in provider.probe_everywhere(login).await {
+    for (_, probe) in probes {
         match probe {
             Probe::Live | Probe::Admitted(_) => return Ok(None),
             Probe::Refused(reason) => refusal = Ok(Some(reason)),

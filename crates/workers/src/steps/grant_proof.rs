@@ -18,13 +18,9 @@ use super::{
     StepTools, done, open_sessions,
     places::to_observation,
     proof::{NO_CONTROL, PlaceProbes, accepted_before, describe, describe_acceptance, summarize},
-    proxy::CONSUMER_PLACE,
-    retry_delay,
+    proxy, retry_delay,
 };
-use crate::{
-    deadline,
-    task::{GrantContext, StepTask},
-};
+use crate::task::{GrantContext, StepTask};
 
 /// Kept short: a lease does not depend on the consumers' address, which this node may be unable to reach.
 const CONSUMER_TIMEOUT_AT_START: Duration = Duration::from_secs(1);
@@ -132,12 +128,11 @@ pub(super) async fn prove_refused(
     let own_count = places.len();
     let at_consumers = probe_for_consumers(grant, login, provider, CONSUMER_TIMEOUT_AT_END).await;
     places.extend(at_consumers.map(|(place, probe)| to_observation(VERSION, place, probe)));
-    // Leases end too often for another inspection of the target.
-    if !grant.id.is_lease() {
-        let hidden = open_sessions::describe(task, provider).await?;
-        let exception = open_sessions::to_exception(task, hidden.as_deref(), true);
-        places.extend(exception.map(|observation| VersionObservation { version: VERSION, observation }));
-    }
+    // Leases end too often for another inspection of the servers, and the tests above name those that were missed.
+    let must_inspect = !grant.id.is_lease() || proxy::declares_pooler(task);
+    let hidden = if must_inspect { open_sessions::describe(task, provider).await? } else { None };
+    let exception = open_sessions::to_exception(task, hidden.as_deref(), true);
+    places.extend(exception.map(|observation| VersionObservation { version: VERSION, observation }));
     if let Some(accepted) = &grant.accepted {
         add_controls(task, grant, provider, accepted, &mut places, own_count).await;
     }
@@ -200,9 +195,5 @@ async fn probe_for_consumers(
     if !grant.id.is_lease() {
         return None;
     }
-    let timed_out = || Some((String::new(), Probe::Untestable("it did not answer in time".to_owned())));
-    let (place, probe) =
-        deadline::at_most(within, provider.probe_for_consumers(login)).await.unwrap_or_else(timed_out)?;
-    let probe = if let Probe::Unknown(fault) = probe { Probe::Untestable(fault.message) } else { probe };
-    Some((if place.is_empty() { CONSUMER_PLACE.to_owned() } else { place }, probe))
+    proxy::probe_within(within, provider, login).await
 }

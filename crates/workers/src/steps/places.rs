@@ -219,7 +219,8 @@ pub(super) fn sever_outcome(
         places.extend(missed.chain(exception).map(|observation| VersionObservation { version, observation }));
     }
     let mut notes = vec![describe_closed_sessions(closed)];
-    notes.extend(hidden.or_else(|| proxy::describe_unseen_clients(task).map(str::to_owned)));
+    notes.extend(hidden);
+    notes.extend(proxy::describe_unseen_clients(task).map(str::to_owned));
     StepOutcome::Observed { note: notes.join("; "), places }
 }
 

@@ -92,9 +92,11 @@ pub(super) async fn prove_refused(
         proxy::keep_missed_pooler(task, rotation, version.number, &mut observations);
         let is_ended_elsewhere = observations.iter().any(|it| it.found == PlaceStatus::Refused);
         if is_ended_elsewhere {
-            let at_proxy = proxy::test_retired_login(task, rotation, provider, &version.login).await;
-            let at_proxy = at_proxy.filter(|new| observations.iter().all(|it| it.place != new.place));
-            observations.extend(at_proxy);
+            let at_proxy = proxy::test_retired_login(task, rotation, provider, version, &observations).await;
+            match at_proxy {
+                Ok(place) => observations.extend(place),
+                Err(note) => notes.push(note),
+            }
         }
         observations.extend(open_sessions::recorded_exception(rotation, version.number));
         let may_go_on = is_ended_elsewhere

@@ -9,13 +9,13 @@ use provider_sdk::{Fault, Login, Probe, Provider, rds_host::is_rds_proxy, target
 use super::{places::probe_for_consumers, rotation::candidate};
 use crate::{
     deadline,
-    task::{RotationContext, StepTask},
+    task::{OpenedVersion, RotationContext, StepTask},
 };
 
 /// Failed attempts after which a proxy is no longer expected to accept the login. The waits between them add up to about five
 /// minutes.
 const MAX_PROXY_ATTEMPTS: u32 = 24;
-pub(super) const CONSUMER_PLACE: &str = "the consumers' address";
+const CONSUMER_PLACE: &str = "the consumers' address";
 const PROXY_PARAMS: [&str; 3] = ["consumer_host", "consumer_port", "consumer_tls"];
 /// How long the test of a retired login at a proxy may take. This node may have no route to it.
 const RETIRED_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -69,28 +69,23 @@ pub(super) async fn verify(
 }
 
 /// Returns a pending place if a retired login still works at a proxy, as it can at a pooler with its own password list.
-/// A proxy that cannot be tested is an exception to the proof. It does not stay pending, because this node may never
-/// reach it.
+/// `servers` has the results at the target's own places.
+///
+/// A proxy that cannot be tested does not stay pending, because this node may never reach it. It is an exception to the
+/// proof if the version was revoked or has been tested there before. Otherwise, the error is a note that names it.
 pub(super) async fn test_retired_login(
     task: &StepTask,
     rotation: &RotationContext,
     provider: &dyn Provider,
-    login: &Login,
-) -> Option<PlaceObservation> {
+    version: &OpenedVersion,
+    servers: &[PlaceObservation],
+) -> Result<Option<PlaceObservation>, String> {
     if !may_have_proxy(task) {
-        return None;
+        return Ok(None);
     }
-    let test = async {
-        let first = provider.probe_for_consumers(login).await;
-        // The result is final, so one lost connection must not decide it.
-        if matches!(first, Some((_, Probe::Unknown(_)))) {
-            provider.probe_for_consumers(login).await
-        } else {
-            first
-        }
-    };
-    let timed_out = || Some((String::new(), Probe::Untestable("it did not respond in time".to_owned())));
-    let (place, probe) = deadline::at_most(RETIRED_PROBE_TIMEOUT, test).await.unwrap_or_else(timed_out)?;
+    let is_listed = |place: &str| servers.iter().any(|it| it.place == place);
+    let tested = probe_within(RETIRED_PROBE_TIMEOUT, provider, &version.login).await;
+    let Some((place, probe)) = tested.filter(|(place, _)| !is_listed(place)) else { return Ok(None) };
     let (found, note) = match probe {
         Probe::Live if reads_store(task, rotation) => {
             (PlaceStatus::CannotBeAsked, "it logs in there until the proxy reads the store again".to_owned())
@@ -98,12 +93,42 @@ pub(super) async fn test_retired_login(
         Probe::Live => {
             (PlaceStatus::NotReached, "it still logs in there: remove it from the pooler or proxy".to_owned())
         }
+        Probe::Admitted(reason) => {
+            (PlaceStatus::CannotBeAsked, format!("its password is still accepted there: {reason}"))
+        }
         Probe::Unknown(Fault { message: reason, .. }) | Probe::Untestable(reason) => {
+            let accepted = &rotation.proof.evidence_of(version.number).accepted;
+            let was_tested = accepted.keys().any(|known| !known.is_empty() && !is_listed(known));
+            let needs_test = was_tested || rotation.proof.revoked.contains(&version.number);
+            let only_forwards = task.target.params.get("pooler").is_some_and(|kind| kind.trim() == "none");
+            if only_forwards || !needs_test {
+                return Err(format!("{place}, where consumers connect, could not be tried: {reason}"));
+            }
             (PlaceStatus::CannotBeAsked, reason)
         }
-        Probe::Admitted(_) | Probe::Refused(_) => return None,
+        Probe::Refused(_) => return Ok(None),
     };
-    Some(PlaceObservation::new(if place.is_empty() { CONSUMER_PLACE } else { &place }, found, note))
+    Ok(Some(PlaceObservation::new(place, found, note)))
+}
+
+/// Tries a login at the consumers' address. The result is final, so one lost connection does not decide it.
+pub(super) async fn probe_within(
+    within: Duration,
+    provider: &dyn Provider,
+    login: &Login,
+) -> Option<(String, Probe)> {
+    let test = async {
+        let first = provider.probe_for_consumers(login).await;
+        if matches!(first, Some((_, Probe::Unknown(_)))) {
+            provider.probe_for_consumers(login).await
+        } else {
+            first
+        }
+    };
+    let timed_out = || Some((String::new(), Probe::Untestable("it did not respond in time".to_owned())));
+    let (place, probe) = deadline::at_most(within, test).await.unwrap_or_else(timed_out)?;
+    let probe = if let Probe::Unknown(fault) = probe { Probe::Untestable(fault.message) } else { probe };
+    Some((if place.is_empty() { CONSUMER_PLACE.to_owned() } else { place }, probe))
 }
 
 /// A pooler checks a client's password only when it connects. An idle client has no session at the server to close, and
@@ -151,7 +176,7 @@ pub(super) fn keep_missed_pooler(
     }
 }
 
-fn declares_pooler(task: &StepTask) -> bool {
+pub(super) fn declares_pooler(task: &StepTask) -> bool {
     task.target.params.get("pooler").is_some_and(|kind| kind.trim() != "none")
 }
 

@@ -302,7 +302,11 @@ async fn sever(
         total.count += closed.count;
         total.missed.extend(closed.missed);
     }
-    let hidden = open_sessions::describe(task, provider).await?;
+    let hidden = match open_sessions::describe(task, provider).await {
+        // The step is repeated for the missed places anyway.
+        Err(fault) if !total.missed.is_empty() => Some(fault.message),
+        hidden => hidden?,
+    };
     Ok(places::sever_outcome(task, rotation, &total, hidden))
 }
 

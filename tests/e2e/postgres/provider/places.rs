@@ -73,11 +73,17 @@ async fn retired_login_that_works_at_a_pooler_stays_pending() {
     let closed = stage.perform(Step::Sever, &run).await;
     assert!(expect_success(&closed).contains("its open connections may still work"), "{closed:?}");
 
-    // The sessions that could not be closed and an address that cannot be tested are final exceptions.
-    let StepOutcome::Observed { places, .. } = closed else { panic!("{closed:?}") };
-    let places = places.into_iter().map(|place| (place.version, vec![place.observation])).collect();
+    assert!(matches!(&closed, StepOutcome::Observed { places, .. } if places.is_empty()), "{closed:?}");
     let closed_port = port::free();
     stage.set_param("consumer_port", closed_port);
+    let planned = stage.perform(Step::ProveRefused, &run).await.to_string();
+    assert!(planned.contains("could not be tried") && !planned.contains("except"), "{planned}");
+
+    // For a revoked version, the pooler's clients and an address that cannot be tested are final exceptions.
+    let mut run = run;
+    run.proof.revoked = vec![1];
+    let StepOutcome::Observed { places, .. } = stage.perform(Step::Sever, &run).await else { panic!() };
+    let places = places.into_iter().map(|place| (place.version, vec![place.observation])).collect();
     let proof = stage.perform(Step::ProveRefused, &RotationContext { places, ..run }).await;
     let claim = format!("refused except at 127.0.0.1:{closed_port}, open sessions;");
     assert!(proof.to_string().contains(&claim) && proof.repeat_after().is_none(), "{proof:?}");

@@ -224,13 +224,18 @@ impl State {
         let now = self.now();
         self.update_leak(id, |leak| leak.closed_at = Some(now));
         if let Some(Leak { found, .. }) = self.incidents().get(&id)
-            && self.secret_status(found, now).0 == SecretStatus::Unknown
+            && (self.secret_status(found, now).0 == SecretStatus::Unknown
+                || self.may_have_open_sessions(found))
             && !self.was_retired_manually(found)
         {
             let text = match found.admin_secret() {
                 Some(secret) => {
                     format!("`{secret}` has leaked, and Revolve cannot revoke it: {}", secret.next_step())
                 }
+                None if self.may_have_open_sessions(found) => format!(
+                    "`{}` has leaked, and is refused except at open sessions: close them",
+                    found.subject
+                ),
                 None => format!(
                     "`{}` has leaked, and Revolve can no longer test it: check the target",
                     found.subject

@@ -7,13 +7,13 @@ use crate::{
     State,
     access::token::Token,
     caps,
-    evidence::RefusalExceptions,
+    evidence::{RefusalExceptions, is_refused_except_sessions},
     features::leaks::fingerprint::{FingerprintMatch, LeakSubject, ValueStatus},
     finding::sanitize_line,
     level::Level,
     name::{ConsumerName, TargetName},
     process::{
-        attempt::{Job, Liveness},
+        attempt::{Job, Liveness, PlaceObservation},
         grant::Grant,
         rotation::RotationStage,
     },
@@ -276,7 +276,7 @@ impl State {
             LeakSubject::Version(name, number) => match self.leaked_version(found) {
                 Some(version) if version.state.is_live() => (Works, None),
                 Some(version) if version.state == VersionState::Revoked => (Ending, None),
-                Some(version) if version.refused.is_some() => (Refused, version.refused),
+                Some(version) if version.is_login_refused(self.level()) => (Refused, version.refused),
                 None if self.is_version_pruned(name, *number) && !self.is_key_ring(name) => (Refused, None),
                 Some(_) | None => (Unknown, None),
             },
@@ -284,6 +284,9 @@ impl State {
                 Some(grant) if grant.proven_refused_at().is_some() => (Refused, grant.refused_at),
                 Some(grant) if self.level() < Level::SIXTH && grant.refused_where_tried_at().is_some() => {
                     (Refused, grant.refused_at)
+                }
+                Some(grant) if grant.refused_at.is_some() && self.may_have_open_sessions(found) => {
+                    (Refused, None)
                 }
                 Some(grant) if grant.refused_at.is_some() => (Unknown, None),
                 Some(grant) if grant.ended.is_none() => (Works, None),
@@ -370,11 +373,20 @@ impl State {
         ))
     }
 
+    fn leaked_places(&self, found: &FingerprintMatch) -> Option<&[PlaceObservation]> {
+        match self.leaked_version(found) {
+            Some(version) => Some(version.places.as_slice()),
+            None => Some(self.leaked_grant(found)?.tested_places()),
+        }
+    }
+
+    /// The value can no longer log in, so a search need not report it, but its incident leaves a finding.
+    pub(super) fn may_have_open_sessions(&self, found: &FingerprintMatch) -> bool {
+        self.leaked_places(found).is_some_and(|places| is_refused_except_sessions(places, self.level()))
+    }
+
     fn describe_exceptions(&self, found: &FingerprintMatch) -> Option<String> {
-        let places = match self.leaked_version(found) {
-            Some(version) => version.places.as_slice(),
-            None => self.leaked_grant(found)?.tested_places(),
-        };
+        let places = self.leaked_places(found)?;
         Some(format!("it is {}", sanitize_line(&RefusalExceptions::from_places(places)?.to_string())))
     }
 
