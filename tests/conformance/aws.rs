@@ -95,6 +95,8 @@ async fn missing_admin_permissions_are_not_mistaken_for_a_missing_key() {
         .login;
     let secret = key.material.get("secret_access_key").to_owned();
     let unprivileged = provider(&target, material(&key.principal, &secret));
+    let fault = unprivileged.inspector().test_access("deploy").await.unwrap_err();
+    assert_eq!(fault.class, FailureClass::WrongCredential, "{fault}");
     let fault = unprivileged.issuer().issue_key(&IssueRequest::initial("deploy", "")).await.unwrap_err();
     assert_eq!(fault.class, FailureClass::WrongCredential, "{fault}");
     let fault = unprivileged.retire(&RetireRequest { login: &key, survivor: None }).await.unwrap_err();

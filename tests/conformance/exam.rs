@@ -6,12 +6,15 @@ use harness::{
     eventually,
     sweep::{FaultSweep, SweptCalls, WireProtocol},
 };
-use model::resource::{
-    credential::Strategy,
-    target::{SecretPolicy, Target},
+use model::{
+    process::attempt::FailureClass,
+    resource::{
+        credential::Strategy,
+        target::{SecretPolicy, Target},
+    },
 };
 use provider_conformance::{CheckReport, CheckVerdict, ConformanceSuite, ServerOutage, TestApplication};
-use provider_sdk::{InstallRequest, Login, Material, NodeSettings, Probe, RightsByName};
+use provider_sdk::{Fault, InstallRequest, Login, Material, NodeSettings, Probe, RightsByName};
 use secrecy::SecretString;
 use workers::RealTools;
 
@@ -74,6 +77,33 @@ impl<'a> TestTarget<'a> {
         }
         let admin = self.params.get("admin_user");
         assert!(!logins.iter().any(|login| Some(login) == admin), "{logins:?}");
+    }
+
+    /// Checks that the requests behind a target's health succeed with Revolve's rights, and fail with a wrong password.
+    async fn check_health(&self, suite: &ConformanceSuite<'_>) {
+        let is_tested = self.request_health(suite, suite.access.as_ref()).await.unwrap();
+        // Their read-only requests are optional.
+        if ["exec", "http"].contains(&self.kind) {
+            return;
+        }
+        assert!(is_tested);
+        if self.password.is_some() {
+            let wrong = Material::from(SecretString::from("not-the-password"));
+            let fault = self.request_health(suite, Some(&wrong)).await.unwrap_err();
+            assert_eq!(fault.class, FailureClass::WrongCredential, "{fault}");
+        }
+    }
+
+    async fn request_health(
+        &self,
+        suite: &ConformanceSuite<'_>,
+        access: Option<&Material>,
+    ) -> Result<bool, Fault> {
+        let provider = suite.tools.provider(&suite.target, access)?;
+        if KINDS_THAT_LIST_USERS.contains(&self.kind) {
+            return provider.inspector().list_logins().await.map(|_| true);
+        }
+        provider.inspector().test_access(self.strategy.usernames()[0]).await
     }
 
     /// Checks that a login's session and rights are listed, that rotation kept the rights, and that closing needs no password.
@@ -152,6 +182,7 @@ impl<'a> TestTarget<'a> {
             step_timeout: Duration::from_secs(30),
         };
         self.check_listed_users(&suite).await;
+        self.check_health(&suite).await;
         let rights = self.rights(&suite).await;
         let reports = suite.run(&mut |report| println!("{report:?}")).await;
         let failed = |report: &CheckReport| matches!(report.verdict, CheckVerdict::Failed(_));

@@ -38,6 +38,7 @@ pub(crate) fn summarize(health: Option<&v1::SystemHealth>, fallback: &str) -> Su
     let (state, tone) = match HealthStatus::ALL.into_iter().find(|status| status.as_str() == health.state) {
         Some(HealthStatus::NotTried) => ("not tried", Tone::Plain),
         Some(HealthStatus::Reached) => ("reached", Tone::Good),
+        Some(HealthStatus::PartlyReached) => ("partly reached", Tone::Warn),
         Some(HealthStatus::Unreachable) => ("unreachable", Tone::Warn),
         Some(HealthStatus::Refused) => ("refuses Revolve", Tone::Bad),
         None => (health.state.as_str(), Tone::Plain),

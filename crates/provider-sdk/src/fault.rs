@@ -28,7 +28,7 @@ pub enum FaultCause {
     NonPublicAddress,
     /// The worker is too old for the call.
     UnknownCall,
-    /// One of a target's servers gave no answer, and the others showed no use of the login.
+    /// One of a target's servers could not be read, and the others did not settle the question.
     PartlyObserved,
     /// A cause that a later release has added.
     #[serde(other)]
@@ -83,6 +83,12 @@ impl Fault {
     #[must_use]
     pub fn message_without_place(&self, place: &str) -> &str {
         strip_place_prefix(&self.message, place)
+    }
+
+    /// Whether other servers of the target have responded.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.cause == Some(FaultCause::PartlyObserved)
     }
 
     /// Appends advice to the message.

@@ -18,6 +18,7 @@ mod keys;
 mod kinds;
 mod node;
 pub mod params;
+mod partial;
 pub mod preflight;
 pub mod provider;
 pub mod rds_host;
@@ -44,6 +45,7 @@ pub use kinds::{
     target::{Capabilities, TargetAddress, ValueOrigin},
 };
 pub use node::NodeSettings;
+pub use partial::PartialRead;
 pub use preflight::{IssueSeverity, PreflightIssue, Requirements};
 pub use provider::{
     ClosedSessions, InstallRequest, LoginActivity, PlaceKind, Probe, Provider, RetireRequest, RightsByName,

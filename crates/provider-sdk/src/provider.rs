@@ -323,16 +323,15 @@ impl dyn Provider + '_ {
     }
 }
 
-/// Concatenates the lists that several servers returned. A partial list is an error, with the cause
-/// [`crate::FaultCause::PartlyObserved`].
+/// Concatenates the lists that several servers returned. Fails only if all servers failed. Prefer
+/// [`crate::PartialRead::merge`], which keeps the failure of a single server.
 pub fn merge_server_lists<T>(
     responses: impl IntoIterator<Item = Result<Vec<T>, Fault>>,
 ) -> Result<Vec<T>, Fault> {
     let (lists, faults): (Vec<_>, Vec<_>) = responses.into_iter().partition(Result::is_ok);
     match faults.into_iter().next() {
         Some(fault) if lists.is_empty() => fault,
-        Some(fault) => fault.map_err(|fault| fault.with_cause(crate::FaultCause::PartlyObserved)),
-        None => Ok(lists.into_iter().flatten().flatten().collect()),
+        Some(_) | None => Ok(lists.into_iter().flatten().flatten().collect()),
     }
 }
 

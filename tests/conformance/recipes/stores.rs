@@ -283,6 +283,8 @@ async fn an_invalid_token_is_recognized(mock: &MockStore) {
         StoreConfig { access: Some(json!({ "token": "expired-token" }).to_string().into()), ..mock.store() };
     let fault = config.connect().await.unwrap().stage("MAIN", &bundle(1)).await.unwrap_err();
     assert_eq!(fault.class, FailureClass::WrongCredential, "{fault}");
+    let fault = config.connect().await.unwrap().test_access("MAIN", &bundle(1)).await.unwrap_err();
+    assert_eq!(fault.class, FailureClass::WrongCredential, "{fault}");
 }
 
 async fn assert_config_fails(config: StoreConfig, expected: &str) {

@@ -1,5 +1,7 @@
 //! Multi-server Redis setups, in which each server has its own users: a replica, a cluster, and Sentinel.
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use harness::{Redis, eventually, port, redis::Sentinel};
 use model::resource::credential::Strategy;
@@ -62,6 +64,29 @@ async fn start() -> Redis {
     let server = Redis::start("superuser").await;
     create_users(&server).await;
     server
+}
+
+#[tokio::test]
+async fn the_other_servers_are_watched_while_one_is_down() {
+    let (server, mut down) = tokio::join!(start(), start());
+    let provider = {
+        let application = App(&server);
+        let mut subject = test_target(&server, overlapping(), &application);
+        subject.params.insert("endpoints", format!("127.0.0.1:{}", down.port()));
+        connect(&subject)
+    };
+    down.kill();
+    let (inspector, users) = (provider.inspector(), BTreeSet::from(["app".to_owned()]));
+    assert!(inspector.list_sessions().await.unwrap_err().is_partial());
+    let sessions = inspector.survey_sessions().await.unwrap().unwrap();
+    assert!(!sessions.found.is_empty() && sessions.unread.is_some(), "{sessions:?}");
+
+    server.run("ACL SETUSER app off").await;
+    assert!(inspector.enabled_users(&users).await.unwrap_err().is_partial());
+    server.run("ACL SETUSER app on >returned").await;
+    let listed = inspector.survey_users(&users).await.unwrap().unwrap();
+    assert!(listed.found.1.contains_key("app") && listed.unread.is_some(), "{listed:?}");
+    assert_eq!(inspector.enabled_users(&users).await.unwrap().unwrap(), users);
 }
 
 /// The suite stops and restarts the replica.

@@ -104,6 +104,7 @@ pub fn values_as_text(json: Map<String, Value>) -> impl Iterator<Item = (String,
 pub async fn run_store_suite(fixture: &dyn StoreFixture) {
     let store = fixture.store().connect().await.unwrap();
     versions_are_staged_promoted_and_restored(fixture, &*store).await;
+    assert_eq!(store.test_access(&fixture.path("orders-db"), &bundle(1)).await, Ok(true));
     restoring_the_first_version_removes_its_keys(fixture, &*store).await;
     cancelled_promotion_is_atomic(fixture, &*store).await;
     if fixture.has_conditional_writes() {

@@ -104,6 +104,9 @@ async fn missing_permissions_credentials_and_namespaces_are_reported() {
         let store = cluster.config_for(context, &[]).connect().await.unwrap();
         let fault = store.stage(path, &bundle(1)).await.unwrap_err();
         assert!(fault.class == class && fault.message.contains(expected), "{fault:?}");
+        if class == FailureClass::WrongCredential {
+            assert_eq!(store.test_access(path, &bundle(1)).await.unwrap_err().class, class);
+        }
     }
 }
 

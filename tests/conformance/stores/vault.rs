@@ -139,6 +139,9 @@ async fn missing_access_is_reported_with_the_policy_line_to_add() {
         let store = store_config.connect().await.unwrap();
         let fault = store.stage("prod/a", &bundle(1)).await.unwrap_err();
         assert!(fault.class == class && fault.message.contains(expected_message), "{fault:?}");
+        if class == FailureClass::WrongCredential {
+            assert_eq!(store.test_access("prod/a", &bundle(1)).await.unwrap_err().class, class);
+        }
     }
     assert_eq!(vault.read("prod/a").await, SecretContents::new());
 }

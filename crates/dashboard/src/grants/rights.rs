@@ -86,7 +86,7 @@ async fn fetch_rights(
     let check = task::build_check(&state, &*context.keys, target, None)?;
     let watched = Some([role.to_owned()].into());
     let survey = workers::survey_target(check, watched, Arc::clone(&context.tools), TIMEOUT).await?;
-    let accounts = survey.and_then(|survey| survey.accounts);
+    let accounts = survey.and_then(|survey| survey.found.accounts).filter(|accounts| !accounts.is_partial);
     let rights = accounts.and_then(|mut accounts| accounts.rights.remove(role));
     Ok(rights.map_or(RightsStatus::NotReported, |rights| RightsStatus::Available(Arc::new(rights))))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Finding, Kind, alert::outage_name, derive::FindingSearch};
+use super::{Finding, Kind, Severity, alert::outage_name, derive::FindingSearch};
 use crate::{
     name::CredentialName,
     process::{
@@ -19,14 +19,15 @@ use crate::{
 
 impl FindingSearch<'_> {
     pub(super) fn systems_failing(self, kind: Kind) -> Vec<Finding> {
-        let status =
-            if kind == Kind::AccessRefused { HealthStatus::Refused } else { HealthStatus::Unreachable };
         let mut servers = BTreeMap::<_, Vec<_>>::new();
         for (system, health) in self.state.health_records.marked() {
-            if health.status == status
+            if (health.status == HealthStatus::Refused) == (kind == Kind::AccessRefused)
                 && let Some(finding) = self.system_failing(kind, system, health)
             {
-                servers.entry(self.server_of_system(system)).or_default().push(finding);
+                servers
+                    .entry((self.server_of_system(system), health.status.as_str()))
+                    .or_default()
+                    .push(finding);
             }
         }
         servers.into_values().filter_map(merge_findings_of_server).collect()
@@ -39,7 +40,8 @@ impl FindingSearch<'_> {
         let failure = rotation.progress.retry.last_failure.as_ref();
         rotation.stage != RotationStage::Publish
             && failure.is_some_and(|failure| failure.class == FailureClass::Unreachable)
-            && health.is_some_and(|health| health.needs_attention)
+            && health
+                .is_some_and(|health| health.needs_attention && health.status != HealthStatus::PartlyReached)
     }
 
     /// Whether all stores of a credential have a finding, and were already failing at the time of its check.
@@ -55,6 +57,8 @@ impl FindingSearch<'_> {
     fn system_failing(self, kind: Kind, system: &ManagedSystem, health: &SystemHealth) -> Option<Finding> {
         let (problem, class) = if kind == Kind::AccessRefused {
             ("refuses Revolve", FailureClass::WrongCredential)
+        } else if health.status == HealthStatus::PartlyReached {
+            ("has a server that cannot be checked", FailureClass::Unreachable)
         } else {
             ("is unreachable", FailureClass::Unreachable)
         };
@@ -88,6 +92,10 @@ impl FindingSearch<'_> {
         };
         let text = format!("{subject} {problem}: {}", health.cause);
         let finding = Finding::new(kind, system.to_string(), health.since, text, next_step);
+        // A replica may be out of reach by design, and an operation that needs it has its own finding.
+        if health.status == HealthStatus::PartlyReached {
+            return Some(Finding { severity: Severity::Notice, ..finding }.with_owners(owners));
+        }
         let alert_group = outage_name(class).map(|outage| format!("{system}/{outage}"));
         Some(Finding { alert_group, ..finding }.with_owners(owners))
     }

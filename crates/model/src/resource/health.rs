@@ -26,6 +26,8 @@ pub enum HealthStatus {
     Unreachable,
     /// The system refuses Revolve's login, or a request that the regular check needs.
     Refused,
+    /// Some of the target's servers could not be checked.
+    PartlyReached,
 }
 
 impl HealthStatus {
@@ -34,11 +36,12 @@ impl HealthStatus {
         Reached = "reached",
         Unreachable = "unreachable",
         Refused = "refused",
+        PartlyReached = "partly-reached",
     }
 
     #[must_use]
     pub const fn is_failing(self) -> bool {
-        matches!(self, Self::Unreachable | Self::Refused)
+        matches!(self, Self::Unreachable | Self::Refused | Self::PartlyReached)
     }
 }
 
@@ -48,7 +51,7 @@ pub struct SystemHealth {
     /// The time of the first check with this result, or 0 if there was no check.
     pub since: Time,
     pub cause: String,
-    /// The steps that restore Revolve's access.
+    /// The steps that restore Revolve's access. A database has them only if it refuses the login itself.
     pub recovery: String,
     /// Whether it is a finding. Only a check sets this, because the passing of time does not show that an outage continues.
     pub needs_attention: bool,
@@ -91,7 +94,8 @@ impl RecordHealth {
         match (old.status, new.status) {
             // An outage does not show that the access works again.
             (HealthStatus::Refused, HealthStatus::Unreachable) => None,
-            (HealthStatus::Unreachable, HealthStatus::Unreachable) => {
+            (HealthStatus::Unreachable, HealthStatus::Unreachable)
+            | (HealthStatus::PartlyReached, HealthStatus::PartlyReached) => {
                 let has_become_long = !old.needs_attention && now.since(old.since) >= LONG_OUTAGE;
                 has_become_long.then_some(SystemHealth { since: old.since, needs_attention: true, ..new })
             }

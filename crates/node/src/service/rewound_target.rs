@@ -4,8 +4,9 @@
 //! - A login that is known to be refused is left to the periodic check, because failed logins can lock an account.
 //! - A refused login is replaced by a rotation only if Revolve's own login was lost with it, or an ended one came back.
 //!   Otherwise a person may have disabled or changed it on purpose.
+//! - The replacement ignores windows and freezes, because the applications are locked out.
 //!
-//! The leader remembers the signs. Its successor observes them again.
+//! The leader remembers the signs. Its successor takes them from the target's health and the recorded revivals.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +20,10 @@ use model::{
     command::{LoginCheckResult, RecordLoginChecks, StoreCheckResult, TriggerSchedule},
     name::{CredentialName, TargetName},
     process::attempt::{FailureClass, Liveness},
-    resource::credential::{Credential, KeyTimes, Version, VersionState},
+    resource::{
+        credential::{Credential, KeyTimes, ManagedSystem, Version, VersionState},
+        health::HealthStatus,
+    },
     time::Span,
 };
 use provider_sdk::preflight::fail_if_blocking;
@@ -45,6 +49,7 @@ pub(crate) struct RewindWatches(Mutex<BTreeMap<TargetName, Arc<Mutex<RewindWatch
 /// The signs that were last seen at one target, and the work that they have left.
 #[derive(Default)]
 struct RewindWatch {
+    /// This stays set until the logins were tested with the restored access, which some targets need to prove a refusal.
     is_admin_refused: bool,
     disabled: BTreeSet<CredentialName>,
     refused: BTreeMap<VersionKey, RefusalResponse>,
@@ -84,15 +89,23 @@ pub(super) async fn follow_signs(
     }
     let shared = context.rewind_watches.watch_of(&state, name).await;
     let mut watch = shared.lock().await;
-    let has_listed_sign = watch.note_listing(listing, context.tools.lists_sessions(target));
+    let is_database = context.tools.lists_sessions(target);
+    let has_listed_sign = watch.note_listing(listing, is_database);
+    let is_refusal_recorded = is_database && has_lost_admin_login(&state, name);
+    watch.is_admin_refused |= is_refusal_recorded;
+    let is_access_restored = watch.is_admin_refused && listing.is_ok() && !is_refusal_recorded;
+    let needs_retest = is_access_restored && watch.untested.is_empty();
     let has_new_refusal = watch.note_refusals(&context.consensus.local(), name);
-    if has_other_sign || has_listed_sign || has_new_refusal {
+    if has_other_sign || has_listed_sign || has_new_refusal || needs_retest {
         watch.untested = state.credentials_at(name).into_iter().cloned().collect();
     }
     if let Err(error) = watch.test_logins(context).await {
         tracing::warn!(target = %name, error = error.to_string(), "failed to record the test logins");
     }
     watch.note_refusals(&context.consensus.local(), name);
+    if is_access_restored && watch.untested.is_empty() {
+        watch.is_admin_refused = false;
+    }
     if listing.is_ok() {
         watch.replace_lost_logins(context).await;
     }
@@ -104,6 +117,11 @@ pub(super) fn version_to_test<'a>(state: &'a State, credential: &Credential) -> 
     let must_work = version.state == VersionState::Active
         && (credential.rotation.is_none() || credential.strategy.has_overlap());
     (must_work && version.sealed.is_some() && !credential.is_admin_of_own_target()).then_some(version)
+}
+
+fn has_lost_admin_login(state: &State, name: &TargetName) -> bool {
+    let health = state.health_of(&ManagedSystem::Target(name.clone()));
+    health.status == HealthStatus::Refused && !health.recovery.is_empty()
 }
 
 impl RewindWatches {
@@ -123,7 +141,6 @@ impl RewindWatch {
             Ok(listing) => {
                 let is_new = listing.has_new_revival || !listing.disabled.is_subset(&self.disabled);
                 self.disabled.clone_from(&listing.disabled);
-                self.is_admin_refused = false;
                 is_new
             }
             Err(SurveyError::Target(fault))

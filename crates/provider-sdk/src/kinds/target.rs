@@ -232,6 +232,11 @@ pub trait TargetKind: Send + Sync {
         false
     }
 
+    /// Whether failed logins may lock the administrative user. Most databases do not count them.
+    fn may_lock_out_admin(&self) -> bool {
+        !self.can_list_sessions()
+    }
+
     /// Whether the provider can list sessions and privileges.
     fn can_list_sessions(&self) -> bool {
         false

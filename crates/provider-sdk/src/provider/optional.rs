@@ -15,7 +15,7 @@ use super::{
     ClosedSessions, LoginActivity, Probe, Provider, RetireRequest, RightsByName, TargetPlace, TemporaryUser,
     unknown_password_fault,
 };
-use crate::{Fault, IssueRequest, IssuedKey, KeyInfo, KeyRights, Login, PreflightIssue};
+use crate::{Fault, IssueRequest, IssuedKey, KeyInfo, KeyRights, Login, PartialRead, PreflightIssue};
 
 /// A target that creates the secrets itself, such as access keys.
 #[async_trait]
@@ -73,6 +73,19 @@ pub trait Inspector: Send + Sync {
     /// Lists the open sessions at every server. Fails if one does not respond, or hides them from the administrative
     /// user.
     async fn list_sessions(&self) -> Result<Option<Vec<TargetSession>>, Fault> {
+        self.survey_sessions().await?.map(PartialRead::into_complete).transpose()
+    }
+
+    /// Lists the open sessions at the servers that respond. A kind with one server only needs `list_sessions`.
+    async fn survey_sessions(&self) -> Result<Option<PartialRead<Vec<TargetSession>>>, Fault> {
+        Ok(None)
+    }
+
+    /// Combines `list_logins` and `list_rights` at the servers that respond, if each server has its own users.
+    async fn survey_users(
+        &self,
+        _names: &BTreeSet<String>,
+    ) -> Result<Option<PartialRead<(Vec<String>, RightsByName)>>, Fault> {
         Ok(None)
     }
 
@@ -135,7 +148,7 @@ pub trait Inspector: Send + Sync {
     }
 
     /// Returns those of `users` that are not disabled in the way that [`Provider::retire`] disables them. Returns `None`
-    /// if the target cannot show that.
+    /// if the target cannot show that. If a server cannot be read, it fails unless another one has an enabled user.
     async fn enabled_users(&self, _users: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
         Ok(None)
     }

@@ -267,6 +267,11 @@ impl Store for SecretsManager {
         sample.keeping_address_of(current.data.as_ref()).map(drop)
     }
 
+    /// Reading the value would also fail for a secret that is scheduled for deletion.
+    async fn test_access(&self, path: &str, _: &Bundle) -> Result<bool, Fault> {
+        self.describe(path).await.map(|_| true)
+    }
+
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
         let stages = self.describe(path).await?;
         self.read_current(path, stages.as_ref()).await.map(Some)

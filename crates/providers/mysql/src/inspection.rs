@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use provider_sdk::{Fault, RightsByName, network::Endpoint, provider::merge_server_lists};
+use provider_sdk::{Fault, PartialRead, RightsByName, network::Endpoint};
 use types::{observation, time::Span};
 
 use crate::{
@@ -16,10 +16,13 @@ use crate::{
 };
 
 impl MySqlProvider {
-    pub(super) async fn list_all_sessions(&self) -> Result<Vec<observation::TargetSession>, Fault> {
+    pub(super) async fn list_all_sessions(
+        &self,
+    ) -> Result<PartialRead<Vec<observation::TargetSession>>, Fault> {
         let discovered = self.discover_members().await?.endpoints;
         let servers = self.connector.servers().iter().chain(&discovered);
-        merge_server_lists(join_all(servers.map(|server| self.sessions_at(server))).await)
+        let lists = join_all(servers.clone().map(|server| self.sessions_at(server))).await;
+        PartialRead::merge(servers.map(ToString::to_string).zip(lists))
     }
 
     async fn sessions_at(&self, server: &Endpoint) -> Result<Vec<observation::TargetSession>, Fault> {

@@ -35,9 +35,9 @@ use permissions::TableGrant;
 use preflight::ConnectionSecurity;
 use provider_sdk::{
     AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KindDocs, Login,
-    LoginActivity, Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements,
-    RetireRequest, RightsByName, RightsComparison, TargetAddress, TemporaryUser, TemporaryUsers, Topology,
-    ValueOrigin, Verification,
+    LoginActivity, Material, NodeSettings, PartialRead, Password, PreflightIssue, Probe, Provider,
+    Requirements, RetireRequest, RightsByName, RightsComparison, TargetAddress, TemporaryUser,
+    TemporaryUsers, Topology, ValueOrigin, Verification,
     adoption::Adoptable,
     clients::SamplingGoal,
     network::Endpoint,
@@ -51,7 +51,7 @@ use second_user::UserComparison;
 use session::{MySqlConnector, MySqlSession};
 use settings::{DESCRIPTION, MySqlSettings};
 use types::{
-    observation::FailureClass,
+    observation::{FailureClass, TargetSession},
     permissions::LeasePermissions,
     strategy::Strategy,
     target::{SecretPolicy, Target},
@@ -88,6 +88,10 @@ impl TargetKind for MySql {
 
     fn adoptable(&self) -> Option<&dyn Adoptable> {
         Some(self)
+    }
+
+    fn may_lock_out_admin(&self) -> bool {
+        true
     }
 
     fn can_list_sessions(&self) -> bool {
@@ -467,7 +471,7 @@ impl AccountControl for MySqlProvider {
 
 #[async_trait]
 impl Inspector for MySqlProvider {
-    async fn list_sessions(&self) -> Result<Option<Vec<types::observation::TargetSession>>, Fault> {
+    async fn survey_sessions(&self) -> Result<Option<PartialRead<Vec<TargetSession>>>, Fault> {
         self.list_all_sessions().await.map(Some)
     }
 

@@ -45,15 +45,14 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use provider_sdk::{
     AccountControl, Capabilities, ClosedSessions, Fault, Inspector, InstallRequest, KeyRules, KindDocs,
-    Login, LoginActivity, Material, NodeSettings, Password, PreflightIssue, Probe, Provider, Requirements,
-    RetireRequest, RightsByName, RightsComparison, TargetAddress, TargetPlace, TemporaryUser, TemporaryUsers,
-    ValueOrigin, Verification,
+    Login, LoginActivity, Material, NodeSettings, PartialRead, Password, PreflightIssue, Probe, Provider,
+    Requirements, RetireRequest, RightsByName, RightsComparison, TargetAddress, TargetPlace, TemporaryUser,
+    TemporaryUsers, ValueOrigin, Verification,
     adoption::Adoptable,
     certificate::{CLIENT_CERTIFICATE, ClientCertificate},
     clients::SamplingGoal,
     params::{KindDescription, ParamError},
     preflight::fail_if_blocking,
-    provider,
     target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault, protect_admin},
 };
 use second_user::RepairMode;
@@ -62,7 +61,7 @@ use settings::{DESCRIPTION, PostgresSettings};
 use tokio::sync::Mutex;
 use topology::{ServerTopology, SessionSource};
 use types::{
-    observation::FailureClass,
+    observation::{FailureClass, TargetSession},
     permissions::LeasePermissions,
     strategy::Strategy,
     target::{ProviderProfile, SecretPolicy, Target},
@@ -386,10 +385,10 @@ impl AccountControl for PostgresProvider {
 
 #[async_trait]
 impl Inspector for PostgresProvider {
-    async fn list_sessions(&self) -> Result<Option<Vec<types::observation::TargetSession>>, Fault> {
+    async fn survey_sessions(&self) -> Result<Option<PartialRead<Vec<TargetSession>>>, Fault> {
         let results =
             self.run_at_all_servers(|client| async move { inspection::list_sessions(&client).await }).await?;
-        provider::merge_server_lists(results.into_iter().map(|(_, result)| result)).map(Some)
+        PartialRead::merge(results).map(Some)
     }
 
     async fn list_rights(&self, names: &BTreeSet<String>) -> Result<RightsByName, Fault> {

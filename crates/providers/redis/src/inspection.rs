@@ -2,43 +2,44 @@
 
 use std::collections::BTreeSet;
 
-use provider_sdk::{Fault, RightsByName};
+use provider_sdk::{Fault, PartialRead, RightsByName};
 use types::{observation::TargetSession, usage::AccessRight};
 
 use crate::{
     clients, permissions,
     servers::{RedisServer, check_all_discovered},
-    session::RedisSession,
     user::AclUser,
 };
 
 /// Lists client sessions, without those of replicas and Sentinels.
-pub async fn list_sessions(servers: &[RedisServer]) -> Result<Vec<TargetSession>, Fault> {
-    let mut connections = Vec::new();
-    for session in sessions_to_read(servers)? {
-        connections.extend(clients::list(session).await?.ok_or_else(clients::permission_fault)?);
+pub async fn list_sessions(servers: &[RedisServer]) -> Result<PartialRead<Vec<TargetSession>>, Fault> {
+    let mut lists = Vec::new();
+    for server in servers_to_read(servers)? {
+        lists.push((server.endpoint.to_string(), sessions_at(server).await));
     }
-    Ok(connections
-        .into_iter()
-        .filter(|client| client.internal_purpose().is_none())
-        .map(|client| TargetSession { user: client.user, client: client.host, idle: client.idle })
-        .collect())
+    PartialRead::merge(lists)
 }
 
 /// Lists the users of all servers, so a name can occur several times.
-pub async fn list_users(servers: &[RedisServer]) -> Result<Vec<AclUser>, Fault> {
-    let mut users = Vec::new();
-    for session in sessions_to_read(servers)? {
-        let lines: Vec<String> = session.query(&["ACL", "LIST"]).await?;
-        users.extend(lines.iter().filter_map(|line| AclUser::parse(line)));
+pub async fn list_users(servers: &[RedisServer]) -> Result<PartialRead<Vec<AclUser>>, Fault> {
+    let mut lists = Vec::new();
+    for server in servers_to_read(servers)? {
+        lists.push((server.endpoint.to_string(), users_at(server).await));
     }
-    Ok(users)
+    PartialRead::merge(lists)
+}
+
+pub fn login_names(users: &[AclUser], admin: &str) -> Vec<String> {
+    let logins = users.iter().filter(|user| user.can_log_in() && user.name != admin);
+    let names: BTreeSet<String> = logins.map(|user| user.name.clone()).collect();
+    names.into_iter().collect()
 }
 
 /// The keys that a user may read and write at any server.
 pub async fn granted_rights(servers: &[RedisServer], name: &str) -> Result<BTreeSet<AccessRight>, Fault> {
     Ok(list_users(servers)
         .await?
+        .into_complete()?
         .iter()
         .filter(|user| user.name == name)
         .flat_map(|user| permissions::rights_from_rules(&user.rules))
@@ -46,9 +47,9 @@ pub async fn granted_rights(servers: &[RedisServer], name: &str) -> Result<BTree
 }
 
 /// Each server has its own users, so a right at any server counts.
-pub async fn list_rights(servers: &[RedisServer], names: &BTreeSet<String>) -> Result<RightsByName, Fault> {
+pub fn rights_of(users: &[AclUser], names: &BTreeSet<String>) -> RightsByName {
     let mut rights = RightsByName::new();
-    for user in list_users(servers).await?.into_iter().filter(|user| names.contains(&user.name)) {
+    for user in users.iter().filter(|user| names.contains(&user.name)) {
         // What `+@all` grants depends on the rules that subtract from it.
         let mut exclusions: Vec<&str> = user
             .rules
@@ -71,10 +72,24 @@ pub async fn list_rights(servers: &[RedisServer], names: &BTreeSet<String>) -> R
             .or_default()
             .extend(granted.chain(user.accepts_any_password.then(|| "nopass".to_owned())));
     }
-    Ok(rights)
+    rights
 }
 
-fn sessions_to_read(servers: &[RedisServer]) -> Result<Vec<&RedisSession>, Fault> {
+async fn sessions_at(server: &RedisServer) -> Result<Vec<TargetSession>, Fault> {
+    let connections = clients::list(server.session()?).await?.ok_or_else(clients::permission_fault)?;
+    Ok(connections
+        .into_iter()
+        .filter(|client| client.internal_purpose().is_none())
+        .map(|client| TargetSession { user: client.user, client: client.host, idle: client.idle })
+        .collect())
+}
+
+async fn users_at(server: &RedisServer) -> Result<Vec<AclUser>, Fault> {
+    let lines: Vec<String> = server.session()?.query(&["ACL", "LIST"]).await?;
+    Ok(lines.iter().filter_map(|line| AclUser::parse(line)).collect())
+}
+
+fn servers_to_read(servers: &[RedisServer]) -> Result<Vec<&RedisServer>, Fault> {
     check_all_discovered(servers)?;
-    servers.iter().filter(|server| server.must_respond()).map(RedisServer::session).collect()
+    Ok(servers.iter().filter(|server| server.must_respond()).collect())
 }

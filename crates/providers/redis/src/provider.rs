@@ -6,11 +6,12 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use provider_sdk::{
     AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, IssueSeverity, Login, LoginActivity,
-    Password, PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest, RightsByName,
-    TEMPORARY_PREFIX, TargetPlace, TemporaryUser, TemporaryUsers, Topology, Verification,
+    PartialRead, Password, PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
+    RightsByName, TEMPORARY_PREFIX, TargetPlace, TemporaryUser, TemporaryUsers, Topology, Verification,
     clients::SamplingGoal, preflight::fail_if_blocking, target::protect_admin,
 };
 use types::{
+    observation::TargetSession,
     permissions::LeasePermissions,
     target::SecretPolicy,
     time::Time,
@@ -418,12 +419,22 @@ impl AccountControl for RedisProvider {
 
 #[async_trait]
 impl Inspector for RedisProvider {
-    async fn list_sessions(&self) -> Result<Option<Vec<types::observation::TargetSession>>, Fault> {
+    async fn survey_sessions(&self) -> Result<Option<PartialRead<Vec<TargetSession>>>, Fault> {
         inspection::list_sessions(&self.discover_servers().await).await.map(Some)
     }
 
+    async fn survey_users(
+        &self,
+        names: &BTreeSet<String>,
+    ) -> Result<Option<PartialRead<(Vec<String>, RightsByName)>>, Fault> {
+        let PartialRead { found, unread } = inspection::list_users(&self.discover_servers().await).await?;
+        let logins = inspection::login_names(&found, &self.admin.principal);
+        Ok(Some(PartialRead { found: (logins, inspection::rights_of(&found, names)), unread }))
+    }
+
     async fn list_rights(&self, names: &BTreeSet<String>) -> Result<RightsByName, Fault> {
-        inspection::list_rights(&self.discover_servers().await, names).await
+        let users = inspection::list_users(&self.discover_servers().await).await?.into_complete()?;
+        Ok(inspection::rights_of(&users, names))
     }
 
     async fn granted_rights(&self, principal: &str) -> Result<BTreeSet<AccessRight>, Fault> {
@@ -435,10 +446,8 @@ impl Inspector for RedisProvider {
     }
 
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
-        let mut users = inspection::list_users(&self.discover_servers().await).await?;
-        users.retain(|user| user.can_log_in() && user.name != self.admin.principal);
-        let names: BTreeSet<String> = users.into_iter().map(|user| user.name).collect();
-        Ok(names.into_iter().collect())
+        let users = inspection::list_users(&self.discover_servers().await).await?.into_complete()?;
+        Ok(inspection::login_names(&users, &self.admin.principal))
     }
 
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
@@ -457,8 +466,9 @@ impl Inspector for RedisProvider {
 
     /// Each server has its own users, so one that restarts with an old file can enable a user again.
     async fn enabled_users(&self, users: &BTreeSet<String>) -> Result<Option<BTreeSet<String>>, Fault> {
-        let mut enabled = inspection::list_users(&self.discover_servers().await).await?;
-        enabled.retain(|user| user.is_enabled && users.contains(&user.name));
+        let mut read = inspection::list_users(&self.discover_servers().await).await?;
+        read.found.retain(|user| user.is_enabled && users.contains(&user.name));
+        let enabled = if read.found.is_empty() { read.into_complete()? } else { read.found };
         Ok(Some(enabled.into_iter().map(|user| user.name).collect()))
     }
 

@@ -131,9 +131,11 @@ impl AccountControl for SshProvider {
 impl Inspector for SshProvider {
     async fn test_access(&self, _: &str) -> Result<bool, Fault> {
         let results = self.on_each_host(|host| self.connect_as_login_user(host)).await;
+        let reached = results.iter().filter(|(_, result)| result.is_ok()).count();
         let faults = results.into_iter().filter_map(|(host, result)| Some(result.err()?.to_fault(&host)));
         // A host that is down must not hide one that refuses the login.
-        faults.min_by_key(|fault| fault.class.is_transient()).map_or(Ok(true), Err)
+        let Some(fault) = faults.min_by_key(|fault| fault.class.is_transient()) else { return Ok(true) };
+        Err(if reached > 0 { fault.with_cause(FaultCause::PartlyObserved) } else { fault })
     }
 
     async fn describe_rights(&self, login: &Login) -> Result<Option<KeyRights>, Fault> {

@@ -14,8 +14,9 @@ use model::{
 };
 use provider_sdk::{
     AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, IssueRequest, IssuedKey, KeyInfo,
-    KeyIssuer, KeyRights, Login, LoginActivity, Material, PreflightIssue, Probe, Provider, Requirements,
-    RetireRequest, RightsByName, TargetPlace, TemporaryUser, TemporaryUsers, Topology, Verification,
+    KeyIssuer, KeyRights, Login, LoginActivity, Material, PartialRead, PreflightIssue, Probe, Provider,
+    Requirements, RetireRequest, RightsByName, TargetPlace, TemporaryUser, TemporaryUsers, Topology,
+    Verification,
 };
 use serde::{Deserialize, Serialize};
 
@@ -153,6 +154,9 @@ operations! {
         Reads list_logins: ListLogins -> Result<Vec<String>, Fault>;
         Reads list_user_databases: UserDatabases -> Result<Vec<(String, String)>, Fault>;
         Reads list_sessions: Sessions -> Result<Option<Vec<TargetSession>>, Fault>;
+        Reads survey_sessions: SurveySessions -> Result<Option<PartialRead<Vec<TargetSession>>>, Fault>;
+        Reads survey_users: SurveyUsers(names: &BTreeSet<String> as Plain<BTreeSet<String>>)
+            -> Result<Option<PartialRead<(Vec<String>, RightsByName)>>, Fault>;
         Reads hidden_sessions: Unseen -> Result<Option<String>, Fault>;
         Reads list_rights: Rights(names: &BTreeSet<String> as Plain<BTreeSet<String>>) -> Result<RightsByName, Fault>;
         Reads describe_rights: DescribeRights(login: &Login as SentLogin) -> Result<Option<KeyRights>, Fault>;

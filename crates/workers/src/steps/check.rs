@@ -12,13 +12,13 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use model::{
-    features::misuse::{TargetAccounts, TargetSurvey},
+    features::misuse::{TargetAccounts, TargetSession, TargetSurvey},
     process::attempt::Liveness,
     time::Time,
 };
 use provider_sdk::{
-    Fault, Material, PreflightIssue, Probe, Provider, Requirements, TEMPORARY_PREFIX, ValueOrigin,
-    preflight::fail_if_blocking,
+    Fault, Inspector, Material, PartialRead, PreflightIssue, Probe, Provider, Requirements, TEMPORARY_PREFIX,
+    ValueOrigin, preflight::fail_if_blocking,
 };
 
 use super::{StepTools, keys, rights};
@@ -102,30 +102,49 @@ pub async fn survey_target(
     watched: Option<BTreeSet<String>>,
     tools: Arc<dyn StepTools>,
     within: Duration,
-) -> Result<Option<TargetSurvey>, Fault> {
+) -> Result<Option<PartialRead<TargetSurvey>>, Fault> {
     let secrets = check.secrets();
     let collect = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
-        let (sessions, are_sessions_hidden) = match provider.inspector().list_sessions().await {
+        let inspector = provider.inspector();
+        let (read, is_refused) = match survey_sessions(inspector).await {
             Ok(None) => return Ok(None),
-            Ok(Some(sessions)) => (sessions, false),
+            Ok(Some(read)) => (read, false),
             Err(fault) if fault.class == model::process::attempt::FailureClass::RejectedByTarget => {
-                (Vec::new(), true)
+                (PartialRead::complete(Vec::new()), true)
             }
             Err(fault) => return Err(fault),
         };
-        let Some(watched) = watched else { return Ok(Some(TargetSurvey { sessions, accounts: None })) };
-        let logins = provider
-            .inspector()
-            .list_logins()
-            .await?
-            .into_iter()
-            .filter(|name| !name.starts_with(TEMPORARY_PREFIX));
-        let rights = provider.inspector().list_rights(&watched).await?;
-        let accounts = TargetAccounts { logins: logins.collect(), rights, are_sessions_hidden };
-        Ok(Some(TargetSurvey { sessions, accounts: Some(accounts) }))
+        // A replica that only hides its sessions does not keep Revolve from managing the users.
+        let unread = read.unread.map(Fault::into_retryable);
+        let mut found = TargetSurvey { sessions: read.found, accounts: None };
+        let Some(watched) = watched else { return Ok(Some(PartialRead { found, unread })) };
+        let users = match none_if_unknown(inspector.survey_users(&watched).await)? {
+            Some(users) => users,
+            None => PartialRead::complete((
+                inspector.list_logins().await?,
+                inspector.list_rights(&watched).await?,
+            )),
+        };
+        let (logins, rights) = users.found;
+        found.accounts = Some(TargetAccounts {
+            logins: logins.into_iter().filter(|name| !name.starts_with(TEMPORARY_PREFIX)).collect(),
+            rights,
+            are_sessions_hidden: is_refused || unread.is_some(),
+            is_partial: users.unread.is_some(),
+        });
+        Ok(Some(PartialRead { found, unread: users.unread.or(unread) }))
     };
     thread_pool::run(secrets, async move { respond_within(within, collect).await? }).await?
+}
+
+async fn survey_sessions(
+    inspector: &dyn Inspector,
+) -> Result<Option<PartialRead<Vec<TargetSession>>>, Fault> {
+    match none_if_unknown(inspector.survey_sessions().await)? {
+        Some(read) => Ok(Some(read)),
+        None => Ok(inspector.list_sessions().await?.map(PartialRead::complete)),
+    }
 }
 
 async fn run_checks(check: &TargetCheck, tools: &dyn StepTools) -> Result<Vec<PreflightIssue>, Fault> {

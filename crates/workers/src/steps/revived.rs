@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use model::{evidence::EndedLogin, resource::credential::Strategy};
-use provider_sdk::{Fault, FaultCause, KeyRules, Login, Probe, Provider, ValueOrigin};
+use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, ValueOrigin};
 
 use super::{StepTools, keys::list_key_ids};
 use crate::{
@@ -65,7 +65,7 @@ pub(super) async fn name_to_watch(
     }
     let enabled = match provider.inspector().enabled_users(&[name.clone()].into()).await {
         // The servers that respond show it as disabled.
-        Err(fault) if fault.cause == Some(FaultCause::PartlyObserved) => return Ok(Some(name)),
+        Err(fault) if fault.is_partial() => return Ok(Some(name)),
         result => none_if_unknown(result)?,
     };
     Ok(enabled.is_some_and(|enabled| enabled.is_empty()).then_some(name))
@@ -84,23 +84,28 @@ pub(super) async fn probe_all<'a>(
     }
     let (rules, are_keys) =
         (tools.key_rules(&task.target), tools.capabilities(&task.target)?.origin == ValueOrigin::Issued);
-    let enabled = match enabled_principals(logins, are_keys.then_some(accounts), rules, provider).await {
-        // A server that is down must not hold up a replacement.
-        Err(fault) if fault.cause == Some(FaultCause::PartlyObserved) => {
-            let reason = format!("it may still be enabled at {}", fault.message);
-            return Ok(logins.iter().map(|login| (login, Probe::Untestable(reason.clone()))).collect());
-        }
-        result => result?,
-    };
-    let to_probe =
-        |login: &EndedLogin| match enabled.as_ref().map(|enabled| enabled.contains(&login.principal)) {
-            Some(true) => Probe::Admitted("the target lists it as enabled".to_owned()),
-            Some(false) => Probe::Refused("the target no longer lists it as enabled".to_owned()),
-            None => Probe::Untestable(
+    let (accounts, mut probes) = (are_keys.then_some(accounts), Vec::new());
+    // One at a time, because a list that has an enabled user may lack a server.
+    for login in logins {
+        let enabled =
+            enabled_principals(std::slice::from_ref(login), accounts.clone(), rules, provider).await;
+        let probe = match enabled {
+            Ok(Some(enabled)) if enabled.contains(&login.principal) => {
+                Probe::Admitted("the target lists it as enabled".to_owned())
+            }
+            Ok(Some(_)) => Probe::Refused("the target no longer lists it as enabled".to_owned()),
+            Ok(None) => Probe::Untestable(
                 "its value is erased, and the target does not show whether it is enabled".to_owned(),
             ),
+            // A server that is down must not hold up a replacement.
+            Err(fault) if fault.is_partial() => {
+                Probe::Untestable(format!("it may still be enabled at {fault}"))
+            }
+            Err(fault) => return Err(fault),
         };
-    Ok(logins.iter().map(|login| (login, to_probe(login))).collect())
+        probes.push((login, probe));
+    }
+    Ok(probes)
 }
 
 /// The logins are keys of `key_accounts` if those are given, and users otherwise.

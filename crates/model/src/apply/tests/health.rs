@@ -19,6 +19,14 @@ fn record(target: &str, status: HealthStatus) -> RecordHealth {
     }
 }
 
+pub(super) fn any_move(system: u8, status: u8) -> Command {
+    let status = HealthStatus::ALL[usize::from(status) % HealthStatus::ALL.len()];
+    match ["db", "cache", "spare"].get(usize::from(system % 4)) {
+        Some(target) => record(target, status).into(),
+        None => RecordHealth { system: ManagedSystem::Store(name("files")), ..record("db", status) }.into(),
+    }
+}
+
 fn upgraded_machine() -> Machine {
     let mut machine = Machine::with_target();
     machine.ok(RaiseLevel { to: Level::SIXTH });
@@ -61,6 +69,15 @@ fn an_outage_is_a_finding_once_a_check_fails_five_minutes_later() {
 }
 
 #[test]
+fn a_long_outage_of_one_replica_is_a_notice() {
+    let mut machine = upgraded_machine();
+    machine.ok(record("db", HealthStatus::PartlyReached));
+    machine.wait(Span::minutes(5));
+    machine.ok(record("db", HealthStatus::PartlyReached));
+    assert_eq!(findings_of(&machine, Kind::ServerUnreachable)[0].severity, Severity::Notice);
+}
+
+#[test]
 fn a_new_password_has_not_been_tried() {
     let mut machine = upgraded_machine();
     machine.ok(record("db", HealthStatus::Reached));
@@ -77,7 +94,7 @@ fn health_keeps_its_stored_form() {
         concat!(
             r#"[{"system":{"Target":"db"},"status":"Refused","cause":"no","recovery":""},"#,
             r#"{"status":"Refused","since":5,"cause":"no","recovery":"","needs_attention":true},"#,
-            r#"["NotTried","Reached","Unreachable","Refused"]]"#
+            r#"["NotTried","Reached","Unreachable","Refused","PartlyReached"]]"#
         )
     );
     let command = Command::from(command);

@@ -47,7 +47,7 @@ fn sessions(user: &str, clients: &[&str], idle: Span) -> TargetSurvey {
 fn accounts(logins: &[&str], rights: &[&str]) -> TargetSurvey {
     let set = |texts: &[&str]| texts.iter().map(ToString::to_string).collect();
     let rights = [("reader".into(), set(rights))].into();
-    let accounts = TargetAccounts { logins: set(logins), rights, are_sessions_hidden: false };
+    let accounts = TargetAccounts { logins: set(logins), rights, ..TargetAccounts::default() };
     TargetSurvey { sessions: vec![], accounts: Some(accounts) }
 }
 

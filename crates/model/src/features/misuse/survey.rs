@@ -39,8 +39,10 @@ pub struct TargetAccounts {
     pub logins: BTreeSet<String>,
     /// The rights of each watched user and role, one right per string.
     pub rights: BTreeMap<String, BTreeSet<String>>,
-    /// The target refused to list its sessions, so their absence means nothing.
+    /// A server did not list its sessions, so their absence means nothing.
     pub are_sessions_hidden: bool,
+    /// A server with its own users was not read, so the absence of a login or a right means nothing.
+    pub is_partial: bool,
 }
 
 impl State {
@@ -91,12 +93,15 @@ impl State {
         names.extend(
             survey.accounts.iter().flat_map(|accounts| accounts.logins.iter().chain(accounts.rights.keys())),
         );
+        let complete = survey.accounts.as_ref().filter(|accounts| !accounts.is_partial);
         let changed = names.iter().filter(|name| **name != LISTED_MARKER).filter_map(|name| {
             let rights = survey.accounts.as_ref().and_then(|accounts| accounts.rights.get(*name));
+            let rights =
+                rights.filter(|rights| complete.is_some() || self.has_new_right(target, name, rights));
             self.account_change(target, name, rights, sessions.get(name).map_or(&[], Vec::as_slice), now)
         });
         let mut reports: Vec<AccountReport> = changed.collect();
-        if survey.accounts.is_some() {
+        if complete.is_some() {
             let is_gone = |name: &&String| {
                 *name != LISTED_MARKER && !names.contains(name) && self.login_owner(target, name).is_none()
             };
@@ -110,7 +115,7 @@ impl State {
                 });
             }
         }
-        let controls = self.control_reports(target, &sessions, survey.accounts.as_ref(), now);
+        let controls = self.control_reports(target, &sessions, complete, now);
         let record = |reports: &[AccountReport], controls: &[ControlReport]| RecordAccounts {
             target: target.clone(),
             reports: reports.to_vec(),
@@ -132,6 +137,11 @@ impl State {
             // Envelopes are monitored separately, by a check that accounts for drills.
             LoginOwner::Grant(grant) => grant.stage != GrantStage::Active || grant.is_sealed(),
         }
+    }
+
+    fn has_new_right(&self, target: &TargetName, name: &str, rights: &BTreeSet<String>) -> bool {
+        let old = self.accounts().get(&(target.clone(), name.to_owned())).cloned();
+        old.is_some_and(|mut account| !account.replace_rights(rights).is_empty())
     }
 
     fn account_change(

@@ -138,7 +138,8 @@ async fn run_scheduled_check(
         history.last = previous;
     }
     if let ManagedSystem::Target(name) = &system {
-        let has_recovered = is_reached && previous.is_failing();
+        let responds = is_reached || result.status() == HealthStatus::PartlyReached;
+        let has_recovered = responds && previous.is_failing() && previous != result.status();
         let starts_refusing = history.last == HealthStatus::Refused && previous != HealthStatus::Refused;
         if has_recovered || starts_refusing {
             test_logins_now(context, name).await;
@@ -148,7 +149,9 @@ async fn run_scheduled_check(
         }
     }
     history.number += u64::from(regular);
-    let pause = min_pause.max(context.limits.survey_interval * history.intervals_to_wait(regular));
+    let intervals =
+        if health::may_lock_out(&state, &system) { history.intervals_to_wait(regular) } else { regular };
+    let pause = min_pause.max(context.limits.survey_interval * intervals);
     (system, Instant::now() + pause, history)
 }
 
@@ -209,7 +212,7 @@ async fn check_expiry(context: &ServiceContext, name: &TargetName) {
     }
 }
 
-/// Surveys one target and commits the changes.
+/// Surveys one target and commits the changes. It then fails if one of the servers could not be read.
 pub(crate) async fn survey_target(
     context: &ServiceContext,
     name: &TargetName,
@@ -226,8 +229,8 @@ pub(crate) async fn survey_target(
         (depth == SurveyDepth::Everything).then(|| run_blocking(|| state.watched_principals_at(name)));
     let survey = workers::survey_target(check, watched_principals, Arc::clone(&context.tools), timeout).await;
     let Some(survey) = survey? else { return Ok(()) };
-    for command in run_blocking(|| state.account_changes(name, &survey, context.consensus.now())) {
+    for command in run_blocking(|| state.account_changes(name, &survey.found, context.consensus.now())) {
         context.consensus.propose("system".into(), command.into()).await??;
     }
-    Ok(())
+    survey.into_complete().map(drop).map_err(SurveyError::Target)
 }

@@ -28,7 +28,7 @@ use workers::{
 use super::resource;
 use crate::{
     error::CallError,
-    features::misuse::target_survey::{self, SurveyDepth},
+    features::misuse::target_survey::{self, SurveyDepth, SurveyError},
     service::{
         access_expiry::check_access_expiry,
         call::ApiCall,
@@ -69,15 +69,14 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
     let target_check = target_check.map_err(|error| CallError::Keys(error.to_string()))?;
     let tools = || Arc::clone(&call.context.tools);
     let places = async {
-        // Ignore errors here: the preflight check reports any problem with the target.
         if kind != Kind::Target {
-            return Vec::new();
+            return Ok(Vec::new());
         }
-        workers::list_places(target_check.clone(), tools(), TIMEOUT).await.unwrap_or_default()
+        workers::list_places(target_check.clone(), tools(), TIMEOUT).await
     };
     let checked = name.parse().ok().filter(|_| kind == Kind::Credential);
     let checked = checked.and_then(|name| state.credentials().get(&name));
-    let (places, notices, template_issues, preflight_result, store_report) = tokio::join!(
+    let (places, mut notices, template_issues, preflight_result, store_report) = tokio::join!(
         places,
         survey(call, &state, &target_check.target.name, checked),
         check_templates(call, &state, kind, &target_check),
@@ -85,6 +84,10 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
         inspect_stores(call, &state, kind, name)
     );
     let store_report = store_report?;
+    let places = places.unwrap_or_else(|fault| {
+        notices.push(PreflightIssue::notice(format!("its servers could not be listed: {fault}")));
+        Vec::new()
+    });
     let mut wire_issues: Vec<_> = match preflight_result {
         Ok(issues) => {
             record_login_check(call, &state, kind, name, &issues, store_report.summary()).await?;
@@ -131,8 +134,11 @@ async fn survey(
         let result = HealthResult::of_survey(&accounts, &ended);
         health::record(&call.context, state, &ManagedSystem::Target(target.clone()), &result).await;
     }
-    let unwatched =
-        accounts.and(ended).err().map(|error| format!("its sessions and rights are not watched: {error}"));
+    let unwatched = accounts.and(ended).err().map(|error| {
+        let is_partial = matches!(&error, SurveyError::Target(fault) if fault.is_partial());
+        let subject = if is_partial { "one of its servers is" } else { "its sessions and rights are" };
+        format!("{subject} not watched: {error}")
+    });
     let expiry = expiry
         .unwrap_or_else(|error| vec![format!("the expiry of Revolve's own access is not known: {error}")]);
     unwatched.into_iter().chain(expiry).map(PreflightIssue::notice).collect()

@@ -15,7 +15,10 @@ use model::{
         health::HealthStatus,
     },
 };
-use provider_sdk::Fault;
+use provider_sdk::{
+    Fault, FaultCause,
+    target::{TargetKind, kind_of},
+};
 use workers::steps::{test_store_access, test_target_access};
 
 use super::context::ServiceContext;
@@ -53,15 +56,34 @@ impl HealthResult {
             Self::Failed(fault) => match fault.class {
                 FailureClass::WrongCredential | FailureClass::RejectedByTarget => HealthStatus::Refused,
                 FailureClass::Unreachable | FailureClass::Retryable | FailureClass::Permanent => {
-                    HealthStatus::Unreachable
+                    if fault.is_partial() { HealthStatus::PartlyReached } else { HealthStatus::Unreachable }
                 }
             },
         }
     }
 
+    /// Whether no server accepts Revolve's login.
     pub(crate) fn is_login_refused(&self) -> bool {
-        matches!(self, Self::Failed(fault) if fault.class == FailureClass::WrongCredential)
+        matches!(self, Self::Failed(fault) if is_wrong_login(fault) && !fault.is_partial())
     }
+}
+
+fn is_wrong_login(fault: &Fault) -> bool {
+    fault.class == FailureClass::WrongCredential && !is_request_refused(fault)
+}
+
+fn is_request_refused(fault: &Fault) -> bool {
+    fault.class == FailureClass::RejectedByTarget || fault.cause == Some(FaultCause::Forbidden)
+}
+
+/// Whether repeating a refused login may lock Revolve's account.
+pub(crate) fn may_lock_out(state: &State, system: &ManagedSystem) -> bool {
+    let ManagedSystem::Target(name) = system else { return true };
+    state
+        .targets()
+        .get(name)
+        .and_then(|target| kind_of(target).ok())
+        .is_none_or(TargetKind::may_lock_out_admin)
 }
 
 pub(crate) fn is_database(context: &ServiceContext, state: &State, name: &TargetName) -> bool {
@@ -81,8 +103,7 @@ pub(crate) async fn test_access(
     let mut samples = sample_credentials(state, system).into_iter();
     loop {
         match test_with_sample(context, state, system, samples.next(), timeout).await {
-            Err(fault) if fault.class == FailureClass::RejectedByTarget && !samples.as_slice().is_empty() => {
-            }
+            Err(fault) if is_request_refused(&fault) && !samples.as_slice().is_empty() => {}
             result => return result.unwrap_or_else(HealthResult::Failed),
         }
     }
@@ -178,8 +199,11 @@ pub(crate) async fn record(
     {
         return false;
     }
+    let has_lost_login = matches!(result, HealthResult::Failed(fault) if is_wrong_login(fault));
     let recovery = match system {
-        ManagedSystem::Target(name) if is_refused => {
+        ManagedSystem::Target(name)
+            if has_lost_login || (is_refused && !is_database(context, &state, name)) =>
+        {
             state.targets().get(name).map(workers::access_recovery_steps).unwrap_or_default()
         }
         ManagedSystem::Store(_) if is_refused => STORE_RECOVERY.to_owned(),

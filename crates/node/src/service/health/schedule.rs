@@ -1,8 +1,8 @@
 //! When the leader checks each target and store. Pauses are multiples of the survey interval.
 //!
 //! - A new system is checked after one interval, and one whose declaration has changed is checked at once.
-//! - A new leader confirms recorded results at once, except refusals.
-//! - A refused login is repeated rarely, so that the account is not locked.
+//! - A new leader confirms recorded results at once.
+//! - Where an account can be locked, a refused login is repeated rarely, even by a new leader.
 //! - A system that keeps failing and recovering counts as failing until it is steady.
 
 use std::{
@@ -17,7 +17,7 @@ use model::{
 };
 use tokio::time::Instant;
 
-use super::{HealthResult, is_redeclared};
+use super::{HealthResult, is_redeclared, may_lock_out};
 
 /// The pause for systems other than databases, which may limit requests or charge for them.
 pub(crate) const SLOW_INTERVALS: u32 = 10;
@@ -44,7 +44,11 @@ impl CheckHistory {
         let status = result.status();
         if status.is_failing() {
             self.outages = self.outages.saturating_add(u32::from(!self.last.is_failing()));
-            self.refused_logins = self.refused_logins.saturating_add(u32::from(result.is_login_refused()));
+            if result.is_login_refused() {
+                self.refused_logins = self.refused_logins.saturating_add(1);
+            } else if status != HealthStatus::Unreachable {
+                self.refused_logins = 0;
+            }
             self.successes = 0;
         } else {
             self.refused_logins = 0;
@@ -96,9 +100,11 @@ impl CheckQueue {
                 (Some((due, history)), HealthStatus::NotTried) if history.number == 0 => (due, history),
                 (Some((_, history)), _) => (now, CheckHistory { outages: 0, ..history }),
                 (None, HealthStatus::NotTried) => (now + interval, CheckHistory::default()),
-                (None, HealthStatus::Refused) => {
+                (None, HealthStatus::Refused) if may_lock_out(state, &system) => {
                     (now + interval * SLOW_INTERVALS, CheckHistory { last, ..CheckHistory::default() })
                 }
+                // The refusal counts as new, so that this leader also tests the logins.
+                (None, HealthStatus::Refused) => (now, CheckHistory::default()),
                 (None, _) => (now, CheckHistory { last, ..CheckHistory::default() }),
             };
             self.insert(system, due, history);
@@ -147,7 +153,7 @@ impl CheckQueue {
 
 #[cfg(test)]
 mod tests {
-    use provider_sdk::Fault;
+    use provider_sdk::{Fault, FaultCause};
 
     use super::*;
 
@@ -160,6 +166,15 @@ mod tests {
         }
         history.add_result(&HealthResult::Reached);
         assert_eq!(history.intervals_to_wait(1), 1);
+    }
+
+    #[test]
+    fn a_refusal_of_one_request_or_by_one_server_does_not_delay_the_checks() {
+        for cause in [FaultCause::Forbidden, FaultCause::PartlyObserved] {
+            let mut history = CheckHistory::default();
+            history.add_result(&HealthResult::Failed(Fault::wrong_credential("no").with_cause(cause)));
+            assert_eq!((history.last, history.intervals_to_wait(1)), (HealthStatus::Refused, 1));
+        }
     }
 
     #[test]

@@ -122,6 +122,7 @@ impl Move {
             67 | 74 if state.level() >= Level::FOURTH => {
                 crate::apply::tests::incident::any_move(state, self.a, self.b)
             }
+            29 if state.level() >= Level::SIXTH => crate::apply::tests::health::any_move(self.a, self.b),
             0..42 => self.work(state, now),
             42..50 => self.clock(state, now),
             50..58 => self.declare(state),
