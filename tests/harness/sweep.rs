@@ -2,6 +2,8 @@
 //! the connection, and once by refusing the permission. No claim may be false, no working login may be lost, and each
 //! operation must finish once the fault is gone.
 
+#![expect(clippy::print_stdout, reason = "the numbers are the sweep's report")]
+
 mod calls;
 mod observations;
 mod protocol;
@@ -36,7 +38,7 @@ pub struct FaultSweep<'a> {
     pub is_valid: Option<&'a dyn Fn(&Login) -> bool>,
     /// A working value to start from.
     pub first_value: Option<Material>,
-    /// Parts of the requests that a check can do without. The failure of any other must show in its result.
+    /// How the requests start that a check can do without. The failure of any other must show in its result.
     pub optional_calls: &'a [&'a str],
     violations: RefCell<Vec<String>>,
 }
@@ -104,15 +106,14 @@ impl FaultSweep<'_> {
     }
 
     /// Also sweeps the tests of a login after `disturb` has changed it at the target, for example by locking it.
-    #[expect(clippy::print_stdout, reason = "the numbers are the sweep's report")]
     pub async fn run_with(&self, disturb: impl AsyncFnOnce(&Login)) {
         let mut credential = steps::SweptCredential::start(self).await;
         let retired = credential.rotate().await;
         credential.revoke().await;
         self.sweep_observations(credential.current(), &retired).await;
         credential.has_faults = true;
-        self.repeat(async || drop(credential.rotate().await)).await;
-        self.repeat(async || credential.revoke().await).await;
+        self.repeat("rotation", async || drop(credential.rotate().await)).await;
+        self.repeat("revocation", async || credential.revoke().await).await;
         disturb(credential.current()).await;
         self.sweep_tests("current", credential.current()).await;
         credential.finish().await;
@@ -124,15 +125,17 @@ impl FaultSweep<'_> {
     }
 
     /// Runs an operation until it has no call left to fail.
-    async fn repeat(&self, mut operation: impl AsyncFnMut()) {
-        for _ in 0..MAX_RUNS {
+    async fn repeat(&self, name: &str, mut operation: impl AsyncFnMut()) {
+        let started = std::time::Instant::now();
+        for run in 0..MAX_RUNS {
             let before = self.calls.totals();
             operation().await;
             if self.calls.totals() == before {
+                println!("{name}: {run} runs in {:.1?}", started.elapsed());
                 return;
             }
         }
-        panic!("the operation still makes new calls after {MAX_RUNS} runs");
+        panic!("`{name}` still makes new calls after {MAX_RUNS} runs");
     }
 
     fn provider(&self) -> Box<dyn Provider> {

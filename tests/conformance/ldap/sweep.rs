@@ -42,5 +42,8 @@ async fn a_replica_with_a_discovered_source() {
         provider(&subject).places().await.is_ok_and(|it| it.len() == 2)
     })
     .await;
-    subject.sweep(&calls, WireProtocol::Ldap).run().await;
+    let mut sweep = subject.sweep(&calls, WireProtocol::Ldap);
+    // The test login goes on to the other server.
+    sweep.optional_calls = &["login"];
+    sweep.run().await;
 }

@@ -76,7 +76,7 @@ impl FaultSweep<'_> {
         read: impl AsyncFn(&dyn Provider) -> Option<T>,
     ) {
         let truth = read(&*self.provider()).await;
-        self.repeat(async || {
+        self.repeat(name, async || {
             let (answer, failed) = self.calls.fail_next(name, read(&*self.provider())).await;
             // For many web services, a 403 in a test login is the documented refusal.
             let is_refusal = name.starts_with("test of")
@@ -106,10 +106,10 @@ impl FaultSweep<'_> {
         let check =
             || workers::check(request.clone(), Arc::new(RealTools { node: self.node.clone() }), WITHIN);
         let clean = check().await.unwrap();
-        self.repeat(async || {
+        self.repeat("check", async || {
             let (result, Some(failed)) = self.calls.fail_next("check", check()).await else { return };
             let is_excused =
-                failed.was_repeated || self.optional_calls.iter().any(|it| failed.text.contains(it));
+                failed.was_repeated || self.optional_calls.iter().any(|it| failed.text.starts_with(it));
             if !is_excused && result.is_ok_and(|issues| issues.iter().all(|issue| clean.contains(issue))) {
                 self.report("check", Some(&failed), "the result does not mention the failure");
             }

@@ -69,7 +69,9 @@ impl RequestReader {
             WireProtocol::Kafka => Some(kafka_call(&request)),
             WireProtocol::Demo => (!request.starts_with(b"QUIT"))
                 .then(|| respond(printable(&request), Some(b"ERROR denied\n".to_vec()))),
-            WireProtocol::Http | WireProtocol::HttpOverTls => Some(http_call(&request)),
+            WireProtocol::Http | WireProtocol::HttpOverTls => {
+                Some(http_call(&request)).filter(|call| !is_later_page(&call.text))
+            }
             WireProtocol::Opaque => (self.request_count == 1).then(|| respond("connect", None)),
         };
         Some((request, call))
@@ -213,6 +215,12 @@ fn http_call(request: &[u8]) -> WireCall {
     );
     let call = format!("{} {}", text.lines().next().unwrap(), text.split_once("\r\n\r\n").unwrap().1);
     respond(call, Some(format!("{head}\r\n\r\n{body}").into_bytes()))
+}
+
+/// A list that includes the revoked keys gets longer with each rotation.
+fn is_later_page(request: &str) -> bool {
+    let page = request.split(['?', '&', ' ']).find_map(|part| part.strip_prefix("page="));
+    page.is_some_and(|page| page.parse().is_ok_and(|number: u32| number > 2))
 }
 
 fn respond(text: impl Into<String>, denial: Option<Vec<u8>>) -> WireCall {

@@ -346,6 +346,9 @@ impl Provider for LdapProvider {
                     "the directory's other servers could not be listed: {fault}"
                 )));
             }
+            issues.extend(failover.fault.as_ref().map(|fault| {
+                PreflightIssue::notice(format!("another server was checked instead of {fault}"))
+            }));
             issues.extend(self.settings().network.tls.unverified_notice());
             return Ok(issues);
         }

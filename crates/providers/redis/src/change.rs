@@ -2,6 +2,7 @@
 
 use provider_sdk::{Effect, Fault, InstallRequest, RetireRequest, TemporaryUser};
 
+use crate::persistence::UserPersistence;
 use crate::{permissions, servers::RedisServer, session::RedisSession, user::hash_password};
 
 /// A new password for a user, prepared for a server that has the user and can persist it.
@@ -52,7 +53,8 @@ pub async fn retire_login(server: &RedisServer, request: &RetireRequest<'_>) -> 
     let session = server.session()?;
     let name = &request.login.principal;
     let survivor = request.survivor.map(|survivor| (&survivor.principal, hash_password(survivor.password())));
-    let mut is_changed = false;
+    // The change below must not count as the origin of a user. A failure here does not keep the login alive.
+    let (persistence, mut is_changed) = (session.user_persistence().await, false);
     // Setting rules for a user that does not exist would create it.
     if let Some(user) = session.read_user(name).await? {
         let rules = match &survivor {
@@ -72,7 +74,7 @@ pub async fn retire_login(server: &RedisServer, request: &RetireRequest<'_>) -> 
     {
         session.set_user(survivor_name, &user.rules_to_add_password(&survivor_hash, None)).await?;
     }
-    let saved = save_retirement(session, name).await;
+    let saved = save_retirement(session, name, persistence).await;
     // The step that closes sessions would not be reached, and they outlive their password.
     if saved.is_err() && is_changed {
         session.execute::<u64>(&["CLIENT", "KILL", "USER", name]).await?;
@@ -80,8 +82,12 @@ pub async fn retire_login(server: &RedisServer, request: &RetireRequest<'_>) -> 
     saved
 }
 
-async fn save_retirement(session: &RedisSession, name: &str) -> Result<bool, Fault> {
-    let saved = async { session.save_users_to(&session.user_persistence().await?).await };
+async fn save_retirement(
+    session: &RedisSession,
+    name: &str,
+    persistence: Result<UserPersistence, Fault>,
+) -> Result<bool, Fault> {
+    let saved = async { session.save_users_to(&persistence?).await };
     saved.await.map_err(|fault: Fault| {
         fault.with_context(&format!("the login of `{name}` has ended in memory, but that was not saved, so a restart would bring it back"))
     })
