@@ -38,7 +38,7 @@ pub struct FaultSweep<'a> {
     pub is_valid: Option<&'a dyn Fn(&Login) -> bool>,
     /// A working value to start from.
     pub first_value: Option<Material>,
-    /// How the requests start that a check can do without. The failure of any other must show in its result.
+    /// How the requests start that a check or a single test login can do without. The failure of any other must show in its result.
     pub optional_calls: &'a [&'a str],
     violations: RefCell<Vec<String>>,
 }

@@ -31,7 +31,7 @@ async fn included_users_are_not_rotated_but_are_revoked_in_memory() {
     // Test logins do not depend on Revolve's own user.
     server.run("ACL DELUSER revolve").await;
     assert_eq!(provider.probe(&old).await, Probe::Live);
-    assert!(matches!(&provider.probe_everywhere(&new).await[..], [(_, Probe::Refused(_))]));
+    assert!(matches!(provider.probe(&new).await, Probe::Refused(_)));
 }
 
 #[tokio::test]

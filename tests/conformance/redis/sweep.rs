@@ -23,6 +23,8 @@ async fn a_primary_with_a_discovered_replica() {
     let strategy = Strategy::AlternatingUsers { usernames: ["app_a".into(), "app_b".into()] };
     let mut sweep = test_target(&primary, strategy, &writer).sweep(&calls, WireProtocol::Redis);
     sweep.applications.push(&reader);
+    // A login is tested at the declared server even if that has forgotten Revolve's user.
+    sweep.optional_calls = &["admin login"];
     sweep
         .run_with(async |login| {
             replica.run(&format!("ACL SETUSER {} resetpass", login.principal)).await;

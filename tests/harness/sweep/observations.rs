@@ -53,8 +53,17 @@ impl FaultSweep<'_> {
     pub(super) async fn sweep_tests(&self, name: &str, login: &Login) {
         let known = |probe: Probe| Some(probe.liveness()).filter(|it| *it != Liveness::Unknown);
         self.observe(&format!("test of the {name} login"), async |it| known(it.probe(login).await)).await;
+        let truth = self.provider().probe_everywhere(login).await;
+        let is_true = |(place, probe): &(String, Probe)| {
+            !matches!(probe, Probe::Refused(_))
+                || truth.iter().any(|it| it.0 == *place && !it.1.is_accepted())
+        };
         self.observe(&format!("test of the {name} login everywhere"), async |it| {
             let mut probes = it.probe_everywhere(login).await;
+            // Only "refused everywhere" needs every place.
+            if probes.iter().any(|it| it.1.is_accepted()) && probes.iter().all(is_true) {
+                return None;
+            }
             probes.sort_by(|one, other| one.0.cmp(&other.0));
             probes.into_iter().map(|(place, probe)| Some((place, known(probe)?))).collect::<Option<Vec<_>>>()
         })
@@ -79,15 +88,20 @@ impl FaultSweep<'_> {
         self.repeat(name, async || {
             let (answer, failed) = self.calls.fail_next(name, read(&*self.provider())).await;
             // For many web services, a 403 in a test login is the documented refusal.
-            let is_refusal = name.starts_with("test of")
-                && failed
-                    .as_ref()
-                    .is_some_and(|it| it.fault == CallFault::Deny && it.text.contains(" HTTP/1.1"));
-            if answer != truth && (answer.is_some() || failed.is_none()) && !is_refusal {
+            let is_excused = failed.as_ref().filter(|it| it.fault == CallFault::Deny).is_some_and(|it| {
+                name.starts_with("test of")
+                    && (it.text.contains(" HTTP/1.1")
+                        || name.ends_with("login") && self.is_optional(&it.text))
+            });
+            if answer != truth && (answer.is_some() || failed.is_none()) && !is_excused {
                 self.report(name, failed.as_ref(), format!("{answer:?} instead of {truth:?}"));
             }
         })
         .await;
+    }
+
+    fn is_optional(&self, request: &str) -> bool {
+        self.optional_calls.iter().any(|start| request.starts_with(start))
     }
 
     async fn sweep_check(&self, current: &Login) {
@@ -108,8 +122,7 @@ impl FaultSweep<'_> {
         let clean = check().await.unwrap();
         self.repeat("check", async || {
             let (result, Some(failed)) = self.calls.fail_next("check", check()).await else { return };
-            let is_excused =
-                failed.was_repeated || self.optional_calls.iter().any(|it| failed.text.starts_with(it));
+            let is_excused = failed.was_repeated || self.is_optional(&failed.text);
             if !is_excused && result.is_ok_and(|issues| issues.iter().all(|issue| clean.contains(issue))) {
                 self.report("check", Some(&failed), "the result does not mention the failure");
             }

@@ -173,7 +173,7 @@ impl<'a> SweptCredential<'a> {
             }
             self.severed = places_of(&severed).cloned().collect();
             let proof = self.complete(Step::ProveRefused, Some(old)).await;
-            if self.is_final(Step::ProveRefused, &proof) && is_severed {
+            if is_severed && self.is_final(Step::ProveRefused, &proof) {
                 if self.test(&old.login).await.iter().any(Probe::is_accepted) {
                     self.report("prove-refused", format!("the old login works after: {proof}"));
                 }

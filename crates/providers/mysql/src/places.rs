@@ -8,7 +8,7 @@ use provider_sdk::{
     ClosedSessions, Fault, Login, LoginActivity, PlaceKind, Probe, RetireRequest, TEMPORARY_PREFIX,
     TargetPlace, Topology,
     clients::SamplingGoal,
-    network::{Endpoint, is_loopback},
+    network::{Endpoint, check_reachable, is_loopback},
 };
 use tokio::time::sleep;
 use types::{observation::FailureClass, time::Time};
@@ -22,6 +22,8 @@ use crate::{
 const MAX_REPLICA_POLLS: u32 = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// This follows a failed login, which may already have taken the whole `connect_timeout`.
+const REACHABILITY_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a login is repeated after a refusal that may have happened by chance.
 const MAX_REPEATED_LOGINS: usize = 3;
 
@@ -198,14 +200,16 @@ impl MySqlProvider {
             Ok(discovered) => discovered,
             Err(fault) => return (probes, Some(fault)),
         };
-        for (place, probe) in
-            join_all(members.endpoints.iter().map(|server| self.probe_at(server, login))).await
-        {
-            // The target reports it as running, so the route to it is missing.
-            let probe =
-                if let Probe::Unknown(fault) = probe { Probe::Untestable(fault.message) } else { probe };
-            probes.push((place, probe));
-        }
+        let discovered = members.endpoints.iter().map(|server| async move {
+            match self.probe_at(server, login).await {
+                // The target reports it as running, so the route to it is missing.
+                (place, Probe::Unknown(fault)) if !is_interrupted(server, &fault).await => {
+                    (place, Probe::Untestable(fault.message))
+                }
+                tested => tested,
+            }
+        });
+        probes.extend(join_all(discovered).await);
         probes.extend(accounts);
         (probes, None)
     }
@@ -366,12 +370,18 @@ impl MySqlProvider {
     /// unknown.
     pub(super) async fn describe_unreachable_servers(&self) -> Result<Option<String>, Fault> {
         let members = self.discover_members().await?;
-        let places = join_all(members.endpoints.iter().map(|server| self.check_place(server))).await;
-        let mut warnings: Vec<String> = places
-            .into_iter()
-            .filter_map(|place| place.unavailable_reason)
-            .map(|reason| format!("sessions at an unreachable server are not terminated: {reason}"))
-            .collect();
+        let logins =
+            members.endpoints.iter().map(|server| self.connector.open_admin_session(server, &self.admin));
+        let mut warnings = Vec::new();
+        for (server, opened) in members.endpoints.iter().zip(join_all(logins).await) {
+            let Err(fault) = opened else { continue };
+            if is_interrupted(server, &fault).await
+                && self.check_place(server).await.unavailable_reason.is_none()
+            {
+                continue;
+            }
+            warnings.push(format!("sessions at an unreachable server are not terminated: {fault}"));
+        }
         warnings.extend(members.unlocated_warning());
         Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
     }
@@ -412,6 +422,11 @@ impl MySqlProvider {
         let unchecked = members.as_ref().err().map(|fault| at_server(self.primary(), fault.clone()));
         LoginActivity::merge(activities.chain(unchecked.map(Err)))
     }
+}
+
+/// Whether a call broke off at a server that Revolve has a route to.
+async fn is_interrupted(server: &Endpoint, fault: &Fault) -> bool {
+    is_transient(fault) && check_reachable(server, REACHABILITY_TIMEOUT).await.is_ok()
 }
 
 fn to_activity(server: &Endpoint, result: Result<SessionsByAddress, Fault>) -> Result<LoginActivity, Fault> {

@@ -111,6 +111,32 @@ impl RedisProvider {
         join_all(servers.iter().map(change)).await
     }
 
+    /// Also returns whether a server that is up may have missed the password.
+    async fn install_at_each(&self, request: &InstallRequest<'_>) -> Result<(ChangeResults, bool), Fault> {
+        let servers = self.discover_servers().await;
+        let (mut changes, mut results) = (Vec::new(), ChangeResults::default());
+        let mut may_catch_up = servers.iter().any(|server| server.discovery_fault().is_some());
+        for server in &servers {
+            match PasswordChange::prepare(server, request).await {
+                Ok(change) => changes.extend(change),
+                Err(fault) if server.must_respond() && !request.is_urgent => return Err(fault),
+                Err(fault) => {
+                    may_catch_up |= server.session().is_ok() || server.is_interrupted;
+                    results.add(Err(fault));
+                }
+            }
+        }
+        for change in changes {
+            let result = change.apply(&request.login.principal).await;
+            if !request.is_urgent {
+                result.clone()?;
+            }
+            may_catch_up |= result.is_err();
+            results.add(result);
+        }
+        Ok((results, may_catch_up))
+    }
+
     /// Logs in twice, then tries a wrong password: a server that accepts any password proves nothing.
     async fn verify_at(&self, server: &RedisServer, login: &Login) -> Result<Probe, Fault> {
         if server.is_interrupted || !server.is_relevant_for(&login.principal).await? {
@@ -180,14 +206,14 @@ impl Provider for RedisProvider {
     async fn probe(&self, login: &Login) -> Probe {
         let servers = self.discover_servers().await;
         let probes = servers.iter().map(|server| async move {
+            let probe = self.connector.probe_server(server, login).await;
+            if probe == Probe::Live {
+                return probe;
+            }
             match server.is_relevant_for(&login.principal).await {
-                Ok(true) => self.connector.probe_server(server, login).await,
+                Ok(true) => probe,
                 Ok(false) => Probe::Live,
-                Err(fault) => {
-                    // A refusal could also mean that this server does not have the user.
-                    let probe = self.connector.probe_server(server, login).await;
-                    if probe == Probe::Live { probe } else { Probe::Unknown(fault) }
-                }
+                Err(fault) => Probe::Unknown(fault),
             }
         });
         let mut failed: Vec<Probe> =
@@ -202,21 +228,10 @@ impl Provider for RedisProvider {
 
     async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
         let name = &request.login.principal;
-        let servers = self.discover_servers().await;
-        let (mut changes, mut results) = (Vec::new(), ChangeResults::default());
-        for server in &servers {
-            match PasswordChange::prepare(server, request).await {
-                Ok(change) => changes.extend(change),
-                Err(fault) if server.must_respond() && !request.is_urgent => return Err(fault),
-                Err(fault) => results.add(Err(fault)),
-            }
-        }
-        for change in changes {
-            let result = change.apply(name).await;
-            if !request.is_urgent {
-                result.clone()?;
-            }
-            results.add(result);
+        let (mut results, may_catch_up) = self.install_at_each(request).await?;
+        if may_catch_up {
+            // The test login would fail at a server that has missed the password for only a moment.
+            (results, _) = self.install_at_each(request).await?;
         }
         results.summarize(&format!("`{name}` has a new password"))
     }
@@ -321,8 +336,12 @@ impl Topology for RedisProvider {
 
     async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
         let servers = self.discover_servers().await;
+        // While Revolve's own password is being replaced, there may be no login to list the servers with.
+        let needs_session = servers.len() == 1 && login.principal != self.admin.principal;
         let probes = servers.iter().map(|server| async move {
-            let probe = match (self.connector.probe_server(server, login).await, server.discovery_fault()) {
+            let unlisted =
+                server.session().err().filter(|_| needs_session).or_else(|| server.discovery_fault());
+            let probe = match (self.connector.probe_server(server, login).await, unlisted) {
                 (Probe::Refused(_), Some(fault)) => Probe::Unknown(fault),
                 (probe, _) => probe,
             };

@@ -186,7 +186,13 @@ impl RedisConnector {
     ) -> (RedisServer, Vec<ReportedServer>) {
         let ReportedServer { endpoint, id, is_required, is_down } = reported;
         let opened = match self.check_safe_to_send(&endpoint) {
-            Ok(()) => self.open_admin_session(&endpoint, admin).await,
+            Ok(()) => match self.open_admin_session(&endpoint, admin).await {
+                // Such a server is skipped and reported by a later call, which must see the same refusal.
+                Err(fault) if !is_required && fault.class == FailureClass::WrongCredential => {
+                    self.open_admin_session(&endpoint, admin).await
+                }
+                opened => opened,
+            },
             Err(fault) => Err(fault),
         };
         let (session, others) = match opened {

@@ -56,9 +56,6 @@ impl Topology for LdapProvider {
                 *probe = moved;
             }
         }
-        if let Some(fault) = servers.blocking_fault().filter(|_| probes.iter().all(|it| it.1.is_accepted())) {
-            probes.push(("other servers".to_owned(), Probe::Unknown(fault.clone())));
-        }
         // Other directories usually hide their configuration, and then `endpoints` has to list the replicas.
         if self.settings().directory == DirectoryKind::ActiveDirectory
             && let Some(fault) = &servers.discovery_fault
