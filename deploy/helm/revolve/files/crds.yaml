@@ -1859,6 +1859,8 @@ spec:
                   - backup-failing
                   - history-lost
                   - delivery-failing
+                  - access-refused
+                  - server-unreachable
                   type: string
                 type: array
               kind:
