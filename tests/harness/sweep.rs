@@ -2,7 +2,7 @@
 //! the connection, and once by refusing the permission. No claim may be false, no working login may be lost, and each
 //! operation must finish once the fault is gone.
 
-#![expect(clippy::print_stdout, reason = "the numbers are the sweep's report")]
+#![expect(clippy::print_stdout, reason = "the progress is shown when a test fails")]
 
 mod calls;
 mod observations;
@@ -10,7 +10,7 @@ mod protocol;
 mod relay;
 mod steps;
 
-use std::{cell::RefCell, collections::BTreeMap, fmt::Display};
+use std::{cell::RefCell, collections::BTreeMap, fmt::Display, fs::File, io::Write as _};
 
 use model::resource::{
     credential::Strategy,
@@ -118,7 +118,10 @@ impl FaultSweep<'_> {
         self.sweep_tests("current", credential.current()).await;
         credential.finish().await;
         let ([cut, denied], kind) = (self.calls.totals(), &self.target.provider);
-        println!("swept `{kind}`: {cut} calls cut, {denied} denied");
+        if let Some(path) = std::env::var_os("REVOLVE_TEST_SWEEP_REPORT") {
+            let mut report = File::options().create(true).append(true).open(path).unwrap();
+            report.write_all(format!("{kind}: {cut} calls cut, {denied} denied\n").as_bytes()).unwrap();
+        }
         assert!(cut > 0 && denied > 0, "the target's calls do not pass a relay");
         let violations = self.violations.take();
         assert!(violations.is_empty(), "{}", violations.join("\n"));

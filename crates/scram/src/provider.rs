@@ -31,8 +31,14 @@ impl Provider for ScramProvider {
                 "`{admin}` is the administrative user and cannot revoke its own login"
             )));
         }
-        let places = self.places().await?;
-        if places.iter().all(|place| place.unavailable_reason.is_some()) {
+        let are_all_down =
+            |places: &[TargetPlace]| places.iter().all(|place| place.unavailable_reason.is_some());
+        let mut places = self.places().await?;
+        if are_all_down(&places) {
+            // One lost connection does not show that the addresses are wrong.
+            places = self.places().await?;
+        }
+        if are_all_down(&places) {
             issues.push(PreflightIssue::blocking(
                 "no server is reachable at the address that the cluster advertises for it, so logins cannot be tested",
             ));

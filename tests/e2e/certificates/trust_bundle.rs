@@ -172,15 +172,16 @@ async fn openbao_passes_the_sweep() {
     let node = &SingleNode::init();
     let (bao, calls) = (start_pki(node).await, SweptCalls::default());
     let params = [("url", calls.relay_url(&bao.url()))];
-    FaultSweep::for_accounts(
+    let mut sweep = FaultSweep::for_accounts(
         &calls,
         "trust-bundle",
         params,
         &[("token", &node.run("cat bao.token"))],
         &["ca"],
-    )
-    .run()
-    .await;
+    );
+    // A token that may not renew itself is reported when it is about to expire.
+    sweep.optional_calls = &["POST /v1/auth/token/renew-self"];
+    sweep.run().await;
 }
 
 fn target(bao: &Openbao, kind: &str, params: &str) -> String {

@@ -185,6 +185,8 @@ async fn openbao_passes_the_sweep() {
         &["shop"],
     );
     sweep.is_valid = Some(&is_valid);
+    // A token that may not renew itself is reported when it is about to expire.
+    sweep.optional_calls = &["POST /v1/auth/token/renew-self"];
     sweep.run().await;
 }
 

@@ -181,6 +181,8 @@ fn mongodb_call(request: &[u8]) -> WireCall {
         [&[0; 4], &request[4..8], &request[12..16], &[0; 5], &length_of(fields, 4).to_le_bytes(), fields]
             .concat();
     let needs_permission = !["sasl", "hello", "isMaster"].iter().any(|command| text.starts_with(command));
+    // A login's nonce would hide that it is repeated.
+    let text = if needs_permission { &text[..] } else { text.split(' ').next().unwrap() };
     respond(text, needs_permission.then(|| [&length_of(&body, 4).to_le_bytes()[..], &body].concat()))
 }
 

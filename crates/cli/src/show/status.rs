@@ -1,6 +1,6 @@
 //! Renders `revolve status`.
 
-use document::{OddVersion, Status, UnconfirmedRestore};
+use document::{OddVersion, Severity, Status, UnconfirmedRestore};
 use model::time::Time;
 
 use super::check::render_findings_by_cause;
@@ -27,6 +27,10 @@ impl TextView for Status {
         );
         if let Some(backup) = &self.continuous_backup {
             text.push_str(&format!("backup      {}\n", super::backup::describe_progress(backup, output)));
+        }
+        let critical = self.findings.iter().filter(|finding| finding.severity == Severity::Critical).count();
+        if critical > 0 {
+            text.push_str(&format!("critical    {critical} of the findings below\n"));
         }
         if self.leader.is_none() {
             text.push_str(
