@@ -108,8 +108,9 @@ impl FaultSweep<'_> {
     /// Also sweeps the tests of a login after `disturb` has changed it at the target, for example by locking it.
     pub async fn run_with(&self, disturb: impl AsyncFnOnce(&Login)) {
         let mut credential = steps::SweptCredential::start(self).await;
-        let retired = credential.rotate().await;
         credential.revoke().await;
+        // With alternating users, its many failed tests cannot lock the current account.
+        let retired = credential.rotate().await;
         self.sweep_observations(credential.current(), &retired).await;
         credential.has_faults = true;
         self.repeat("rotation", async || drop(credential.rotate().await)).await;

@@ -15,23 +15,46 @@ async fn included_users_are_not_rotated_but_are_revoked_in_memory() {
     let mut server = Redis::start_with("superuser", |_| format!("include {}\n", file.display())).await;
     let provider = connect(&test_target(&server, overlapping(), &App(&server)));
     let [old, new] = ["the_old_password", "the_new_password"].map(login);
-    let fault = provider.preflight(Requirements::rotation(&overlapping())).await.unwrap_err();
+    let fault = provider
+        .preflight(Requirements { current: Some(&old), ..Requirements::rotation(&overlapping()) })
+        .await
+        .unwrap_err();
     assert!(fault.message.contains("an `include` file defines users"), "{fault}");
     provider.install(&InstallRequest::initial(&new)).await.unwrap_err();
     server.open("app", new.password()).await.unwrap_err();
 
     let mut session = server.open("app", old.password()).await.unwrap();
-    let fault = provider.retire(&RetireRequest { login: &old, survivor: None }).await.unwrap_err();
-    assert!(fault.message.contains("was not saved"), "{fault}");
+    let request = RetireRequest { login: &old, survivor: None };
+    assert!(provider.retire(&request).await.unwrap().contains("was not saved"));
+    provider.sever(&request).await.unwrap();
+    assert!(matches!(
+        provider.probe_everywhere(&old).await[..],
+        [(_, Probe::Refused(_)), (_, Probe::Untestable(_))]
+    ));
     session.command("SET app:key 1").await.unwrap_err();
     server.open("app", old.password()).await.unwrap_err();
     assert_eq!(provider.inspector().list_logins().await.unwrap(), ["default"]);
+    provider.preflight(Requirements::rotation(&overlapping())).await.unwrap();
+    provider.install(&InstallRequest { is_urgent: true, ..InstallRequest::initial(&new) }).await.unwrap();
+    server.open("app", new.password()).await.unwrap();
 
     server.restart().await;
     // Test logins do not depend on Revolve's own user.
     server.run("ACL DELUSER revolve").await;
     assert_eq!(provider.probe(&old).await, Probe::Live);
     assert!(matches!(provider.probe(&new).await, Probe::Refused(_)));
+}
+
+#[tokio::test]
+async fn the_right_to_rewrite_does_not_outweigh_an_include_that_was_not_read() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("users.conf"), "user other off\n").unwrap();
+    let mut server =
+        Redis::start_with("superuser", |_| format!("include {}/*.conf\n", directory.path().display())).await;
+    create_users(&server).await;
+    let provider = connect(&test_target(&server, overlapping(), &App(&server)));
+    provider.install(&InstallRequest::initial(&login("the_new_password"))).await.unwrap_err();
+    server.restart().await;
 }
 
 #[tokio::test]

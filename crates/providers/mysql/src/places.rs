@@ -147,7 +147,7 @@ impl MySqlProvider {
             match self.may_be_refused_by_chance(server, login).await {
                 Ok(true) => probe = self.connector.probe(server, login).await,
                 Ok(false) => break,
-                Err(fault) if self.is_replacing_own_login(login, &fault) => break,
+                Err(fault) if self.lacks_admin_login(login, &fault) => break,
                 Err(fault) => return Probe::Unknown(fault),
             }
         }
@@ -167,9 +167,10 @@ impl MySqlProvider {
         Ok(!account.is_locked && methods.any(|method| method.accepts(login.password()) == Some(true)))
     }
 
-    /// While Revolve's own password is being replaced, there may be no login to read accounts with.
-    fn is_replacing_own_login(&self, login: &Login, fault: &Fault) -> bool {
-        fault.class == FailureClass::WrongCredential && login.principal == self.admin.principal
+    /// While Revolve's own password is being replaced, there may be no login to read accounts with. Neither is there
+    /// when an adoption tests the application's login as its own administrative user.
+    fn lacks_admin_login(&self, login: &Login, fault: &Fault) -> bool {
+        !is_transient(fault) && login.principal == self.admin.principal
     }
 
     async fn read_declared_account(
@@ -257,7 +258,9 @@ impl MySqlProvider {
             sleep(POLL_INTERVAL).await;
             (probes, discovery_fault) = self.probe_each_place(login).await;
         }
-        if let Some(fault) = discovery_fault {
+        if let Some(fault) = discovery_fault
+            .filter(|it| it.class == FailureClass::WrongCredential || !self.lacks_admin_login(login, it))
+        {
             return Err(fault);
         }
         Ok(if probes.len() > 1 { probes } else { Vec::new() })

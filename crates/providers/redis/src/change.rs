@@ -29,7 +29,13 @@ impl<'a> PasswordChange<'a> {
             return if server.is_required { Err(Fault::rejected(message)) } else { Ok(None) };
         };
         // Detect a server that cannot persist its users before changing them.
-        session.save_users().await.map_err(|fault| Fault { effect: Effect::None, ..fault })?;
+        // Without a working login, one that lasts until the next restart is better than none.
+        let persistence = if request.is_urgent {
+            session.user_persistence().await?
+        } else {
+            session.check_safe_to_save().await?
+        };
+        session.save_users_to(&persistence).await.map_err(|fault| Fault { effect: Effect::None, ..fault })?;
         let current = request.current.filter(|current| current.principal == *name);
         let current = current.map(|current| hash_password(current.password()));
         Ok(Some(Self {

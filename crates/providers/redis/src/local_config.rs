@@ -19,6 +19,8 @@ pub enum RewriteRisk {
     None,
     /// An `include` file defines a user or loads a module.
     Duplicates,
+    /// A user may come from the command line, or from an `include` file that was not read.
+    Suspected,
     Unknown,
 }
 
@@ -46,7 +48,7 @@ pub fn assess_rewrite(info: &str, users: &[String]) -> RewriteRisk {
         unexplained.insert(run.to_owned());
     }
     if unexplained.contains(run) || included.contains(&None) || is_included("include") {
-        return RewriteRisk::Unknown;
+        return RewriteRisk::Suspected;
     }
     RewriteRisk::None
 }

@@ -73,10 +73,11 @@ impl RedisSession {
                     "{place} could not restart after `CONFIG REWRITE`, because an `include` file defines users or loads modules: move the users to an `aclfile`"
                 ));
             } else if self.is_rewrite_confirmed
-                || (is_granted || risk == RewriteRisk::None) && !has_loaded_modules(&info)
+                || (is_granted && risk == RewriteRisk::Unknown || risk == RewriteRisk::None)
+                    && !has_loaded_modules(&info)
             {
                 persistence = UserPersistence::ConfigFile { is_confirmed: true };
-            } else if count_calls(&info, "config|rewrite") == 0 {
+            } else if risk == RewriteRisk::Suspected || count_calls(&info, "config|rewrite") == 0 {
                 persistence = UserPersistence::Unsafe(format!("{place} has no ACL file. {REWRITE_ADVICE}"));
             }
         }
@@ -97,13 +98,12 @@ impl RedisSession {
         self.save_users_to(&self.user_persistence().await?).await.map(drop)
     }
 
-    /// Returns `false` if the server has no file for its users.
+    /// Returns `false` if the server has no file that its users can safely be saved in.
     pub async fn save_users_to(&self, persistence: &UserPersistence) -> Result<bool, Fault> {
         let command = match persistence {
             UserPersistence::AclFile | UserPersistence::Unknown => ["ACL", "SAVE"],
             UserPersistence::ConfigFile { .. } => ["CONFIG", "REWRITE"],
-            UserPersistence::MemoryOnly => return Ok(false),
-            UserPersistence::Unsafe(reason) => return Err(Fault::rejected(reason)),
+            UserPersistence::MemoryOnly | UserPersistence::Unsafe(_) => return Ok(false),
         };
         match self.query_raw::<()>(&command).await {
             Ok(()) => Ok(true),

@@ -57,6 +57,7 @@ pub async fn run_checks(
     server: &RedisServer,
     settings: &RedisSettings,
     requirements: &Requirements<'_>,
+    is_urgent: bool,
 ) -> Result<PreflightResult, Fault> {
     let (admin, is_only_declared) = (settings.admin_user.as_str(), settings.network.servers.len() == 1);
     let session = server.session()?;
@@ -65,7 +66,7 @@ pub async fn run_checks(
     let has_admin_rights = result.issues.is_empty();
     let mut save_issue = None;
     if has_admin_rights {
-        save_issue = check_persistence(session, admin).await?;
+        save_issue = check_persistence(session, admin, is_urgent).await?;
         result.issues.extend(check_server(session, admin, is_only_declared).await?);
     }
     if requirements.strategy.is_none() {
@@ -150,7 +151,11 @@ async fn fix_if_denied(
 }
 
 /// Checks that a server can save its users and start from the saved file.
-async fn check_persistence(session: &RedisSession, admin: &str) -> Result<Option<PreflightIssue>, Fault> {
+async fn check_persistence(
+    session: &RedisSession,
+    admin: &str,
+    is_urgent: bool,
+) -> Result<Option<PreflightIssue>, Fault> {
     let place = &session.place;
     Ok(Some(match session.user_persistence().await? {
         UserPersistence::AclFile => return Ok(None),
@@ -169,6 +174,7 @@ async fn check_persistence(session: &RedisSession, admin: &str) -> Result<Option
         UserPersistence::Unknown => PreflightIssue::notice(format!(
             "{place} has no command `CONFIG`: without an ACL file, changes to its users are lost when it restarts"
         )),
+        UserPersistence::Unsafe(reason) if is_urgent => PreflightIssue::notice(reason),
         UserPersistence::Unsafe(reason) => PreflightIssue::blocking(reason),
     }))
 }

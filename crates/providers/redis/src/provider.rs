@@ -18,6 +18,7 @@ use types::{
     usage::{AccessRight, ObservedUsage},
 };
 
+use crate::persistence::UserPersistence;
 use crate::{
     change,
     change::{ChangeResults, PasswordChange},
@@ -73,7 +74,7 @@ impl RedisProvider {
         let mut repairs = Vec::new();
         let (mut issues, mut live_users, mut faults) = (Vec::new(), Vec::new(), Vec::new());
         for (index, server) in servers.iter().enumerate() {
-            match preflight::run_checks(server, self.connector.settings(), requirements).await {
+            match preflight::run_checks(server, self.connector.settings(), requirements, is_urgent).await {
                 Ok(result) => {
                     issues.push(result.issues);
                     repairs.extend(result.repair.map(|repair| (index, repair)));
@@ -189,13 +190,6 @@ impl Provider for RedisProvider {
         }
         for (index, repair) in repairs {
             let session = servers[index].session()?;
-            if let Err(fault) = session.check_safe_to_save().await {
-                // The checks have let this server pass with a notice.
-                if is_urgent {
-                    continue;
-                }
-                return Err(fault);
-            }
             session.set_user(&repair.user, &repair.rules).await?;
             session.save_users().await?;
         }
@@ -345,9 +339,20 @@ impl Topology for RedisProvider {
                 (Probe::Refused(_), Some(fault)) => Probe::Unknown(fault),
                 (probe, _) => probe,
             };
-            (server.endpoint.to_string(), probe)
+            let place = server.endpoint.to_string();
+            let Some(session) = server.session().ok().filter(|_| matches!(probe, Probe::Refused(_))) else {
+                return vec![(place, probe)];
+            };
+            match session.user_persistence().await {
+                Ok(UserPersistence::Unsafe(reason)) => {
+                    let unsaved = Probe::Untestable(format!("its users are not saved: {reason}"));
+                    vec![(place.clone(), probe), (format!("{place} after a restart"), unsaved)]
+                }
+                Ok(_) => vec![(place, probe)],
+                Err(fault) => vec![(place, Probe::Unknown(fault))],
+            }
         });
-        join_all(probes).await
+        join_all(probes).await.concat()
     }
 
     async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
