@@ -144,6 +144,17 @@ pub struct ProofContext {
     pub must_confirm_idle: bool,
     /// No consumer vouches that an idle session of the old value has been abandoned.
     pub counts_idle_sessions: bool,
+    /// Set if the step has to test the version that stays in use.
+    pub survivor_doubt: Option<SurvivorDoubt>,
+}
+
+/// Why the version that stays in use may not work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SurvivorDoubt {
+    /// It was verified too long ago.
+    Untested,
+    /// Its last login check was refused.
+    Refused,
 }
 
 impl ProofContext {

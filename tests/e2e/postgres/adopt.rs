@@ -212,6 +212,10 @@ async fn a_restored_server_is_repaired_but_a_disabled_user_is_only_reported() {
 
     admin.batch_execute("ALTER ROLE app NOLOGIN PASSWORD NULL").await.unwrap();
     node.run_until_success("revolve finding list | grep 'login-refused.*locked out'").await;
+    node.run_until_success(
+        "(revolve credential check shop || true) | grep 'retired value.*revolve rotate shop'",
+    )
+    .await;
     application.stop(WITHIN).await;
     assert!(!node.run("revolve rotation list").contains("rot-4"));
 }

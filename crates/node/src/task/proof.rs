@@ -3,12 +3,16 @@
 use model::{
     State,
     evidence::{EndedLogin, VersionEvidence},
-    process::rotation::{Rotation, RotationOrder},
+    process::rotation::{Rotation, RotationOrder, RotationStage},
     resource::credential::{Credential, Version},
+    time::Span,
 };
-use workers::task::{ProofContext, RotationContext};
+use workers::task::{ProofContext, RotationContext, SurvivorDoubt};
 
 use super::{SecretCipher, TaskError, build_publication};
+
+/// A version that was verified this recently is not tested again before the old one ends.
+const FRESH_VERIFICATION: Span = Span::seconds(10);
 
 pub(super) fn build_context(state: &State, credential: &Credential, rotation: &Rotation) -> ProofContext {
     let version = |number: &u32| state.versions().get(&(credential.name.clone(), *number));
@@ -43,11 +47,22 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         stores: None,
         store_change: rotation.readers.store_change.clone(),
         must_confirm_idle,
+        survivor_doubt: survivor_doubt(state, credential, rotation),
         counts_idle_sessions: must_confirm_idle
             || rotation.watch.is_active && state.is_timed_overlap(rotation),
         started_ago: state.now().since(rotation.started),
         verified_age: in_use.filter(|old| old.verified.is_some()).map(|old| state.now().since(old.created)),
     }
+}
+
+fn survivor_doubt(state: &State, credential: &Credential, rotation: &Rotation) -> Option<SurvivorDoubt> {
+    let number = credential.current.filter(|_| state.must_confirm_survivor(rotation))?;
+    if state.refused_logins().any(|check| check.credential == credential.name && check.version == number) {
+        return Some(SurvivorDoubt::Refused);
+    }
+    let verified = state.versions().get(&(credential.name.clone(), number))?.verified;
+    let is_stale = verified.is_none_or(|at| state.now().since(at) > FRESH_VERIFICATION);
+    (is_stale && rotation.stage == RotationStage::Retire).then_some(SurvivorDoubt::Untested)
 }
 
 /// Adds what the stores have to hold, if the step has to confirm that.

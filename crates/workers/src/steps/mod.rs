@@ -27,6 +27,7 @@ mod rollback;
 mod rotation;
 mod steady;
 mod stores;
+mod survivor;
 mod usage;
 mod watch;
 

@@ -9,6 +9,7 @@ use provider_sdk::{Fault, Provider};
 use super::{
     StepTools, key_ring,
     stores::{RepairMode, StoreStatus, confirm_store},
+    survivor,
     watch::find_old_use,
 };
 use crate::{
@@ -26,6 +27,9 @@ pub(super) async fn check_before_retiring(
     tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<Option<StepOutcome>, Fault> {
+    if let Some(outcome) = Box::pin(survivor::confirm(task, rotation, tools, provider)).await {
+        return Ok(Some(outcome));
+    }
     if let Some(outcome) = confirm_stores(rotation, tools).await? {
         return Ok(Some(outcome));
     }

@@ -9,7 +9,7 @@ use model::{
 };
 use provider_sdk::{Fault, FaultCause, KeyRules, LoginActivity, Provider, ValueOrigin};
 
-use super::{StepTools, done, keys, readers, wait_for_delay};
+use super::{StepTools, done, keys, readers, survivor, wait_for_delay};
 use crate::task::{RotationContext, StepTask};
 
 pub(super) async fn watch(
@@ -18,6 +18,13 @@ pub(super) async fn watch(
     tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
+    // After a repair the check goes on, because an unfinished one would count as having found no use.
+    if tools.lists_sessions(&task.target)
+        && let Some(failed @ StepOutcome::Failed { .. }) =
+            Box::pin(survivor::confirm(task, rotation, tools, provider)).await
+    {
+        return Ok(failed);
+    }
     let stores = readers::confirm_stores(rotation, tools).await;
     if let Ok(Some(outcome)) = stores {
         return Ok(outcome);

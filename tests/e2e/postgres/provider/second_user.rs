@@ -6,7 +6,7 @@ use model::{
     resource::credential::Strategy,
 };
 use provider_sdk::{IssueSeverity, PreflightIssue};
-use workers::task::{OpenedVersion, RotationContext};
+use workers::task::{OpenedVersion, RotationContext, SurvivorDoubt};
 
 use super::stage::{ProviderFixture, expect_success, failure_class};
 
@@ -292,6 +292,32 @@ async fn suggested_sql_turns_a_single_owner_into_two_users() {
 #[tokio::test]
 async fn a_managed_second_user_is_created_and_repaired() {
     check_revolve_creates_and_repairs_second_owner(Postgres::start().await).await;
+}
+
+#[tokio::test]
+async fn the_old_login_stays_until_a_refused_new_one_is_repaired() {
+    let (mut stage, run, first) = ProviderFixture::with_owner(Postgres::start().await).await;
+    stage.set_param("manage_second_user", true);
+    // The server has neither this version nor its user, as after a restore.
+    let second = stage.prepare_version(&run, Some(&first), 2).await;
+    let (current, survivor) = (Some(second.clone()), Some(second.clone()));
+    let mut retirement = RotationContext { retiring: vec![first.clone()], current, survivor, ..run };
+    retirement.proof.survivor_doubt = Some(SurvivorDoubt::Untested);
+    stage.perform(Step::Retire, &retirement).await;
+    stage.run_as(&second, MIGRATE).await;
+
+    stage.sql("postgres", "ALTER ROLE owner_b NOLOGIN PASSWORD NULL").await;
+    for step in [Step::Watch, Step::Retire] {
+        let outcome = stage.perform(step, &retirement).await;
+        assert!(outcome.to_string().contains("`owner_b` is disabled"), "{outcome}");
+    }
+    stage.run_as(&first, "SELECT 1").await;
+
+    stage.sql("postgres", "ALTER ROLE owner_b LOGIN PASSWORD 'another'").await;
+    stage.perform(Step::Watch, &retirement).await;
+    stage.run_as(&second, "SELECT 1").await;
+    expect_success(&stage.perform(Step::Retire, &retirement).await);
+    assert!(stage.postgres.try_login("owner", first.login.password()).await.is_err());
 }
 
 mod suite_topologies {

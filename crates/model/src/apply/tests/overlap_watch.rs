@@ -152,12 +152,14 @@ fn the_next_rotation_takes_over_only_an_idle_version_and_checks_it_again() {
     let next = machine.trigger();
     let rotation = machine.rotation(next);
     assert!(machine.state.must_confirm_idle(&rotation) && machine.state.must_confirm_stores(&rotation));
+    assert!(machine.state.must_confirm_survivor(&rotation));
     machine.attempt(Job::Rotation(next), Step::Retire, repaired());
     assert_eq!(machine.rotation(next).progress.retry.not_before, machine.now.plus(OVERLAP));
 
     machine.state.waive_reader_guard(next);
     let rotation = machine.rotation(next);
     assert!(!machine.state.must_confirm_idle(&rotation) && !machine.state.must_confirm_stores(&rotation));
+    assert!(!machine.state.must_confirm_survivor(&rotation));
     assert!(rotation.progress.retry.not_before <= machine.now);
 }
 

@@ -58,6 +58,18 @@ impl State {
             && !is_overdue
     }
 
+    /// Whether the old version has to stay while the target refuses the current one.
+    #[must_use]
+    pub fn must_confirm_survivor(&self, rotation: &Rotation) -> bool {
+        let current = self.credentials.get(&rotation.credential).and_then(|it| it.current);
+        matches!(rotation.stage, RotationStage::Drain | RotationStage::Retire)
+            && rotation.reverting.is_none()
+            && self.can_watch(rotation)
+            && self.may_delay_retirement(rotation)
+            && !self.is_observing()
+            && current.is_some_and(|it| !self.is_held(&rotation.credential, it))
+    }
+
     /// Nothing delays the end of a value that is revoked, exposed or expired, or a renewal that is needed now.
     fn may_delay_retirement(&self, rotation: &Rotation) -> bool {
         let name = &rotation.credential;

@@ -89,8 +89,9 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
         Vec::new()
     });
     let mut wire_issues: Vec<_> = match preflight_result {
-        Ok(issues) => {
+        Ok(mut issues) => {
             record_login_check(call, &state, kind, name, &issues, store_report.summary()).await?;
+            add_lockout_advice(&mut issues, checked);
             let template_issues = template_issues.into_iter().filter(|(_, issue)| !issues.contains(issue));
             let template_issues = template_issues.map(|(name, issue)| v1::Obstacle {
                 what: format!("template `{name}`: {}", issue.message),
@@ -106,6 +107,21 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
     }
     wire_issues.extend(store_report.issues.iter().map(issue_to_wire));
     Ok(v1::CheckResponse { obstacles: wire_issues, places: places.iter().map(place_to_wire).collect() })
+}
+
+/// Adds the next step to the refusal of a login that has replaced an earlier one.
+fn add_lockout_advice(issues: &mut [PreflightIssue], credential: Option<&Credential>) {
+    let Some(credential) = credential.filter(|it| it.current > Some(1)) else { return };
+    let next = match credential.rotation {
+        Some(id) => format!(
+            "See `revolve rotation get {id}`; if it is held, `revolve rotation abort {id}` returns to the old login"
+        ),
+        None => format!("To replace this one, run `revolve rotate {}`", credential.name),
+    };
+    for issue in issues.iter_mut().filter(|issue| issue.severity == IssueSeverity::LockedOut) {
+        issue.message =
+            format!("{}. If the target was restored, a retired value may work again. {next}", issue.message);
+    }
 }
 
 /// Does now what the leader does periodically, for the whole target or for one credential. Returns notices.
