@@ -17,10 +17,10 @@ async fn start_server() -> Postgres {
     server
 }
 
-fn provider_behind(server: &Postgres, pooler: &PgBouncer, kind: Option<&str>) -> Box<dyn Provider> {
+fn provider_behind(server: &Postgres, pooler_port: u16, kind: Option<&str>) -> Box<dyn Provider> {
     let application = App(server.address());
     let mut subject = test_target(server, &application);
-    subject.params.insert("consumer_port", pooler.port().to_string());
+    subject.params.insert("consumer_port", pooler_port.to_string());
     subject.params.extend(kind.map(|kind| ("pooler", kind.to_owned())));
     let access: Material = SecretString::from("administrator").into();
     provider_sdk::target::connect(&subject.target(), Some(&access), &NodeSettings::default()).unwrap()
@@ -32,15 +32,29 @@ async fn connections_that_cannot_be_closed_are_reported() {
     let pooler = PgBouncer::start_with_auth_file(&server, &[("orders_a", PASSWORD)]).await;
     let login = Login::new("orders_a", SecretString::from(PASSWORD));
     let request = RetireRequest { login: &login, survivor: None };
-    let provider = provider_behind(&server, &pooler, Some("pgbouncer"));
+    let provider = provider_behind(&server, pooler.port(), Some("pgbouncer"));
     let hidden = provider.inspector().hidden_sessions().await.unwrap().unwrap();
     assert!(hidden.contains("admin_users"), "{hidden}");
     assert_eq!(provider.sever(&request).await.unwrap().missed.len(), 1);
     for kind in [None, Some("none")] {
-        let provider = provider_behind(&server, &pooler, kind);
+        let provider = provider_behind(&server, pooler.port(), kind);
         assert_eq!(provider.inspector().hidden_sessions().await.unwrap(), None);
         assert!(provider.sever(&request).await.unwrap().missed.is_empty());
     }
+}
+
+#[tokio::test]
+async fn a_silent_console_is_awaited_only_once() {
+    let server = start_server().await;
+    let console = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let provider = provider_behind(&server, console.local_addr().unwrap().port(), Some("pgbouncer"));
+    let login = Login::new("orders_a", SecretString::from(PASSWORD));
+    let request = RetireRequest { login: &login, survivor: None };
+    assert_eq!(provider.sever(&request).await.unwrap().missed.len(), 1);
+    // Another attempt would now be refused.
+    drop(console);
+    let hidden = provider.inspector().hidden_sessions().await.unwrap().unwrap();
+    assert!(hidden.contains("the console does not respond"), "{hidden}");
 }
 
 mod suite_topologies {
@@ -56,7 +70,7 @@ mod suite_topologies {
         let surviving = connect(address, "orders_b", PASSWORD, "postgres").await.unwrap();
         let namesake = connect(address, "orders_a", PASSWORD, "unrelated").await.unwrap();
         let [old, new] = ["orders_a", "orders_b"].map(|name| Login::new(name, SecretString::from(PASSWORD)));
-        let provider = provider_behind(&server, &pooler, Some("pgbouncer"));
+        let provider = provider_behind(&server, pooler.port(), Some("pgbouncer"));
         assert_eq!(provider.inspector().hidden_sessions().await.unwrap(), None);
 
         // The roles keep their passwords and their sessions at the server, so only the console can end a connection.

@@ -3,8 +3,11 @@
 use api::v1::{self, GetRotationRequest, TriggerScheduleRequest, resource::Kind as Message};
 use document::{Rotation, Span, TestResult, evidence::find_exceptions, kind::Kind, wording};
 use model::{
-    caps, evidence::describe_login_use, features::gates::gate_password::PasswordEvidence,
-    process::attempt::PlaceStatus, time::Time,
+    caps,
+    evidence::{UNSEEN_CLIENTS, describe_login_use},
+    features::gates::gate_password::PasswordEvidence,
+    process::attempt::PlaceStatus,
+    time::Time,
 };
 use revolve_client::Client;
 
@@ -262,7 +265,7 @@ fn describe_key_stage(stage: &str) -> &str {
 }
 
 /// Ends the sentence about a settled rotation with what is known about its old version.
-fn describe_proof(rotation: &v1::Rotation, credential: &v1::Credential, details: &str) -> String {
+fn describe_proof(rotation: &v1::Rotation, credential: &v1::Credential, details: &str) -> (String, ExitKind) {
     let (name, old) = (&rotation.credential, rotation.from_version);
     let is_refused =
         credential.versions.iter().any(|version| version.number == old && version.refused_ms > 0);
@@ -271,14 +274,17 @@ fn describe_proof(rotation: &v1::Rotation, credential: &v1::Credential, details:
     let is_refused_so_far = of_old().any(|test| test.has_status(PlaceStatus::RefusedSoFar))
         && of_old()
             .all(|test| test.has_status(PlaceStatus::RefusedSoFar) || test.has_status(PlaceStatus::Refused));
-    if is_refused && is_key_rotation(rotation) {
+    let proof = if is_refused && is_key_rotation(rotation) {
         format!("and the check URLs refuse version {old}.")
     } else if is_refused && of_old().any(|test| test.is_of_certificate()) {
         format!("and version {old} is no longer valid at its issuer.")
     } else if is_refused {
-        format!("and the target refuses version {old}.{}", describe_fixed_passwords(&tests))
+        let has_unseen_clients = rotation.history.iter().any(|passage| passage.note.contains(UNSEEN_CLIENTS));
+        let limit = if has_unseen_clients { format!(" But {UNSEEN_CLIENTS}.") } else { String::new() };
+        format!("and the target refuses version {old}.{}{limit}", describe_fixed_passwords(&tests))
     } else if let Some(exceptions) = find_exceptions(of_old()) {
-        format!("and version {old} is {exceptions}; {details}.{}", describe_fixed_passwords(&tests))
+        let listeners = describe_fixed_passwords(&tests);
+        return (format!("and version {old} is {exceptions}; {details}.{listeners}"), ExitKind::Attention);
     } else if is_refused_so_far {
         format!(
             "and version {old} is refused so far. Revolve tests it until the target's delay has passed; {details}."
@@ -287,7 +293,8 @@ fn describe_proof(rotation: &v1::Rotation, credential: &v1::Credential, details:
         format!("but version {old} still worked at the last test; {details}.")
     } else {
         format!("but no test could show that version {old} is refused; {details}.")
-    }
+    };
+    (proof, ExitKind::Done)
 }
 
 /// Names the listeners that still accept the old value. A gate's fixed password is meant to outlive rotations.
@@ -328,7 +335,8 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
     match rotation.stage.as_str() {
         "settled" if *old == 0 => (format!("{rotated}."), ExitKind::Done),
         "settled" => {
-            (format!("{rotated}, {}", describe_proof(rotation, credential, &details)), ExitKind::Done)
+            let (proof, exit) = describe_proof(rotation, credential, &details);
+            (format!("{rotated}, {proof}"), exit)
         }
         "drain" if !rotation.first_use_advice.is_empty() && rotation.used_by.is_empty() => {
             (format!("`{name}` has version {new}, but {}.", rotation.first_use_advice), ExitKind::Attention)
@@ -376,7 +384,30 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
 
 #[cfg(test)]
 mod tests {
-    use super::{TestResult, conclude, describe_fixed_passwords, v1};
+    use super::{ExitKind, TestResult, UNSEEN_CLIENTS, conclude, describe_fixed_passwords, v1};
+
+    #[test]
+    fn the_last_line_names_the_limits_of_the_proof() {
+        let tests = [("pg", "refused"), ("pool", "cannot be asked")].map(|(place, result)| v1::TestResult {
+            subject: "db@1".into(),
+            place: place.into(),
+            result: result.into(),
+            ..Default::default()
+        });
+        let rotation = v1::Rotation {
+            credential: "db".into(),
+            stage: "settled".into(),
+            from_version: 1,
+            evidence: tests.to_vec(),
+            history: vec![v1::Passage { note: UNSEEN_CLIENTS.into(), ..Default::default() }],
+            ..Default::default()
+        };
+        let (sentence, exit) = conclude(&rotation, &v1::Credential::default());
+        assert!(sentence.contains("except at pool") && matches!(exit, ExitKind::Attention), "{sentence}");
+        let versions = vec![v1::Version { number: 1, refused_ms: 1, ..Default::default() }];
+        let (sentence, exit) = conclude(&rotation, &v1::Credential { versions, ..Default::default() });
+        assert!(sentence.contains(UNSEEN_CLIENTS) && matches!(exit, ExitKind::Done), "{sentence}");
+    }
 
     #[test]
     fn a_waiting_rotation_says_only_what_was_seen() {

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::exceptions::is_refused_except_sessions;
 pub use self::{
-    exceptions::{OPEN_SESSIONS, RefusalExceptions},
+    exceptions::{OPEN_SESSIONS, RefusalExceptions, UNSEEN_CLIENTS},
     grant::{GrantEvidence, TestedPlaces},
     revival::{EndedLogin, RecordRevivedLogins},
     rights::KeyRights,

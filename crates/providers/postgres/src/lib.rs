@@ -154,7 +154,13 @@ impl TargetKind for Postgres {
         let connector = PostgresConnector::new(settings, ClientCertificate::from_access(&access)?.as_ref())?;
         let admin = Login::new(connector.settings().admin_user.clone(), access);
         let secrets = target.secrets.clone();
-        Ok(Box::new(PostgresProvider { connector, admin, secrets, topology: Mutex::default() }))
+        Ok(Box::new(PostgresProvider {
+            connector,
+            admin,
+            secrets,
+            topology: Mutex::default(),
+            is_console_silent: false.into(),
+        }))
     }
 }
 
@@ -202,6 +208,8 @@ struct PostgresProvider {
     secrets: SecretPolicy,
     /// Holds the sessions that the operations of one step share, because logging in costs more than the statements.
     topology: Mutex<Option<Arc<ServerTopology>>>,
+    /// A login to the pooler's console has timed out, so this step does not wait for another.
+    is_console_silent: std::sync::atomic::AtomicBool,
 }
 
 impl PostgresProvider {

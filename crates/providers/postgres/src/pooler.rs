@@ -3,7 +3,7 @@
 //!
 //! The admin login is sent to the consumers' address only if the target declares `pooler: pgbouncer`.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use provider_sdk::{Fault, RetireRequest, certificate::ClientCertificate, network::is_loopback};
 use tokio::time::timeout;
@@ -17,6 +17,9 @@ use crate::{
 const CONSOLE_DATABASE: &str = "pgbouncer";
 /// The first version with `KILL_CLIENT`. The older `KILL` closes the connections of every user.
 const KILL_CLIENT_SINCE: (u32, u32) = (1, 24);
+/// The replacement of a revoked login waits for the console. Version 1.18 never responds to a login there if it would
+/// need `auth_query` to find the user.
+const CONSOLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl PostgresProvider {
     /// Describes the connections at a declared PgBouncer that Revolve cannot close.
@@ -83,16 +86,21 @@ impl PostgresProvider {
         }
         let connector =
             PostgresConnector::new(consumer, ClientCertificate::from_access(&self.admin.material)?.as_ref())?;
-        let client = connector.open_client(&self.admin, CONSOLE_DATABASE).await.map_err(|fault| {
-            fault.with_advice("check that PgBouncer is running, and its `admin_users` and `auth_dbname`")
-        })?;
-        Ok(Some(AdminConsole { client, timeout: settings.connect_timeout }))
+        if !self.is_console_silent.load(Ordering::Relaxed)
+            && let Ok(opened) =
+                timeout(CONSOLE_TIMEOUT, connector.open_client(&self.admin, CONSOLE_DATABASE)).await
+        {
+            let advice = "check that PgBouncer is running, and its `admin_users` and `auth_dbname`";
+            return Ok(Some(AdminConsole { client: opened.map_err(|fault| fault.with_advice(advice))? }));
+        }
+        self.is_console_silent.store(true, Ordering::Relaxed);
+        Err(Fault::unreachable("the console does not respond")
+            .with_advice("it needs PgBouncer 1.24 or later, `admin_users` and `auth_dbname`"))
     }
 }
 
 struct AdminConsole {
     client: Client,
-    timeout: Duration,
 }
 
 impl AdminConsole {
@@ -170,7 +178,7 @@ impl AdminConsole {
         &self,
         command: &str,
     ) -> Result<Result<Vec<SimpleQueryMessage>, tokio_postgres::Error>, Fault> {
-        let response = timeout(self.timeout, self.client.simple_query(command)).await;
+        let response = timeout(CONSOLE_TIMEOUT, self.client.simple_query(command)).await;
         response.map_err(|_| Fault::unreachable(format!("PgBouncer did not respond to `{command}` in time")))
     }
 }

@@ -12,7 +12,6 @@ use model::{
 };
 use provider_sdk::{Fault, Provider, target::find_target_kind};
 
-use super::proxy;
 use crate::task::{RotationContext, StepTask};
 
 /// Failed attempts after which a step only reports a failed call about sessions. A replacement may be waiting.
@@ -27,15 +26,17 @@ pub(super) async fn describe(task: &StepTask, provider: &dyn Provider) -> Result
     }
 }
 
-/// Returns the place that limits the proof, if there is one. `hidden` is the result of [`describe`].
+/// Returns the place that limits the proof, if there is one. `hidden` is the result of [`describe`], and `unseen`
+/// describes the clients of an undeclared proxy.
 pub(super) fn to_exception(
     task: &StepTask,
     hidden: Option<&str>,
+    unseen: Option<&str>,
     is_revoked: bool,
 ) -> Option<PlaceObservation> {
     let note = match hidden {
         Some(note) => note,
-        None if is_revoked => proxy::describe_unseen_clients(task)?,
+        None if is_revoked => unseen?,
         None => return None,
     };
     let limits_proof = find_target_kind(&task.target.provider)

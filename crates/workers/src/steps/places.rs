@@ -208,19 +208,20 @@ pub(super) fn sever_outcome(
     rotation: &RotationContext,
     closed: &ClosedSessions,
     hidden: Option<String>,
+    unseen: Option<String>,
 ) -> StepOutcome {
     let spared = proxy::describe_spared_clients(task, rotation);
     let hidden = hidden.into_iter().chain(spared).reduce(|first, second| format!("{first}; {second}"));
     let mut places = Vec::new();
     for version in rotation.retiring.iter().map(|version| version.number) {
         let missed = closed.missed.iter().map(|(place, reason)| missed_sessions(place, reason));
-        let exception =
-            open_sessions::to_exception(task, hidden.as_deref(), rotation.proof.revoked.contains(&version));
+        let is_revoked = rotation.proof.revoked.contains(&version);
+        let exception = open_sessions::to_exception(task, hidden.as_deref(), unseen.as_deref(), is_revoked);
         places.extend(missed.chain(exception).map(|observation| VersionObservation { version, observation }));
     }
     let mut notes = vec![describe_closed_sessions(closed)];
     notes.extend(hidden);
-    notes.extend(proxy::describe_unseen_clients(task).map(str::to_owned));
+    notes.extend(unseen);
     StepOutcome::Observed { note: notes.join("; "), places }
 }
 

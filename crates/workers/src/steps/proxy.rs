@@ -1,10 +1,20 @@
 //! Proxies that do not read passwords from the target. One that reads a store, as RDS Proxy does, learns a new login only when
 //! it is published, so it is probed there after the stores have been updated.
 
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
-use model::process::attempt::{FailureClass, PlaceObservation, PlaceStatus, Step};
-use provider_sdk::{Fault, Login, Probe, Provider, rds_host::is_rds_proxy, target::find_target_kind};
+use futures::future::{join, join_all};
+use model::{
+    evidence::UNSEEN_CLIENTS,
+    process::attempt::{FailureClass, PlaceObservation, PlaceStatus, Step},
+};
+use provider_sdk::{
+    Fault, Login, Probe, Provider,
+    network::{Endpoint, parse_endpoints},
+    rds_host::is_rds_proxy,
+    target::find_target_kind,
+};
+use tokio::net::lookup_host;
 
 use super::{places::probe_for_consumers, rotation::candidate};
 use crate::{
@@ -19,6 +29,7 @@ const CONSUMER_PLACE: &str = "the consumers' address";
 const PROXY_PARAMS: [&str; 3] = ["consumer_host", "consumer_port", "consumer_tls"];
 /// How long the test of a retired login at a proxy may take. This node may have no route to it.
 const RETIRED_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether consumers connect to a proxy that reads one of the credential's stores.
 pub(super) fn reads_store(task: &StepTask, rotation: &RotationContext) -> bool {
@@ -101,7 +112,7 @@ pub(super) async fn test_retired_login(
             let was_tested = accepted.keys().any(|known| !known.is_empty() && !is_listed(known));
             let needs_test = was_tested || rotation.proof.revoked.contains(&version.number);
             let only_forwards = task.target.params.get("pooler").is_some_and(|kind| kind.trim() == "none");
-            if only_forwards || !needs_test {
+            if only_forwards || !needs_test || is_direct(task).await {
                 return Err(format!("{place}, where consumers connect, could not be tried: {reason}"));
             }
             (PlaceStatus::CannotBeAsked, reason)
@@ -133,18 +144,50 @@ pub(super) async fn probe_within(
 
 /// A pooler checks a client's password only when it connects. An idle client has no session at the server to close, and
 /// shares the pool again once its user has a new password. If the target declares `pooler`, its provider reports them.
-pub(super) fn describe_unseen_clients(task: &StepTask) -> Option<&'static str> {
-    let note = "if consumers connect through a pooler, its open connections may still work: after a leak, restart it";
-    let target = &task.target;
-    if !may_have_proxy(task) || target.params.contains_key("pooler") {
+pub(super) async fn describe_unseen_clients(task: &StepTask) -> Option<String> {
+    if !may_have_proxy(task) || task.target.params.contains_key("pooler") || is_direct(task).await {
         return None;
     }
-    let is_server = find_target_kind(&target.provider).is_ok_and(|kind| {
-        let addresses = kind.address(target).ok().zip(kind.server_address(target).ok());
-        addresses
-            .is_some_and(|(consumers, server)| consumers.host == server.host && consumers.port == server.port)
-    });
-    (!is_server).then_some(note)
+    let hint =
+        if task.target.provider == "postgres" { " (without a pooler, set `pooler: none`)" } else { "" };
+    Some(format!("{UNSEEN_CLIENTS}: after a leak, restart it{hint}"))
+}
+
+/// Whether the consumers' address is known to be that of a declared server, possibly under another name.
+async fn is_direct(task: &StepTask) -> bool {
+    let Some((consumer, servers)) = declared_endpoints(task) else { return false };
+    if servers.contains(&consumer) {
+        return true;
+    }
+    let (used, known) = join(resolve(consumer), join_all(servers.into_iter().map(resolve))).await;
+    let known = known.concat();
+    // A server that is declared by its IPv4 address can have a name with an IPv6 address too.
+    used.iter().any(|it| known.contains(it))
+        && used
+            .iter()
+            .all(|it| known.contains(it) || known.iter().all(|other| other.is_ipv4() != it.is_ipv4()))
+}
+
+/// Returns the consumers' endpoint and those of the servers.
+fn declared_endpoints(task: &StepTask) -> Option<(Endpoint, Vec<Endpoint>)> {
+    let target = &task.target;
+    let kind = find_target_kind(&target.provider).ok()?;
+    let (consumer, server) = (kind.address(target).ok()?, kind.server_address(target).ok()?);
+    let port = server.port?;
+    let mut servers = vec![Endpoint { host: server.host?, port }];
+    for name in ["endpoints", "standbys"] {
+        let declared = target.params.get(name).map(String::as_str);
+        servers.extend(parse_endpoints(name, declared, port).unwrap_or_default());
+    }
+    Some((Endpoint { host: consumer.host?, port: consumer.port? }, servers))
+}
+
+/// A name that cannot be resolved matches no other.
+async fn resolve(endpoint: Endpoint) -> Vec<SocketAddr> {
+    match deadline::at_most(LOOKUP_TIMEOUT, lookup_host((endpoint.host, endpoint.port))).await {
+        Some(Ok(addresses)) => addresses.collect(),
+        Some(Err(_)) | None => Vec::new(),
+    }
 }
 
 /// A pooler does not show which password a client has used, so a user that stays in use keeps its connections there.

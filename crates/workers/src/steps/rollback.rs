@@ -150,7 +150,7 @@ async fn retire_and_close_sessions(
     let mut closed = provider.sever(request).await?;
     closed.count += closed_early;
     notes.push(describe_closed_sessions(&closed));
-    let exception = open_sessions::to_exception(task, hidden.as_deref(), false);
+    let exception = open_sessions::to_exception(task, hidden.as_deref(), None, false);
     Ok(closed.missed.iter().map(|(place, reason)| missed_sessions(place, reason)).chain(exception).collect())
 }
 

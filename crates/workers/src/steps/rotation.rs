@@ -13,7 +13,7 @@ use provider_sdk::{
 
 use super::{
     StepTools, certificate, done, inherited, join_notes, keys, no_such_step, open_sessions, placeholder,
-    places, proof, publish, readers, retry_delay, rollback, steady, wait_for_delay, watch,
+    places, proof, proxy, publish, readers, retry_delay, rollback, steady, wait_for_delay, watch,
 };
 use crate::{
     crash::crash_point,
@@ -307,7 +307,8 @@ async fn sever(
         Err(fault) if !total.missed.is_empty() => Some(fault.message),
         hidden => hidden?,
     };
-    Ok(places::sever_outcome(task, rotation, &total, hidden))
+    let unseen = proxy::describe_unseen_clients(task).await;
+    Ok(places::sever_outcome(task, rotation, &total, hidden, unseen))
 }
 
 /// Returns the requirements that a rotation checks before it changes anything.
@@ -359,5 +360,6 @@ pub(super) fn without_effect(mut fault: Fault) -> Fault {
 }
 
 pub(super) fn with_store_context(fault: Fault, store: &str, path: &str) -> Fault {
-    fault.with_context(&format!("store `{store}`, secret `{path}`"))
+    let prefix = model::process::attempt::STORE_FAILURE_PREFIX;
+    fault.with_context(&format!("{prefix}{store}`, secret `{path}`"))
 }

@@ -90,6 +90,20 @@ async fn retired_login_that_works_at_a_pooler_stays_pending() {
 }
 
 #[tokio::test]
+async fn another_name_for_the_server_does_not_limit_the_proof() {
+    let mut stage = ProviderFixture::new().await;
+    let mut run = stage.alternating_rotation();
+    let old = stage.publish_version(&run, None, 1).await;
+    (run.retiring, run.proof.revoked) = (vec![old], vec![1]);
+    stage.set_param("consumer_host", "localhost");
+    let closed = stage.perform(Step::Sever, &run).await;
+    assert!(matches!(&closed, StepOutcome::Observed { places, .. } if places.is_empty()), "{closed:?}");
+    stage.set_param("consumer_port", port::free());
+    let closed = stage.perform(Step::Sever, &run).await;
+    assert!(expect_success(&closed).contains("`pooler: none`"), "{closed:?}");
+}
+
+#[tokio::test]
 async fn connections_left_at_a_declared_pooler_limit_the_proof() {
     let mut stage = ProviderFixture::new().await;
     let run = stage.single_user_rotation();

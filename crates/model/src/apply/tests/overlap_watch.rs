@@ -12,7 +12,7 @@ use crate::{
     level::Level,
     name::RotationId,
     process::{
-        attempt::{FailureClass, Job, Step, StepOutcome, UnfinishedStep},
+        attempt::{FailureClass, Job, Step, StepFailure, StepOutcome, UnfinishedStep},
         rotation::RotationStage,
     },
     refusal::Code,
@@ -244,4 +244,36 @@ fn the_first_servers_of_a_secret_are_read_soon_and_kept_while_it_is_declared() {
     assert_eq!(machine.credential().first_servers_at(&name("kv"), "orders").unwrap().servers, ["pool"]);
     machine.ok(credential("orders-db", alternating()));
     assert_eq!(machine.credential().first_servers, []);
+}
+
+#[test]
+fn a_revocation_waits_for_a_failed_request_only_at_the_target() {
+    let [store, target] = ["store `kv`: it is down", "it is down"].map(|message| StepOutcome::Failed {
+        failure: StepFailure { class: FailureClass::Unreachable, message: message.into() },
+        retry_after: Span(0),
+    });
+    for (level, earlier, in_flight, waits) in [
+        (Level::SIXTH, [&store, &store], None, false),
+        (Level::SIXTH, [&store, &store], Some(&store), false),
+        (Level::SIXTH, [&store, &store], Some(&target), true),
+        (Level::SIXTH, [&target, &store], None, true),
+        (Level::SIXTH, [&store, &target], None, true),
+        (Level::FIFTH, [&store, &store], None, true),
+    ] {
+        let mut machine = Machine::alternating();
+        machine.ok(RaiseLevel { to: level });
+        let id = machine.trigger();
+        let job = Job::Rotation(id);
+        machine.perform(id, &[Step::Prepare]);
+        for outcome in earlier {
+            machine.attempt(job, Step::Install, outcome.clone());
+        }
+        let cancelled = in_flight.map(|outcome| (machine.begin(job, Step::Install), outcome.clone()));
+        machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+        if let Some((fence, outcome)) = cancelled {
+            machine.finish(job, fence, outcome);
+        }
+        let not_before = machine.rotation(id).progress.retry.not_before;
+        assert_eq!(not_before > machine.now, waits, "{earlier:?}, {in_flight:?}");
+    }
 }

@@ -137,7 +137,7 @@ impl Apply for FinishAttempt {
         if progress.attempt.is_none() && progress.retry.cancelled_fence == Some(self.fence) {
             let is_recorded = state.record_attempt_ended(self.job, self.fence, &self.outcome);
             // A failed request may still reach the target or store, so wait for the deadline.
-            return Ok(match (self.outcome.is_uncertain(), is_recorded) {
+            return Ok(match (state.must_await_deadline(self.job, &self.outcome), is_recorded) {
                 (true, false) => CommandEffect::Unchanged,
                 (true, true) => CommandEffect::Changed,
                 (false, _) => state.release_cancelled_attempt(self.job),

@@ -30,6 +30,9 @@ pub use unfinished::{PlaceholderKey, UnfinishedStep};
 /// Starts the note for [`StepOutcome::StillLive`]. Rows from before feature level 5 have no other mark of that outcome.
 pub(crate) const STILL_LIVE_PREFIX: &str = "still live: ";
 
+/// Starts the message of a step that has failed at a store, with no request to the target outstanding.
+pub const STORE_FAILURE_PREFIX: &str = "store `";
+
 /// One action that a worker performs at a target or store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Step {

@@ -67,6 +67,7 @@ impl State {
             );
         };
         let attempt = rotation.progress.attempt.take();
+        self.track_target_doubt(&mut rotation, outcome);
         let awaits_quiet = event == RotationEvent::InUse && !matches!(outcome, StepOutcome::InUse { .. });
         if !awaits_quiet {
             self.record_outcome_in_history(&mut rotation, outcome);
@@ -111,10 +112,8 @@ impl State {
             rotation.failed_retirements = rotation.failed_retirements.saturating_add(1);
             // Repeated retirements back off from feature level 3 on.
             if self.level() >= Level::THIRD && next == RotationStage::Retire {
-                rotation.progress.retry = rotation
-                    .progress
-                    .retry
-                    .no_sooner_than(self.now().plus(retire_backoff(rotation.failed_retirements)));
+                let retry_at = self.now().plus(retire_backoff(rotation.failed_retirements));
+                rotation.progress.retry = rotation.progress.retry.no_sooner_than(retry_at);
             }
         }
         if event == RotationEvent::Drained {

@@ -66,6 +66,10 @@ impl State {
             return;
         };
         self.add_history_entry(&mut rotation, "turned around by a revocation".to_owned());
+        // A request that may still reach a store cannot make the target accept a value.
+        if let Some(settled_by) = rotation.readers.target_settled_by.take() {
+            rotation.progress.retry.settled_by = settled_by;
+        }
         rotation.progress.retry = rotation.progress.retry.after_cancelling(cancelled);
         rotation.failed_retirements = 0;
         rotation.drain_until = None;

@@ -12,7 +12,7 @@ use crate::{
     finding::Kind,
     level::Level,
     name::{CredentialName, RotationId},
-    process::attempt::{FailureClass, StepFailure},
+    process::attempt::{FailureClass, Job, STORE_FAILURE_PREFIX, StepFailure, StepOutcome},
     resource::schedule::OverlapEndAction,
     time::Time,
 };
@@ -30,6 +30,8 @@ pub struct ReaderGuard {
     pub is_waived: bool,
     /// The stores hold the current version, so a person may be asked to end the old one.
     pub are_stores_confirmed: bool,
+    /// The retry state's `settled_by` before failures at stores extended it. A revocation waits only until then.
+    pub target_settled_by: Option<Time>,
 }
 
 impl State {
@@ -101,6 +103,29 @@ impl State {
             rotation.progress.retry = rotation.progress.retry.after_cancelling(None);
         }
         self.write_rotation(rotation);
+    }
+
+    /// Key rings do not count, because a late write to a store would make verifiers trust a revoked key again.
+    fn is_store_failure(&self, rotation: &Rotation, outcome: &StepOutcome) -> bool {
+        let StepOutcome::Failed { failure, .. } = outcome else { return false };
+        self.level() >= Level::SIXTH
+            && rotation.ring.is_none()
+            && failure.message.starts_with(STORE_FAILURE_PREFIX)
+    }
+
+    /// Must be called before `outcome` changes the retry state.
+    pub(super) fn track_target_doubt(&self, rotation: &mut Rotation, outcome: &StepOutcome) {
+        if outcome.is_uncertain() {
+            let before = rotation.readers.target_settled_by.unwrap_or(rotation.progress.retry.settled_by);
+            rotation.readers.target_settled_by = self.is_store_failure(rotation, outcome).then_some(before);
+        }
+    }
+
+    /// Whether the job has to wait for the deadline of a cancelled attempt that has ended with `outcome`.
+    pub(in crate::process) fn must_await_deadline(&self, job: Job, outcome: &StepOutcome) -> bool {
+        let Job::Rotation(id) = job else { return outcome.is_uncertain() };
+        let retiring = self.rotations.get(&id).filter(|it| it.stage == RotationStage::Retire);
+        outcome.is_uncertain() && !retiring.is_some_and(|it| self.is_store_failure(it, outcome))
     }
 
     pub(super) fn record_store_change(&mut self, mut rotation: Rotation, change: &str) {
