@@ -4,13 +4,13 @@ use crate::unescape::{self, SecretText};
 
 const MIN_COLUMN_WIDTH: usize = 12;
 /// A longer line has not been wrapped.
-const MAX_LINE_BYTES: usize = 1024;
+pub(crate) const MAX_LINE_BYTES: usize = 1024;
 
 #[derive(Default)]
 pub(crate) struct JoinedText {
     pub text: SecretText,
-    /// Where each piece starts in `text`, and where its line starts in the original.
-    pieces: Vec<(usize, usize)>,
+    /// Where each piece starts in `text`, and where it or its line starts in the original.
+    pub pieces: Vec<(usize, usize)>,
 }
 
 impl JoinedText {
@@ -19,7 +19,12 @@ impl JoinedText {
         self.pieces[..count].last().map_or(0, |(_, line_start)| *line_start)
     }
 
-    fn push(&mut self, piece: &str, line_start: usize) {
+    pub(crate) fn original_position(&self, position: usize) -> usize {
+        let count = self.pieces.partition_point(|(start, _)| *start <= position);
+        self.pieces[..count].last().map_or(0, |(start, original)| original + (position - start))
+    }
+
+    pub(crate) fn push(&mut self, piece: &str, line_start: usize) {
         self.pieces.push((self.text.len(), line_start));
         self.text.push_str(piece);
     }

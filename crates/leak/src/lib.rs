@@ -14,6 +14,7 @@ pub mod fuzz;
 mod gap;
 mod guess;
 mod joined;
+mod line_breaks;
 mod masked;
 mod private_key;
 mod report;

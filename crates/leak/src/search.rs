@@ -14,9 +14,11 @@ use crate::{
     decode::{DecodedPart, InputDecoder, LineOf, SearchFlow, WorkBudget},
     digest,
     gap::SearchGap,
-    guess, key_digest, private_key,
+    guess,
+    joined::JoinedText,
+    key_digest, line_breaks, private_key,
     shape::{ShapeIndex, is_word_boundary},
-    token_digest,
+    token_digest, unescape,
 };
 
 const GENERATED_BYTES: RangeInclusive<usize> = 32..=256;
@@ -148,7 +150,7 @@ impl ValueSearch {
         budget: &WorkBudget,
     ) -> SearchFlow {
         let searched = SearchedText { text, place_at: &|position| place_of(line_of(position)), budget };
-        self.find_generated_values(searched)?;
+        self.find_generated_values(searched, true)?;
         self.find_tokens(searched);
         for position in
             private_key::headers(text).take(MAX_CANDIDATES.saturating_sub(self.header_places.len()))
@@ -173,13 +175,43 @@ impl ValueSearch {
         if guessed.is_break() {
             self.find_foreign_keys(searched);
         }
+        if text.contains('\n') {
+            self.find_broken_values(searched)?;
+        }
         budget.spend(1)
+    }
+
+    fn find_broken_values(&mut self, searched: SearchedText<'_>) -> SearchFlow {
+        line_breaks::rejoined(searched.text).try_for_each(|joined| self.search_joined(joined, searched))?;
+        let output = line_breaks::container_output(searched.text);
+        if output.text.is_empty() {
+            return ControlFlow::Continue(());
+        }
+        let place_at = &|position| (searched.place_at)(output.original_position(position));
+        let printed = SearchedText { text: &output.text, place_at, ..searched };
+        line_breaks::rejoined(printed.text).try_for_each(|joined| self.search_joined(joined, printed))?;
+        // Docker splits a long line into several records.
+        self.search_joined(output, searched)
+    }
+
+    /// The lines may not belong together, so they give neither guesses nor warnings about partial values.
+    fn search_joined(&mut self, joined: JoinedText, original: SearchedText<'_>) -> SearchFlow {
+        let place_at =
+            &|position| (original.place_at)(joined.original_position(position).min(original.text.len()));
+        let searched = SearchedText { text: &joined.text, place_at, ..original };
+        searched.budget.spend(searched.text.len())?;
+        self.find_generated_values(searched, false)?;
+        self.find_tokens(searched);
+        self.find_shapes(searched)?;
+        unescape::erase(joined.text);
+        ControlFlow::Continue(())
     }
 
     /// The checksum shows where a generated value ends, whatever follows it.
     fn find_generated_values(
         &mut self,
         SearchedText { text, place_at, budget }: SearchedText<'_>,
+        reports_partial: bool,
     ) -> SearchFlow {
         for start in positions_of(PREFIX, text) {
             let rest = text[start..].bytes().take(*GENERATED_BYTES.end()).enumerate();
@@ -200,7 +232,10 @@ impl ValueSearch {
             } else {
                 budget.spend(longest * longest / CANDIDATE_WORK_BYTES)?;
                 // Long base64 has the prefix by chance.
-                if is_word_boundary(text.as_bytes(), start) && self.partial_starts.len() < MAX_CANDIDATES {
+                if reports_partial
+                    && is_word_boundary(text.as_bytes(), start)
+                    && self.partial_starts.len() < MAX_CANDIDATES
+                {
                     self.partial_starts.entry(fragment).or_insert(place);
                 }
             }

@@ -7,6 +7,7 @@ use super::*;
 mod archives;
 mod gaps;
 mod keys;
+mod line_breaks;
 mod serializers;
 
 const VALUE: &str = "example0Value1For2Tests3";

@@ -108,23 +108,29 @@ pub(crate) fn unfolded(first: &str, second: &str) -> Option<SecretText> {
 /// Returns `second` without the prefix of a log, if `first` ends at a usual width or within a generated value.
 fn continuation_of_cut_line<'a>(first: &str, second: &'a str) -> Option<&'a str> {
     const TERMINAL_COLUMNS: [usize; 6] = [72, 79, 80, 100, 120, 132];
-    let is_alike = |(a, b): &(u8, u8)| a == b || (a.is_ascii_digit() && b.is_ascii_digit());
-    let alike_bytes = first.bytes().zip(second.bytes()).take_while(is_alike).count();
+    let shared_bytes = shared_words_length(first, second);
     let mut prefixes = TERMINAL_COLUMNS.iter().filter_map(|columns| first.len().checked_sub(*columns));
-    let prefix = prefixes.find(|end| *end <= alike_bytes && (*end == 0 || first.as_bytes()[end - 1] == b' '));
+    let prefix =
+        prefixes.find(|end| *end <= shared_bytes && (*end == 0 || first.as_bytes()[end - 1] == b' '));
     let last_word = first.rsplit(' ').next().unwrap_or_default();
     let is_in_value = [PREFIX, TOKEN_PREFIX].iter().any(|prefix| last_word.contains(prefix));
-    let shared_words =
-        || first.as_bytes()[..alike_bytes].iter().rposition(|byte| *byte == b' ').map_or(0, |it| it + 1);
-    second.get(prefix.or_else(|| is_in_value.then(shared_words))?..)
+    second.get(prefix.or(is_in_value.then_some(shared_bytes))?..)
+}
+
+/// The length of the words that start both lines, and differ only in their digits.
+pub(crate) fn shared_words_length(first: &str, second: &str) -> usize {
+    let is_alike = |(a, b): &(u8, u8)| a == b || (a.is_ascii_digit() && b.is_ascii_digit());
+    let alike_bytes = first.bytes().zip(second.bytes()).take_while(is_alike).count();
+    first.as_bytes()[..alike_bytes].iter().rposition(|byte| *byte == b' ').map_or(0, |it| it + 1)
+}
+
+pub(crate) fn is_quoted_printable(text: &str) -> bool {
+    ["=3D", "quoted-printable", "Quoted-Printable", "QUOTED-PRINTABLE"].iter().any(|mark| text.contains(mark))
 }
 
 /// Decodes the body of an e-mail. Other text has too many `=` that only look like escapes.
 pub(crate) fn quoted_printable(text: &str) -> Option<SecretText> {
-    if !["=3D", "quoted-printable", "Quoted-Printable", "QUOTED-PRINTABLE"]
-        .iter()
-        .any(|mark| text.contains(mark))
-    {
+    if !is_quoted_printable(text) {
         return None;
     }
     decode_escapes(text, '=', |escape, decoded| match escape {
@@ -230,7 +236,7 @@ pub(crate) fn with_file_text<T>(bytes: &[u8], read: impl FnOnce(&str) -> T) -> T
     }
 }
 
-fn utf8_or_latin1(bytes: &[u8]) -> SecretText {
+pub(crate) fn utf8_or_latin1(bytes: &[u8]) -> SecretText {
     let invalid_bytes: usize = bytes.utf8_chunks().map(|chunk| chunk.invalid().len()).sum();
     let mut text = Zeroizing::new(String::with_capacity(bytes.len() + invalid_bytes));
     for chunk in bytes.utf8_chunks() {
