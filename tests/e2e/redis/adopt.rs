@@ -151,7 +151,7 @@ async fn an_unwritable_file_and_a_revoked_password_leave_the_server_unchanged() 
     let directory = redis.certificate().parent().unwrap().to_owned();
     let moved = directory.with_extension("moved");
     fs::rename(&directory, &moved).unwrap();
-    let result = node.try_run(&adopt("app", "--yes"));
+    let result = node.try_run(&adopt("app", "--yes --param rewrite_config=true"));
     fs::rename(&moved, &directory).unwrap();
     let output = result.unwrap_err();
     assert!(output.contains("an `aclfile` that it can write"), "{output}");

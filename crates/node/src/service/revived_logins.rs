@@ -37,8 +37,8 @@ pub(crate) enum RevivalScope<'a> {
 #[derive(Default)]
 pub(super) struct LoginListing {
     pub has_new_revival: bool,
-    /// The credentials whose current user is missing or disabled. Only databases are asked about those.
-    pub disabled: BTreeSet<CredentialName>,
+    /// The current versions whose user is missing or disabled. Only databases are asked about those.
+    pub disabled: BTreeSet<(CredentialName, u32)>,
 }
 
 /// Asks the target, and reports the logins that are enabled again. A survey also responds to the signs of a restore.
@@ -111,7 +111,7 @@ pub(super) async fn list_and_report(
     // This leaves the ended logins that are enabled, and the current ones that are not.
     revived.retain(|login| !current.remove(&(login.credential.clone(), login.version)));
     let has_new_revival = report(context, &context.consensus.local(), revived).await?;
-    Ok(LoginListing { has_new_revival, disabled: current.into_iter().map(|(name, _)| name).collect() })
+    Ok(LoginListing { has_new_revival, disabled: current })
 }
 
 /// Describes the retired users of a credential that [`check_ended_logins`] has to skip.

@@ -51,7 +51,7 @@ pub(crate) struct RewindWatches(Mutex<BTreeMap<TargetName, Arc<Mutex<RewindWatch
 struct RewindWatch {
     /// This stays set until the logins were tested with the restored access, which some targets need to prove a refusal.
     is_admin_refused: bool,
-    disabled: BTreeSet<CredentialName>,
+    disabled: BTreeSet<VersionKey>,
     refused: BTreeMap<VersionKey, RefusalResponse>,
     untested: BTreeSet<CredentialName>,
 }
@@ -201,7 +201,7 @@ impl RewindWatch {
         // A rotation that waits to see its new login in use could take the test for an application.
         let rotation = credential.rotation.and_then(|id| state.rotations().get(&id));
         let is_watched = rotation.is_some_and(|rotation| rotation.to == credential.current);
-        let may_test = !is_watched || self.is_admin_refused || self.disabled.contains(name);
+        let may_test = !is_watched || self.is_admin_refused || self.disabled.contains(&key);
         (may_test && !self.refused.contains_key(&key)).then_some(key)
     }
 

@@ -76,7 +76,10 @@ impl ClientInfo {
 /// The connections at a server; `None` if the administrative user may not list them.
 pub async fn list(session: &RedisSession) -> Result<Option<Vec<ClientInfo>>, Fault> {
     match session.query_raw::<String>(&["CLIENT", "LIST"]).await {
-        Ok(text) => Ok(Some(text.lines().map(ClientInfo::parse).collect())),
+        // A connection that has sent nothing yet, such as one of Revolve's own, is listed under `default`.
+        Ok(text) => Ok(Some(
+            text.lines().filter(|line| !line.contains(" cmd=NULL ")).map(ClientInfo::parse).collect(),
+        )),
         Err(error) if error.code() == Some(errors::NO_PERMISSION) => Ok(None),
         Err(error) => Err(errors::classify_read_error(&error).with_context(&session.place)),
     }
