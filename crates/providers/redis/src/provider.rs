@@ -1,14 +1,16 @@
 //! The operations of the provider, each of which runs at all servers of a target.
 
+mod places;
+
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use futures::future::join_all;
 use provider_sdk::{
     AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, IssueSeverity, Login, LoginActivity,
-    PartialRead, Password, PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
-    RightsByName, TEMPORARY_PREFIX, TargetPlace, TemporaryUser, TemporaryUsers, Topology, Verification,
-    clients::SamplingGoal, preflight::fail_if_blocking, target::protect_admin,
+    PartialRead, Password, PreflightIssue, Probe, Provider, Requirements, RetireRequest, RightsByName,
+    TEMPORARY_PREFIX, TemporaryUser, TemporaryUsers, Topology, Verification, clients::SamplingGoal,
+    preflight::fail_if_blocking, target::protect_admin,
 };
 use types::{
     observation::TargetSession,
@@ -18,7 +20,6 @@ use types::{
     usage::{AccessRight, ObservedUsage},
 };
 
-use crate::persistence::UserPersistence;
 use crate::{
     change,
     change::{ChangeResults, PasswordChange},
@@ -312,66 +313,6 @@ impl Provider for RedisProvider {
 
     fn inspector(&self) -> &dyn Inspector {
         self
-    }
-}
-
-#[async_trait]
-impl Topology for RedisProvider {
-    async fn places(&self) -> Result<Vec<TargetPlace>, Fault> {
-        let servers = self.discover_servers().await;
-        check_all_discovered(&servers)?;
-        let place = |server: &RedisServer| TargetPlace {
-            name: server.endpoint.to_string(),
-            kind: PlaceKind::Server,
-            unavailable_reason: server.session().err().map(|fault| fault.message),
-        };
-        Ok(if servers.len() == 1 { Vec::new() } else { servers.iter().map(place).collect() })
-    }
-
-    async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
-        let servers = self.discover_servers().await;
-        // While Revolve's own password is being replaced, there may be no login to list the servers with.
-        let needs_session = servers.len() == 1 && login.principal != self.admin.principal;
-        let probes = servers.iter().map(|server| async move {
-            let unlisted =
-                server.session().err().filter(|_| needs_session).or_else(|| server.discovery_fault());
-            let probe = match (self.connector.probe_server(server, login).await, unlisted) {
-                (Probe::Refused(_), Some(fault)) => Probe::Unknown(fault),
-                (probe, _) => probe,
-            };
-            let place = server.endpoint.to_string();
-            let Some(session) = server.session().ok().filter(|_| matches!(probe, Probe::Refused(_))) else {
-                return vec![(place, probe)];
-            };
-            match session.user_persistence().await {
-                Ok(UserPersistence::Unsafe(reason)) => {
-                    let unsaved = Probe::Untestable(format!("its users are not saved: {reason}"));
-                    vec![(place.clone(), probe), (format!("{place} after a restart"), unsaved)]
-                }
-                Ok(_) => vec![(place, probe)],
-                Err(fault) => vec![(place, Probe::Unknown(fault))],
-            }
-        });
-        join_all(probes).await.concat()
-    }
-
-    async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
-        self.connector.probe_for_consumers(login).await
-    }
-
-    async fn sever_at(
-        &self,
-        request: &RetireRequest<'_>,
-        places: &[String],
-    ) -> Result<ClosedSessions, Fault> {
-        self.protect_admin(request)?;
-        let discovered = self.discover_servers().await;
-        let servers: Vec<RedisServer> =
-            discovered.into_iter().filter(|server| places.contains(&server.endpoint.to_string())).collect();
-        let results =
-            Self::run_at_each(&servers, |server| change::kill_sessions(server, &request.login.principal))
-                .await;
-        Ok(servers.iter().map(|server| server.endpoint.to_string()).zip(results).collect())
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) async fn check_before_retiring(
     if let Some(outcome) = confirm_stores(rotation, tools).await? {
         return Ok(Some(outcome));
     }
-    if task.target.is_manual() {
+    if rotation.proof.stores.is_some() && task.target.is_manual() {
         return Ok(Some(StepOutcome::Unfinished(UnfinishedStep::StoresConfirmed)));
     }
     if rotation.proof.must_confirm_idle
