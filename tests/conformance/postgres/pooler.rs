@@ -58,6 +58,9 @@ async fn a_silent_console_is_awaited_only_once() {
 }
 
 mod suite_topologies {
+    use model::time::Time;
+    use provider_sdk::LoginActivity;
+
     use super::*;
 
     #[tokio::test]
@@ -72,6 +75,16 @@ mod suite_topologies {
         let [old, new] = ["orders_a", "orders_b"].map(|name| Login::new(name, SecretString::from(PASSWORD)));
         let provider = provider_behind(&server, pooler.port(), Some("pgbouncer"));
         assert_eq!(provider.inspector().hidden_sessions().await.unwrap(), None);
+
+        // No session at the server shows that the idle client is there.
+        let terminate =
+            "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = 'orders_a'";
+        server.admin().await.batch_execute(terminate).await.unwrap();
+        let activity = provider.inspector().logins_since(&old, Time::MAX).await.unwrap();
+        assert!(
+            matches!(&activity, LoginActivity::Active(clients) if clients.contains("pooler")),
+            "{activity:?}"
+        );
 
         // The roles keep their passwords and their sessions at the server, so only the console can end a connection.
         let places = [address.to_string()];

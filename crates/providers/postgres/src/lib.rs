@@ -448,7 +448,16 @@ impl Inspector for PostgresProvider {
     }
 
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
-        self.sample_activity(login, since, SamplingGoal::AllClients(usage::SAMPLE_DURATION)).await
+        let activity =
+            self.sample_activity(login, since, SamplingGoal::AllClients(usage::SAMPLE_DURATION)).await?;
+        if activity != LoginActivity::Idle {
+            return Ok(activity);
+        }
+        match self.find_pooled_clients(&login.principal).await {
+            Ok(clients) => Ok(clients.map_or(activity, LoginActivity::Active)),
+            // The console is optional. `hidden_sessions` reports that it cannot be used, with the cause.
+            Err(_) => Ok(activity),
+        }
     }
 
     async fn find_first_use(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {

@@ -3,15 +3,17 @@
 //!
 //! The admin login is sent to the consumers' address only if the target declares `pooler: pgbouncer`.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
-use provider_sdk::{Fault, RetireRequest, certificate::ClientCertificate, network::is_loopback};
+use provider_sdk::{
+    Fault, RetireRequest, TEMPORARY_PREFIX, certificate::ClientCertificate, network::is_loopback,
+};
 use tokio::time::timeout;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::{
     PostgresProvider, errors, servers::resolve_addresses, session::PostgresConnector,
-    settings::PostgresSettings,
+    settings::PostgresSettings, temporary::summarize_list,
 };
 
 const CONSOLE_DATABASE: &str = "pgbouncer";
@@ -57,6 +59,16 @@ impl PostgresProvider {
         console.close_clients(name, self.connector.settings()).await
     }
 
+    /// Describes the login's clients at a declared PgBouncer. An idle one may have no session at the server.
+    pub async fn find_pooled_clients(&self, name: &str) -> Result<Option<String>, Fault> {
+        let (Some(console), settings) = (self.open_console().await?, self.connector.settings()) else {
+            return Ok(None);
+        };
+        let addresses = BTreeSet::from_iter(console.find_clients(name, "addr", settings).await?.own);
+        let (pooler, listed) = (settings.consumer_endpoint(), summarize_list(Vec::from_iter(addresses)));
+        Ok((!listed.is_empty()).then(|| format!("clients of the pooler {pooler} from {listed}")))
+    }
+
     /// Returns why the console does not reach every client.
     async fn find_console_limit(&self) -> Result<Option<&'static str>, Fault> {
         let Some(console) = self.open_console().await? else {
@@ -67,9 +79,11 @@ impl PostgresProvider {
         }
         let settings = self.connector.settings();
         let addresses = resolve_addresses(&settings.consumer_endpoint(), settings).await;
-        let has_several_hosts = addresses
-            .iter()
-            .any(|one| addresses.iter().any(|other| one != other && one.is_ipv4() == other.is_ipv4()));
+        // An address that cannot be resolved may have several hosts too.
+        let has_several_hosts = addresses.is_empty()
+            || addresses
+                .iter()
+                .any(|one| addresses.iter().any(|other| one != other && one.is_ipv4() == other.is_ipv4()));
         let config = console.show("SHOW CONFIG", ["key", "value"]).await?;
         let shares_port = config.iter().any(|[key, value]| key == "so_reuseport" && value != "0");
         Ok((has_several_hosts || shares_port).then_some("several processes may serve that address"))
@@ -99,6 +113,14 @@ impl PostgresProvider {
     }
 }
 
+#[derive(Default)]
+struct PooledClients {
+    /// One column of each client that uses the target's servers.
+    own: Vec<String>,
+    /// A database with a client that may use them too.
+    unknown_database: Option<String>,
+}
+
 struct AdminConsole {
     client: Client,
 }
@@ -110,9 +132,30 @@ impl AdminConsole {
         Ok(version.ok_or_else(|| unexpected_response("SHOW VERSION"))? >= KILL_CLIENT_SINCE)
     }
 
-    /// One PgBouncer can serve unrelated servers, where a role of the same name is another user.
     async fn close_clients(&self, name: &str, settings: &PostgresSettings) -> Result<u64, Fault> {
-        let mut clients = self.show("SHOW CLIENTS", ["user", "database", "id"]).await?;
+        let PooledClients { own, unknown_database } = self.find_clients(name, "id", settings).await?;
+        let mut count = 0;
+        for id in own {
+            count += u64::from(self.close_client(&id).await?);
+        }
+        match unknown_database {
+            None => Ok(count),
+            Some(database) => Err(Fault::retryable(format!(
+                "`{name}` is connected to the database `{database}`, which may be at this server or another: check \
+                 `consumer_database` and that database's `host`, or close those connections yourself"
+            ))),
+        }
+    }
+
+    /// One PgBouncer can serve unrelated servers, where a role of the same name is another user. It can also know one
+    /// server under several host names, so only another port shows that a server is unrelated.
+    async fn find_clients(
+        &self,
+        name: &str,
+        column: &'static str,
+        settings: &PostgresSettings,
+    ) -> Result<PooledClients, Fault> {
+        let mut clients = self.show("SHOW CLIENTS", ["user", "database", column]).await?;
         clients.retain(|[user, database, _]| user == name && database != CONSOLE_DATABASE);
         let databases = self.show("SHOW DATABASES", ["name", "host", "port"]).await?;
         let server_of = |database: &str| {
@@ -124,20 +167,18 @@ impl AdminConsole {
         servers
             .extend(settings.standbys.iter().map(|standby| (standby.host.clone(), standby.port.to_string())));
         servers.extend(consumers_server.clone());
-        let (mut count, mut unknown_database) = (0, None);
-        for [_, database, id] in &clients {
-            match server_of(database) {
-                Some(server) if servers.contains(&server) => count += u64::from(self.close_client(id).await?),
-                Some(_) if consumers_server.is_some() => {}
-                Some(_) | None => unknown_database = Some(database),
+        let mut found = PooledClients::default();
+        for [_, database, value] in clients {
+            match server_of(&database) {
+                // No other server has a temporary user of this name.
+                _ if name.starts_with(TEMPORARY_PREFIX) => found.own.push(value),
+                Some(server) if servers.contains(&server) => found.own.push(value),
+                Some((_, port))
+                    if consumers_server.is_some() && servers.iter().all(|(_, own)| *own != port) => {}
+                Some(_) | None => found.unknown_database = Some(database),
             }
         }
-        match unknown_database {
-            None => Ok(count),
-            Some(database) => Err(Fault::retryable(format!(
-                "`{name}` is connected to the database `{database}`, which may be at another server: check `consumer_database`"
-            ))),
-        }
+        Ok(found)
     }
 
     /// Returns `false` if the client has already left.
