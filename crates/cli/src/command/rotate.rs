@@ -151,7 +151,7 @@ pub async fn is_served_despite_failure(
     client: &Client,
     rotation: &v1::Rotation,
 ) -> Result<bool, CommandError> {
-    Ok(rotation.stage == "publish"
+    Ok(matches!(rotation.stage.as_str(), "publish" | "quarantined")
         && !rotation.failure.is_empty()
         && query::fetch_credential(client, &rotation.credential).await?.current_version
             == rotation.to_version)
@@ -159,8 +159,9 @@ pub async fn is_served_despite_failure(
 
 pub fn describe_partial_publication(rotation: &v1::Rotation) -> String {
     let v1::Rotation { id, credential: name, to_version: new, failure, .. } = rotation;
+    let state = if rotation.stage == "quarantined" { "has stopped" } else { "is retrying" };
     format!(
-        "Consumers of `{name}` get version {new}, but it has not arrived everywhere, and {id} is retrying: {}.",
+        "Consumers of `{name}` get version {new}, but it has not arrived everywhere, and {id} {state}: {}.",
         escape_line(failure)
     )
 }

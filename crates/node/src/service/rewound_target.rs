@@ -2,13 +2,15 @@
 //!
 //! - Each new sign starts one test of the target's current logins. A sign that persists starts no further test.
 //! - A login that is known to be refused is left to the periodic check, because failed logins can lock an account.
-//! - A refused login is replaced by a rotation only if Revolve's own login was lost with it, or an ended one came back.
+//! - A refused login is replaced by a rotation only if Revolve's own login was lost with it, or any ended login of
+//!   the target came back.
 //!   Otherwise a person may have disabled or changed it on purpose.
 //! - The replacement ignores windows and freezes, because the applications are locked out.
 //!
 //! The leader remembers the signs. Its successor takes them from the target's health and the recorded revivals.
 
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
@@ -155,16 +157,19 @@ impl RewindWatch {
     /// Decides how to respond to each recorded refusal, and returns whether one is new.
     fn note_refusals(&mut self, state: &State, target: &TargetName) -> bool {
         let known = std::mem::take(&mut self.refused);
+        // A server goes back in time as a whole. A password that was replaced for the same user shows no sign of its own.
+        let last_revival = LazyCell::new(|| {
+            let versions = state.credentials_at(target).into_iter().flat_map(|name| state.versions_of(name));
+            versions.filter_map(|version| version.evidence.as_ref()?.revived).max()
+        });
         for check in state.refused_logins() {
             if state.credentials().get(&check.credential).is_none_or(|row| row.target != *target) {
                 continue;
             }
             let key = (check.credential.clone(), check.version);
             let created = state.versions().get(&key).map(|version| version.created);
-            let has_revival = state
-                .versions_of(&check.credential)
-                .filter_map(|version| version.evidence.as_ref()?.revived)
-                .any(|at| Some(at) > created && check.at <= at.plus(SAME_CAUSE_WITHIN));
+            let has_revival =
+                last_revival.is_some_and(|at| Some(at) > created && check.at <= at.plus(SAME_CAUSE_WITHIN));
             let response = match known.get(&key).copied() {
                 None | Some(RefusalResponse::Report) if has_revival => RefusalResponse::Replace,
                 None if self.is_admin_refused => RefusalResponse::Replace,

@@ -84,20 +84,22 @@ async fn find_new_use(
     }
     let is_in_doubt = rotation.proof.is_switch_in_doubt;
     let closely = if is_in_doubt { Some(inspector.find_first_use(&new.login, since).await) } else { None };
+    let mut unread = String::new();
     let activity = match closely {
         Some(Ok(activity)) => activity,
         // A worker of release 0.4 does not know the call. Any other fault happens again.
         Some(Err(_)) | None => match inspector.logins_since(&new.login, since).await {
-            Err(fault) if is_partial_outage(&fault) => LoginActivity::Idle,
+            Err(fault) if is_partial_outage(&fault) => {
+                unread = fault.message;
+                LoginActivity::Idle
+            }
             result => result?,
         },
     };
     let (finding, found, note) = match activity {
         LoginActivity::Active(clients) => (format!("`{name}` is in use"), PlaceStatus::Works, clients),
         LoginActivity::Unsupported => return Ok(None),
-        LoginActivity::Idle => {
-            (format!("`{name}` was not seen in use"), PlaceStatus::NotProven, String::new())
-        }
+        LoginActivity::Idle => (format!("`{name}` was not seen in use"), PlaceStatus::NotProven, unread),
     };
     Ok(Some((
         finding,
