@@ -162,8 +162,11 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
             tracing::error!("start this node with `--rejoin` to let it rejoin as a learner");
             self.admission.rejoin_permitted.notified().await;
         }
+        // An old copy of a storage that has been replaced since would take its own log for the proof that it is a voter.
+        let was_registered = self.environment.own_membership().has_voter(self.node, self.admission.storage());
         let storage = match exclusion {
             ExclusionReason::LostEntries => self.environment.renew_storage_id().await,
+            ExclusionReason::OtherStorage if was_registered => self.environment.renew_storage_id().await,
             ExclusionReason::OtherStorage | ExclusionReason::NotMember | ExclusionReason::Removed => {
                 Ok(self.admission.storage())
             }

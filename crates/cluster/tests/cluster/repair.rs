@@ -117,15 +117,18 @@ async fn a_node_with_an_old_copy_of_its_disk_does_not_vote_with_it() {
         commit(nodes.any(), &format!("later-{number}")).await;
     }
     wait_until_acknowledged(&nodes, node).await;
-    nodes.stop(node).await;
-    fs::remove_dir_all(nodes.data_dir(node)).unwrap();
-    copy_dir(&copy, &nodes.data_dir(node));
-    nodes.start(node).await;
-    let handle = nodes.node(node).clone();
-    eventually("given another storage", &handle, || handle.status().storage != storage).await;
-    wait_until_voter(&nodes, node).await;
-    assert!(has_identity(&read(nodes.node(node)).await, "later-4"));
-    assert_caught_up(&nodes, node).await;
+    // The second time, the cluster has already replaced the storage of the copy.
+    for _ in 0..2 {
+        nodes.stop(node).await;
+        fs::remove_dir_all(nodes.data_dir(node)).unwrap();
+        copy_dir(&copy, &nodes.data_dir(node));
+        nodes.start(node).await;
+        let handle = nodes.node(node).clone();
+        eventually("given another storage", &handle, || handle.status().storage != storage).await;
+        wait_until_voter(&nodes, node).await;
+        assert!(has_identity(&read(nodes.node(node)).await, "later-4"));
+        assert_caught_up(&nodes, node).await;
+    }
     nodes.stop_all().await;
 }
 
