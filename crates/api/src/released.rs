@@ -67,6 +67,13 @@ released! {
         reason: String,
     }
 
+    /// Confirms a restore.
+    ConfirmRestoreRequest {
+        /// The reason, for the audit log.
+        #[prost(string, tag = "1")]
+        reason: String,
+    }
+
     /// Pauses a schedule.
     PauseScheduleRequest {
         /// The schedule's name.

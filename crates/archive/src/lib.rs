@@ -3,6 +3,7 @@
 
 pub mod backup;
 mod config;
+mod credentials_file;
 mod cursor;
 mod retention;
 mod s3;
@@ -59,10 +60,30 @@ pub enum HistoryError {
     CompetingTimelines { latest: u64, other: u64, other_until: Time },
     #[error(
         "the archive has changes until {until} that this cluster lacks, as after a rollback of its disks, so revoked \
-         access could work again: restore the cluster from the archive alone, or move `backups/` and `log/` out of the \
-         archive to give up those changes"
+         access could work again: restore the cluster from the archive alone, or move `backups/`, `log/` and \
+         `writers/` out of the archive to give up those changes"
     )]
     RolledBack { until: Time },
+    #[error(
+        "a restored cluster has replaced this one, and took its archive over at {at}: empty this node's data directory, \
+         and join the restored cluster"
+    )]
+    Superseded { at: Time },
+    #[error(
+        "another copy of this cluster has written to the archive: stop the copy that you do not use, and run `revolve \
+         cluster snapshot confirm` at the other to take the archive over"
+    )]
+    OtherWriter,
+    #[error("another copy of this cluster has archived changes until {until} that this one lacks")]
+    LaterChanges { until: Time },
+    #[error("the original cluster is still running and writing to the archive")]
+    StillWriting,
+    #[error("the original cluster wrote to the archive {seconds_ago} seconds ago, and may still be running")]
+    RecentWrite { seconds_ago: u64 },
+    #[error("another copy of this cluster is taking the archive over at the same time")]
+    ConcurrentTakeover,
+    #[error("the archive is a copy that lacks the newest uploads")]
+    OlderCopy,
     #[error("a full backup in the archive cannot be loaded: {0}")]
     Load(#[from] LoadError),
     #[error(transparent)]

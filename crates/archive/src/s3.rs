@@ -1,18 +1,22 @@
 //! A bucket in S3-compatible storage. Requests go through the node's HTTP client, so its proxy and its CAs apply.
 
-use std::{env, io, time::Duration};
+use std::{
+    env, io,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use http_body_util::BodyExt as _;
 use object_store::{
-    ClientOptions, ObjectStore as _, ObjectStoreExt as _, RetryConfig,
-    aws::{AmazonS3, AmazonS3Builder},
+    ClientOptions, GetOptions, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig,
+    aws::{AmazonS3, AmazonS3Builder, Checksum},
     client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService},
     path::Path,
 };
 use provider_sdk::http::OutboundHttpClient;
 
-use crate::HistoryConfig;
+use crate::{HistoryConfig, credentials_file::CredentialsFile};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// A restore sends thousands of requests, and must get past a service that throttles some of them.
@@ -31,7 +35,7 @@ pub(crate) struct S3Bucket {
 }
 
 impl S3Bucket {
-    /// The credentials come from the usual `AWS_*` variables, or from the role of the pod or the instance.
+    /// The credentials come from the usual `AWS_*` variables, a credentials file, or the role of the pod or the instance.
     pub(crate) fn new(config: &HistoryConfig, bucket: &str, prefix: &str) -> io::Result<Self> {
         let http = OutboundHttpClient::new(None, REQUEST_TIMEOUT).map_err(io::Error::other)?;
         let allows_metadata =
@@ -40,6 +44,15 @@ impl S3Bucket {
             .with_bucket_name(bucket)
             .with_http_connector(NodeHttp { http, allows_metadata })
             .with_retry(RetryConfig { max_retries: MAX_RETRIES, ..RetryConfig::default() });
+        // A bucket with Object Lock refuses an upload without a checksum. AWS's SDKs have the same way to turn it off.
+        if !env::var("AWS_REQUEST_CHECKSUM_CALCULATION")
+            .is_ok_and(|value| value.eq_ignore_ascii_case("when_required"))
+        {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
+        if let Some(file) = CredentialsFile::from_env() {
+            builder = builder.with_credentials(Arc::new(file));
+        }
         if let Some(endpoint) = &config.s3_endpoint {
             builder = builder.with_endpoint(endpoint);
         }
@@ -68,17 +81,45 @@ impl S3Bucket {
         upload.complete().await.map(drop).map_err(root_cause)
     }
 
+    /// Returns `false` if the file exists. Storage without conditional writes overwrites it instead.
+    pub(crate) async fn create(&self, name: &str, bytes: Vec<u8>) -> io::Result<bool> {
+        match self.client.put_opts(&self.path(name), bytes.clone().into(), PutMode::Create.into()).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+            // Such storage refuses the condition in several ways. Any other cause fails this request too.
+            Err(_) => self.put(name, bytes).await.map(|()| true),
+        }
+    }
+
+    /// A file of up to one part takes one request.
     pub(crate) async fn get(&self, name: &str) -> io::Result<Vec<u8>> {
-        let (path, mut bytes) = (self.path(name), Vec::new());
-        let size = self.client.head(&path).await.map_err(root_cause)?.size;
+        let path = self.path(name);
+        let first = match self.client.get_opts(&path, GetOptions::new().with_range(Some(0..PART_BYTES))).await
+        {
+            Ok(first) => first,
+            Err(object_store::Error::NotFound { .. }) => {
+                return Err(io::Error::new(io::ErrorKind::NotFound, format!("`{name}` does not exist")));
+            }
+            // An empty file has no range, and some storage refuses one that goes beyond the end.
+            Err(error) => match self.client.head(&path).await {
+                Ok(file) if file.size < PART_BYTES => self.client.get(&path).await.map_err(root_cause)?,
+                Ok(_) | Err(_) => return Err(root_cause(error)),
+            },
+        };
+        let size = first.meta.size;
         if size > MAX_OBJECT_BYTES {
             return Err(io::Error::other(format!("`{name}` is too large for a file of the archive")));
         }
-        for part in 0..size.div_ceil(PART_BYTES) {
+        let mut bytes = first.bytes().await.map_err(root_cause)?.to_vec();
+        for part in 1..size.div_ceil(PART_BYTES) {
             let range = part * PART_BYTES..size.min((part + 1) * PART_BYTES);
             bytes.extend_from_slice(&self.client.get_range(&path, range).await.map_err(root_cause)?);
         }
         Ok(bytes)
+    }
+
+    pub(crate) async fn modified_at(&self, name: &str) -> io::Result<SystemTime> {
+        Ok(self.client.head(&self.path(name)).await.map_err(root_cause)?.last_modified.into())
     }
 
     pub(crate) async fn contains(&self, name: &str) -> io::Result<bool> {
@@ -95,6 +136,14 @@ impl S3Bucket {
         let paths =
             listing.common_prefixes.iter().chain(listing.objects.iter().map(|object| &object.location));
         Ok(paths.filter_map(Path::filename).map(str::to_owned).collect())
+    }
+
+    /// The files in `dir` whose names come after `offset`.
+    pub(crate) async fn list_after(&self, dir: &str, offset: &str) -> io::Result<Vec<String>> {
+        let listing =
+            self.client.list_with_offset(Some(&self.path(dir)), &self.path(&format!("{dir}/{offset}")));
+        let names = listing.try_filter_map(async |file| Ok(file.location.filename().map(str::to_owned)));
+        names.try_collect().await.map_err(root_cause)
     }
 
     pub(crate) async fn delete(&self, names: Vec<String>) -> io::Result<()> {

@@ -1,8 +1,10 @@
 //! Stores, lists and fetches the files of an archive. They are named `CLUSTER/DIRECTORY/FILE`, so clusters can share one.
 
 use std::{
-    fs, io,
+    fs::{self, File},
+    io::{self, Write as _},
     path::{Path, PathBuf},
+    time::SystemTime,
 };
 
 use history::{ArchivedSegment, ChainEntry, files, segment, select_chain};
@@ -80,24 +82,32 @@ impl Archive {
         name: &str,
         bytes: Vec<u8>,
     ) -> Result<(), HistoryError> {
-        let cluster = state.cluster_name();
         let stored = match &self.storage {
-            Storage::S3(bucket) => bucket.put(&format!("{cluster}/{dir}/{name}"), bytes).await,
+            Storage::S3(bucket) => bucket.put(&format!("{}/{dir}/{name}", state.cluster_name()), bytes).await,
             Storage::Directory(root) => {
-                let (root, was_used, dir) =
-                    (root.clone(), has_used_archive(state), root.join(&cluster).join(dir));
-                let path = dir.join(name);
-                run_blocking(move || {
-                    check_mounted(&root, &cluster, was_used)?;
-                    if !dir.is_dir() {
-                        files::create_dir_durably(&dir)?;
-                    }
-                    files::write_durably(&path, &bytes)
-                })
-                .await
+                write_in(root, state, (dir, name), move |path| files::write_durably(path, &bytes)).await
             }
         };
         stored.map_err(|error| self.storage_error(&error))
+    }
+
+    /// Like [`Self::put`], but returns `false` if the file exists.
+    pub(crate) async fn create(
+        &self,
+        state: &State,
+        dir: &str,
+        name: &str,
+        bytes: Vec<u8>,
+    ) -> Result<bool, HistoryError> {
+        let created = match &self.storage {
+            Storage::S3(bucket) => {
+                bucket.create(&format!("{}/{dir}/{name}", state.cluster_name()), bytes).await
+            }
+            Storage::Directory(root) => {
+                write_in(root, state, (dir, name), move |path| create_file(path, &bytes)).await
+            }
+        };
+        created.map_err(|error| self.storage_error(&error))
     }
 
     /// Fails if the archive is a directory that has lost the cluster's files.
@@ -110,14 +120,37 @@ impl Archive {
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>, HistoryError> {
-        let bytes = match &self.storage {
+        self.read(name).await.map_err(|error| self.storage_error(&error))
+    }
+
+    pub(crate) async fn get_if_exists(&self, name: &str) -> Result<Option<Vec<u8>>, HistoryError> {
+        match self.read(name).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => read.map(Some).map_err(|error| self.storage_error(&error)),
+        }
+    }
+
+    async fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        match &self.storage {
             Storage::S3(bucket) => bucket.get(name).await,
             Storage::Directory(root) => {
                 let path = root.join(name);
                 run_blocking(move || fs::read(path)).await
             }
+        }
+    }
+
+    /// By the storage's clock.
+    pub(crate) async fn modified_at(&self, name: &str) -> Result<SystemTime, HistoryError> {
+        let modified = match &self.storage {
+            Storage::S3(bucket) => bucket.modified_at(name).await,
+            Storage::Directory(root) => {
+                let path = root.join(name);
+                // Opening the file makes an NFS client ask the server instead of its cache.
+                run_blocking(move || File::open(path)?.metadata()?.modified()).await
+            }
         };
-        bytes.map_err(|error| self.storage_error(&error))
+        modified.map_err(|error| self.storage_error(&error))
     }
 
     pub(crate) async fn contains(&self, name: &str) -> Result<bool, HistoryError> {
@@ -144,6 +177,26 @@ impl Archive {
             }
         };
         names.map_err(|error| self.storage_error(&error))
+    }
+
+    /// The names of the files in `dir` that come after `offset`.
+    pub(crate) async fn list_names_after(
+        &self,
+        dir: &str,
+        offset: &str,
+    ) -> Result<Vec<String>, HistoryError> {
+        let mut names = match &self.storage {
+            Storage::S3(bucket) => {
+                bucket.list_after(dir, offset).await.map_err(|error| self.storage_error(&error))?
+            }
+            Storage::Directory(_) => self.list_names(dir).await?,
+        };
+        names.retain(|name| name.as_str() > offset);
+        Ok(names)
+    }
+
+    pub(crate) const fn is_bucket(&self) -> bool {
+        matches!(self.storage, Storage::S3(_))
     }
 
     pub(crate) async fn delete(&self, names: Vec<String>) -> Result<(), HistoryError> {
@@ -173,6 +226,38 @@ impl Archive {
     pub(crate) fn storage_error(&self, error: &io::Error) -> HistoryError {
         HistoryError::Storage { archive: self.location.clone(), reason: error.to_string() }
     }
+}
+
+/// Creates one of the cluster's directories in the archive at `root`, and lets `write` create a file in it.
+async fn write_in<T: Send + 'static>(
+    root: &Path,
+    state: &State,
+    (dir, name): (&str, &str),
+    write: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let (root, cluster, was_used) = (root.to_owned(), state.cluster_name(), has_used_archive(state));
+    let dir = root.join(&cluster).join(dir);
+    let path = dir.join(name);
+    run_blocking(move || {
+        check_mounted(&root, &cluster, was_used)?;
+        if !dir.is_dir() {
+            files::create_dir_durably(&dir)?;
+        }
+        write(&path)
+    })
+    .await
+}
+
+/// Returns `false` if the file exists.
+fn create_file(path: &Path, bytes: &[u8]) -> io::Result<bool> {
+    let mut file = match File::create_new(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(false),
+        created => created?,
+    };
+    if let Err(error) = file.write_all(bytes).and_then(|()| file.sync_all()) {
+        return files::remove_if_exists(path).and(Err(error));
+    }
+    path.parent().map_or(Ok(()), files::sync_dir).map(|()| true)
 }
 
 fn chain_dir(state: &State, chain: ChainKind) -> String {

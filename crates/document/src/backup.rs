@@ -26,11 +26,15 @@ document! {
 pub fn continuous_backup(state: &State) -> Option<v1::ContinuousBackup> {
     let progress = state.backup_progress().filter(|_| !state.is_observing())?;
     let archived = progress.full.map(|_| progress.archived).unwrap_or_default();
+    // An earlier verification says nothing once the archive has failed.
+    let has_failed =
+        progress.full.is_none() || progress.problem.is_some() || progress.upkeep_problem.is_some();
+    let verified = progress.verified.filter(|_| !has_failed);
     Some(v1::ContinuousBackup {
         cluster: state.cluster_name(),
         complete_until_ms: archived.at.0,
         records_behind: state.audit_head().sequence.saturating_sub(archived.audit),
-        verified_ms: progress.verified.unwrap_or_default().0,
+        verified_ms: verified.unwrap_or_default().0,
         applied: archived.index,
         digest: StateDigest::from_bytes(archived.digest).to_string(),
     })
@@ -75,6 +79,8 @@ pub struct Backup {
 pub struct RestoreSummary {
     /// The data directory that was created
     pub data: String,
+    /// The id of the restored node
+    pub node: u64,
     pub backup_at: Timestamp,
     pub ledger: Option<String>,
     /// Ledger entries that were replayed
@@ -103,4 +109,6 @@ pub struct RestoreSummary {
     pub undone: Vec<String>,
     /// With `--until`: the resources that still differ, each with the reason
     pub not_undone: Vec<String>,
+    /// The sources that could not be used, each with the reason
+    pub unused_sources: Vec<String>,
 }

@@ -26,8 +26,10 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
 pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let mut file = File::create(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
+    if let Err(error) = file.write_all(bytes).and_then(|()| file.sync_all()) {
+        // On a full disk, the incomplete file would keep the last free space.
+        return remove_if_exists(&temporary).and(Err(error));
+    }
     fs::rename(&temporary, path)?;
     path.parent().map_or(Ok(()), sync_dir)
 }

@@ -34,6 +34,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(250);
 const OBSERVING_IDLE_PAUSE: Duration = Duration::from_secs(5);
 /// The same pause in normal operation. It is longer because finding due versions scans all of them.
 const NORMAL_IDLE_PAUSE: Duration = Duration::from_secs(60);
+/// The same pause while a confirmed restore withholds a value until it has passed a test.
+const AWAITED_IDLE_PAUSE: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const _: () = assert!(BATCH_SIZE <= caps::MAX_LOGIN_CHECKS, "a batch must fit the model's limit");
@@ -53,7 +55,7 @@ pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
             // another.
             let check_and_pause = async {
                 let pause = check_next_batch(&context, &state, &mut cursor).await;
-                context.runtime.sleep(pause).await;
+                pause_unless_awaited(&context, state.is_observing(), pause).await;
             };
             if shutdown.run_until_cancelled(check_and_pause).await.is_none() {
                 return;
@@ -67,6 +69,18 @@ pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
     }
 }
 
+/// Applications wait for the tests that follow the confirmation of a restore.
+async fn pause_unless_awaited(context: &ReconcileContext, was_observing: bool, mut remaining: Duration) {
+    while was_observing && remaining > MIN_PAUSE {
+        context.runtime.sleep(MIN_PAUSE).await;
+        remaining -= MIN_PAUSE;
+        if !context.consensus.local().is_observing() {
+            return;
+        }
+    }
+    context.runtime.sleep(remaining).await;
+}
+
 /// Checks the next versions, and returns how long to pause.
 async fn check_next_batch(
     context: &ReconcileContext,
@@ -77,12 +91,20 @@ async fn check_next_batch(
         let due = state.versions_due_for_login_check(cursor.as_ref(), context.runtime.now()).take(BATCH_SIZE);
         due.map(|version| (version.credential.clone(), version.number)).collect()
     });
+    let is_awaited = state.awaited_login_checks().next().is_some();
     let Some(last) = due.last().cloned() else {
         // The pass is complete. The next one starts over and retries the checks that failed.
         *cursor = None;
-        return if state.is_observing() { OBSERVING_IDLE_PAUSE } else { NORMAL_IDLE_PAUSE };
+        return if state.is_observing() {
+            OBSERVING_IDLE_PAUSE
+        } else if is_awaited {
+            AWAITED_IDLE_PAUSE
+        } else {
+            NORMAL_IDLE_PAUSE
+        };
     };
-    let concurrency = if state.is_observing() { OBSERVING_CONCURRENCY } else { NORMAL_CONCURRENCY };
+    let concurrency =
+        if state.is_observing() || is_awaited { OBSERVING_CONCURRENCY } else { NORMAL_CONCURRENCY };
     let confirmed = state_for_store_checks(context, state, &due).await;
     let confirmed = confirmed.as_deref();
     let checks = stream::iter(due).map(|(credential, version)| async move {

@@ -65,10 +65,11 @@ pub mod proto {
 pub mod v1 {
     pub use api::{
         released::{
-            ApplyRequest, ApplyResponse, GetResourceResponse, IssueTokenRequest, ListCertificatesRequest,
-            ListFindingsRequest, ListGrantsRequest, ListResourcesResponse, ListRevocationsRequest,
-            ListRotationsRequest, ListTokensRequest, PauseScheduleRequest, PreviewScheduleRequest,
-            RequestGrantRequest, Resource, ResourceChange, WaiveReceiptRequest, resource,
+            ApplyRequest, ApplyResponse, ConfirmRestoreRequest, GetResourceResponse, IssueTokenRequest,
+            ListCertificatesRequest, ListFindingsRequest, ListGrantsRequest, ListResourcesResponse,
+            ListRevocationsRequest, ListRotationsRequest, ListTokensRequest, PauseScheduleRequest,
+            PreviewScheduleRequest, RequestGrantRequest, Resource, ResourceChange, WaiveReceiptRequest,
+            resource,
         },
         v1::*,
     };

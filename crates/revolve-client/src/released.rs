@@ -27,6 +27,7 @@ aliases! {
     waive_receipt(v1::WaiveReceiptRequest) -> v1::WaiveReceiptResponse = waive;
     waive_for(proto::WaiveReceiptRequest) -> proto::WaiveReceiptResponse = waive;
     pause_schedule(v1::PauseScheduleRequest) -> v1::PauseScheduleResponse = pause;
+    confirm_restore(v1::ConfirmRestoreRequest) -> v1::ConfirmRestoreResponse = resume_after_restore;
     request_grant(v1::RequestGrantRequest) -> v1::RequestGrantResponse = create_grant;
     preview_schedule(v1::PreviewScheduleRequest) -> v1::PreviewScheduleResponse = preview;
     list_tokens(v1::ListTokensRequest) -> v1::ListTokensResponse = tokens;

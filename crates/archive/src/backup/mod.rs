@@ -8,6 +8,7 @@ mod names;
 mod replay;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -20,6 +21,8 @@ use workers::{
     RootKey,
     backup::{self, BackupInfo, BackupReader},
 };
+
+pub use writer::{ArchivePosition, UploadHeader};
 
 use crate::{Archive, HistoryError, run_blocking, with_log};
 
@@ -81,8 +84,25 @@ impl Archive {
         let Some(full) = state.backup_progress().and_then(|progress| progress.full) else { return Ok(()) };
         self.check_mounted(state).await?;
         let name = BackupFile::full(state.timeline(), full.index, full.at).name();
-        let names = self.list_names(&format!("{}/{FULL_DIR}", state.cluster_name())).await?;
-        if names.contains(&name) { Ok(()) } else { Err(self.lacks_backup(format!(" named `{name}`"))) }
+        let exists = self.contains(&format!("{}/{FULL_DIR}/{name}", state.cluster_name())).await?;
+        if exists { Ok(()) } else { Err(self.lacks_backup(format!(" named `{name}`"))) }
+    }
+
+    /// Fails if one of the files that `state` has recorded since its full backup is gone. Only the names are checked.
+    pub async fn check_recorded_files(&self, state: &State) -> Result<(), HistoryError> {
+        let Some(progress) = state.backup_progress() else { return Ok(()) };
+        let Some(full) = progress.full.filter(|full| full.index < progress.archived.index) else {
+            return Ok(());
+        };
+        self.check_full_backup(state).await?;
+        let (cluster, timeline) = (state.cluster_name(), state.timeline());
+        // The first log file may begin before the full backup, so the listing begins two backups earlier.
+        let fulls = self.list_files(&cluster, FULL_DIR).await?;
+        let earlier = fulls.iter().filter(|file| file.timeline == timeline && file.last < full.index);
+        let files =
+            self.list_log_from(&cluster, timeline, earlier.rev().nth(1).map_or(0, |file| file.last)).await?;
+        let after = replay::plan(&files, full.index, None).last().map_or(full.index, |file| file.last);
+        if after >= progress.archived.index { Ok(()) } else { Err(HistoryError::LogMissing { after }) }
     }
 
     /// Fails if the log file with these entries is the last upload that `state` has recorded, and a restore would miss it.
@@ -96,36 +116,35 @@ impl Archive {
         if exists { Ok(()) } else { Err(HistoryError::LogMissing { after }) }
     }
 
-    /// The header of the last intact file that leads beyond the uploads that `state` has recorded, and whether `root`
-    /// authenticates it. Fails if a later file is damaged and may hide a rollback.
-    pub async fn last_unrecorded_upload(
+    /// The header of the last intact file that leads beyond the uploads that `state` has recorded. Fails if a later file is
+    /// damaged and may hide a rollback.
+    async fn last_unrecorded_upload(
         &self,
         state: &State,
-        root: &Arc<RootKey>,
-    ) -> Result<Option<(BackupInfo, bool)>, HistoryError> {
-        self.check_mounted(state).await?;
+        roots: &[Arc<RootKey>],
+    ) -> Result<Option<UploadHeader>, HistoryError> {
         let (cluster, timeline) = (state.cluster_name(), state.timeline());
         let recorded = state.backup_progress().map_or(0, |progress| progress.archived.index);
-        let mut files = self.list_backup_files(&cluster).await?;
+        let mut files = self.list_files(&cluster, FULL_DIR).await?;
+        files.extend(self.list_log_from(&cluster, timeline, recorded).await?);
         files.retain(|file| file.timeline == timeline && file.last > recorded);
         files.sort_by_key(|file| Reverse(file.last));
         let mut damaged = None;
         for file in files {
-            let (bytes, root) = (self.get(&file.path(&cluster)).await?, Arc::clone(root));
+            let (bytes, roots) = (self.get(&file.path(&cluster)).await?, roots.to_vec());
             let header = run_blocking(move || {
                 let Ok(reader) = BackupReader::from_bytes(bytes) else { return Ok(None) };
-                let info = reader.info().clone();
-                Ok(Some((
-                    info,
-                    reader.chunks(&root).is_ok_and(|mut chunks| matches!(chunks.next(), Some(Ok(_)))),
-                )))
+                let (info, id) = (reader.info().clone(), reader.root_key());
+                let root = roots.iter().find(|root| Some(root.id()) == id);
+                let first_chunk = root.and_then(|root| reader.chunks(root).ok()?.next());
+                Ok(Some(UploadHeader { info, is_authentic: matches!(first_chunk, Some(Ok(_))) }))
             });
-            let Some((info, is_authentic)) = header.await.map_err(|error| self.storage_error(&error))? else {
+            let Some(upload) = header.await.map_err(|error| self.storage_error(&error))? else {
                 damaged = Some(file.path(&cluster));
                 continue;
             };
-            if damaged.is_none() || info.ledger.sequence > state.ledger_head().sequence {
-                return Ok(Some((info, is_authentic)));
+            if damaged.is_none() || upload.info.ledger.sequence > state.ledger_head().sequence {
+                return Ok(Some(upload));
             }
             break;
         }
@@ -135,9 +154,14 @@ impl Archive {
         Err(HistoryError::Damaged { name, reason: std::io::Error::other(reason) })
     }
 
-    /// Deletes what no restore to `cutoff` or a later moment needs.
-    pub async fn prune_backups(&self, state: &State, cutoff: Time) -> Result<(), HistoryError> {
-        let (cluster, timeline) = (state.cluster_name(), state.timeline());
+    /// Deletes what no restore to `cutoff` or a later moment needs. `timeline` is the one that a restore would use.
+    pub async fn prune_backups(
+        &self,
+        state: &State,
+        timeline: u64,
+        cutoff: Time,
+    ) -> Result<(), HistoryError> {
+        let cluster = state.cluster_name();
         let files = self.list_backup_files(&cluster).await?;
         // For each timeline that is still needed, the last full backup before the cutoff.
         let recent = files.iter().filter(|file| file.at > cutoff).map(|file| file.timeline);
@@ -178,17 +202,39 @@ impl Archive {
 
     /// The full backups and log files of a cluster, in order.
     async fn list_backup_files(&self, cluster: &str) -> Result<Vec<BackupFile>, HistoryError> {
-        let mut files = Vec::new();
-        for dir in [FULL_DIR, LOG_DIR] {
-            files.extend(
-                self.list_names(&format!("{cluster}/{dir}"))
-                    .await?
-                    .iter()
-                    .filter_map(|name| BackupFile::parse(name)),
-            );
-        }
+        // In this order, a backup that is being written cannot appear to have a gap.
+        let mut files = self.list_files(cluster, LOG_DIR).await?;
+        files.extend(self.list_files(cluster, FULL_DIR).await?);
         files.sort();
         Ok(files)
+    }
+
+    async fn list_files(&self, cluster: &str, dir: &str) -> Result<Vec<BackupFile>, HistoryError> {
+        self.parse_names(self.list_names(&format!("{cluster}/{dir}")).await?).await
+    }
+
+    /// The log files of a timeline that begin at the entry `after` or later, in order.
+    async fn list_log_from(
+        &self,
+        cluster: &str,
+        timeline: u64,
+        after: u64,
+    ) -> Result<Vec<BackupFile>, HistoryError> {
+        let offset = BackupFile::name_prefix(timeline, after);
+        let mut files =
+            self.parse_names(self.list_names_after(&format!("{cluster}/{LOG_DIR}"), &offset).await?).await?;
+        files.retain(|file| file.timeline == timeline);
+        Ok(files)
+    }
+
+    /// There may be hundreds of thousands, which would hold up a thread of the runtime.
+    async fn parse_names(&self, names: Vec<String>) -> Result<Vec<BackupFile>, HistoryError> {
+        let parse = move || {
+            let mut files = Vec::from_iter(names.iter().filter_map(|name| BackupFile::parse(name)));
+            files.sort();
+            Ok(files)
+        };
+        run_blocking(parse).await.map_err(|error| self.storage_error(&error))
     }
 
     async fn encode(

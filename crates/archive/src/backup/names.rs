@@ -32,7 +32,17 @@ impl BackupFile {
 
     pub(super) fn name(&self) -> String {
         let extension = if self.is_full() { "backup" } else { "log" };
-        format!("{:013}-{:020}-{:020}-{}.{extension}", self.timeline, self.after, self.last, self.at.0)
+        format!(
+            "{}-{:020}-{}.{extension}",
+            Self::name_prefix(self.timeline, self.after),
+            self.last,
+            self.at.0
+        )
+    }
+
+    /// Sorts just before the files of `timeline` that begin after the entry `after`.
+    pub(super) fn name_prefix(timeline: u64, after: u64) -> String {
+        format!("{timeline:013}-{after:020}")
     }
 
     pub(super) fn path(&self, cluster: &str) -> String {

@@ -1,8 +1,8 @@
 //! Rebuilds a state from the archive, for a restore, a drill or the leader's own verification.
 //!
-//! A replay keeps a processor busy, so its methods block. Call them on a blocking thread of the Tokio runtime.
+//! A replay keeps a processor busy, so the methods that are not `async` block. Call them on a blocking thread of the Tokio runtime.
 
-use std::{io, sync::Arc};
+use std::{collections::BTreeSet, io, sync::Arc};
 
 use futures::{StreamExt as _, stream};
 use history::ChainEntry as _;
@@ -94,35 +94,66 @@ pub struct BackupListing {
     archive: Arc<Archive>,
     cluster: String,
     roots: Vec<Arc<RootKey>>,
+    timeline: u64,
     files: Vec<BackupFile>,
+    /// The last entry that the writer says it has archived.
+    head: u64,
 }
 
 impl BackupListing {
-    /// Without a `timeline`, this lists the one that has replaced all others.
-    pub fn read(
+    /// Lists the timeline that has replaced all others.
+    pub async fn read(
         archive: Arc<Archive>,
         cluster: String,
-        timeline: Option<u64>,
         roots: Vec<Arc<RootKey>>,
     ) -> Result<Self, HistoryError> {
-        let mut files = Handle::current().block_on(archive.list_backup_files(&cluster))?;
-        let timeline = if timeline.is_some() { timeline } else { current_timeline(&files)? };
-        files.retain(|file| Some(file.timeline) == timeline);
-        Ok(Self { archive, cluster, roots, files })
+        // A head that is read first names no upload that the listing misses.
+        let [writers, superseded] = archive.list_writers(&cluster).await?;
+        let mut heads = Vec::new();
+        for timeline in writers.difference(&superseded).chain(writers.intersection(&superseded).last()) {
+            let head = archive.read_head(&cluster, *timeline, &roots).await?;
+            heads.extend(head.filter(|head| head.is_authentic).map(|head| (*timeline, head.info.applied)));
+        }
+        let mut files = archive.list_backup_files(&cluster).await?;
+        let timeline =
+            current_timeline(&files, &superseded)?.ok_or_else(|| archive.lacks_backup(String::new()))?;
+        files.retain(|file| file.timeline == timeline);
+        let head = heads.iter().find(|(other, _)| *other == timeline).map_or(0, |(_, applied)| *applied);
+        Ok(Self { archive, cluster, roots, timeline, files, head })
     }
 
-    /// Rebuilds the state at `point`, and checks that it is the one that the cluster had.
+    #[must_use]
+    pub const fn timeline(&self) -> u64 {
+        self.timeline
+    }
+
+    /// Rebuilds the newest state, as a restore does. Also returns the damage that keeps it from going further. If it passes
+    /// `point`, it checks that the state there is the one that the cluster had.
+    pub fn rebuild(
+        &self,
+        point: Option<&BackupPoint>,
+    ) -> Result<(Replay, Option<HistoryError>), HistoryError> {
+        let mut replay = self.begin(Time::MAX)?;
+        if let Some(point) = point.filter(|point| point.index >= replay.index) {
+            replay.keeps_history = false;
+            let damage = self.advance(&mut replay, Some(point.index), |_| {})?;
+            if replay.index < point.index {
+                let damage = damage.unwrap_or(HistoryError::LogMissing { after: replay.index });
+                return Ok((replay, Some(damage)));
+            }
+            check_digest(&replay, &point.digest)?;
+        }
+        let damage = self.advance(&mut replay, None, |_| {})?;
+        Ok((replay, damage))
+    }
+
+    /// Fails unless a restore would succeed without a loss, and would include `point`.
     pub fn verify(&self, point: &BackupPoint) -> Result<Replay, HistoryError> {
-        let newest = self.files.iter().rfind(|file| file.is_full() && file.last <= point.index);
-        let newest = newest.ok_or_else(|| self.archive.lacks_backup(String::new()))?;
-        let mut replay = self.load(newest, false)?;
-        if let Some(damage) = self.advance(&mut replay, Some(point.index), |_| {})? {
-            return Err(damage);
-        }
-        if replay.index < point.index {
-            return Err(HistoryError::LogMissing { after: replay.index });
-        }
-        check_digest(&replay, &point.digest).map(|()| replay)
+        let (replay, damage) = self.rebuild(Some(point))?;
+        // A restore gets past a damaged backup only until the previous one is pruned.
+        let newest = self.files.iter().rfind(|file| file.is_full() && file.last > replay.backup.applied);
+        let damage = damage.or(newest.map(|file| damaged(&file.path(&self.cluster), BackupError::Content)));
+        damage.map_or(Ok(replay), Err)
     }
 
     /// Loads the newest intact full backup that is not later than `moment`.
@@ -195,15 +226,19 @@ impl BackupListing {
         Ok(has_more.then(|| damage.unwrap_or(HistoryError::LogMissing { after: replay.index })))
     }
 
-    /// The last entry that any file claims to have.
+    /// The last entry that the archive claims to have.
     #[must_use]
     pub fn last_index(&self) -> u64 {
-        self.files.iter().map(|file| file.last).max().unwrap_or_default()
+        self.files.iter().map(|file| file.last).fold(self.head, u64::max)
     }
 
     fn load(&self, file: &BackupFile, keeps_history: bool) -> Result<Replay, HistoryError> {
         let name = file.path(&self.cluster);
-        let (backup, rows) = open(&name, Handle::current().block_on(self.archive.get(&name))?, &self.roots)?;
+        // In a task of its own, the request ends with the runtime instead of panicking.
+        let (runtime, archive, path) = (Handle::current(), Arc::clone(&self.archive), name.clone());
+        let bytes = runtime.block_on(runtime.spawn(async move { archive.get(&path).await }));
+        let bytes = bytes.map_err(|error| self.archive.storage_error(&io::Error::other(error)))??;
+        let (backup, rows) = open(&name, bytes, &self.roots)?;
         let (mut audit, mut ledger, mut count) = (Vec::new(), Vec::new(), 0);
         let rows = rows.map(|row| {
             let row = row.map_err(|error| damaged(&name, error))?;
@@ -248,11 +283,15 @@ impl BackupListing {
     }
 }
 
-/// A timeline is the time at which it began. If another one went on after that, only the operator knows which is in use.
-fn current_timeline(files: &[BackupFile]) -> Result<Option<u64>, HistoryError> {
-    let Some(latest) = files.iter().max_by_key(|file| (file.at, file.timeline)) else { return Ok(None) };
-    let competing =
-        files.iter().filter(|file| file.timeline != latest.timeline && file.at.0 > latest.timeline);
+/// A timeline is the time at which it began. If another one went on after that without being superseded, as under an earlier
+/// release, only the operator knows which is in use.
+fn current_timeline(files: &[BackupFile], superseded: &BTreeSet<u64>) -> Result<Option<u64>, HistoryError> {
+    let active = || files.iter().filter(|file| !superseded.contains(&file.timeline));
+    let Some(latest) = active().max_by_key(|file| (file.at, file.timeline)) else {
+        // The successor was lost before its first full backup, and so before it could rotate anything.
+        return Ok(files.last().map(|file| file.timeline));
+    };
+    let competing = active().filter(|file| file.timeline != latest.timeline && file.at.0 > latest.timeline);
     match competing.max_by_key(|file| file.at) {
         Some(other) => Err(HistoryError::CompetingTimelines {
             latest: latest.timeline,
@@ -264,7 +303,7 @@ fn current_timeline(files: &[BackupFile]) -> Result<Option<u64>, HistoryError> {
 }
 
 /// The log files that lead furthest from the entry `index`, until one includes `through`. `files` must be in order.
-fn plan(files: &[BackupFile], mut index: u64, through: Option<u64>) -> Vec<BackupFile> {
+pub(super) fn plan(files: &[BackupFile], mut index: u64, through: Option<u64>) -> Vec<BackupFile> {
     let (mut planned, mut logs) = (Vec::new(), files.iter().filter(|file| !file.is_full()).peekable());
     while through.is_none_or(|last| index < last) {
         let continuing = std::iter::from_fn(|| logs.next_if(|file| file.after <= index));

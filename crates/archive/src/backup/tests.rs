@@ -1,12 +1,12 @@
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, slice};
 
 use model::{
-    command::{Command, RaiseLevel, RecordBackupStarted, StampedCommand},
+    command::{Command, RaiseLevel, RecordBackupStarted, RecordRestore, StampedCommand},
     level::Level,
     time::Span,
 };
 use tempfile::TempDir;
-use tokio::task::spawn_blocking;
+use tokio::{runtime::Handle, task::spawn_blocking};
 
 use super::*;
 use crate::HistoryConfig;
@@ -68,6 +68,35 @@ impl Timeline {
         }
     }
 
+    fn roots(&self) -> Vec<Arc<RootKey>> {
+        vec![Arc::clone(&self.root)]
+    }
+
+    async fn write_head(&self, index: u64) -> Result<(), HistoryError> {
+        self.archive
+            .write_head(self.state(index), &BackupInfo::of(self.state(index), index, 0), &self.roots())
+            .await
+    }
+
+    /// The state after the entry `index`, restored at `at`.
+    fn restored(&self, index: u64, at: Time) -> State {
+        let (mut state, head) = (self.state(index).clone(), self.state(index).ledger_head());
+        let restore = RecordRestore {
+            backup_at: hour(index),
+            backup: head,
+            ledger: head,
+            accepted_loss: None,
+            is_from_archive: true,
+            is_rehearsal: false,
+        };
+        state.apply(&StampedCommand { at, actor: "ann".into(), command: restore.into() }).unwrap();
+        state
+    }
+
+    fn writers_file(&self, name: &str) -> PathBuf {
+        self.dir.path().join(self.state(1).cluster_name()).join("writers").join(name)
+    }
+
     fn path(&self, after: u64, last: u64) -> PathBuf {
         self.dir
             .path()
@@ -86,9 +115,7 @@ impl Timeline {
         let (archive, roots) = (Arc::clone(&self.archive), vec![Arc::clone(&self.root)]);
         let restore = move || {
             let (cluster, _) = find_clusters(&archive, &roots)?.remove(0);
-            let listing = BackupListing::read(archive, cluster, None, roots)?;
-            let mut replay = listing.begin(Time::MAX)?;
-            listing.advance(&mut replay, None, |_| {}).map(|damage| (replay, damage))
+            Handle::current().block_on(BackupListing::read(archive, cluster, roots))?.rebuild(None)
         };
         let (replay, damage) = spawn_blocking(restore).await.unwrap()?;
         assert_eq!(replay.state.digest(), self.state(replay.index).digest());
@@ -158,8 +185,9 @@ async fn only_the_root_key_authenticates_an_upload_that_the_cluster_lacks() {
     let timeline = Timeline::new(5, "test");
     timeline.store(&[(2, 2), (2, 5)]).await;
     for (root, expected) in [(&timeline.root, true), (&Arc::new(RootKey::generate()), false)] {
-        let found = timeline.archive.last_unrecorded_upload(timeline.state(2), root).await.unwrap();
-        assert_eq!(found.map(|(upload, is_authentic)| (upload.applied, is_authentic)), Some((5, expected)));
+        let found =
+            timeline.archive.read_position(timeline.state(2), slice::from_ref(root)).await.unwrap().newest;
+        assert_eq!(found.map(|upload| (upload.info.applied, upload.is_authentic)), Some((5, expected)));
     }
 }
 
@@ -168,7 +196,7 @@ async fn a_damaged_upload_that_the_cluster_lacks_fails_the_rollback_check() {
     let timeline = Timeline::new(5, "test");
     timeline.store(&[(2, 2), (2, 5)]).await;
     fs::write(timeline.path(2, 5), "").unwrap();
-    let found = timeline.archive.last_unrecorded_upload(timeline.state(2), &timeline.root).await;
+    let found = timeline.archive.read_position(timeline.state(2), &timeline.roots()).await;
     assert!(matches!(found, Err(HistoryError::Damaged { .. })));
 }
 
@@ -178,13 +206,98 @@ async fn pruning_keeps_what_every_moment_after_the_cutoff_needs() {
     let files = [(2, 2), (2, 4), (4, 7), (5, 5), (7, 12), (10, 10)];
     timeline.store(&files).await;
     let prune = async |cutoff| {
-        timeline.archive.prune_backups(timeline.state(12), hour(cutoff)).await.unwrap();
+        timeline.archive.prune_backups(timeline.state(12), 0, hour(cutoff)).await.unwrap();
         Vec::from_iter(files.into_iter().filter(|(after, last)| timeline.path(*after, *last).exists()))
     };
     assert_eq!(prune(4).await, files);
     assert_eq!(prune(9).await, files[2..]);
     assert_eq!(prune(99).await, files[4..]);
     assert_eq!(timeline.restore().await.unwrap(), (12, None));
+}
+
+#[tokio::test]
+async fn a_restore_notices_that_the_newest_files_are_gone() {
+    let timeline = Timeline::new(6, "test");
+    timeline.store(&[(2, 2), (2, 4), (4, 6)]).await;
+    timeline.write_head(6).await.unwrap();
+    fs::remove_file(timeline.path(4, 6)).unwrap();
+    assert_eq!(
+        timeline.restore().await.unwrap(),
+        (4, Some("the archive lacks the log after entry 4".into()))
+    );
+}
+
+#[tokio::test]
+async fn a_verification_fails_wherever_a_restore_would() {
+    for fault in 0..4 {
+        let timeline = Timeline::new(8, "test");
+        timeline.store(&[(2, 2), (2, 4), (4, 6), (6, 8)]).await;
+        let rival = BackupFile { timeline: hour(3).0, after: 1, last: 2, at: hour(5) };
+        match fault {
+            1 => timeline.damage(6, 8),
+            2 => fs::remove_file(timeline.path(4, 6)).unwrap(),
+            3 => fs::write(timeline.path(2, 4).with_file_name(rival.name()), "").unwrap(),
+            _ => {}
+        }
+        let (archive, state) = (Arc::clone(&timeline.archive), timeline.state(4));
+        let (listing, point) = (
+            BackupListing::read(archive, state.cluster_name(), timeline.roots()).await,
+            state.backup_point(4),
+        );
+        let verified = spawn_blocking(move || listing?.verify(&point).map(drop)).await.unwrap();
+        let is_restorable = matches!(timeline.restore().await, Ok((8, None)));
+        assert_eq!((verified.is_ok(), is_restorable), (fault == 0, fault == 0), "fault {fault}");
+    }
+}
+
+#[tokio::test]
+async fn of_two_copies_that_take_the_archive_over_at_once_at_most_one_writes() {
+    for _ in 0..20 {
+        let timeline = Timeline::new(4, "test");
+        timeline.store(&[(2, 2), (2, 4)]).await;
+        let (archive, roots) = (&timeline.archive, timeline.roots());
+        let copies = [timeline.restored(4, hour(5)), timeline.restored(4, hour(6))];
+        drop(tokio::join!(
+            archive.take_over(&copies[0], &roots, hour(8)),
+            archive.take_over(&copies[1], &roots, hour(8))
+        ));
+        let positions = tokio::join!(
+            archive.read_position(&copies[0], &roots),
+            archive.read_position(&copies[1], &roots)
+        );
+        assert!(positions.0.is_err() || positions.1.is_err());
+        assert!(matches!(timeline.write_head(4).await, Err(HistoryError::Superseded { .. })));
+    }
+}
+
+#[tokio::test]
+async fn an_archive_of_an_earlier_release_is_taken_over_only_by_a_copy_that_has_everything() {
+    let timeline = Timeline::new(6, "test");
+    timeline.store(&[(2, 2), (2, 4), (4, 6)]).await;
+    let (archive, roots) = (&timeline.archive, timeline.roots());
+    let refusal = archive.check_others_have_stopped(&timeline.restored(4, hour(7)), &roots).await;
+    assert!(matches!(refusal, Err(HistoryError::LaterChanges { .. })), "{refusal:?}");
+    let complete = timeline.restored(6, hour(7));
+    archive.check_others_have_stopped(&complete, &roots).await.unwrap();
+    assert!(matches!(archive.read_position(&complete, &roots).await, Err(HistoryError::OtherWriter)));
+    archive.take_over(&complete, &roots, hour(8)).await.unwrap();
+    archive.read_position(&complete, &roots).await.unwrap();
+    // Of the other restores that are not confirmed, only those from before the takeover are outdated.
+    for (at, is_superseded) in [(hour(6).plus(Span(1)), true), (hour(9), false)] {
+        let position = archive.read_position(&timeline.restored(6, at), &roots).await;
+        assert_eq!(matches!(position, Err(HistoryError::Superseded { .. })), is_superseded);
+    }
+    // The successor has no backup yet.
+    assert_eq!(timeline.restore().await.unwrap(), (6, None));
+}
+
+#[tokio::test]
+async fn another_file_of_the_cluster_cannot_stand_in_for_a_takeover() {
+    let timeline = Timeline::new(4, "test");
+    timeline.write_head(4).await.unwrap();
+    fs::copy(timeline.writers_file("0000000000000.head"), timeline.writers_file("0000000000000.superseded"))
+        .unwrap();
+    assert!(matches!(timeline.write_head(4).await, Err(HistoryError::Storage { .. })));
 }
 
 #[test]

@@ -2,18 +2,21 @@
 
 mod backup_dir;
 mod restore;
+mod restore_error;
 
 use std::{
     fs::File,
     io::Write as _,
     path::{Path, PathBuf},
+    time::{Duration, Instant},
 };
 
 use anyhow::Context as _;
 use api::v1::{ConfirmRestoreRequest, GetStatusRequest, SaveSnapshotRequest};
 use clap::{Args, Subcommand};
 use document::{Backup, Span, Status};
-use restore::restore_error;
+use model::refusal::Code;
+use restore_error::restore_error;
 use server::{
     backup::{BackupError, BackupReader, RootKey},
     restore::{RestoreError, load_backup},
@@ -28,6 +31,10 @@ use crate::{
     show,
 };
 
+/// A little longer than the silence after which the original counts as stopped.
+const MAX_CONFIRM_WAIT: Duration = Duration::from_secs(160);
+const CONFIRM_RETRY_DELAY: Duration = Duration::from_secs(10);
+
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
     /// Write an encrypted backup of the state to a file
@@ -38,7 +45,7 @@ pub enum SnapshotCommand {
     Restore(restore::RestoreSnapshotArgs),
     /// Replay the continuous backup and compare the result with the cluster
     Drill(restore::DrillArgs),
-    /// Resume normal operation after reviewing a restore
+    /// Take the archive over and resume normal operation, after reviewing a restore
     Confirm(ConfirmRestoreArgs),
 }
 
@@ -71,6 +78,9 @@ pub struct ConfirmRestoreArgs {
     /// Reason, for the audit log
     #[arg(long, value_parser = non_empty())]
     reason: String,
+    /// Confirm although the original cluster is running or has newer changes, or the archive is unavailable
+    #[arg(long)]
+    force: bool,
     /// Skip confirmation
     #[arg(long)]
     yes: bool,
@@ -88,10 +98,35 @@ pub async fn run(app: &App, verb: SnapshotCommand) -> CommandResult {
                 print_unconfirmed_restore(app).await?;
             }
             confirm(&app.output, args.yes, action, "confirm")?;
-            app.client()?.confirm_restore(ConfirmRestoreRequest { reason: args.reason }).await?;
+            confirm_restore(app, ConfirmRestoreRequest { reason: args.reason, force: args.force }).await?;
             app.output.print_note("the restore is confirmed, and rotations resume");
             Ok(ExitKind::Done)
         }
+    }
+}
+
+/// Waits while it is not known whether the original has stopped: at a bucket, an idle one writes only every two minutes.
+async fn confirm_restore(app: &App, request: ConfirmRestoreRequest) -> Result<(), CommandError> {
+    let (client, started) = (app.client()?, Instant::now());
+    loop {
+        let refused = match client.resume_after_restore(request.clone()).await {
+            Ok(_) => return Ok(()),
+            Err(revolve_client::Error::Refused(refused))
+                if [Code::NotYet, Code::InUse].iter().any(|code| refused.code == code.as_str()) =>
+            {
+                refused
+            }
+            Err(error) => return Err(error.into()),
+        };
+        if refused.code == Code::InUse.as_str() || started.elapsed() > MAX_CONFIRM_WAIT {
+            return Err(CommandError::refused(
+                refused.message,
+                "stop the original cluster and restore again, or repair the archive; `--force` confirms anyway, and stops the \
+                 original as soon as it reads the archive",
+            ));
+        }
+        app.output.print_note(&format!("waiting: {}", refused.message));
+        tokio::time::sleep(CONFIRM_RETRY_DELAY).await;
     }
 }
 

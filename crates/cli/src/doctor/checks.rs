@@ -35,6 +35,7 @@ pub(super) const CHECKS: &[(&str, CheckFn)] = &[
     ("root-key", check_root_key),
     ("root-key", check_root_key_files),
     ("ending-access", check_own_certificate),
+    ("backup", check_backup_setting),
     ("logins", restored::check_logins),
     ("status", check_status_complete),
 ];
@@ -233,6 +234,25 @@ fn check_disk(observation: &ClusterObservation) -> Vec<CheckProblem> {
         )
     })
     .collect()
+}
+
+fn check_backup_setting(observation: &ClusterObservation) -> Vec<CheckProblem> {
+    let lacking = observation
+        .responses()
+        .filter(|view| view.continuous_backup.is_some() && view.has_backup_setting == Some(false));
+    lacking
+        .map(|view| {
+            problem(
+                Severity::Warning,
+                format!(
+                    "the configuration of {} does not turn the continuous backup on",
+                    node_name(view.node)
+                ),
+                "nothing is backed up while that node is the leader",
+                "give it the `[history]` section of the other nodes, and restart it",
+            )
+        })
+        .collect()
 }
 
 fn check_clock(observation: &ClusterObservation) -> Vec<CheckProblem> {

@@ -261,3 +261,14 @@ fn a_learner_that_never_connected_or_is_down_needs_attention() {
 fn a_missing_status_is_reported_as_a_warning() {
     assert_eq!(diagnose(&ClusterObservation { status: None, ..healthy() }), [("status", Severity::Warning)]);
 }
+
+#[test]
+fn a_node_without_the_backup_setting_is_named_before_it_becomes_the_leader() {
+    for (has_backup_setting, expected) in [(Some(true), 0), (None, 0), (Some(false), 1)] {
+        let mut state = healthy();
+        let continuous_backup = Some(api::v1::ContinuousBackup::default());
+        state.nodes[2] =
+            node(GetClusterResponse { continuous_backup, has_backup_setting, ..cluster_view(3) });
+        assert_eq!(diagnose(&state), [("backup", Severity::Warning)][..expected]);
+    }
+}

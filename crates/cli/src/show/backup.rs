@@ -31,6 +31,8 @@ pub fn describe_restore(report: &RestoreReport, data: &Path) -> RestoreSummary {
     };
     RestoreSummary {
         data: data.display().to_string(),
+        node: report.node.0,
+        unused_sources: report.unused_sources.clone(),
         backup_at: Timestamp(report.backup_info.created_at.0),
         ledger: report.ledger.as_ref().map(|path| path.display().to_string()),
         entries: report.summary.entries,
@@ -139,7 +141,7 @@ impl TextView for RestoreSummary {
             text.extend(source.iter().map(|source| format!("{label}  {source}\n")));
         }
         text.push_str(&format!("complete  until {}\n", time_format::format_utc(Time(self.complete_until.0))));
-        if self.archive.is_none() || self.entries > 0 {
+        if self.archive.is_none() && self.surviving_node.is_none() || self.entries > 0 {
             let ledger = self.ledger.as_deref().unwrap_or("NONE: revocations since the backup may be lost");
             text.push_str(&format!("ledger    {ledger}\nentries   {} replayed\n", self.entries));
         }
@@ -154,7 +156,7 @@ impl TextView for RestoreSummary {
             ("secret not in the backup, to be rotated", &self.lost_secrets),
             ("retired again once confirmed", &self.to_retire),
             ("ended, not proven refused, and not in the backup", &self.unproven),
-            ("temporary users that end by themselves", &self.temporary_users),
+            ("temporary users to be removed once confirmed", &self.temporary_users),
             ("changed after the backup, to be applied again", &self.lost_declarations),
             ("reported as leaked after the backup", &self.lost_incidents),
             ("put back or removed", &self.undone),
@@ -164,9 +166,11 @@ impl TextView for RestoreSummary {
             let more = if list.len() > 20 { ", …" } else { "" };
             text.push_str(&format!("\n{heading} ({}): {shown}{more}\n", list.len()));
         }
-        for (heading, lines) in
-            [("still different", &self.not_undone), ("may be missing", &self.may_be_missing)]
-        {
+        for (heading, lines) in [
+            ("not used", &self.unused_sources),
+            ("still different", &self.not_undone),
+            ("may be missing", &self.may_be_missing),
+        ] {
             if !lines.is_empty() {
                 text.push_str(&format!("\n{heading}:\n"));
                 text.extend(lines.iter().map(|line| format!("  {}\n", escape_line(line))));

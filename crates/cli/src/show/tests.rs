@@ -219,6 +219,8 @@ fn add_backups(rendered: &mut GoldenText) {
         ..Default::default()
     };
     let report = RestoreReport {
+        node: model::name::NodeId(1),
+        unused_sources: Vec::new(),
         complete_until: backup_info.created_at,
         archive: None,
         survivor: None,

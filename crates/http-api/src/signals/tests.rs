@@ -253,8 +253,15 @@ async fn an_acknowledgement_from_before_a_restore_or_subscription_change_is_igno
     let (before, _) = receiver.poll(json!({})).await;
     let (backup, ledger) = Default::default();
     apply(
-        RecordRestore { is_from_archive: false, backup_at: Time(1), backup, ledger, accepted_loss: None }
-            .into(),
+        RecordRestore {
+            is_from_archive: false,
+            is_rehearsal: false,
+            backup_at: Time(1),
+            backup,
+            ledger,
+            accepted_loss: None,
+        }
+        .into(),
     );
     apply(ConfirmRestore { reason: "checked".into() }.into());
     let (after, _) = receiver.poll(json!({ "ack": [before[0].0] })).await;

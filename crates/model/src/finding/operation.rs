@@ -82,19 +82,30 @@ impl<'a> FindingSearch<'a> {
 
     pub(super) fn restore_unconfirmed(self) -> Option<Finding> {
         let restore = self.state.restoration.get(&0).filter(|_| self.state.is_observing())?;
-        let text = "the cluster was restored from a backup, and nobody has confirmed it".to_owned();
-        self.cluster_finding(
-            Kind::RestoreUnconfirmed,
-            restore.at,
-            text,
-            "revolve cluster snapshot confirm --reason REASON",
-        )
+        let (text, next_step) = if restore.is_rehearsal {
+            (
+                "this is a rehearsal of a restore, which contacts no target and changes nothing",
+                "revolve help restore",
+            )
+        } else {
+            (
+                "the cluster was restored from a backup, and nobody has confirmed it",
+                "revolve cluster snapshot confirm --reason REASON",
+            )
+        };
+        self.cluster_finding(Kind::RestoreUnconfirmed, restore.at, text.to_owned(), next_step)
     }
 
     pub(super) fn secrets_lost(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.lost.keys().filter_map(move |name| {
+        let lost =
+            self.state.lost.keys().map(|name| (name, format!("the secret of `{name}` is not in the backup")));
+        // The first test follows the confirmation within moments.
+        let untested = self.state.awaited_login_checks().filter(|check| check.at > Time(0)).map(|check| {
+            let (name, cause) = (&check.credential, sanitize_line(&check.note));
+            (name, format!("`{name}` is withheld until a test login or a rotation shows that the restore has its newest value: {cause}"))
+        });
+        lost.chain(untested).filter_map(move |(name, text)| {
             let since = self.state.restoration.get(&0)?.at;
-            let text = format!("the secret of `{name}` is not in the backup");
             let schedule = self.state.index.schedule_of(name).map_or("NAME", |schedule| schedule.as_str());
             let next_step = format!("revolve schedule trigger {schedule}");
             Some(

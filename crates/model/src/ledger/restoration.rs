@@ -22,6 +22,9 @@ pub struct RestoreRecord {
     /// The continuous backup may lack its last moments, in which a revoked value may have been replaced.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
     pub is_from_archive: bool,
+    /// A rehearsal contacts no target or store, and cannot be confirmed.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub is_rehearsal: bool,
 }
 
 impl Row for RestoreRecord {
@@ -63,7 +66,7 @@ impl Row for LastBackup {
     const TAG: u8 = 29;
 }
 
-/// The result of a test login with a version. It is informational and triggers no action.
+/// The result of a test login with a version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginCheck {
     pub credential: CredentialName,
@@ -74,6 +77,9 @@ pub struct LoginCheck {
     pub note: String,
     /// Problems in the stores from which consumers read the version. Empty if there are none.
     pub stores: String,
+    /// No test has been conclusive since a restore that may lack a newer version, so this one is withheld.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub is_awaited: bool,
 }
 
 impl Row for LoginCheck {
@@ -82,6 +88,8 @@ impl Row for LoginCheck {
 
     /// The checks that have found a problem.
     fn is_marked(&self) -> bool {
-        matches!(self.found, Liveness::Refused | Liveness::Absent) || !self.stores.is_empty()
+        matches!(self.found, Liveness::Refused | Liveness::Absent)
+            || !self.stores.is_empty()
+            || self.is_awaited
     }
 }

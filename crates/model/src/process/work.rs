@@ -57,9 +57,10 @@ impl State {
         let work = self.work_item(job)?;
         let reachable = self.nodes.values().filter(|node| node.reachable).map(|node| node.id);
         let is_assigned = node::assign_node(job, work.failures, reachable) == Some(node)
-            && (!self.is_observing() || work.step.is_check_only())
+            && (!self.is_observing() || work.step.is_check_only() && !self.is_rehearsal())
             && !(work.step.has_side_effects() && self.is_blocked_by_other_rotation(job))
             && !(work.step.has_side_effects() && self.is_awaiting_key_recovery(job))
+            && !self.awaits_test_of_successor(job, work.step)
             && self.archive_problem_blocking(job, work.step).is_none()
             && self.pending_manual_step(job).is_none();
         is_assigned.then_some(work)

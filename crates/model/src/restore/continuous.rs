@@ -1,8 +1,8 @@
 //! What the cluster knows about its continuous backup, and which steps wait for it. All of this starts at feature level 5.
 //!
 //! The leader writes the committed commands to the archive, and records how far it has come. A rotation changes a target
-//! or a store only after the intent to do so is archived. A restore therefore finds every such step either finished or in
-//! flight, as a node does after a crash.
+//! only after the intent to do so is archived. A restore therefore finds every such rotation, as a node does after a crash.
+//! From level 6 on, the later steps go on without the archive, because applications may depend on them.
 
 use serde::{Deserialize, Serialize};
 
@@ -226,7 +226,13 @@ impl State {
         }
         let current = self.credentials.get(&rotation.credential).and_then(|credential| credential.current);
         let current = current.and_then(|number| self.versions.get(&(rotation.credential.clone(), number)));
+        // Only the cluster has a key that the target has just issued, and the old one works meanwhile.
+        let has_only_copy = step == Step::Publish
+            && rotation.issued_at.is_some_and(|at| at >= progress.archived.at)
+            && self.credentials.get(&rotation.credential).is_some_and(|it| it.strategy.has_overlap());
+        let follows_install = self.level() >= Level::SIXTH && step != Step::Install && !has_only_copy;
         let is_urgent = is_revocation
+            || follows_install
             || rotation.is_urgent()
             || step == Step::Rollback
             || self.is_renewal_due(&rotation.credential)
@@ -236,6 +242,17 @@ impl State {
             (true, None) => ArchiveWait::Briefly,
             (true, Some(_)) => ArchiveWait::Never,
         }
+    }
+
+    /// Whether the archive works, and has every audit record, ledger entry and attempt.
+    #[must_use]
+    pub fn has_archived_all_records(&self) -> bool {
+        self.backup_progress().is_some_and(|BackupProgress { archived, full, problem, .. }| {
+            full.is_some()
+                && problem.is_none()
+                && (archived.audit, archived.ledger, archived.fence)
+                    == (self.audit_head().sequence, self.ledger_head().sequence, self.counters.fence)
+        })
     }
 
     /// The failure of the archive that holds up this step.

@@ -168,7 +168,17 @@ impl Apply for RecordLoginChecks {
                 .unwrap_or_default();
             let (credential, version) = key.clone();
             let (found, note) = (result.found, truncate(&result.note));
-            state.login_checks.put(key, LoginCheck { credential, version, at: now, found, note, stores });
+            let was_awaited = state.login_checks.get(&key).is_some_and(|last| last.is_awaited);
+            let row = state.credentials.get(&key.0).filter(|_| was_awaited && is_current).cloned();
+            let is_explained = row.as_ref().is_some_and(|row| state.is_being_overwritten(row));
+            let is_awaited =
+                was_awaited && (found == Liveness::Unknown || found != Liveness::Live && is_explained);
+            state
+                .login_checks
+                .put(key, LoginCheck { credential, version, at: now, found, note, stores, is_awaited });
+            if let Some(row) = row.filter(|row| !is_awaited && state.is_current_refused(row)) {
+                state.record_lost_replacement(&row);
+            }
         }
         if state.level() >= Level::SIXTH {
             for result in &self.stores {
@@ -203,7 +213,7 @@ impl State {
             None => (std::ops::Bound::Unbounded, std::ops::Bound::Unbounded),
         };
         // Periodic checks need level 2.
-        let is_enabled = self.is_observing() || self.level() >= Level::SECOND;
+        let is_enabled = (self.is_observing() || self.level() >= Level::SECOND) && !self.is_rehearsal();
         let versions = is_enabled.then(|| self.versions.range(range));
         versions.into_iter().flatten().map(|(_, version)| version).filter(move |version| {
             if self.is_observing() {
@@ -218,10 +228,16 @@ impl State {
     fn is_periodic_check_due(&self, version: &Version, now: Time) -> bool {
         let is_rotating = |credential: &Credential| credential.rotation.is_some();
         let is_used = version.state == VersionState::Active && version.sealed.is_some();
+        let last_check = self.login_checks.get(&(version.credential.clone(), version.number));
+        if let Some(check) = last_check.filter(|check| is_used && check.is_awaited) {
+            // A rollback has just restored the version that was refused.
+            let is_at_rest = self.credentials.get(&version.credential).is_some_and(|it| !is_rotating(it));
+            return check.at.plus(caps::LOGIN_RECHECK_DELAY) <= now
+                || check.found != Liveness::Unknown && is_at_rest;
+        }
         if !is_used || self.credentials.get(&version.credential).is_none_or(is_rotating) {
             return false;
         }
-        let last_check = self.login_checks.get(&(version.credential.clone(), version.number));
         if self.ended_without_store_check(&version.credential)
             > last_check.map(|it| it.at).max(version.verified)
         {
@@ -309,7 +325,7 @@ impl State {
     /// How many versions a restored cluster checks in total.
     #[must_use]
     pub fn restore_check_count(&self) -> usize {
-        self.versions.values().filter(|version| needs_restore_check(version)).count()
+        self.versions.values().filter(|version| needs_restore_check(version) && !self.is_rehearsal()).count()
     }
 
     pub(crate) fn clear_login_checks(&mut self) {

@@ -7,6 +7,7 @@ use crate::{
     feed::event::RevocationSubject,
     finding::Kind,
     ledger::LoginCheck,
+    level::Level,
     name::{CredentialName, FindingId},
     process::{
         JobProcess as _,
@@ -16,8 +17,10 @@ use crate::{
     refusal::{Code, Refusal},
     resource::{
         ResourceKind,
-        credential::{Credential, Strategy, Version},
+        credential::{Credential, Strategy, Version, VersionState},
+        target::Target,
     },
+    time::Time,
 };
 
 /// How many version numbers of a credential are skipped if applications may have versions that a restore has lost.
@@ -122,7 +125,7 @@ impl State {
     /// Ends the test logins of a restore. A replacement does not wait for the archive, so a value that is refused after a
     /// restore from there may have a lost one. So may a target that issues keys, if a replacement had begun.
     pub(super) fn conclude_restore_checks(&mut self) {
-        let restored_at = self.restoration.get(&0).filter(|restore| restore.is_from_archive).map(|it| it.at);
+        let restored_at = self.restoration.get(&0).filter(|_| self.may_lack_replacements()).map(|it| it.at);
         let was_replacing = |rotation: &Rotation| {
             Some(rotation.started) < restored_at
                 && (rotation.is_urgent() || rotation.order == RotationOrder::RevokeFirst)
@@ -133,36 +136,80 @@ impl State {
             let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
             restored_at.is_some()
                 && !self.has_key_ring(credential)
+                && !(self.level() >= Level::SIXTH && self.is_being_overwritten(credential))
                 && (self.is_current_refused(credential)
                     && rotation.is_none_or(|it| !it.completed_stages.contains(RotationStage::Install))
                     || issues_keys(credential) && rotation.is_some_and(was_replacing))
         };
         let replaced: Vec<Credential> = self.credentials.values().filter(may_be_replaced).cloned().collect();
         let refused = replaced.iter().filter(|credential| self.is_current_refused(credential));
-        let refusals: Vec<_> =
-            refused.filter_map(|credential| self.current_login_check(credential)).cloned().collect();
+        let refusals = refused.filter_map(|credential| self.current_login_check(credential)).cloned();
+        // A refusal takes the place of the awaited check.
+        let awaited = self.credentials.values().filter_map(|credential| self.awaited_check(credential));
+        let kept: Vec<_> = awaited.chain(refusals).collect();
         self.clear_login_checks();
-        for check in refusals {
+        for check in kept {
             self.login_checks.put((check.credential.clone(), check.version), check);
         }
         for credential in replaced {
-            let Credential { name, target, identity, .. } = &credential;
-            let advice = if issues_keys(&credential) {
-                format!("Rotate the credential, and remove any key at `{target}` that Revolve does not know")
-            } else {
-                "Applications keep what they have until you rotate the credential".to_owned()
-            };
-            let text = format!("a replacement of `{name}` may have been lost in a restore. {advice}");
-            let owners = self.owners_of(Some(identity));
-            self.record_finding(Kind::SecretLost, replacement_object(name), text, owners);
+            self.record_lost_replacement(&credential);
         }
     }
 
-    fn current_login_check(&self, credential: &Credential) -> Option<&LoginCheck> {
+    /// The check that keeps a version withheld until it has passed a test after the confirmation, because the original may
+    /// have replaced it since an earlier one. Only a person can test a manual target.
+    fn awaited_check(&self, credential: &Credential) -> Option<LoginCheck> {
+        let is_manual = self.targets.get(&credential.target).is_some_and(Target::is_manual);
+        if self.level() < Level::SIXTH
+            || !self.may_lack_replacements()
+            || is_manual
+            || self.has_key_ring(credential)
+        {
+            return None;
+        }
+        let version = self.versions.get(&(credential.name.clone(), credential.current?))?;
+        (version.state == VersionState::Active).then(|| LoginCheck {
+            credential: credential.name.clone(),
+            version: version.number,
+            at: Time(0),
+            found: Liveness::Unknown,
+            note: String::new(),
+            stores: String::new(),
+            is_awaited: true,
+        })
+    }
+
+    /// Whether an open rotation explains why the target refuses the current version. It will publish or roll back.
+    pub(super) fn is_being_overwritten(&self, credential: &Credential) -> bool {
+        let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
+        !credential.strategy.has_overlap()
+            && rotation.is_some_and(|it| it.to.is_some() && it.to != credential.current)
+    }
+
+    /// A complete ledger names every replacement, but the archive and a data directory may lack the last moments.
+    pub(super) fn may_lack_replacements(&self) -> bool {
+        self.restoration.get(&0).is_some_and(|restore| {
+            restore.is_from_archive || restore.accepted_loss.is_some() && self.level() >= Level::SIXTH
+        })
+    }
+
+    pub(super) fn record_lost_replacement(&mut self, credential: &Credential) {
+        let Credential { name, target, identity, .. } = credential;
+        let advice = if issues_keys(credential) {
+            format!("Rotate the credential, and remove any key at `{target}` that Revolve does not know")
+        } else {
+            "Applications keep what they have until you rotate the credential".to_owned()
+        };
+        let text = format!("a replacement of `{name}` may have been lost in a restore. {advice}");
+        let owners = self.owners_of(Some(identity));
+        self.record_finding(Kind::SecretLost, replacement_object(name), text, owners);
+    }
+
+    pub(super) fn current_login_check(&self, credential: &Credential) -> Option<&LoginCheck> {
         self.login_checks.get(&(credential.name.clone(), credential.current?))
     }
 
-    fn is_current_refused(&self, credential: &Credential) -> bool {
+    pub(super) fn is_current_refused(&self, credential: &Credential) -> bool {
         self.current_login_check(credential)
             .is_some_and(|it| matches!(it.found, Liveness::Refused | Liveness::Absent))
     }
@@ -175,7 +222,7 @@ impl State {
     }
 
     /// The open finding about a lost key of this ring that encrypts data.
-    fn lost_data_key(&self, credential: &Credential) -> Option<FindingId> {
+    pub(super) fn lost_data_key(&self, credential: &Credential) -> Option<FindingId> {
         if self.timeline() == 0 || !credential.key_ring_policy().encrypts_data {
             return None;
         }
@@ -190,46 +237,6 @@ impl State {
         let credential = self.rotations.get(&id).and_then(|it| self.credentials.get(&it.credential));
         credential.is_some_and(|credential| self.lost_data_key(credential).is_some())
     }
-
-    /// Why a restored cluster does not serve a credential: applications may have a newer value, and would drop it.
-    #[must_use]
-    pub fn reason_to_withhold(&self, credential: &Credential) -> Option<String> {
-        let (restore, name) = (self.restoration.get(&0)?, &credential.name);
-        let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
-        let unconfirmed =
-            || format!("applications may have a newer value of `{name}` than the restored cluster");
-        if !self.has_key_ring(credential) {
-            let is_refused = restore.is_from_archive && self.is_current_refused(credential);
-            if is_refused && self.recorded_finding(Kind::SecretLost, &replacement_object(name)).is_some() {
-                return Some(format!(
-                    "a restore lost the value that has replaced that of `{name}`: rotate the credential"
-                ));
-            }
-            if credential.current.is_none() {
-                let was_replacing =
-                    restore.is_from_archive && rotation.is_some_and(|it| it.started < restore.at);
-                return (was_replacing || self.is_observing() && restore.is_from_archive).then(unconfirmed);
-            }
-            let is_being_replaced = !credential.strategy.has_overlap()
-                && rotation.is_some_and(|it| it.stage == RotationStage::Publish);
-            let is_unchecked = restore.is_from_archive && self.current_login_check(credential).is_none();
-            return (self.is_observing() && (is_being_replaced || is_refused || is_unchecked))
-                .then(unconfirmed);
-        }
-        if let Some(finding) = self.lost_data_key(credential) {
-            return Some(format!(
-                "a restore lost a key of `{name}` that encrypts data: save it from an application, and close finding {finding}"
-            ));
-        }
-        let is_replacing = !self.is_observing()
-            && rotation.is_some_and(|it| it.completed_stages.contains(RotationStage::Install));
-        if self.lost.contains(name) && !is_replacing {
-            return Some(format!("a restore lost the key of `{name}`: rotate the credential"));
-        }
-        let may_lack_keys = restore.is_from_archive || restore.accepted_loss.is_some();
-        (self.is_observing() && (may_lack_keys || credential.key_ring_policy().encrypts_data))
-            .then(unconfirmed)
-    }
 }
 
 /// Whether a new value leaves the others at the target as they are.
@@ -237,7 +244,7 @@ const fn issues_keys(credential: &Credential) -> bool {
     matches!(credential.strategy, Strategy::Overlapping { .. })
 }
 
-fn replacement_object(name: &CredentialName) -> String {
+pub(super) fn replacement_object(name: &CredentialName) -> String {
     format!("version/{name}@lost")
 }
 

@@ -1,15 +1,15 @@
 //! Restores a state from a backup and replays the ledger on it, so that nothing revoked comes back.
 //!
 //! - The ledger must continue the backup's chain. Consumers' records of the feed are replayed after it.
-//! - Secrets come only from the backup. A current version without one is recorded as lost, and a grant's login is
+//! - Secrets come from the backup or a surviving data directory. A current version without one is recorded as lost, and a grant's login is
 //!   retired.
 //! - For each credential that the replay affects, open rotations are aborted. Its other versions are retired, or
 //!   reported as unproven if their secret is missing. The tainted keys of a key ring are kept.
 //! - Counters skip ahead, so that numbers issued after the backup are not reused.
 //! - The cluster only observes until an operator confirms the restore: probes run, but nothing changes at targets or
-//!   stores. Scheduled runs that were missed by then are skipped.
+//!   stores. Scheduled runs that were missed by then follow their schedule's `misfire` policy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +24,7 @@ use crate::{
         ConsumerCursor, FeedRecord, LedgerChainError, LedgerEntry, LedgerFact, LedgerHead, LedgerStatement,
         LostSecret, RestoreRecord,
     },
+    level::{Level, RaiseLevel},
     name::CredentialName,
     outcome::{CommandEffect, CommandOutcome},
     process::{
@@ -36,6 +37,7 @@ use crate::{
         ResourceKind,
         credential::{Version, VersionState},
     },
+    sealed::Ciphertext,
     stored,
     time::Time,
 };
@@ -44,13 +46,16 @@ mod consumer_record;
 mod continuous;
 mod login_check;
 mod losses;
+mod lost_users;
 mod undo;
+mod withholding;
 
 pub use continuous::{ArchiveWait, BackupPoint, BackupProgress, BackupStep, RecordBackupProgress};
 pub use login_check::{
     LoginCheckResult, RecordBackupCompleted, RecordBackupStarted, RecordLoginChecks, StoreCheckResult,
 };
 pub use undo::{ResealRequest, UndoParams, UndoSummary};
+pub use withholding::SecretReader;
 
 /// How many numbers a restore skips, so that those issued after the backup are not reused.
 const SKIPPED_NUMBERS: u64 = 1_000;
@@ -66,9 +71,14 @@ pub struct RestoreParams {
     pub accepted_loss: Option<String>,
     /// Revisions to skip, because consumers may have seen them.
     pub skipped_revisions: u64,
+    /// Whether the state came from the continuous backup or a data directory, which may lack the last moments.
     pub is_from_archive: bool,
+    pub is_rehearsal: bool,
     /// Consumers' own records of the feed.
     pub consumer_records: FeedRecord,
+    /// Secrets that the backup lacks and a data directory has, sealed for the restored state. The time is when the version
+    /// was created.
+    pub surviving_secrets: BTreeMap<(CredentialName, u32, Time), Ciphertext>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -106,6 +116,8 @@ pub struct RecordRestore {
     pub accepted_loss: Option<String>,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
     pub is_from_archive: bool,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub is_rehearsal: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,7 +149,8 @@ impl Apply for RecordRestore {
 
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         let actor = actor.principal.as_str();
-        if state.is_observing() {
+        // From level 6 on, the disk of a restored node may be restored again, before anything was confirmed.
+        if state.is_observing() && state.level() < Level::SIXTH {
             return refuse(Code::Observing, "the state was put back already, and is not confirmed yet");
         }
         let restoration = RestoreRecord {
@@ -149,6 +162,7 @@ impl Apply for RecordRestore {
             accepted_loss: self.accepted_loss.clone(),
             confirmed: None,
             is_from_archive: self.is_from_archive,
+            is_rehearsal: self.is_rehearsal,
         };
         state.restoration.put(0, restoration);
         state.clear_health();
@@ -168,26 +182,21 @@ impl Apply for ConfirmRestore {
         self.reason.clone()
     }
 
-    /// Resumes normal operation. Scheduled runs that were missed in the meantime are skipped.
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         let actor = actor.principal.as_str();
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         if !state.is_observing() {
             return refuse(Code::NotObserving, "nothing waits to be confirmed: everything fires");
         }
+        state.check_not_rehearsal()?;
         let now = state.now();
         let confirmed = Some((now, actor.to_owned(), self.reason.clone()));
         state.restoration.update(&0, |restore| restore.confirmed = confirmed);
         state.conclude_restore_checks();
-        let missed: Vec<_> = state
-            .schedules
-            .values()
-            .filter(|schedule| schedule.fires_at().is_some_and(|at| at <= now))
-            .cloned()
-            .collect();
-        for mut schedule in missed {
-            schedule.next = schedule.next_nominal_time(state.cron_rules(), now);
-            state.schedules.put(schedule.name.clone(), schedule);
+        if state.level() >= Level::SIXTH {
+            state.record_possibly_lost_users();
+        } else {
+            state.skip_missed_runs();
         }
         state.flush_and_rebuild_derived();
         state.reevaluate_deferrals();
@@ -225,6 +234,7 @@ impl State {
             self.replay_fact(statement.fact, &mut affected, &mut summary);
         }
         self.counters.now = now;
+        self.add_surviving_secrets(&options.surviving_secrets);
         self.backup_progress_rows.remove(&0);
         self.ledger.put(0, head);
         self.flush_and_rebuild_derived();
@@ -252,20 +262,60 @@ impl State {
             ledger: head,
             accepted_loss: options.accepted_loss.clone(),
             is_from_archive: options.is_from_archive,
+            is_rehearsal: options.is_rehearsal,
         };
-        let outcome = self.apply(&StampedCommand {
-            at: now,
-            actor: options.by.as_str().into(),
-            command: command.into(),
-        });
-        debug_assert!(outcome.is_ok(), "a mark is never refused: {outcome:?}");
+        // Earlier levels can store neither a rehearsal nor the restore of an unconfirmed one.
+        let needs_level = (options.is_rehearsal || self.is_observing()) && self.level() < Level::SIXTH;
+        let raise = needs_level.then(|| RaiseLevel { to: Level::SIXTH }.into());
+        for command in raise.into_iter().chain([command.into()]) {
+            let outcome = self.apply(&StampedCommand { at: now, actor: options.by.as_str().into(), command });
+            debug_assert!(outcome.is_ok(), "a mark is never refused: {outcome:?}");
+        }
         Ok(summary)
+    }
+
+    #[must_use]
+    pub fn is_rehearsal(&self) -> bool {
+        self.restoration.get(&0).is_some_and(|restore| restore.is_rehearsal)
+    }
+
+    pub fn check_not_rehearsal(&self) -> Result<(), crate::refusal::Refusal> {
+        if self.is_rehearsal() {
+            return refuse(
+                Code::InvalidRequest,
+                "this cluster is a rehearsal, which cannot be confirmed: restore again without `--rehearsal` to replace the \
+                 original",
+            );
+        }
+        Ok(())
+    }
+
+    /// What a confirmation does below feature level 6.
+    fn skip_missed_runs(&mut self) {
+        let now = self.now();
+        let missed =
+            self.schedules.values().filter(|schedule| schedule.fires_at().is_some_and(|at| at <= now));
+        for mut schedule in missed.cloned().collect::<Vec<_>>() {
+            schedule.next = schedule.next_nominal_time(self.cron_rules(), now);
+            self.schedules.put(schedule.name.clone(), schedule);
+        }
     }
 
     /// Whether this state is from an unconfirmed restore. Probes run, but nothing is changed at targets or stores.
     #[must_use]
     pub fn is_observing(&self) -> bool {
         self.restoration.get(&0).is_some_and(|restore| restore.confirmed.is_none())
+    }
+
+    fn add_surviving_secrets(&mut self, secrets: &BTreeMap<(CredentialName, u32, Time), Ciphertext>) {
+        for ((name, number, created), sealed) in secrets {
+            let key = (name.clone(), *number);
+            let lacks_secret =
+                |it: &Version| it.sealed.is_none() && it.created == *created && !it.is_destroyed();
+            if self.credentials.contains(name) && self.versions.get(&key).is_some_and(lacks_secret) {
+                self.versions.update(&key, |version| version.sealed = Some(sealed.clone()));
+            }
+        }
     }
 
     fn replay_fact(&mut self, fact: LedgerFact, affected: &mut AffectedRows, summary: &mut ReplaySummary) {
@@ -356,7 +406,7 @@ impl State {
             affected.credentials.extend(name.parse::<CredentialName>().ok());
         }
         let resource = format!("{}/{name}", kind.as_str());
-        if self.level() >= crate::level::Level::FIFTH {
+        if self.level() >= Level::FIFTH {
             self.update_provenance(self.plan_removal(resource.clone()));
         }
         self.remove_row(kind, name);

@@ -1,7 +1,7 @@
 //! Returns the declarations of a restored state to those of an earlier moment.
 //!
 //! The newest state is changed with ordinary commands, so values, revocations, tokens and incidents stay as they are.
-//! Whatever lets somebody in is never put back, because a later change may have withdrawn it on purpose.
+//! Whatever gives access or receives data is never put back, because a later change may have withdrawn it on purpose.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +17,7 @@ use crate::{
         ResourceKind,
         credential::{Credential, VersionState},
         identity::Identity,
+        notification::Notification,
         schedule::Schedule,
         store::Store,
         target::Target,
@@ -25,6 +26,8 @@ use crate::{
 };
 
 const DECIDES_ACCESS: &str = "it decides who has access";
+const RECEIVES_DATA: &str = "its earlier recipient may have been withdrawn on purpose";
+const WITHDRAWN: &str = "it was removed without a working value, and would give its readers a new one";
 const PARTLY: &str = "it was put back without the access that has been changed since";
 const EARLIER_SECRET: &str = "it was put back with its earlier secret, which may have changed since";
 const MOVED_BACK: &str = "it has its earlier address and admin secret again: check the secret, and run `revolve target \
@@ -158,6 +161,10 @@ impl State {
                 let old = earlier.stores.get(&name.parse().ok()?)?;
                 let kept =
                     self.stores.get(&old.name).filter(|it| it.params == old.params).map(|it| &it.access);
+                let is_used = |it: &Credential| it.stores.iter().any(|placement| placement.store == old.name);
+                if kept.is_none() && self.credentials.values().any(is_used) {
+                    return Some(Err(RECEIVES_DATA.to_owned()));
+                }
                 secret(kept, &old.access, associated::store(&old.name)).map(|access| {
                     (Store { access, ..old.clone() }.into(), earlier_secret(kept, old.access.as_ref()))
                 })
@@ -169,21 +176,7 @@ impl State {
                 Ok((declaration_of(earlier.schedules.get(&name.parse().ok()?)?).into(), None))
             }
             ResourceKind::Notification => {
-                let old = earlier.notifications.get(&name.parse().ok()?)?.clone();
-                let kept = self
-                    .notifications
-                    .get(&old.name)
-                    .filter(|it| it.params == old.params)
-                    .map(|it| &it.access);
-                let remainder = earlier_secret(kept, old.access.as_ref());
-                secret(kept, &old.access, associated::notification(&old.name)).map(|access| {
-                    let (name, owner, settings, kind) = (old.name, old.owner, old.settings, old.kind);
-                    let (params, repeat_every) = (old.params, old.repeat_every);
-                    (
-                        PutNotification { name, owner, settings, kind, params, access, repeat_every }.into(),
-                        remainder,
-                    )
-                })
+                self.notification_with_current_recipient(earlier.notifications.get(&name.parse().ok()?)?)
             }
             ResourceKind::Freeze => {
                 let old = earlier.freezes.get(&name.parse().ok()?)?.clone();
@@ -195,6 +188,15 @@ impl State {
                 Err(DECIDES_ACCESS.to_owned())
             }
         })
+    }
+
+    fn notification_with_current_recipient(&self, old: &Notification) -> Undo {
+        let current =
+            self.notifications.get(&old.name).filter(|it| it.params == old.params && it.kind == old.kind);
+        // The address of many kinds is part of their secret.
+        let access = current.ok_or(RECEIVES_DATA)?.access.clone();
+        let Notification { name, owner, settings, kind, params, repeat_every, .. } = old.clone();
+        Ok((PutNotification { name, owner, settings, kind, params, access, repeat_every }.into(), None))
     }
 
     fn identity_without_former_access(&self, old: &Identity) -> (Command, Option<&'static str>) {
@@ -221,6 +223,11 @@ impl State {
             let is_usable = version.state == VersionState::Active && !source.is_held(name, version.number);
             Some((source, version, version.sealed.as_ref().filter(|_| is_usable)?))
         });
+        // A credential that never had a value has withdrawn nothing.
+        let had_no_value = source.is_some_and(|source| source.versions_of(name).next().is_none());
+        if !self.credentials.contains(name) && value.is_none() && !had_no_value {
+            return Err(WITHDRAWN.to_owned());
+        }
         let adopt = value.map(|(source, version, sealed)| {
             let number = self.next_version(name);
             let (from, to) = (associated::version(name, version.number), associated::version(name, number));
@@ -236,10 +243,7 @@ impl State {
                 settings.key_ring.clone_from(&latest.settings.key_ring);
             }
         }
-        let remainder = match latest {
-            None => Some("it was put back without a value and without stores"),
-            Some(_) => (stores != old.stores || settings != old.settings).then_some(PARTLY),
-        };
+        let remainder = (stores != old.stores || settings != old.settings).then_some(PARTLY);
         let put = PutCredential {
             name: name.clone(),
             identity: old.identity.clone(),

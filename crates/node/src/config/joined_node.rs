@@ -16,6 +16,9 @@ pub struct JoinedNode {
     pub node: u64,
     /// In the format of the `peers` setting.
     pub peers: BTreeMap<String, String>,
+    /// The configured id that a restore has replaced, because the cluster had removed that node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<u64>,
 }
 
 impl JoinedNode {
@@ -30,6 +33,11 @@ impl JoinedNode {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Whether this id is used by a node whose configuration has the id `configured`, or 0 for none.
+    pub fn applies_to(&self, configured: u64) -> bool {
+        configured == 0 || self.replaces == Some(configured)
     }
 
     pub fn write(&self, data: &Path) -> io::Result<()> {

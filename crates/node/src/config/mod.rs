@@ -294,12 +294,18 @@ pub struct LeaksConfig {
 }
 
 impl NodeConfig {
-    /// This node's id: configured, or given by the cluster when the node joined.
+    /// This node's id: configured, or given by the cluster when the node joined or was restored.
     pub(crate) fn node_id(&self) -> Option<NodeId> {
-        if self.node > 0 {
-            return Some(NodeId(self.node));
-        }
-        JoinedNode::read(&self.data).ok().flatten().map(|joined| NodeId(joined.node))
+        let joined =
+            JoinedNode::read(&self.data).ok().flatten().filter(|joined| joined.applies_to(self.node));
+        Some(NodeId(joined.map_or(self.node, |joined| joined.node))).filter(|id| id.0 > 0)
+    }
+
+    /// The address at which other nodes reach this one.
+    #[must_use]
+    pub fn own_peer_address(&self) -> String {
+        let configured = self.peers.get(&self.node.to_string()).or(self.listen.advertise_peer.as_ref());
+        configured.cloned().unwrap_or_else(|| self.listen.peer.to_string())
     }
 
     pub fn peer_addresses(&self) -> Result<BTreeMap<NodeId, String>, ConfigError> {

@@ -1,5 +1,6 @@
 //! The traits through which services and reconcilers use the cluster, so that their tests need no cluster.
 
+pub mod fence;
 pub mod readiness;
 pub mod shared_read;
 mod view;

@@ -14,6 +14,7 @@ use super::{
     feed::{CheckpointCache, InstanceConnections, webhooks},
     feed_batches::FeedBatches,
     limits::{ConcurrencyLimit, ServiceLimits, ServiceLoad, StreamLimit},
+    lost_users::UnremovedUsers,
     policy_evaluator::PolicyEvaluator,
     repeated_reads::SharedReadCounter,
     rewound_target::RewindWatches,
@@ -40,6 +41,8 @@ pub struct NodeInfo {
     pub settings: serde_json::Value,
     pub files: KeyFetchFiles,
     pub archive: Option<Arc<archive::Archive>>,
+    /// Whether the configuration turns the continuous backup on.
+    pub has_backup: bool,
     pub leaks: crate::config::LeaksConfig,
 }
 
@@ -71,6 +74,7 @@ pub struct ServiceParts {
     pub(crate) repeated_reads: SharedReadCounter,
     pub(crate) lookup_budget: LookupBudget,
     pub(crate) rewind_watches: RewindWatches,
+    pub(crate) unremoved_users: UnremovedUsers,
     /// Serializes the adoptions of one login from a store. The password's id selects the lock.
     pub(crate) adoption_locks: [tokio::sync::Mutex<()>; 32],
     /// Serializes the commits of operators' declarations, which would otherwise keep invalidating each other.
@@ -119,6 +123,7 @@ impl ServiceContext {
             operator_commits: Default::default(),
             lookup_budget: LookupBudget::default(),
             rewind_watches: RewindWatches::default(),
+            unremoved_users: UnremovedUsers::default(),
             stream_limit: StreamLimit::new(&limits),
             read_limit: ConcurrencyLimit::new(&limits),
             write_limit: ConcurrencyLimit::new(&limits),

@@ -12,6 +12,7 @@ pub mod history;
 pub mod join;
 pub mod key_ring;
 pub mod limits;
+pub(crate) mod lost_users;
 pub mod metrics;
 pub(crate) mod policy_evaluator;
 pub(crate) mod repeated_reads;

@@ -2,6 +2,7 @@
 //! the archive and prunes it. Both take their position from the state, so a new leader simply continues.
 
 mod node_archive;
+mod start_check;
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,6 +23,10 @@ use crate::{ReconcileContext, data_keys::propose};
 
 /// The least time between two log files, unless a step is waiting for the next one.
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
+/// Routine commands are archived with the next other one, or after this long, so that an idle cluster sends few requests.
+const ROUTINE_INTERVAL: Span = Span::minutes(30);
+/// More of them could be dropped from the log before they are archived.
+const MAX_ROUTINE_COMMANDS: usize = 1_500;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An upload of the log that takes longer is reported as a failure, but may still finish.
 const SLOW_UPLOAD: Duration = Duration::from_secs(10);
@@ -51,6 +56,12 @@ pub trait BackupArchive: Send + Sync + 'static {
 
     fn store_full(&self, state: Arc<State>, applied: u64) -> BoxFuture<'_, Result<(), HistoryError>>;
 
+    /// Shows other copies of the cluster that this one is running, if that is due. Fails if one has taken the archive over.
+    fn send_heartbeat<'a>(&'a self, state: &'a State) -> BoxFuture<'a, Result<(), HistoryError>>;
+
+    /// Records that the cluster runs on without a backup, so that a restore knows that the archive is incomplete.
+    fn record_end<'a>(&'a self, state: &'a State, applied: u64) -> BoxFuture<'a, Result<(), HistoryError>>;
+
     /// Checks that the archive can restore what `state` says, and deletes what only moments before `cutoff` need.
     fn verify_and_prune(&self, state: Arc<State>, cutoff: Time) -> BoxFuture<'_, Result<(), HistoryError>>;
 }
@@ -72,7 +83,12 @@ pub async fn run(context: ReconcileContext, setting: BackupSetting, shutdown: Ca
     let work = async {
         match &setting {
             BackupSetting::On { archive, window } => {
-                let writer = LogWriter { context: &context, archive: &**archive, reported: None };
+                let writer = LogWriter {
+                    context: &context,
+                    archive: &**archive,
+                    reported: None,
+                    next_scan: Duration::ZERO,
+                };
                 tokio::join!(biased; writer.run(&shutdown), keep_up(&context, &**archive, *window));
             }
             BackupSetting::Unset | BackupSetting::Off(_) => follow_setting(&context, &setting).await,
@@ -87,28 +103,62 @@ async fn follow_setting(context: &ReconcileContext, setting: &BackupSetting) {
         "the leader, {}, has no `history.backup_days`: set it on every node, or set it to 0 to turn the backup off",
         context.node
     );
+    let (mut delay, mut is_end_recorded) = (POLL_INTERVAL, false);
     loop {
-        context.runtime.sleep(POLL_INTERVAL).await;
+        context.runtime.sleep(delay).await;
         let state = context.consensus.local();
-        let Some(progress) = state.backup_progress().filter(|_| changes.borrow().is_leader) else { continue };
-        if let BackupSetting::Off(archive) = setting {
-            record(context, BackupStep::Stopped).await;
-            if let Some(archive) = archive.as_deref().filter(|_| progress.full.is_some())
-                && let Err(error) = store_end(archive, progress.archived.index).await
-            {
-                tracing::warn!(%error, "failed to record in the archive that the continuous backup has ended");
+        if !changes.borrow().is_leader || state.is_observing() {
+            continue;
+        }
+        let BackupSetting::Off(archive) = setting else {
+            let problem = state.backup_progress().map(|progress| progress.problem.as_ref());
+            if problem.is_some_and(|problem| problem.is_none_or(|(_, recorded)| *recorded != reason)) {
+                record(context, BackupStep::Failed(reason.clone())).await;
             }
-        } else if progress.problem.as_ref().is_none_or(|(_, recorded)| *recorded != reason) {
-            record(context, BackupStep::Failed(reason.clone())).await;
+            continue;
+        };
+        if state.backup_progress().is_some() {
+            record(context, BackupStep::Stopped).await;
+            is_end_recorded = false;
+        }
+        if let Some(archive) = archive.as_deref().filter(|_| !is_end_recorded) {
+            let stored = store_end(archive, state.backup_progress()).await.inspect_err(|error| {
+                tracing::warn!(%error, "failed to record in the archive that the continuous backup has ended");
+            });
+            is_end_recorded = stored.is_ok();
+            delay = if is_end_recorded { POLL_INTERVAL } else { (delay * 2).min(MAX_RETRY_DELAY) };
         }
     }
 }
 
-/// Archives the command that has turned the backup off, so that a restore knows that the cluster ran on.
-async fn store_end(archive: &dyn BackupArchive, after: u64) -> Result<(), HistoryError> {
-    let CommittedLog { state, applied, commands } = archive.read_log(Some(after)).await?;
-    let commands = commands.ok_or(HistoryError::LogMissing { after })?;
-    archive.store_log(&state, (after, applied), commands).await.map(drop)
+/// Archives the command that has turned the backup off. If it is too late for that, the archive only records the loss.
+async fn store_end(archive: &dyn BackupArchive, last: Option<&BackupProgress>) -> Result<(), HistoryError> {
+    let after = last.filter(|progress| progress.full.is_some()).map(|progress| progress.archived.index);
+    let CommittedLog { state, applied, commands } = archive.read_log(after).await?;
+    match after.zip(commands) {
+        Some((after, commands)) => archive.store_log(&state, (after, applied), commands).await.map(drop),
+        None => archive.record_end(&state, applied).await,
+    }
+}
+
+/// Archives what the loop has left, when a node stops. The next leader finds the upload, so nothing has to be recorded.
+pub async fn upload_rest(archive: &dyn BackupArchive) -> Result<(), HistoryError> {
+    let known = archive.read_log(None).await?.state;
+    let Some(progress) = known.backup_progress().filter(|_| !known.is_observing()) else { return Ok(()) };
+    let after = progress.full.map(|_| progress.archived.index);
+    let CommittedLog { state, applied, commands } = archive.read_log(after).await?;
+    let root_key = state.active_data_key().and_then(|key| key.root);
+    let stored = match after.zip(commands).filter(|_| root_key == progress.root_key) {
+        Some((_, commands)) if commands.iter().all(is_own_report) => return Ok(()),
+        Some((after, commands)) => archive.store_log(&state, (after, applied), commands).await.map(drop),
+        None => return archive.store_full(state, applied).await,
+    };
+    match stored {
+        Err(error) if error.is_damage() || matches!(error, HistoryError::OlderCopy) => {
+            archive.store_full(state, applied).await
+        }
+        stored => stored,
+    }
 }
 
 struct LogWriter<'a> {
@@ -116,6 +166,8 @@ struct LogWriter<'a> {
     archive: &'a dyn BackupArchive,
     /// The uptime at which a failure was last recorded.
     reported: Option<Duration>,
+    /// The uptime until which a state without new records needs no look at the log.
+    next_scan: Duration,
 }
 
 impl LogWriter<'_> {
@@ -132,7 +184,7 @@ impl LogWriter<'_> {
             } else if state.backup_progress().is_none() {
                 record(self.context, BackupStep::Started).await;
             } else if state.is_observing() {
-                // A restore that is only a drill must not write to the archive.
+                // Only the confirmation makes a restored cluster the archive's writer.
             } else if runtime.uptime() < next_upload && !state.has_attempt_awaiting_archive() {
                 max_wait = next_upload.saturating_sub(runtime.uptime());
             } else {
@@ -159,26 +211,57 @@ impl LogWriter<'_> {
 
     /// Archives what is new, and returns what to record.
     async fn upload(&mut self, known: &State) -> Result<Option<BackupStep>, HistoryError> {
-        let archive = self.archive;
         let Some(progress) = known.backup_progress() else { return Ok(None) };
+        match self.upload_log(known, progress).await {
+            Err(HistoryError::OlderCopy) => {
+                tracing::info!(
+                    "the archive is a copy that lacks the newest uploads; continuing with a full backup"
+                );
+                let log = self.archive.read_log(None).await?;
+                self.upload_full(log).await.map(Some)
+            }
+            Err(error) if error.is_damage() && progress.full.is_some() => {
+                Ok(Some(BackupStep::Damaged(error.to_string())))
+            }
+            uploaded => uploaded,
+        }
+    }
+
+    async fn upload_log(
+        &mut self,
+        known: &State,
+        progress: &BackupProgress,
+    ) -> Result<Option<BackupStep>, HistoryError> {
+        let (archive, uptime) = (self.archive, self.context.runtime.uptime());
+        if known.has_archived_all_records() && uptime < self.next_scan {
+            return self.report_if_slow(SLOW_UPLOAD, archive.send_heartbeat(known)).await.map(|()| None);
+        }
         let after = progress.full.map(|_| progress.archived.index);
-        let CommittedLog { state, applied, commands } = archive.read_log(after).await?;
+        let mut log = archive.read_log(after).await?;
+        // A restore must need only one root key, so a new one begins with a full backup.
+        let has_same_key = log.state.active_data_key().and_then(|key| key.root) == progress.root_key;
+        let Some((after, commands)) = after.zip(log.commands.take()).filter(|_| has_same_key) else {
+            return self.upload_full(log).await.map(Some);
+        };
+        let CommittedLog { state, applied, .. } = log;
+        let is_routine_due = state.now().since(progress.archived.at) >= ROUTINE_INTERVAL
+            || commands.len() > MAX_ROUTINE_COMMANDS;
+        let may_wait = if is_routine_due { is_own_report } else { is_routine };
+        if state.has_archived_all_records() && commands.iter().all(may_wait) {
+            self.next_scan = uptime + LOG_INTERVAL;
+            return self.report_if_slow(SLOW_UPLOAD, archive.send_heartbeat(known)).await.map(|()| None);
+        }
+        let bytes =
+            self.report_if_slow(SLOW_UPLOAD, archive.store_log(&state, (after, applied), commands)).await?;
+        Ok(Some(BackupStep::LogStored { point: state.backup_point(applied), bytes }))
+    }
+
+    async fn upload_full(&mut self, log: CommittedLog) -> Result<BackupStep, HistoryError> {
+        let (archive, CommittedLog { state, applied, .. }) = (self.archive, log);
         let (point, root_key) =
             (state.backup_point(applied), state.active_data_key().and_then(|key| key.root));
-        // A restore must need only one root key, so a new one begins with a full backup.
-        let Some((after, commands)) = after.zip(commands).filter(|_| root_key == progress.root_key) else {
-            self.report_if_slow(SLOW_FULL_UPLOAD, archive.store_full(state, applied)).await?;
-            return Ok(Some(BackupStep::FullStored { point, root_key, restarts_log: true }));
-        };
-        if commands.iter().all(is_own_report) && progress.problem.is_none() {
-            return Ok(None);
-        }
-        let upload = archive.store_log(&state, (after, applied), commands);
-        match self.report_if_slow(SLOW_UPLOAD, upload).await {
-            Ok(bytes) => Ok(Some(BackupStep::LogStored { point, bytes })),
-            Err(error) if error.is_damage() => Ok(Some(BackupStep::Damaged(error.to_string()))),
-            Err(error) => Err(error),
-        }
+        self.report_if_slow(SLOW_FULL_UPLOAD, archive.store_full(state, applied)).await?;
+        Ok(BackupStep::FullStored { point, root_key, restarts_log: true })
     }
 
     async fn report_if_slow<T>(&mut self, limit: Duration, upload: impl Future<Output = T>) -> T {
@@ -215,31 +298,74 @@ fn is_own_report((_, command): &LoggedCommand) -> bool {
     })
 }
 
+/// Reports that repeat while nothing happens. A restored cluster gets new ones by itself.
+fn is_routine(logged: &LoggedCommand) -> bool {
+    let is_report = |stamped: StampedCommand| {
+        matches!(
+            stamped.command,
+            Command::Tick(_)
+                | Command::ReportInstance(_)
+                | Command::ConnectInstance(_)
+                | Command::ConfirmConnections(_)
+                | Command::ReportInstanceState(_)
+                | Command::ReportDelivery(_)
+                | Command::RecordAccounts(_)
+                | Command::RecordHealth(_)
+                | Command::RecordAuditDelivery(_)
+        )
+    };
+    StampedCommand::decode(&logged.1).is_ok_and(is_report) || is_own_report(logged)
+}
+
 async fn keep_up(context: &ReconcileContext, archive: &dyn BackupArchive, window: Span) {
-    let (changes, mut delay, mut has_verified) = (context.consensus.watch(), POLL_INTERVAL, false);
+    let (changes, runtime) = (context.consensus.watch(), &context.runtime);
+    let (mut delay, mut next_attempt, mut has_verified, mut was_failing) =
+        (POLL_INTERVAL, Duration::ZERO, false, false);
     loop {
-        context.runtime.sleep(delay).await;
+        runtime.sleep(POLL_INTERVAL).await;
         let state = context.consensus.local();
         let is_active = changes.borrow().is_leader && !state.is_observing();
-        let Some(progress) = state.backup_progress().filter(|it| is_active && it.problem.is_none()) else {
-            continue;
-        };
-        // The archive may have changed while the node was down.
-        let progress =
-            &BackupProgress { verified: progress.verified.filter(|_| has_verified), ..progress.clone() };
-        let step = match next_upkeep(archive, &state, progress, window, context.runtime.now()).await {
-            Ok(None) => continue,
-            Ok(Some(step)) => step,
-            Err(error) if error.is_damage() => BackupStep::Damaged(error.to_string()),
-            Err(error) => BackupStep::UpkeepFailed(error.to_string()),
-        };
-        has_verified |= step == BackupStep::Verified;
-        let has_failed = matches!(step, BackupStep::Damaged(_) | BackupStep::UpkeepFailed(_));
-        delay = if has_failed { (delay * 2).min(MAX_UPKEEP_RETRY_DELAY) } else { POLL_INTERVAL };
-        if !matches!(step, BackupStep::UpkeepFailed(_)) || progress.upkeep_problem.is_none() {
-            record(context, step).await;
+        let Some(progress) = state.backup_progress().filter(|_| is_active) else { continue };
+        let is_failing = progress.problem.is_some();
+        if std::mem::replace(&mut was_failing, is_failing) != is_failing {
+            (delay, next_attempt) = (POLL_INTERVAL, Duration::ZERO);
         }
+        if runtime.uptime() < next_attempt {
+            continue;
+        }
+        let has_failed = if is_failing {
+            // The archive may only be full, and pruning needs no space. The failure is reported already.
+            let pruned = archive.verify_and_prune(Arc::clone(&state), cutoff(runtime.now(), window)).await;
+            drop(
+                pruned.inspect_err(
+                    |error| tracing::debug!(%error, "failed to prune an archive that is failing"),
+                ),
+            );
+            true
+        } else {
+            // The archive may have changed while the node was down.
+            let progress =
+                BackupProgress { verified: progress.verified.filter(|_| has_verified), ..progress.clone() };
+            let step = match next_upkeep(archive, &state, &progress, window, runtime.now()).await {
+                Ok(None) | Err(HistoryError::OlderCopy) => continue,
+                Ok(Some(step)) => step,
+                Err(error) if error.is_damage() => BackupStep::Damaged(error.to_string()),
+                Err(error) => BackupStep::UpkeepFailed(error.to_string()),
+            };
+            has_verified |= step == BackupStep::Verified;
+            let has_failed = matches!(step, BackupStep::Damaged(_) | BackupStep::UpkeepFailed(_));
+            if !matches!(step, BackupStep::UpkeepFailed(_)) || progress.upkeep_problem.is_none() {
+                record(context, step).await;
+            }
+            has_failed
+        };
+        delay = if has_failed { (delay * 2).min(MAX_UPKEEP_RETRY_DELAY) } else { POLL_INTERVAL };
+        next_attempt = runtime.uptime() + delay.saturating_sub(POLL_INTERVAL);
     }
+}
+
+const fn cutoff(now: Time, window: Span) -> Time {
+    Time(now.0.saturating_sub(window.0))
 }
 
 async fn next_upkeep(
@@ -267,7 +393,7 @@ async fn next_upkeep(
     if !is_unverified && progress.upkeep_problem.is_none() {
         return Ok(None);
     }
-    archive.verify_and_prune(Arc::clone(state), Time(now.0.saturating_sub(window.0))).await?;
+    archive.verify_and_prune(Arc::clone(state), cutoff(now, window)).await?;
     Ok(Some(BackupStep::Verified))
 }
 

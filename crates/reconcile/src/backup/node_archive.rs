@@ -1,36 +1,45 @@
 //! Connects a running node's log and keys to its archive.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
-};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use archive::{
     Archive, HistoryError,
-    backup::{BackupListing, check_upload_is_included},
+    backup::{ArchivePosition, BackupListing, check_upload_is_included},
 };
 use cluster::{Cluster, CommittedLog, LoggedCommand};
 use futures::future::BoxFuture;
 use model::{State, command::Tick, name::NodeId, time::Time};
-use node::keys::Keyring;
-use tokio::{
-    sync::{Mutex, watch},
-    task::spawn_blocking,
-};
+use node::{consensus::fence::Fence, keys::Keyring};
+use tokio::{sync::Mutex, task::spawn_blocking, time::Instant};
 use workers::{RootKey, backup::BackupInfo};
 
 use super::BackupArchive;
 
+/// How often the leader looks for missing files, which is much cheaper than a verification.
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(30 * 60);
+
 pub struct NodeArchive {
     node: NodeId,
-    cluster: Cluster,
-    archive: Arc<Archive>,
+    pub(super) cluster: Cluster,
+    pub(super) archive: Arc<Archive>,
     keys: Arc<Keyring>,
-    /// Set to the reason why the node must stop.
-    stop_reason: watch::Sender<Option<String>>,
-    continues_archive: AtomicBool,
+    pub(super) fence: Fence,
+    pub(super) data_dir: PathBuf,
+    /// `None` until this node has checked that the cluster may write, and after a failure.
+    session: Mutex<Option<WriterSession>>,
+}
+
+/// What this node knows about the archive while it is the only one that writes there.
+struct WriterSession {
+    term: u64,
+    /// The newest upload.
+    head: Option<BackupInfo>,
+    /// See [`ArchivePosition::is_older_copy`]. The log continues after the next full backup.
+    is_older_copy: bool,
     /// The entries of the last log file that this node has stored.
-    last_log: Mutex<Option<(u64, u64)>>,
+    last_log: Option<(u64, u64)>,
+    next_heartbeat: Instant,
+    next_file_check: Instant,
 }
 
 impl NodeArchive {
@@ -40,54 +49,105 @@ impl NodeArchive {
         cluster: Cluster,
         archive: Arc<Archive>,
         keys: Arc<Keyring>,
-        stop_reason: watch::Sender<Option<String>>,
+        fence: Fence,
+        data_dir: PathBuf,
     ) -> Self {
-        Self {
-            node,
-            cluster,
-            archive,
-            keys,
-            stop_reason,
-            continues_archive: AtomicBool::new(false),
-            last_log: Mutex::new(None),
-        }
+        Self { node, cluster, archive, keys, fence, data_dir, session: Mutex::new(None) }
+    }
+
+    /// Stops the node if a restored cluster has taken the archive over.
+    pub(super) async fn read_position(&self) -> Result<ArchivePosition, HistoryError> {
+        let state = self.cluster.local_state();
+        self.stop_if_superseded(self.archive.read_position(&state, &self.keys.root_keys(&state)).await)
     }
 
     /// After a rollback of the cluster's disks, the archive has the only copy of later changes. The node must then stop,
-    /// because it would accept revoked tokens, and an upload would mix two logs.
-    pub async fn check_not_rolled_back(&self, state: &State) -> Result<(), HistoryError> {
-        let root = self.root_key(state)?;
-        let Some((upload, is_authentic)) = self.archive.last_unrecorded_upload(state, &root).await? else {
-            return Ok(());
-        };
-        if self.check_includes(&upload).await.is_ok() {
+    /// because it would accept revoked tokens, and an upload would mix two logs. Needs a quorum if this node is behind.
+    pub(super) async fn check_not_rolled_back(&self, position: &ArchivePosition) -> Result<(), HistoryError> {
+        let Some(upload) = &position.newest else { return Ok(()) };
+        if self.check_includes(&upload.info).await.is_ok() {
             return Ok(());
         }
         // A leader that has just restarted may not have applied its whole log. Any new entry commits the earlier ones.
         let proposed = self.cluster.propose(self.node.to_string().into(), Tick {}.into()).await;
         drop(proposed.map_err(|error| self.failure(&error))?);
-        let checked = self.check_includes(&upload).await;
+        // This node may not have applied everything that another leader has uploaded.
+        self.cluster.read().await.map_err(|error| self.failure(&error))?;
+        let checked = self.check_includes(&upload.info).await;
         // Write access to the archive must not be enough to stop the cluster.
-        if is_authentic && let Err(error @ HistoryError::RolledBack { .. }) = &checked {
-            self.stop_reason.send_replace(Some(error.to_string()));
+        if upload.is_authentic
+            && let Err(error @ HistoryError::RolledBack { .. }) = &checked
+        {
+            self.stop_node(error);
         }
         checked
     }
 
     async fn check_includes(&self, upload: &BackupInfo) -> Result<(), HistoryError> {
-        // This node may not have applied everything that another leader has uploaded.
-        self.cluster.read().await.map_err(|error| self.failure(&error))?;
         let log = self.read_log(None).await?;
         check_upload_is_included(upload, &log.state, log.applied, &self.cluster.history()).await
     }
 
-    /// Disks are replaced while a node is stopped, so the check has to pass only once.
-    async fn check_before_upload(&self, state: &State) -> Result<(), HistoryError> {
-        if !self.continues_archive.load(Ordering::Relaxed) {
-            self.check_not_rolled_back(state).await?;
-            self.continues_archive.store(true, Ordering::Relaxed);
+    fn stop_if_superseded<T>(&self, result: Result<T, HistoryError>) -> Result<T, HistoryError> {
+        result.inspect_err(|error| {
+            if matches!(error, HistoryError::Superseded { .. }) {
+                self.stop_node(error);
+            }
+        })
+    }
+
+    /// Checks the archive once in each term, because another leader may have written to it, or to another one.
+    async fn open_session<'a>(
+        &self,
+        slot: &'a mut Option<WriterSession>,
+    ) -> Result<&'a mut WriterSession, HistoryError> {
+        let term = self.cluster.watch().borrow().term;
+        if let Some(session) = slot.take().filter(|session| session.term == term) {
+            return Ok(slot.insert(session));
         }
-        Ok(())
+        let position = self.read_position().await?;
+        self.check_not_rolled_back(&position).await?;
+        Ok(slot.insert(WriterSession {
+            term,
+            head: position.newest.map(|upload| upload.info),
+            is_older_copy: position.is_older_copy,
+            last_log: None,
+            next_heartbeat: Instant::now(),
+            next_file_check: Instant::now() + FILE_CHECK_INTERVAL,
+        }))
+    }
+
+    /// Rewrites the head file if there was an upload or a heartbeat is due.
+    async fn finish_write(
+        &self,
+        state: &State,
+        slot: &mut Option<WriterSession>,
+        upload: Result<Option<BackupInfo>, HistoryError>,
+    ) -> Result<(), HistoryError> {
+        let written = match (slot.as_mut(), upload) {
+            (Some(session), Ok(upload)) => self.write_head(state, session, upload).await,
+            (_, upload) => upload.map(drop),
+        };
+        // Anything may have happened to an archive while it was unreachable.
+        if matches!(written, Err(HistoryError::Storage { .. })) {
+            *slot = None;
+        }
+        self.stop_if_superseded(written)
+    }
+
+    async fn write_head(
+        &self,
+        state: &State,
+        session: &mut WriterSession,
+        upload: Option<BackupInfo>,
+    ) -> Result<(), HistoryError> {
+        if upload.is_none() && Instant::now() < session.next_heartbeat {
+            return Ok(());
+        }
+        session.head = session.head.take().into_iter().chain(upload).max_by_key(|info| info.applied);
+        let Some(head) = &session.head else { return Ok(()) };
+        session.next_heartbeat = Instant::now() + self.archive.heartbeat_interval();
+        self.archive.write_head(state, head, &self.keys.root_keys(state)).await
     }
 
     /// The key that wraps the data keys, because a restore needs that one too.
@@ -99,8 +159,14 @@ impl NodeArchive {
             .ok_or_else(|| self.failure(&"this node has no root key"))
     }
 
-    fn failure(&self, reason: &dyn std::fmt::Display) -> HistoryError {
+    pub(super) fn failure(&self, reason: &dyn std::fmt::Display) -> HistoryError {
         HistoryError::Storage { archive: self.archive.location().to_owned(), reason: reason.to_string() }
+    }
+}
+
+impl WriterSession {
+    const fn check_continues_log(&self) -> Result<(), HistoryError> {
+        if self.is_older_copy { Err(HistoryError::OlderCopy) } else { Ok(()) }
     }
 }
 
@@ -125,23 +191,55 @@ impl BackupArchive for NodeArchive {
         commands: Vec<LoggedCommand>,
     ) -> BoxFuture<'a, Result<u64, HistoryError>> {
         Box::pin(async move {
-            self.check_before_upload(state).await?;
-            self.archive.check_full_backup(state).await?;
-            let mut last_log = self.last_log.lock().await;
-            if let Some(previous) = *last_log {
-                self.archive.check_last_log(state, previous).await?;
-            }
-            let bytes = self.archive.store_log(state, entries, commands, self.root_key(state)?).await?;
-            *last_log = Some(entries);
-            Ok(bytes)
+            let (mut slot, mut bytes) = (self.session.lock().await, 0);
+            let session = self.open_session(&mut slot).await?;
+            let upload = async {
+                session.check_continues_log()?;
+                self.archive.check_full_backup(state).await?;
+                if let Some(previous) = session.last_log {
+                    self.archive.check_last_log(state, previous).await?;
+                }
+                bytes = self.archive.store_log(state, entries, commands, self.root_key(state)?).await?;
+                session.last_log = Some(entries);
+                Ok(Some(BackupInfo::of(state, entries.1, 0)))
+            };
+            let upload = upload.await;
+            self.finish_write(state, &mut slot, upload).await.map(|()| bytes)
         })
     }
 
     fn store_full(&self, state: Arc<State>, applied: u64) -> BoxFuture<'_, Result<(), HistoryError>> {
         Box::pin(async move {
-            self.check_before_upload(&state).await?;
-            let root = self.root_key(&state)?;
-            self.archive.store_full(state, applied, &self.cluster.history(), root).await
+            self.open_session(&mut *self.session.lock().await).await?;
+            // The log goes on meanwhile.
+            let (history, root) = (self.cluster.history(), self.root_key(&state)?);
+            let stored = self.archive.store_full(Arc::clone(&state), applied, &history, root).await;
+            let mut slot = self.session.lock().await;
+            self.open_session(&mut slot).await?.is_older_copy &= stored.is_err();
+            self.finish_write(&state, &mut slot, stored.map(|()| Some(BackupInfo::of(&state, applied, 0))))
+                .await
+        })
+    }
+
+    fn send_heartbeat<'a>(&'a self, state: &'a State) -> BoxFuture<'a, Result<(), HistoryError>> {
+        Box::pin(async move {
+            let mut slot = self.session.lock().await;
+            let session = self.open_session(&mut slot).await?;
+            let mut checked = session.check_continues_log();
+            if checked.is_ok() && Instant::now() >= session.next_file_check {
+                session.next_file_check = Instant::now() + FILE_CHECK_INTERVAL;
+                checked = self.archive.check_recorded_files(state).await;
+            }
+            self.finish_write(state, &mut slot, checked.map(|()| None)).await
+        })
+    }
+
+    fn record_end<'a>(&'a self, state: &'a State, applied: u64) -> BoxFuture<'a, Result<(), HistoryError>> {
+        Box::pin(async move {
+            let mut slot = self.session.lock().await;
+            let has_backup = self.open_session(&mut slot).await?.head.is_some();
+            self.finish_write(state, &mut slot, Ok(has_backup.then(|| BackupInfo::of(state, applied, 0))))
+                .await
         })
     }
 
@@ -150,13 +248,19 @@ impl BackupArchive for NodeArchive {
             let Some(point) = state.backup_progress().map(|progress| progress.archived) else {
                 return Ok(());
             };
+            self.open_session(&mut *self.session.lock().await).await?.check_continues_log()?;
             self.archive.check_full_backup(&state).await?;
             let (archive, roots) = (Arc::clone(&self.archive), self.keys.root_keys(&state));
-            let (cluster, timeline) = (state.cluster_name(), Some(state.timeline()));
-            let verify =
-                move || BackupListing::read(archive, cluster, timeline, roots)?.verify(&point).map(drop);
-            spawn_blocking(verify).await.map_err(|error| self.failure(&error))??;
-            self.archive.prune_backups(&state, cutoff).await
+            let listing = BackupListing::read(archive, state.cluster_name(), roots).await?;
+            // A restored cluster whose first backup does not fit makes room in the files of its predecessor.
+            let timeline = listing.timeline();
+            if timeline != state.timeline() && point.index > 0 {
+                return Err(HistoryError::OtherWriter);
+            }
+            spawn_blocking(move || listing.verify(&point).map(drop))
+                .await
+                .map_err(|error| self.failure(&error))??;
+            self.archive.prune_backups(&state, timeline, cutoff).await
         })
     }
 }

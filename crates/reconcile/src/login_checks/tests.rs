@@ -102,8 +102,15 @@ fn restored_cluster() -> Arc<FakeCluster> {
     put(keys.new_data_key(&cluster.local(), "test".into()).unwrap().into());
     declare_credentials(&cluster, &keys, (0..CREDENTIALS).map(|number| format!("c-{number}")));
     let (backup, ledger) = (LedgerHead::default(), LedgerHead::default());
-    put(RecordRestore { is_from_archive: false, backup_at: Time(1), backup, ledger, accepted_loss: None }
-        .into());
+    put(RecordRestore {
+        is_from_archive: false,
+        is_rehearsal: false,
+        backup_at: Time(1),
+        backup,
+        ledger,
+        accepted_loss: None,
+    }
+    .into());
     cluster
 }
 

@@ -4,7 +4,12 @@ use std::sync::Arc;
 
 use cluster::Cluster;
 use model::{State, name::NodeId};
-use node::{config::NodeConfig, keys::Keyring, pki::client_port::ClientPortTls};
+use node::{
+    config::NodeConfig,
+    consensus::fence::{Fence, FencedCluster},
+    keys::Keyring,
+    pki::client_port::ClientPortTls,
+};
 use provider_sdk::{NodeSettings, http::guard::AddressGuard};
 use workers::{
     RealTools, RootKey, StepTools,
@@ -12,7 +17,7 @@ use workers::{
 };
 use zeroize::Zeroizing;
 
-use super::error::ServerError;
+use super::{error::ServerError, tools::ClusterTools};
 
 /// The key derivation label of the peer port.
 const PEER_TLS: &str = "peer-tls";
@@ -21,6 +26,7 @@ pub(super) struct NodeContext {
     pub(super) node: NodeId,
     pub(super) config: NodeConfig,
     pub(super) cluster: Cluster,
+    pub(super) fence: Fence,
     pub(super) keys: Arc<Keyring>,
     pub(super) client_tls: ClientPortTls,
     /// The remote workers that are connected to this node.
@@ -42,7 +48,12 @@ impl NodeContext {
                 allowed_addresses: AddressGuard::new(self.config.webhooks.allow.clone()),
             },
         });
-        Arc::new(RemoteTools { local, relay: Arc::clone(&self.networks) as Arc<dyn Relay> })
+        let inner = RemoteTools { local, relay: Arc::clone(&self.networks) as Arc<dyn Relay> };
+        Arc::new(ClusterTools { inner, cluster: self.cluster.clone() })
+    }
+
+    pub(super) fn fenced_cluster(&self) -> Arc<FencedCluster> {
+        Arc::new(FencedCluster { cluster: self.cluster.clone(), fence: self.fence.clone() })
     }
 
     /// Makes both ports issue and accept certificates under the root keys that are not retired in `state`.

@@ -60,21 +60,22 @@ pub(super) async fn assign_node_id(
     root: &RootKey,
     shutdown: &CancellationToken,
 ) -> Result<NodeConfig, JoinError> {
-    if config.node > 0 {
-        return Ok(config);
-    }
     let file_error = |error| JoinError::file(&JoinedNode::path(&config.data), error);
     let joined = match JoinedNode::read(&config.data).map_err(file_error)? {
-        Some(joined) => joined,
-        None => {
-            let address = config.listen.advertise_peer.clone();
-            let address = address.unwrap_or_else(|| config.listen.peer.to_string());
+        Some(joined) if joined.applies_to(config.node) => joined,
+        Some(_) | None if config.node > 0 => return Ok(config),
+        Some(_) | None => {
+            let address = config.own_peer_address();
             let storage = cluster::prepare_fresh_storage(&config.data).map_err(file_error)?;
             let token = config.join.token_file.as_deref().map(read_token).transpose()?;
             let request = SignedJoinRequest::new(root, token.as_ref(), storage, &address, false);
             let request = request.map_err(JoinError::new)?;
             let assignment = join_until_admitted(&config, root, &request, shutdown).await?;
-            let joined = JoinedNode { node: assignment.node.0, peers: peers_setting(&assignment, &address) };
+            let joined = JoinedNode {
+                node: assignment.node.0,
+                peers: peers_setting(&assignment, &address),
+                replaces: None,
+            };
             joined.write(&config.data).map_err(file_error)?;
             tracing::info!(node = %assignment.node, "this node was admitted to the cluster");
             joined

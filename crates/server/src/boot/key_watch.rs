@@ -9,7 +9,7 @@ use model::{
     cluster::key::{DataKey, RootKeyId},
     command::AnnounceKeys,
 };
-use tokio::{sync::watch, time::Instant};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::context::NodeContext;
@@ -19,12 +19,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two reads of the state.
 pub(super) const MIN_PAUSE: Duration = Duration::from_millis(20);
 
-/// Runs until `shutdown`, or until it sets `key_failure` to the reason why the node must stop.
-pub(super) async fn run(
-    node: Arc<NodeContext>,
-    key_failure: watch::Sender<Option<String>>,
-    shutdown: CancellationToken,
-) {
+/// Runs until `shutdown`, or until it closes the fence because the node must stop.
+pub(super) async fn run(node: Arc<NodeContext>, shutdown: CancellationToken) {
     let mut changes = node.cluster.watch();
     let mut checked_keys: Vec<DataKey> = Vec::new();
     let mut certificates = CertificateReissue::default();
@@ -47,10 +43,7 @@ pub(super) async fn run(
                 Err(error) if checked_keys.is_empty() && !lacks_current_root_key(&node).await => {
                     tracing::debug!(%error, "checking the root key again after catching up");
                 }
-                Err(error) => {
-                    key_failure.send_replace(Some(error.to_string_with_remedy()));
-                    return;
-                }
+                Err(error) => return node.fence.close(error.to_string_with_remedy()),
             }
         }
         let ids: Vec<RootKeyId> = node.keys.root_keys(&state).iter().map(|root| root.id()).collect();

@@ -12,3 +12,4 @@ pub mod probe_certificates;
 mod root_key_files;
 mod root_key_reload;
 mod slim_build;
+mod tools;

@@ -9,6 +9,7 @@ use model::{State, command::AnnounceNode, name::NodeId};
 use node::{
     auth::{authenticator::ANONYMOUS, bootstrap_token::BootstrapToken, refusals::RefusalBatcher},
     config::{ConfigError, NodeConfig},
+    consensus::{Consensus as _, fence::Fence},
     keys::Keyring,
     pki::client_port::ClientPortTls,
     service::{
@@ -23,11 +24,7 @@ use reconcile::{
     backup::{BackupArchive, BackupSetting, NodeArchive},
     runtime::TokioRuntime,
 };
-use tokio::{
-    sync::{broadcast::error::RecvError, watch},
-    task::JoinHandle,
-    time::timeout,
-};
+use tokio::{sync::broadcast::error::RecvError, task::JoinHandle, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
@@ -47,9 +44,14 @@ use crate::{grpc, health};
 const BACKLOG: u32 = 1_024;
 /// How long calls and steps in progress get to finish when the node stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a start waits for the archive, and for the quorum with which to compare it.
-const ROLLBACK_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a node that stops waits for the archive to take the rest of the log.
+const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 const ANNOUNCE_RETRY: Duration = Duration::from_millis(200);
+
+/// Reads the node's current root key, followed by the next one if there is one.
+pub(crate) async fn read_root_keys(config: &NodeConfig) -> Result<Vec<workers::RootKey>, ServerError> {
+    open_for_command(config, &RootKeyFiles::new(config).read()?).await
+}
 
 /// Reads the node's current root key, ignoring the next one.
 pub async fn read_root_key(config: &NodeConfig) -> Result<workers::RootKey, ServerError> {
@@ -62,8 +64,8 @@ pub struct Server {
     node: Arc<NodeContext>,
     shutdown: CancellationToken,
     tasks: TaskTracker,
-    /// Set to the reason why the node must stop if it cannot use the cluster's state.
-    stop_reason: watch::Receiver<Option<String>>,
+    /// Set if the continuous backup is on.
+    backup: Option<Arc<dyn BackupArchive>>,
     client_port: JoinHandle<Result<(), ServerError>>,
 }
 
@@ -111,12 +113,15 @@ impl Server {
         client_tls.apply_revocations(&cluster.local_state());
 
         let (id, networks) = (NodeId(config.node), Arc::default());
-        let node = Arc::new(NodeContext { node: id, config, cluster, keys, client_tls, networks, archive });
-        let (stop_reason_sender, stop_reason) = watch::channel(None);
-        let backup = prepare_backup(&node, stop_reason_sender.clone()).await?;
+        let fence = Fence::default();
+        let node =
+            Arc::new(NodeContext { node: id, config, cluster, fence, keys, client_tls, networks, archive });
         let tasks = TaskTracker::new();
-        spawn_reconcilers(&node, bootstrap_token.flatten(), backup, &tasks, &shutdown);
-        tasks.spawn(key_watch::run(Arc::clone(&node), stop_reason_sender, shutdown.clone()));
+        let setting = prepare_backup(&node, &tasks, &shutdown);
+        let backup =
+            if let BackupSetting::On { archive, .. } = &setting { Some(Arc::clone(archive)) } else { None };
+        spawn_reconcilers(&node, bootstrap_token.flatten(), setting, &tasks, &shutdown);
+        tasks.spawn(key_watch::run(Arc::clone(&node), shutdown.clone()));
         tasks.spawn(root_key_reload::run(Arc::clone(&node), key_files, shutdown.clone()));
         tasks.spawn(offline_certificates::record_when_used(Arc::clone(&node), shutdown.clone()));
         tasks.spawn(announce_node(Arc::clone(&node), shutdown.clone()));
@@ -132,7 +137,7 @@ impl Server {
         let serving = grpc::serve(router, listener, context, DRAIN_TIMEOUT, shutdown.clone());
         let client_port = tokio::spawn(async { serving.await.map_err(ServerError::Serve) });
         tasks.close();
-        Ok(Self { node, shutdown, tasks, stop_reason, client_port })
+        Ok(Self { node, shutdown, tasks, backup, client_port })
     }
 
     #[must_use]
@@ -160,22 +165,43 @@ impl Server {
     pub async fn wait_for_shutdown(&mut self) -> Result<(), ServerError> {
         tokio::select! {
             () = self.shutdown.cancelled() => Ok(()),
-            Ok(reason) = self.stop_reason.wait_for(Option::is_some) => Err(ServerError::UnusableState(reason.clone().unwrap_or_default())),
+            reason = self.node.fence.wait_for_stop_reason() => Err(ServerError::UnusableState(reason)),
             reason = slim_build::wait_for_omitted_kind(&self.node.cluster) => Err(ServerError::UnusableState(reason)),
             reason = self.node.cluster.wait_for_fatal_error() => Err(ServerError::Fatal(reason)),
             result = &mut self.client_port => result.unwrap_or_else(|panic| Err(ServerError::Fatal(panic.to_string()))),
         }
     }
 
-    /// Drains calls and steps, transfers leadership, and then stops the cluster member.
+    /// Drains calls and steps, archives the rest of the log, transfers leadership, and then stops the cluster member.
     pub async fn stop(self) {
         self.shutdown.cancel();
         if timeout(DRAIN_TIMEOUT, self.tasks.wait()).await.is_err() {
             tracing::warn!("some work was still in progress at shutdown; a probe will determine its outcome");
         }
+        self.upload_rest_of_log().await;
         self.node.cluster.step_down().await;
         self.client_port.abort();
         self.node.cluster.stop().await;
+    }
+
+    /// A follower leaves that to its leader, if it still has one.
+    async fn upload_rest_of_log(&self) {
+        let view = self.node.cluster.view();
+        let is_responsible =
+            view.is_leader || view.leader.is_none_or(|leader| !view.reachable.contains(&leader));
+        let Some(archive) = self.backup.as_deref().filter(|_| is_responsible && self.node.fence.is_open())
+        else {
+            return;
+        };
+        let reason = match timeout(LAST_UPLOAD_TIMEOUT, reconcile::backup::upload_rest(archive)).await {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "the archive did not respond in time".to_owned(),
+        };
+        tracing::warn!(
+            reason,
+            "the archive may lack the last changes: give this data directory to a restore with `--ledger`"
+        );
     }
 }
 
@@ -198,40 +224,31 @@ fn cluster_settings(
     Ok(settings)
 }
 
-/// Fails if the archive shows that the cluster's disks were rolled back. An archive that is unavailable must not keep the
-/// node from starting, so the leader checks again before its first upload.
-async fn prepare_backup(
-    node: &NodeContext,
-    stop_reason: watch::Sender<Option<String>>,
-) -> Result<BackupSetting, ServerError> {
-    let Some(window) = node.config.history.backup_window() else { return Ok(BackupSetting::Unset) };
-    let Some(archive) = node.archive.clone() else { return Ok(BackupSetting::Off(None)) };
-    let archive = NodeArchive::new(
-        node.node,
-        node.cluster.clone(),
-        archive,
-        Arc::clone(&node.keys),
-        stop_reason.clone(),
-    );
-    if window.0 == 0 {
-        let archive: Arc<dyn BackupArchive> = Arc::new(archive);
-        return Ok(BackupSetting::Off(Some(archive)));
-    }
-    let state = node.cluster.local_state();
-    let checked = timeout(ROLLBACK_CHECK_TIMEOUT, archive.check_not_rolled_back(&state)).await;
-    let must_stop = stop_reason.borrow().is_some();
-    match checked {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) if must_stop => {
-            node.cluster.stop().await;
-            return Err(ServerError::UnusableState(error.to_string()));
+/// With a continuous backup, the node serves nothing until its state has been compared with the archive.
+fn prepare_backup(node: &NodeContext, tasks: &TaskTracker, shutdown: &CancellationToken) -> BackupSetting {
+    let archive = node.archive.clone().map(|archive| {
+        let (cluster, keys) = (node.cluster.clone(), Arc::clone(&node.keys));
+        Arc::new(NodeArchive::new(
+            node.node,
+            cluster,
+            archive,
+            keys,
+            node.fence.clone(),
+            node.config.data.clone(),
+        ))
+    });
+    match (node.config.history.backup_window(), archive) {
+        (Some(window), Some(archive)) if window.0 > 0 => {
+            let (checked, shutdown) = (Arc::clone(&archive), shutdown.clone());
+            tasks.spawn(shutdown.run_until_cancelled_owned(async move { checked.check_at_start().await }));
+            BackupSetting::On { archive, window }
         }
-        Ok(Err(error)) => {
-            tracing::warn!(%error, "failed to compare the state with the archive; starting anyway")
+        (window, archive) => {
+            node.fence.open();
+            let archive = archive.map(|archive| archive as Arc<dyn BackupArchive>);
+            window.map_or(BackupSetting::Unset, |_| BackupSetting::Off(archive))
         }
-        Err(_) => tracing::warn!("timed out comparing the state with the archive; starting anyway"),
     }
-    Ok(BackupSetting::On { archive: Arc::new(archive), window })
 }
 
 fn spawn_reconcilers(
@@ -249,7 +266,7 @@ fn spawn_reconcilers(
     };
     let context = reconcile::ReconcileContext {
         node: node.node,
-        consensus: Arc::new(node.cluster.clone()),
+        consensus: node.fenced_cluster(),
         executor: Arc::new(executor),
         runtime: Arc::new(TokioRuntime(node.cluster.clone())),
         concurrent_steps: node.config.limits.concurrent_steps,
@@ -286,7 +303,7 @@ fn spawn_services(
     tasks: &TaskTracker,
     shutdown: &CancellationToken,
 ) -> Arc<ServiceContext> {
-    let (cluster, tls) = (Arc::new(node.cluster.clone()), node.client_tls.clone());
+    let (cluster, tls) = (node.fenced_cluster(), node.client_tls.clone());
     tasks.spawn(tls.clone().keep_renewed(shutdown.clone()));
     tasks.spawn(tls.clone().watch_revocations(cluster.clone(), shutdown.clone()));
     let allowed_addresses = AddressGuard::new(node.config.webhooks.allow.clone());
@@ -299,7 +316,8 @@ fn spawn_services(
     };
     let (settings, files) = (node.config.without_secrets(), KeyFetchFiles::new(&node.config));
     let (archive, leaks) = (node.archive.clone(), node.config.leaks.clone());
-    let info = NodeInfo { cluster: node.cluster.clone(), settings, files, archive, leaks };
+    let has_backup = node.config.history.backup_window().is_some_and(|window| window.0 > 0);
+    let info = NodeInfo { cluster: node.cluster.clone(), settings, files, archive, has_backup, leaks };
     let keys = Arc::clone(&node.keys);
     let context = ServiceContext::new(cluster, keys, node.tools(), tls, limits, Some(info), shutdown.clone());
     tasks.spawn(audit_peer_refusals(node.cluster.clone(), Arc::clone(&context.refusals), shutdown.clone()));

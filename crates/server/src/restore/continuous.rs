@@ -1,10 +1,9 @@
-//! Rebuilds the state from the continuous backup, and from the data directories that have survived.
+//! Rebuilds the state from the continuous backup.
 //!
 //! These functions block. Call them on a blocking thread of the Tokio runtime.
 
 use std::{
     collections::BTreeMap,
-    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -13,53 +12,66 @@ use archive::{
     Archive, HistoryError,
     backup::{BackupListing, Replay, find_clusters},
 };
-use cluster::SurvivingNode;
-use history::ChainEntry;
 use model::{
     State,
-    command::StampedCommand,
-    ledger::{LedgerEntry, LedgerHead},
     name::CredentialName,
     restore::{BackupPoint, ResealRequest, UndoParams, UndoSummary},
+    sealed::Ciphertext,
     time::Time,
 };
 use node::{config::NodeConfig, keys::Keyring};
+use tokio::runtime::Handle;
 use workers::RootKey;
 
 use super::RestoreError;
-use crate::node::{ServerError, read_root_key};
+use crate::node::{ServerError, read_root_keys};
 
-/// An archive, and the root keys that may decrypt its files. The configured key comes first.
+/// The archive of a configuration, and the root keys that may decrypt a cluster's files. The configured key comes first.
 pub struct ArchiveAccess {
-    pub archive: Arc<Archive>,
+    pub archive: Option<Arc<Archive>>,
     pub roots: Vec<Arc<RootKey>>,
+    /// How many of them the node itself uses: its current key, and perhaps the next one. The others are former keys.
+    pub node_key_count: usize,
 }
 
 impl ArchiveAccess {
-    /// Returns `None` if the configuration names no archive. Former root keys are read from `root.key.ID`.
-    pub async fn open(config: &NodeConfig) -> Result<Option<Self>, ServerError> {
+    /// Former root keys are read from `root.key.ID`.
+    pub async fn open(config: &NodeConfig) -> Result<Self, ServerError> {
         config.check()?;
         config.load_outbound()?.install();
-        let Some(archive) = Archive::from_config(&config.history)? else { return Ok(None) };
-        let mut roots = vec![Arc::new(read_root_key(config).await?)];
+        let mut roots = Vec::from_iter(read_root_keys(config).await?.into_iter().map(Arc::new));
+        let node_key_count = roots.len();
         for path in config.root_key_file.as_deref().map(former_key_files).unwrap_or_default() {
             match RootKey::load(&path).await {
                 Ok(root) => roots.push(Arc::new(root)),
                 Err(error) => tracing::warn!(%error, "skipping a former root key"),
             }
         }
-        Ok(Some(Self { archive: Arc::new(archive), roots }))
+        Ok(Self { archive: Archive::from_config(&config.history)?.map(Arc::new), roots, node_key_count })
     }
 
-    /// Replays what a restore would use up to the entry `index`, and checks that the state has this digest.
+    /// Does what a restore would do, and checks that the state at the entry `index` has this digest.
     pub fn drill(&self, cluster: String, index: u64, digest: [u8; 32]) -> Result<Replay, RestoreError> {
         Ok(self.list(Some(cluster))?.verify(&BackupPoint { index, digest, ..BackupPoint::default() })?)
     }
 
+    /// `cluster` is needed only if the same root key decrypts several.
+    pub(super) fn rebuild(
+        &self,
+        cluster: Option<String>,
+        until: Option<Time>,
+    ) -> Result<RebuiltState, RestoreError> {
+        let listing = self.list(cluster)?;
+        let (replay, damage) = listing.rebuild(None)?;
+        let earlier = until.map(|until| rebuild_earlier(&listing, until)).transpose()?;
+        Ok(RebuiltState { replay, damage, archive_end: Some(listing.last_index()), survivor: None, earlier })
+    }
+
     fn list(&self, cluster: Option<String>) -> Result<BackupListing, RestoreError> {
+        let archive = self.archive.as_ref().ok_or(RestoreError::NoArchive)?;
         let cluster = match cluster {
             Some(cluster) => cluster,
-            None => match <[_; 1]>::try_from(find_clusters(&self.archive, &self.roots)?) {
+            None => match <[_; 1]>::try_from(find_clusters(archive, &self.roots)?) {
                 Ok([(cluster, _)]) => cluster,
                 Err(several) => {
                     let described =
@@ -68,7 +80,11 @@ impl ArchiveAccess {
                 }
             },
         };
-        Ok(BackupListing::read(Arc::clone(&self.archive), cluster, None, self.roots.clone())?)
+        Ok(Handle::current().block_on(BackupListing::read(
+            Arc::clone(archive),
+            cluster,
+            self.roots.clone(),
+        ))?)
     }
 }
 
@@ -81,18 +97,12 @@ fn former_key_files(current: &Path) -> Vec<PathBuf> {
     ids.map(|id| current.with_added_extension(id)).filter(|path| path.is_file()).collect()
 }
 
-pub struct ArchiveSource {
-    pub access: ArchiveAccess,
-    /// Needed only if the same root key decrypts several.
-    pub cluster: Option<String>,
-    /// The moment whose declarations are put back.
-    pub until: Option<Time>,
-}
-
 pub(super) struct RebuiltState {
     pub(super) replay: Replay,
     /// Why later entries of the archive could not be used.
     pub(super) damage: Option<HistoryError>,
+    /// The last entry that the archive claims to have, if the state came from there.
+    pub(super) archive_end: Option<u64>,
     /// The data directory that had more than the archive.
     pub(super) survivor: Option<PathBuf>,
     pub(super) earlier: Option<EarlierMoment>,
@@ -101,102 +111,6 @@ pub(super) struct RebuiltState {
 pub(super) struct EarlierMoment {
     state: State,
     before_removal: BTreeMap<CredentialName, State>,
-}
-
-impl ArchiveSource {
-    pub(super) fn rebuild(&self, directories: &[PathBuf]) -> Result<RebuiltState, RestoreError> {
-        let listing = self.access.list(self.cluster.clone())?;
-        let mut replay = listing.begin(Time::MAX)?;
-        let mut damage = listing.advance(&mut replay, None, |_| {})?;
-        let mut nodes = Vec::new();
-        for path in directories {
-            let unreadable = |source| RestoreError::UnreadableNode { path: path.clone(), source };
-            nodes.extend(cluster::read_surviving_node(path).map_err(unreadable)?.map(|node| (node, path)));
-        }
-        nodes.sort_by_key(|(node, _)| std::cmp::Reverse(node.last));
-        let mut survivor = None;
-        for (node, path) in nodes {
-            if continue_from(&mut replay, node, path)? {
-                damage.take_if(|_| replay.index >= listing.last_index());
-                survivor = Some(path.clone());
-                break;
-            }
-        }
-        let earlier = self.until.map(|until| rebuild_earlier(&listing, until)).transpose()?;
-        Ok(RebuiltState { replay, damage, survivor, earlier })
-    }
-}
-
-/// Replaces the state with that of a surviving node, if that has more of the same log. Returns whether it did.
-fn continue_from(archived: &mut Replay, node: SurvivingNode, path: &Path) -> Result<bool, RestoreError> {
-    let unreadable = |source| RestoreError::UnreadableNode { path: path.to_owned(), source };
-    if node.last.1 <= archived.index {
-        return Ok(false);
-    }
-    let mut replay = Replay::from_state(node.state, node.applied, archived.backup.clone());
-    let (shared, later) =
-        node.commands.split_at(node.commands.partition_point(|(index, _)| *index <= archived.index));
-    let apply = |replay: &mut Replay, commands: &[cluster::LoggedCommand]| {
-        commands.iter().try_for_each(|(index, command)| {
-            replay.apply(*index, &StampedCommand::decode(command).map_err(HistoryError::NewerCommand)?);
-            Ok::<_, RestoreError>(())
-        })
-    };
-    apply(&mut replay, shared)?;
-    let identity = |state: &State| (state.cluster_hash(), state.timeline());
-    if identity(&replay.state) != identity(&archived.state) {
-        return Err(RestoreError::OtherCluster(path.to_owned()));
-    }
-    // A former leader may have entries that the others have replaced.
-    if node.applied <= archived.index && replay.state.digest() != archived.state.digest() {
-        return Ok(false);
-    }
-    // A node whose disk was rolled back may have more entries than the archive, and still lack its revocations.
-    let head = archived.state.ledger_head();
-    if replay.state.ledger_head().sequence < head.sequence
-        || has_other_entry(path, head).map_err(unreadable)?
-    {
-        return Err(RestoreError::Forked(path.to_owned(), head.sequence));
-    }
-    apply(&mut replay, later)?;
-    extend_history(&mut archived.audit, replay.audit, path).map_err(unreadable)?;
-    extend_history(&mut archived.ledger, replay.ledger, path).map_err(unreadable)?;
-    let heads = (replay.state.audit_head().sequence, replay.state.ledger_head().sequence);
-    archived.audit.retain(|record| record.sequence <= heads.0);
-    archived.ledger.retain(|entry| entry.sequence <= heads.1);
-    (archived.state, archived.index) = (replay.state, node.last.1);
-    Ok(true)
-}
-
-/// Whether the node's ledger has another entry in the place of `head`.
-fn has_other_entry(data: &Path, head: LedgerHead) -> io::Result<bool> {
-    let dir = data.join(LedgerEntry::KIND.as_str());
-    let stored = dir.is_dir().then(|| history::read_dir::<LedgerEntry>(&dir)).transpose()?;
-    for entry in stored.into_iter().flatten() {
-        match entry {
-            Ok(entry) if entry.sequence == head.sequence => return Ok(entry.head() != head),
-            Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
-            Ok(_) | Err(_) => {}
-        }
-    }
-    Ok(false)
-}
-
-/// Appends what the node's files have between the archive's entries and the replayed ones. A gap becomes a finding later.
-fn extend_history<E: ChainEntry>(entries: &mut Vec<E>, replayed: Vec<E>, data: &Path) -> io::Result<()> {
-    let (dir, first_replayed) = (data.join(E::KIND.as_str()), replayed.first().map_or(u64::MAX, E::sequence));
-    let stored = dir.is_dir().then(|| history::read_dir::<E>(&dir)).transpose()?.into_iter().flatten();
-    let stored = stored
-        .filter(|entry| entry.as_ref().err().is_none_or(|error| error.kind() != io::ErrorKind::InvalidData));
-    let earlier =
-        stored.take_while(|entry| entry.as_ref().ok().is_none_or(|entry| entry.sequence() < first_replayed));
-    for entry in earlier.chain(replayed.into_iter().map(Ok)) {
-        let entry = entry?;
-        if entries.last().is_none_or(|last| last.sequence() < entry.sequence()) {
-            entries.push(entry);
-        }
-    }
-    Ok(())
 }
 
 fn rebuild_earlier(listing: &BackupListing, until: Time) -> Result<EarlierMoment, RestoreError> {
@@ -233,16 +147,21 @@ fn rebuild_earlier(listing: &BackupListing, until: Time) -> Result<EarlierMoment
 
 impl EarlierMoment {
     pub(super) fn put_back(&self, state: &mut State, roots: &[Arc<RootKey>], by: &str) -> UndoSummary {
-        let keyring = || Keyring::new(roots.iter().map(|root| RootKey::clone(root)).collect());
-        // The two states may have different root keys around the same data key.
-        let (opening, sealing) = (keyring(), keyring());
-        let reseal = |state: &State, request: ResealRequest<'_>| {
-            let value = opening.open(request.source, request.sealed, &request.from);
-            value
-                .and_then(|value| sealing.seal(state, &value, &request.to))
-                .map_err(|error| error.to_string())
-        };
+        let reseal = resealer(roots);
         let (earlier, before_removal) = (&self.state, &self.before_removal);
         state.undo_declarations(&UndoParams { earlier, before_removal, reseal: &reseal, by })
+    }
+}
+
+/// Returns a function that seals a secret of another state under the active data key of the given one.
+pub(super) fn resealer(
+    roots: &[Arc<RootKey>],
+) -> impl Fn(&State, ResealRequest<'_>) -> Result<Ciphertext, String> + use<> {
+    let keyring = || Keyring::new(roots.iter().map(|root| RootKey::clone(root)).collect());
+    // The two states may have different root keys around the same data key.
+    let (opening, sealing) = (keyring(), keyring());
+    move |state, request| {
+        let value = opening.open(request.source, request.sealed, &request.from);
+        value.and_then(|value| sealing.seal(state, &value, &request.to)).map_err(|error| error.to_string())
     }
 }

@@ -68,6 +68,20 @@ fn read_source(path: &Path) -> io::Result<impl Iterator<Item = io::Result<Option
     }))
 }
 
+/// Fails unless `path` has entries of a ledger, or is the empty ledger of a cluster that has written none.
+pub(super) fn check_has_entries(path: &Path, head: LedgerHead) -> Result<(), RestoreError> {
+    // In a directory, the names show that a damaged part is one of a ledger.
+    let is_content = |entry: &io::Result<Option<LedgerEntry>>| path.is_dir() || !matches!(entry, Ok(None));
+    let mut entries = read_source(path)?.peekable();
+    let is_empty_ledger = entries.peek().is_none() && head.sequence == 0 && ledger_file::is_ledger(path);
+    if is_empty_ledger || entries.find(is_content).transpose()?.is_some() {
+        return Ok(());
+    }
+    let names = if path.is_dir() { history::files::list_names(path)? } else { Vec::new() };
+    let nested = names.iter().map(|name| path.join(name)).filter(|dir| dir.join("ledger").is_dir()).min();
+    Err(RestoreError::EmptySource { path: path.to_owned(), nested })
+}
+
 /// Returns the longest ledger that the sources together add to `head`.
 pub(super) fn newest_ledger(
     paths: &[PathBuf],

@@ -1,36 +1,45 @@
-//! Restores a cluster offline, from its continuous backup or from a backup file. The newest ledger and the consumers'
-//! records show what was revoked, rotated, ended or removed after that, so that the restore revives none of it. The result
-//! is the data directory of the first node of a new cluster.
+//! Restores a cluster offline, from whatever has survived: its continuous backup, a backup file or data directories. The
+//! newest ledger and the consumers' records show what was revoked, rotated, ended or removed after that, so that the restore
+//! revives none of it. The result is the data directory of the first node of a new cluster.
+//!
+//! A restore blocks. Call it on a blocking thread of the Tokio runtime.
 
 pub mod consumer_file;
 mod continuous;
+mod error;
 mod ledgers;
 mod records;
+mod survivors;
 
 use std::{
+    collections::BTreeMap,
     io,
     path::{Path, PathBuf},
 };
 
 pub use archive::HistoryError;
 use cluster::RestoredNode;
-pub use continuous::{ArchiveAccess, ArchiveSource};
-use ledgers::{LedgerSource, ends_in_archive, find_gap, last_revision, newest_ledger};
+pub use continuous::ArchiveAccess;
+use continuous::RebuiltState;
+pub use error::RestoreError;
+use ledgers::{LedgerSource, check_has_entries, ends_in_archive, find_gap, last_revision, newest_ledger};
 use model::{
     ReplaySummary, RestoreParams, State,
     audit::AuditRecord,
     history::ChainKind,
-    ledger::{FeedRecord, FeedRecordError, LedgerChainError, LedgerEntry},
+    ledger::{FeedRecord, LedgerEntry},
     level::Level,
-    name::NodeId,
+    name::{CredentialName, NodeId},
     restore::UndoSummary,
-    table::{LoadError, Row as _, RowRecord},
+    sealed::Ciphertext,
+    table::{Row as _, RowRecord},
     time::Time,
 };
 pub use node::ledger_file;
-use node::service::feed::snapshot::REVISION_GAP;
+use node::{config::JoinedNode, service::feed::snapshot::REVISION_GAP};
 pub use records::ConsumerRecord;
 use records::ConsumerRecordSet;
+use survivors::{Survivor, continue_archive, find_newer_secrets, read_survivors};
 use workers::{
     DataKey, RootKey,
     backup::{BackupError, BackupInfo, BackupReader},
@@ -38,17 +47,26 @@ use workers::{
 
 use crate::owner::create_for_owner;
 
-pub enum RestoreSource {
-    File {
-        path: PathBuf,
-        root: RootKey,
-    },
-    /// Needs a blocking thread of the Tokio runtime.
-    Archive(ArchiveSource),
+type SurvivingSecrets = BTreeMap<(CredentialName, u32, Time), Ciphertext>;
+
+/// The state on which the ledger is replayed.
+struct RestoreBase {
+    info: BackupInfo,
+    complete_until: Time,
+    /// See [`RestoreParams::is_from_archive`].
+    is_from_log: bool,
+    secrets: SurvivingSecrets,
 }
 
 pub struct RestorePlan<'a> {
-    pub source: RestoreSource,
+    /// A backup file, which the first root key must open. The archive takes its place if that reaches beyond the ledgers.
+    pub file: Option<PathBuf>,
+    pub access: ArchiveAccess,
+    /// The cluster's name in the archive. Needed only if the same root key decrypts several.
+    pub cluster: Option<String>,
+    /// The moment whose declarations are put back.
+    pub until: Option<Time>,
+    pub is_rehearsal: bool,
     /// Files and data directories that may hold a ledger. Together they must continue the backup.
     pub ledgers: &'a [PathBuf],
     /// Whatever these records show as invalidated stays invalid, even if the ledger ends earlier.
@@ -61,12 +79,16 @@ pub struct RestorePlan<'a> {
     pub at: Time,
     /// The data directory of the first node, which must be empty.
     pub data: PathBuf,
+    /// The configured id, or 0. The node gets another if the cluster would refuse it.
     pub node: NodeId,
     pub address: String,
 }
 
 #[derive(Debug)]
 pub struct RestoreReport {
+    pub node: NodeId,
+    /// Why sources that were given could not be used, or only in part.
+    pub unused_sources: Vec<String>,
     pub backup_info: BackupInfo,
     /// The state has every command from before this moment. Of later ones, a ledger supplies only some.
     pub complete_until: Time,
@@ -83,71 +105,6 @@ pub struct RestoreReport {
     pub loss_accepted: bool,
     /// The last revision. New events follow it.
     pub revision: u64,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum RestoreError {
-    #[error(transparent)]
-    Backup(#[from] BackupError),
-    #[error("the state in the backup cannot be read")]
-    Load(#[from] LoadError),
-    #[error("a ledger cannot be read")]
-    Io(#[from] io::Error),
-    #[error(transparent)]
-    Ledger(#[from] LedgerChainError),
-    #[error(
-        "no ledger was found that continues from entry {head}, the last one in the backup{searched_paths}"
-    )]
-    NoLedger {
-        /// The last ledger entry in the backup.
-        head: u64,
-        searched_paths: String,
-    },
-    #[error("the ledger ends at entry {end}, but `{path}` shows that it went on to entry {resumes} at least")]
-    LedgerGap { end: u64, path: PathBuf, resumes: u64 },
-    #[error("the ledger ends at entry {end}, but `{path}` has a damaged end that may hold later entries")]
-    DamagedLedgerEnd { end: u64, path: PathBuf },
-    #[error("the ledger ends at entry {end} in the archive `{path}`, which never has the newest revocations")]
-    LedgerEndsInArchive { end: u64, path: PathBuf },
-    #[error(transparent)]
-    Archive(#[from] HistoryError),
-    #[error("the archive can be replayed only up to {until}, although it has later files")]
-    ArchiveGap { until: Time, source: HistoryError },
-    #[error("the continuous backup was turned off at {0}, and the cluster has run on without it")]
-    BackupTurnedOff(Time),
-    #[error("this root key decrypts the backups of several clusters: {0}")]
-    SeveralClusters(String),
-    #[error("the data directory `{path}` cannot be read")]
-    UnreadableNode { path: PathBuf, source: io::Error },
-    #[error("`{0}` is the data directory of another cluster, or from before an earlier restore")]
-    OtherCluster(PathBuf),
-    /// A later revision was observed than the ledger contains.
-    #[error("the newest ledger ends at revision {found}, and revision {seen} is known to have been seen")]
-    LedgerTooOld { found: u64, seen: u64 },
-    /// Consumers have seen revisions whose events are neither in their records nor in the ledger.
-    #[error(
-        "the newest ledger ends at revision {found}, consumers have seen revision {seen}, and no record holds revision {missing}"
-    )]
-    MissingEvents {
-        found: u64,
-        seen: u64,
-        /// The first revision without an event.
-        missing: u64,
-    },
-    #[error("the record `{file}` of a consumer cannot be used")]
-    InvalidRecord { file: PathBuf, source: consumer_file::ConsumerFileError },
-    #[error("the records of the consumers cannot be used together")]
-    IncompatibleRecords(#[source] FeedRecordError),
-    #[error("`{file}` and {other} contradict each other: they differ at revision {revision}")]
-    Contradiction { revision: u64, file: PathBuf, other: String },
-    #[error(
-        "`{0}` does not belong to this cluster, or has diverged since entry {1}: its entries contradict the others"
-    )]
-    Forked(PathBuf, u64),
-    #[error("the root key does not open the data key in the backup")]
-    DataKey,
-    #[error("failed to create the data directory `{folder}`")]
-    CreateDataDir { folder: PathBuf, source: io::Error },
 }
 
 fn read_rows(
@@ -177,14 +134,99 @@ fn check_data_key(state: &State, root: &RootKey) -> Result<(), RestoreError> {
 
 /// Nothing is written before an error, except for [`RestoreError::CreateDataDir`].
 pub fn restore(plan: &RestorePlan<'_>) -> Result<RestoreReport, RestoreError> {
-    match &plan.source {
-        RestoreSource::File { path, root } => restore_file(plan, path, root),
-        RestoreSource::Archive(source) => restore_archive(plan, source),
-    }
+    let (survivors, unreadable) = read_survivors(plan.ledgers);
+    let ledgers =
+        Vec::from_iter(plan.ledgers.iter().filter(|path| survivors.iter().all(|it| it.path != *path)));
+    let check_ledgers =
+        |state: &State| ledgers.iter().try_for_each(|path| check_has_entries(path, state.ledger_head()));
+    let mut unused = Vec::new();
+    let report = if let Some(path) = &plan.file {
+        let root = plan.access.roots.first().ok_or(RestoreError::DataKey)?;
+        let (info, state) = load_backup(path, root)?;
+        check_ledgers(&state)?;
+        // Their ledgers may still be readable.
+        unused.extend(unreadable.iter().map(ToString::to_string));
+        let archived = newer_archive(plan, &state, &mut unused);
+        let ledger_end = newest_ledger(plan.ledgers, state.ledger_head())?.map(|ledger| ledger.last.sequence);
+        match archived {
+            Some(archived) if ledger_end < Some(archived.replay.state.ledger_head().sequence) => {
+                unused.push(format!("`{}` and its ledgers end before the archive does", path.display()));
+                restore_rebuilt(plan, continue_archive(archived, survivors)?)?
+            }
+            archived => {
+                let secrets = surviving_secrets(plan, &state, (archived, survivors), &mut unused);
+                restore_file(plan, (path, root), (info, state), secrets)?
+            }
+        }
+    } else {
+        unreadable.into_iter().next().map_or(Ok(()), Err)?;
+        let rebuilt = rebuild_without_file(plan, survivors, &mut unused);
+        // A mistyped path is the likelier cause of a missing source.
+        check_ledgers(rebuilt.as_ref().map_or(&State::default(), |rebuilt| &rebuilt.replay.state))?;
+        restore_rebuilt(plan, rebuilt?)?
+    };
+    Ok(RestoreReport { unused_sources: unused, ..report })
 }
 
-fn restore_file(plan: &RestorePlan<'_>, path: &Path, root: &RootKey) -> Result<RestoreReport, RestoreError> {
-    let (info, mut state) = load_backup(path, root)?;
+/// A data directory is enough if there is no continuous backup. One that cannot be read now may be newer.
+fn rebuild_without_file(
+    plan: &RestorePlan<'_>,
+    survivors: Vec<Survivor<'_>>,
+    unused: &mut Vec<String>,
+) -> Result<RebuiltState, RestoreError> {
+    let error = match plan.access.rebuild(plan.cluster.clone(), plan.until) {
+        Ok(archived) => return continue_archive(archived, survivors),
+        Err(error) => error,
+    };
+    let Some(newest) = survivors.into_iter().next().filter(|_| plan.until.is_none()) else {
+        return Err(error);
+    };
+    let RestoreError::Archive(source) = error else {
+        return if matches!(error, RestoreError::NoArchive) { newest.rebuild() } else { Err(error) };
+    };
+    if matches!(&source, HistoryError::NoBackup { qualifier, .. } if qualifier.is_empty()) {
+        unused.push(source.to_string());
+        return newest.rebuild();
+    }
+    Ok(RebuiltState { damage: Some(source), ..newest.rebuild()? })
+}
+
+fn newer_archive(plan: &RestorePlan<'_>, backup: &State, unused: &mut Vec<String>) -> Option<RebuiltState> {
+    plan.access.archive.as_ref()?;
+    let age = |state: &State| (state.timeline(), state.ledger_head().sequence, state.now());
+    let archived = plan.access.rebuild(Some(backup.cluster_name()), None);
+    archived
+        .map_err(|error| unused.push(error.to_string()))
+        .ok()
+        .filter(|it| age(&it.replay.state) > age(backup))
+}
+
+/// The operator has chosen the file's declarations, so the other sources add only their secrets.
+fn surviving_secrets(
+    plan: &RestorePlan<'_>,
+    backup: &State,
+    (archived, survivors): (Option<RebuiltState>, Vec<Survivor<'_>>),
+    unused: &mut Vec<String>,
+) -> SurvivingSecrets {
+    let archived = archived.map(|rebuilt| ("the archive".to_owned(), Ok(rebuilt)));
+    let survivors = survivors.into_iter().map(|it| (format!("`{}`", it.path.display()), it.rebuild()));
+    let mut secrets = SurvivingSecrets::new();
+    for (source, rebuilt) in archived.into_iter().chain(survivors) {
+        let state = rebuilt.map(|rebuilt| rebuilt.replay.state).map_err(|error| error.to_string());
+        match state.and_then(|state| find_newer_secrets(backup, &state, &plan.access.roots)) {
+            Ok(found) => secrets.extend(found),
+            Err(reason) => unused.push(format!("the secrets in {source} cannot be used: {reason}")),
+        }
+    }
+    secrets
+}
+
+fn restore_file(
+    plan: &RestorePlan<'_>,
+    (path, root): (&Path, &RootKey),
+    (info, mut state): (BackupInfo, State),
+    secrets: SurvivingSecrets,
+) -> Result<RestoreReport, RestoreError> {
     let (head, audited) = (state.ledger_head(), state.audit_head().sequence);
     let newest = newest_ledger(plan.ledgers, head)?;
     let gap = match &newest {
@@ -196,7 +238,8 @@ fn restore_file(plan: &RestorePlan<'_>, path: &Path, root: &RootKey) -> Result<R
             find_gap(plan.ledgers, newest.last.sequence)?.or(ends_in_archive(plan.ledgers, newest)?)
         }
     };
-    let report = replay_ledger(plan, &mut state, (info.created_at, info), newest.as_ref(), gap)?;
+    let base = RestoreBase { complete_until: info.created_at, info, is_from_log: false, secrets };
+    let report = replay_ledger(plan, &mut state, base, newest.as_ref(), gap)?;
     let audit = read_rows(path, root)?.1.filter_map(|row| match row {
         Ok(row) => (row.table == AuditRecord::TAG).then(|| {
             let record = row.value.as_deref().and_then(AuditRecord::from_bytes);
@@ -212,41 +255,62 @@ fn restore_file(plan: &RestorePlan<'_>, path: &Path, root: &RootKey) -> Result<R
     Ok(report)
 }
 
-fn restore_archive(plan: &RestorePlan<'_>, source: &ArchiveSource) -> Result<RestoreReport, RestoreError> {
-    let continuous::RebuiltState { replay, damage, survivor, earlier } = source.rebuild(plan.ledgers)?;
+fn restore_rebuilt(plan: &RestorePlan<'_>, rebuilt: RebuiltState) -> Result<RestoreReport, RestoreError> {
+    let RebuiltState { replay, damage, archive_end, survivor, earlier } = rebuilt;
     let archive::backup::Replay { mut state, index, backup, audit, ledger, .. } = replay;
-    let roots = &source.access.roots;
-    roots.first().map_or(Err(RestoreError::DataKey), |root| check_data_key(&state, root))?;
+    let roots = &plan.access.roots;
+    if roots.iter().take(plan.access.node_key_count).all(|root| check_data_key(&state, root).is_err()) {
+        return Err(RestoreError::DataKey);
+    }
     let (head, audited, until) = (state.ledger_head(), state.audit_head().sequence, state.now());
-    let archive = &source.access.archive;
+    let archive = plan.access.archive.as_ref().filter(|_| archive_end.is_some());
     // The ledger's segments reach further than the log if that is damaged, or if the backup was turned off.
-    let archived = tokio::runtime::Handle::current().block_on(archive.ledger_after(&state))?;
-    let (newest, damage) = match LedgerSource::from_archive(archive.location(), archived) {
+    let archived = match archive {
+        Some(archive) => {
+            let entries = tokio::runtime::Handle::current().block_on(archive.ledger_after(&state))?;
+            LedgerSource::from_archive(archive.location(), entries)
+        }
+        None => None,
+    };
+    let (newest, damage) = match archived {
         Some(archived) => {
             (Some(archived.extend(plan.ledgers)?), damage.or(Some(HistoryError::LogMissing { after: index })))
         }
         None => (newest_ledger(plan.ledgers, head)?, damage),
     };
     let gap = match damage {
-        Some(source) => Some(RestoreError::ArchiveGap { until, source }),
-        None if survivor.is_none() && state.backup_progress().is_none() => {
+        Some(source) if archive.is_none() => Some(RestoreError::UnreadableArchive(source)),
+        None | Some(HistoryError::LogMissing { .. })
+            if survivor.is_none() && state.backup_progress().is_none() =>
+        {
             Some(RestoreError::BackupTurnedOff(until))
+        }
+        Some(source) => Some(RestoreError::ArchiveGap { until, source }),
+        None if plan.access.archive.is_none() && state.backup_progress().is_some() => {
+            Some(RestoreError::NoArchive)
         }
         None => find_gap(plan.ledgers, newest.as_ref().map_or(head, |newest| newest.last).sequence)?,
     };
-    let report = replay_ledger(plan, &mut state, (until, backup), newest.as_ref(), gap)?;
+    let base =
+        RestoreBase { info: backup, complete_until: until, is_from_log: true, secrets: BTreeMap::new() };
+    let report = replay_ledger(plan, &mut state, base, newest.as_ref(), gap)?;
     let undo = earlier.map(|earlier| earlier.put_back(&mut state, roots, &plan.actor));
     let later = newest.map(|newest| newest.entries_after(head.sequence)).transpose()?;
     let ledger = ledger.into_iter().map(Ok).chain(later.into_iter().flatten());
     write_data_dir(plan, &mut state, audited, audit.into_iter().map(Ok), ledger)?;
-    Ok(RestoreReport { archive: Some(archive.location().to_owned()), survivor, undo, ..report })
+    Ok(RestoreReport {
+        archive: archive.map(|archive| archive.location().to_owned()),
+        survivor,
+        undo,
+        ..report
+    })
 }
 
-/// Applies what the ledgers and the consumers know about the time after `complete_until`. `gap` is a known loss.
+/// Applies what the ledgers and the consumers know about the time after the base. `gap` is a known loss.
 fn replay_ledger(
     plan: &RestorePlan<'_>,
     state: &mut State,
-    (complete_until, backup_info): (Time, BackupInfo),
+    base: RestoreBase,
     newest: Option<&LedgerSource>,
     gap: Option<RestoreError>,
 ) -> Result<RestoreReport, RestoreError> {
@@ -257,8 +321,8 @@ fn replay_ledger(
     let records = ConsumerRecordSet::read(plan.consumers)?;
     records.check_consistent(state, newest)?;
     let last_known = newest.map(|newest| last_revision(newest, head)).transpose()?.unwrap_or_default();
-    let options =
-        check_loss(plan, complete_until, records.merged, last_known.max(state.revision()), is_complete)?;
+    let (backup_info, complete_until) = (base.info.clone(), base.complete_until);
+    let options = check_loss(plan, base, records.merged, last_known.max(state.revision()), is_complete)?;
     let entries = newest.map(|newest| newest.entries_after(head.sequence)).transpose()?;
     let summary =
         state.restore(entries.into_iter().flatten().map(|entry| Ok::<_, RestoreError>(entry?)), &options)?;
@@ -266,6 +330,8 @@ fn replay_ledger(
     let pipelines =
         state.identities().values().filter(|identity| is_unchecked && identity.api_access.is_some());
     Ok(RestoreReport {
+        node: state.usable_node_id(plan.node),
+        unused_sources: Vec::new(),
         backup_info,
         complete_until,
         archive: None,
@@ -282,7 +348,7 @@ fn replay_ledger(
 /// Checks for lost events by comparing the last known revision with the last one that was seen.
 fn check_loss(
     plan: &RestorePlan<'_>,
-    backup_at: Time,
+    base: RestoreBase,
     consumer_records: FeedRecord,
     last_known: u64,
     is_ledger_complete: bool,
@@ -304,12 +370,12 @@ fn check_loss(
         Some(problem) if plan.accept_loss.is_none() => return Err(problem),
         Some(_) | None => {}
     }
-    let is_from_archive = matches!(plan.source, RestoreSource::Archive(_));
+    let is_from_archive = base.is_from_log;
     let highest_known = last_known.max(consumer_records.revision());
     Ok(RestoreParams {
         at: plan.at,
         by: plan.actor.clone(),
-        backup_at,
+        backup_at: base.complete_until,
         accepted_loss: plan.accept_loss.clone().filter(|_| is_lost),
         // Consumers may have received events in the last seconds, which the archive lacks.
         skipped_revisions: if is_lost || is_from_archive {
@@ -318,7 +384,9 @@ fn check_loss(
             0
         },
         is_from_archive,
+        is_rehearsal: plan.is_rehearsal,
         consumer_records,
+        surviving_secrets: base.secrets,
     })
 }
 
@@ -333,10 +401,18 @@ fn write_data_dir(
     state.drain_changes();
     let audit = audit.chain(state.drain_audit(audited).into_iter().map(Ok));
     let ledger = ledger.chain(state.drain_ledger().into_iter().map(Ok));
-    let first = RestoredNode { data_dir: plan.data.clone(), node: plan.node, address: plan.address.clone() };
+    let node = state.usable_node_id(plan.node);
+    let first = RestoredNode { data_dir: plan.data.clone(), node, address: plan.address.clone() };
     let create_error = |source| RestoreError::CreateDataDir { folder: plan.data.clone(), source };
     create_for_owner(&plan.data, create_error, || {
-        cluster::create_restored_node(&first, state, audit, ledger).map_err(create_error)
+        cluster::create_restored_node(&first, state, audit, ledger).map_err(create_error)?;
+        if node == plan.node {
+            return Ok(());
+        }
+        let peers = BTreeMap::from([(node.0.to_string(), plan.address.clone())]);
+        JoinedNode { node: node.0, peers, replaces: Some(plan.node.0) }
+            .write(&plan.data)
+            .map_err(create_error)
     })
 }
 

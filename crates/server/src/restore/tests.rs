@@ -118,7 +118,11 @@ impl RestoreFixture {
     ) -> Result<RestoreReport, RestoreError> {
         let data = tempfile::tempdir_in(self.dir.path()).unwrap().keep();
         restore(&RestorePlan {
-            source: RestoreSource::File { path: self.backup.clone(), root: self.root.clone() },
+            file: Some(self.backup.clone()),
+            access: ArchiveAccess { archive: None, roots: vec![self.root.clone().into()], node_key_count: 1 },
+            cluster: None,
+            until: None,
+            is_rehearsal: false,
             ledgers,
             consumers,
             seen_revision: 0,
@@ -165,7 +169,7 @@ fn an_empty_ledger_continues_a_backup_from_before_the_first_entry() {
     fs::write(&garbage, "no ledger\n").unwrap();
     for no_ledger in [dir, garbage] {
         let error = fixture.restore(&[no_ledger], &[], None).unwrap_err();
-        assert!(matches!(error, RestoreError::NoLedger { head: 0, .. }), "{error}");
+        assert!(matches!(error, RestoreError::EmptySource { nested: None, .. }), "{error}");
     }
 }
 
@@ -199,7 +203,7 @@ fn an_empty_ledger_does_not_continue_a_backup_from_after_the_first_entry() {
     let empty = fixture.path("empty");
     fs::write(&empty, "").unwrap();
     let error = fixture.restore(&[empty], &[], None).unwrap_err();
-    assert!(matches!(error, RestoreError::NoLedger { .. }), "{error}");
+    assert!(matches!(error, RestoreError::EmptySource { .. }), "{error}");
 }
 
 #[test]

@@ -138,7 +138,7 @@ pub async fn survey_target(
     thread_pool::run(secrets, async move { respond_within(within, collect).await? }).await?
 }
 
-async fn survey_sessions(
+pub(super) async fn survey_sessions(
     inspector: &dyn Inspector,
 ) -> Result<Option<PartialRead<Vec<TargetSession>>>, Fault> {
     match none_if_unknown(inspector.survey_sessions().await)? {

@@ -14,6 +14,7 @@ mod internal;
 mod key_lookup;
 pub(crate) mod key_ring;
 mod keys;
+pub mod lost_users;
 mod open_sessions;
 mod placeholder;
 mod places;

@@ -11,16 +11,13 @@ use model::{
     time::Time,
 };
 use server::{
-    backup::{BackupError, BackupReader},
+    backup::BackupReader,
     config::NodeConfig,
-    restore::{
-        self, ArchiveAccess, ArchiveSource, ConsumerRecord, HistoryError, RestoreError, RestorePlan,
-        RestoreReport, RestoreSource,
-    },
+    restore::{self, ArchiveAccess, ConsumerRecord, RestorePlan, RestoreReport},
 };
 use tokio::task::spawn_blocking;
 
-use super::{backup_error, check_root_key, non_empty};
+use super::{backup_error, check_root_key, non_empty, restore_error};
 use crate::{
     app::{self, App},
     confirm::confirm,
@@ -31,7 +28,7 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub struct RestoreSnapshotArgs {
-    /// A backup file; omit it to restore from the continuous backup
+    /// A backup file; omit it to restore from the continuous backup or a data directory
     file: Option<PathBuf>,
     /// Configuration of the first node; its data directory must be empty
     #[arg(long, value_name = "FILE")]
@@ -51,6 +48,9 @@ pub struct RestoreSnapshotArgs {
     /// A revision that a consumer or other client is known to have seen
     #[arg(long, value_name = "REVISION", default_value_t = 0)]
     seen_revision: u64,
+    /// Create a cluster for inspection, which contacts no target or store and cannot be confirmed
+    #[arg(long)]
+    rehearsal: bool,
     /// Restore although changes are known to be missing; revoked access may become valid again
     #[arg(long, requires = "reason")]
     accept_loss: bool,
@@ -77,24 +77,17 @@ pub(super) async fn restore(app: &App, args: RestoreSnapshotArgs) -> CommandResu
         ));
     }
     let config = NodeConfig::load(&args.config).context("failed to load the configuration")?;
-    let node = NodeId(config.node);
-    let peers = config.peer_addresses().context("failed to load the configuration")?;
-    let address = peers.get(&node).cloned().unwrap_or_default();
-    let source = match args.file.clone() {
-        Some(path) => {
-            let root = server::node::read_root_key(&config).await.context("failed to load the root key")?;
-            check_root_key(&BackupReader::open(&path).map_err(backup_error)?, &root)?;
-            RestoreSource::File { path, root }
-        }
-        None => {
-            let (cluster, until) = (args.cluster.clone(), args.until.map(|until| Time(until.0)));
-            RestoreSource::Archive(ArchiveSource {
-                access: open_archive(&config, &args.config).await?,
-                cluster,
-                until,
-            })
-        }
-    };
+    let (node, address) = (NodeId(config.node), config.own_peer_address());
+    let mut access = ArchiveAccess::open(&config)
+        .await
+        .context("failed to load the root key or the archive's settings")?;
+    let has_backup = config.history.backup_window().is_some_and(|window| window.0 > 0);
+    if let (Some(path), Some(root)) = (&args.file, access.roots.first()) {
+        check_root_key(&BackupReader::open(path).map_err(backup_error)?, root)?;
+        access.archive.take_if(|_| !has_backup);
+    } else if access.archive.is_none() && (args.ledgers.is_empty() || args.until.is_some()) {
+        return Err(missing_archive(&args.config));
+    }
     if args.accept_loss {
         let action =
             "accepting the loss (access revoked, rotated or ended since the backup may become valid again)";
@@ -102,13 +95,19 @@ pub(super) async fn restore(app: &App, args: RestoreSnapshotArgs) -> CommandResu
     }
     app.output.print_note(if args.file.is_some() {
         "reading the backup and the ledgers"
-    } else {
+    } else if access.archive.is_some() {
         "replaying the archive"
+    } else {
+        "reading the data directories"
     });
-    let (data, config_path) = (config.data.clone(), args.config.clone());
+    let (data, config_path, is_rehearsal) = (config.data.clone(), args.config.clone(), args.rehearsal);
     let restoring = spawn_blocking(move || {
         restore::restore(&RestorePlan {
-            source,
+            file: args.file,
+            access,
+            cluster: args.cluster,
+            until: args.until.map(|until| Time(until.0)),
+            is_rehearsal,
             ledgers: &args.ledgers,
             consumers: &args.consumers,
             seen_revision: args.seen_revision,
@@ -123,17 +122,37 @@ pub(super) async fn restore(app: &App, args: RestoreSnapshotArgs) -> CommandResu
     let report =
         restoring.await.context("the restore was interrupted")?.map_err(|error| restore_error(&error))?;
     app.output.print_view(&show::backup::describe_restore(&report, &config.data))?;
+    print_next_steps(app, &report, (&config, &config_path), is_rehearsal);
+    Ok(if needs_attention(&report) { ExitKind::Attention } else { ExitKind::Done })
+}
+
+fn print_next_steps(
+    app: &App,
+    report: &RestoreReport,
+    (config, config_path): (&NodeConfig, &Path),
+    is_rehearsal: bool,
+) {
+    let node = NodeId(config.node);
     if report.archive.is_some() && config.history.backup_days.is_none() {
         app.output.print_note(
             "warning: the configuration has no `history.backup_days`, so the backup will not continue",
         );
     }
-    app.output.print_note(&format!(
-        "next: revolve server --config {} and the other nodes with empty data folders; \
-         rotations are paused until you run: revolve cluster snapshot confirm --reason …",
-        config_path.display()
-    ));
-    Ok(if needs_attention(&report) { ExitKind::Attention } else { ExitKind::Done })
+    if report.node != node && node.0 > 0 {
+        app.output.print_note(&format!(
+            "the cluster has removed {node}, so the restored node runs as {}",
+            report.node
+        ));
+    }
+    let config_path = config_path.display();
+    app.output.print_note(&if is_rehearsal {
+        format!("next: revolve server --config {config_path}; inspect the rehearsal, then stop it and delete its data directory")
+    } else {
+        format!(
+            "next: revolve server --config {config_path} and the other nodes with empty data folders; \
+             rotations are paused until you run: revolve cluster snapshot confirm --reason …"
+        )
+    });
 }
 
 fn needs_attention(report: &RestoreReport) -> bool {
@@ -147,7 +166,8 @@ fn needs_attention(report: &RestoreReport) -> bool {
 
 pub(super) async fn drill(app: &App, args: &DrillArgs) -> CommandResult {
     let config = NodeConfig::load(&args.config).context("failed to load the configuration")?;
-    let access = open_archive(&config, &args.config).await?;
+    let access = ArchiveAccess::open(&config).await.context("failed to open the archive")?;
+    let archive = access.archive.as_ref().ok_or_else(|| missing_archive(&args.config))?.location().to_owned();
     let backup = app.client()?.get_cluster(GetClusterRequest {}).await?.continuous_backup;
     let backup = backup.filter(|backup| backup.applied > 0).ok_or_else(|| {
         CommandError::refused(
@@ -158,7 +178,6 @@ pub(super) async fn drill(app: &App, args: &DrillArgs) -> CommandResult {
     let digest = hex::decode(&backup.digest).ok().and_then(|digest| digest.try_into().ok());
     let (cluster, index, digest) =
         (backup.cluster.clone(), backup.applied, digest.ok_or_else(unexpected_response)?);
-    let archive = access.archive.location().to_owned();
     app.output.print_note("replaying the archive");
     let replayed = spawn_blocking(move || access.drill(cluster, index, digest))
         .await
@@ -178,87 +197,17 @@ pub(super) async fn drill(app: &App, args: &DrillArgs) -> CommandResult {
     Ok(ExitKind::Done)
 }
 
-async fn open_archive(config: &NodeConfig, path: &Path) -> Result<ArchiveAccess, CommandError> {
-    ArchiveAccess::open(config).await.context("failed to open the archive")?.ok_or_else(|| {
-        CommandError::usage(
-            format!("`{}` has no `history.archive`", path.display()),
-            "add the cluster's `[history]` section to it",
-        )
-    })
+fn missing_archive(config: &Path) -> CommandError {
+    CommandError::usage(
+        format!("`{}` has no `history.archive`", config.display()),
+        "add the cluster's `[history]` section to it",
+    )
 }
 
 fn parse_cluster_name(text: &str) -> anyhow::Result<String> {
     let is_name = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     anyhow::ensure!(is_name, "a cluster's name has 16 hexadecimal digits");
     Ok(text.to_ascii_lowercase())
-}
-
-pub(super) fn restore_error(error: &RestoreError) -> CommandError {
-    let mut message = error.to_string();
-    let mut source = std::error::Error::source(error);
-    while let Some(cause) = source {
-        message = format!("{message}: {cause}");
-        source = cause.source();
-    }
-    let next = match error {
-        RestoreError::NoLedger { .. } => {
-            "pass `--ledger` with an old node's data directory or an exported ledger, and with the archive if the backup is old; if there is none, use `--accept-loss --reason …`"
-        }
-        RestoreError::LedgerGap { .. } => {
-            "add `--ledger` with a source of the entries in between, such as the archive or another node's data directory; if there is none, use `--accept-loss --reason …`"
-        }
-        RestoreError::LedgerEndsInArchive { .. } => {
-            "add `--ledger` with an old node's data directory or an exported ledger; if there is none, use `--accept-loss --reason …`"
-        }
-        RestoreError::ArchiveGap { .. } => {
-            "put back the file from a copy, or add `--ledger` with an old node's data directory; if there is none, use `--accept-loss --reason …`"
-        }
-        RestoreError::BackupTurnedOff(_) => {
-            "restore a newer backup file, or add `--ledger` with an old node's data directory; if there is none, use `--accept-loss --reason …`"
-        }
-        RestoreError::Archive(HistoryError::NoBackup { qualifier, .. }) if !qualifier.is_empty() => {
-            "choose a later time: `--until` reaches back `history.backup_days`, and not beyond the last restore"
-        }
-        RestoreError::Archive(HistoryError::OtherRootKey { .. }) => {
-            "use the cluster's root.key, and put a former key beside it as root.key.ID"
-        }
-        RestoreError::Archive(
-            HistoryError::Load(_) | HistoryError::NewerCommand(_) | HistoryError::Diverged { .. },
-        ) => "use the version of revolve that the cluster ran",
-        RestoreError::Archive(HistoryError::CompetingTimelines { .. }) => {
-            "a name begins with the time of that copy's restore in Unix milliseconds, or with zeros for the original; afterwards, repeat the revocations of the copy that you leave out"
-        }
-        RestoreError::Archive(_) => {
-            "check the `[history]` section of the configuration, and see `revolve help restore`"
-        }
-        RestoreError::SeveralClusters(_) => "choose one with `--cluster NAME`",
-        RestoreError::UnreadableNode { .. } | RestoreError::OtherCluster(_) => "omit that directory",
-        RestoreError::LedgerTooOld { .. } | RestoreError::DamagedLedgerEnd { .. } => {
-            "look for a newer ledger; if there is none, use `--accept-loss --reason …`"
-        }
-        RestoreError::MissingEvents { .. } => {
-            "look for a newer ledger, or for the event file of a consumer that receives all events; if there is none, use `--accept-loss --reason …`"
-        }
-        RestoreError::Contradiction { .. } => "omit the file that comes from another cluster or was modified",
-        RestoreError::InvalidRecord { .. } | RestoreError::IncompatibleRecords(_) => {
-            "pass the output of `revolve feed watch -o json`"
-        }
-        RestoreError::Forked(..) => {
-            "omit it if it comes from another cluster; otherwise find out which one is correct"
-        }
-        RestoreError::CreateDataDir { .. } => {
-            "use a configuration whose data directory is empty, or move its contents elsewhere"
-        }
-        RestoreError::DataKey => "use the root key that the cluster had at the end of the backup",
-        RestoreError::Backup(BackupError::WrongRootKey) => {
-            "use the root key that the cluster had when the backup was taken"
-        }
-        RestoreError::Backup(BackupError::Format(_)) | RestoreError::Load(_) => {
-            "use the version of revolve that created the backup"
-        }
-        RestoreError::Backup(_) | RestoreError::Io(_) | RestoreError::Ledger(_) => "use another copy",
-    };
-    CommandError::refused(message, next)
 }
 
 /// Parses `FILE` or `NAME=FILE`. A path that contains `=` needs a leading `./`.

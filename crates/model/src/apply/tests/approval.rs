@@ -167,7 +167,9 @@ fn an_approval_from_a_backup_is_not_used_again() {
         backup_at: at,
         accepted_loss: None,
         skipped_revisions: 0,
+        surviving_secrets: Default::default(),
         is_from_archive: false,
+        is_rehearsal: false,
         consumer_records: seen,
     };
     machine.state.restore(Vec::<Result<LedgerEntry, LedgerChainError>>::new(), &how).unwrap();

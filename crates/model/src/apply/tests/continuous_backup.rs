@@ -14,7 +14,11 @@ use crate::{
     process::attempt::{Job, Liveness, Step},
     refusal::Code,
     resource::{credential::Strategy, identity::ApiAccess},
-    restore::{ArchiveWait, BackupStep, ConfirmRestore, LoginCheckResult, RecordLoginChecks, RecordRestore},
+    restore::{
+        ArchiveWait, BackupStep, ConfirmRestore, LoginCheckResult, RecordLoginChecks, RecordRestore,
+        SecretReader,
+    },
+    time::Span,
 };
 
 fn at_level_5(strategy: Strategy) -> Machine {
@@ -98,19 +102,142 @@ fn a_login_that_the_target_refuses_after_a_restore_from_the_archive_may_have_bee
             ledger: head,
             accepted_loss: None,
             is_from_archive: true,
+            is_rehearsal: false,
         });
         assert!(is_withheld(&machine));
         let (credential, note, times) = (name("orders-db"), String::new(), Default::default());
         let login_checks =
             vec![LoginCheckResult { credential, version: 1, found, note, times, rights: None }];
         machine.ok(RecordLoginChecks { login_checks, stores: Vec::new() });
-        assert_eq!(is_withheld(&machine), is_lost);
+        assert!(is_withheld(&machine));
         machine.ok(ConfirmRestore { reason: "checked".into() });
         assert_eq!(finding_objects(&machine, Kind::SecretLost).len(), usize::from(is_lost));
         assert_eq!(is_withheld(&machine), is_lost);
         assert_eq!(machine.state.refused_logins().count(), usize::from(is_lost));
         rotate(&mut machine);
         assert_eq!((machine.credential().current, is_withheld(&machine)), (Some(102), false));
+    }
+}
+
+fn restore_from_archive(machine: &mut Machine, is_rehearsal: bool) {
+    let (head, backup_at) = (machine.state.ledger_head(), machine.now);
+    machine.wait(Span::seconds(1));
+    machine.ok(RecordRestore {
+        backup_at,
+        backup: head,
+        ledger: head,
+        accepted_loss: None,
+        is_from_archive: true,
+        is_rehearsal,
+    });
+}
+
+fn record_check(machine: &mut Machine, found: Liveness) {
+    let (credential, note, times) = (name("orders-db"), String::new(), Default::default());
+    let login_checks = vec![LoginCheckResult { credential, version: 1, found, note, times, rights: None }];
+    machine.ok(RecordLoginChecks { login_checks, stores: Vec::new() });
+}
+
+fn at_level_6(strategy: Strategy) -> Machine {
+    let mut machine = Machine::with_credential(strategy);
+    machine.ok(RaiseLevel { to: Level::SIXTH });
+    machine
+}
+
+#[test]
+fn only_a_conclusive_test_releases_a_restored_value() {
+    use Liveness::{Live, Refused, Unknown};
+    for before in [None, Some(Unknown), Some(Live)] {
+        for (after, is_released) in [
+            (vec![], false),
+            (vec![Unknown], false),
+            (vec![Unknown, Refused], false),
+            (vec![Live, Unknown], true),
+        ] {
+            let mut machine = at_level_6(alternating());
+            let is_withheld =
+                |machine: &Machine| machine.state.reason_to_withhold(&machine.credential()).is_some();
+            restore_from_archive(&mut machine, false);
+            before.into_iter().for_each(|found| record_check(&mut machine, found));
+            assert!(is_withheld(&machine));
+            assert_eq!(
+                machine.state.reason_to_withhold_from(SecretReader::Admin, &machine.credential()),
+                None
+            );
+            machine.ok(ConfirmRestore { reason: "checked".into() });
+            for found in &after {
+                record_check(&mut machine, *found);
+            }
+            let has_finding =
+                finding_objects(&machine, Kind::SecretLost).iter().any(|it| it.contains("orders-db"));
+            assert_eq!(
+                (is_withheld(&machine), has_finding),
+                (!is_released, !is_released && !after.is_empty()),
+                "{before:?} {after:?}"
+            );
+            rotate(&mut machine);
+            assert!(!is_withheld(&machine));
+        }
+    }
+}
+
+#[test]
+fn a_password_that_an_aborted_rotation_has_overwritten_is_withheld_until_it_is_back() {
+    let mut machine = at_level_6(single());
+    let id = machine.trigger();
+    machine.perform(id, &[Step::Prepare, Step::Install]);
+    restore_from_archive(&mut machine, false);
+    machine.ok(crate::command::AbortRotation { id, reason: "restored".into() });
+    machine.ok(ConfirmRestore { reason: "checked".into() });
+    record_check(&mut machine, Liveness::Refused);
+    assert!(machine.state.reason_to_withhold(&machine.credential()).is_some());
+    machine.run(id);
+    assert_eq!(machine.state.versions_due_for_login_check(None, machine.now).count(), 1);
+    record_check(&mut machine, Liveness::Live);
+    assert_eq!(machine.state.reason_to_withhold(&machine.credential()), None);
+}
+
+#[test]
+fn a_run_that_became_due_during_a_restore_starts_after_the_confirmation() {
+    let mut machine = at_level_6(alternating());
+    restore_from_archive(&mut machine, false);
+    machine.wait(Span::days(400));
+    machine.ok(ConfirmRestore { reason: "checked".into() });
+    machine.tick();
+    assert!(machine.credential().rotation.is_some());
+}
+
+#[test]
+fn a_rehearsal_tests_no_login_and_cannot_be_confirmed() {
+    let mut machine = at_level_6(alternating());
+    restore_from_archive(&mut machine, true);
+    assert_eq!(machine.state.versions_due_for_login_check(None, machine.now).count(), 0);
+    machine.refused(Code::InvalidRequest, ConfirmRestore { reason: "checked".into() });
+}
+
+#[test]
+fn after_the_install_only_a_key_that_the_archive_lacks_waits_for_it() {
+    for (strategy, is_issued) in [
+        (single(), false),
+        (single(), true),
+        (alternating(), false),
+        (overlapping(), false),
+        (overlapping(), true),
+    ] {
+        let must_wait = is_issued && strategy.has_overlap();
+        let mut machine = at_level_6(strategy);
+        report(&mut machine, BackupStep::Started);
+        let id = machine.trigger();
+        machine.perform(id, &[Step::Prepare]);
+        let point = machine.state.backup_point(1);
+        report(&mut machine, BackupStep::FullStored { point, root_key: None, restarts_log: true });
+        report(&mut machine, BackupStep::Failed("it is down".into()));
+        assert_eq!(machine.state.archive_wait(Job::Rotation(id), Step::Install), ArchiveWait::UntilArchived);
+        machine.perform(id, &[Step::Install]);
+        let issued_at = is_issued.then_some(machine.now);
+        machine.state.rotations.update(&id, |rotation| rotation.issued_at = issued_at);
+        let waits = |step| machine.state.archive_wait(Job::Rotation(id), step) != ArchiveWait::Never;
+        assert_eq!((waits(Step::Publish), waits(Step::Retire)), (must_wait, false));
     }
 }
 

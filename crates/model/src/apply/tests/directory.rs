@@ -288,7 +288,9 @@ fn a_restore_keeps_departures_and_directory_users() {
         backup_at: at,
         accepted_loss: None,
         skipped_revisions: 0,
+        surviving_secrets: Default::default(),
         is_from_archive: false,
+        is_rehearsal: false,
         consumer_records,
     };
     backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();

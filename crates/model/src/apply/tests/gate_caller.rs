@@ -236,6 +236,7 @@ fn an_ended_session_stays_ended_after_the_caller_is_readmitted() {
     let ledger = LedgerHead::default();
     let restore = RecordRestore {
         is_from_archive: false,
+        is_rehearsal: false,
         backup_at: Time(1),
         backup: ledger,
         ledger,

@@ -144,7 +144,9 @@ fn a_restore_invalidates_known_passwords_and_marks_others_unverified() {
         backup_at,
         accepted_loss: None,
         skipped_revisions: 0,
+        surviving_secrets: Default::default(),
         is_from_archive: false,
+        is_rehearsal: false,
         consumer_records: Default::default(),
     };
     restored

@@ -218,9 +218,7 @@ fn rows_keep_their_fields_and_their_order() {
     machine.ok(announce_keys(2, &[OLD, NEW]));
     let lost = LostSecret { credential: name("orders-db"), version: 2, since: Time(3) };
     machine.state.lost.put(lost.credential.clone(), lost);
-    let accepted_loss = Some("why".to_owned());
-    let (backup, ledger) = (LedgerHead::default(), LedgerHead { sequence: 2, hash: [2; 32] });
-    machine.ok(RecordRestore { is_from_archive: false, backup_at: Time(2), backup, ledger, accepted_loss });
+    machine.ok(restore(LedgerHead::default(), "why"));
     machine.ok(ConfirmRestore { reason: "seen".into() });
     machine.ok(backup_completed(7));
     machine.ok(notification());
@@ -257,6 +255,18 @@ fn rows_keep_their_fields_and_their_order() {
     insta::assert_snapshot!("rows", text);
 }
 
+fn restore(backup: LedgerHead, reason: &str) -> RecordRestore {
+    let (ledger, accepted_loss) = (LedgerHead { sequence: 2, hash: [2; 32] }, Some(reason.to_owned()));
+    RecordRestore {
+        is_from_archive: false,
+        is_rehearsal: false,
+        backup_at: Time(2),
+        backup,
+        ledger,
+        accepted_loss,
+    }
+}
+
 /// Rows that would need a long history of commands.
 fn put_rows_directly(machine: &mut Machine) {
     let login_check = LoginCheck {
@@ -266,6 +276,7 @@ fn put_rows_directly(machine: &mut Machine) {
         found: Liveness::Refused,
         note: "no such user".into(),
         stores: String::new(),
+        is_awaited: false,
     };
     let job = crate::process::consumer_job::ConsumerJob {
         credential: name("orders-db"),

@@ -172,7 +172,9 @@ fn a_restore_cancels_the_early_run_of_a_key_that_was_replaced_after_the_backup()
         backup_at: START,
         accepted_loss: Default::default(),
         skipped_revisions: 0,
+        surviving_secrets: Default::default(),
         is_from_archive: false,
+        is_rehearsal: false,
         consumer_records: Default::default(),
     };
     backup.restore(entries, &params).unwrap();

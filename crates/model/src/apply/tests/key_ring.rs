@@ -381,7 +381,9 @@ fn a_restore_keeps_the_old_key_until_its_tokens_expire() {
         backup_at: machine.now,
         accepted_loss: None,
         skipped_revisions: 0,
+        surviving_secrets: Default::default(),
         is_from_archive: false,
+        is_rehearsal: false,
         consumer_records: Default::default(),
     };
     backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();

@@ -32,6 +32,7 @@ fn observing() -> Machine {
     let (backup, ledger) = (LedgerHead::default(), LedgerHead::default());
     machine.ok(RecordRestore {
         is_from_archive: false,
+        is_rehearsal: false,
         backup_at: Time(2),
         backup,
         ledger,

@@ -290,7 +290,9 @@ fn restore(
         backup_at: backup.now(),
         accepted_loss: None,
         skipped_revisions: 0,
+        surviving_secrets: Default::default(),
         is_from_archive: false,
+        is_rehearsal: false,
         consumer_records,
     };
     backup.restore(entries.into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();

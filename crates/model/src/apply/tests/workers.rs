@@ -77,7 +77,9 @@ pub(super) fn restored(mut backup: State, machine: &mut Machine) -> State {
         backup_at: at,
         accepted_loss: None,
         skipped_revisions: 0,
+        surviving_secrets: Default::default(),
         is_from_archive: false,
+        is_rehearsal: false,
         consumer_records,
     };
     backup.restore(machine.state.drain_ledger().into_iter().map(Ok::<_, LedgerChainError>), &params).unwrap();

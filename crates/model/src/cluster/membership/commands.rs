@@ -250,7 +250,7 @@ impl State {
     }
 
     /// The highest node id ever used, including removed nodes and `member`, the highest id in Raft's membership.
-    fn highest_node_id(&self, member: NodeId) -> NodeId {
+    pub(super) fn highest_node_id(&self, member: NodeId) -> NodeId {
         let announced = self.nodes.iter().next_back().map(|(id, _)| *id);
         let admitted_or_removed = self.memberships.iter().next_back().map(|(id, _)| *id);
         member.max(announced.unwrap_or_default()).max(admitted_or_removed.unwrap_or_default())

@@ -85,6 +85,15 @@ impl State {
         self.memberships.get(&node)?.removal.as_ref()
     }
 
+    /// The id for the first node after a restore: `wanted`, unless that is 0 or the cluster would refuse it.
+    #[must_use]
+    pub fn usable_node_id(&self, wanted: NodeId) -> NodeId {
+        let is_usable =
+            wanted.0 > 0 && self.removal_of(wanted).is_none() && !self.revoked_nodes.contains(&wanted);
+        let highest_revoked = self.revoked_nodes.keys().next_back().copied().unwrap_or_default();
+        if is_usable { wanted } else { NodeId(self.highest_node_id(highest_revoked).0.saturating_add(1)) }
+    }
+
     /// `None` for founding and removed nodes.
     #[must_use]
     pub fn admission_of(&self, node: NodeId) -> Option<&NodeAdmission> {

@@ -173,6 +173,7 @@ impl State {
             delivery_check: DeliveryCheck::NotStarted,
             watch: OverlapWatch::default(),
             readers: super::ReaderGuard::default(),
+            issued_at: None,
         };
         if rotation.retiring.is_empty() && order == RotationOrder::OverlapFirst {
             for stage in [

@@ -128,6 +128,9 @@ pub struct Rotation {
     pub watch: OverlapWatch,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub readers: ReaderGuard,
+    /// When the target issued the candidate, while the continuous backup was on.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub issued_at: Option<Time>,
 }
 
 impl Row for Rotation {

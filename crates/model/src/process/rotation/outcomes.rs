@@ -135,6 +135,8 @@ impl State {
                 self.add_candidate(rotation, principal, None);
             }
             StepOutcome::Issued { principal, sealed, expires } => {
+                let is_backed_up = self.level() >= Level::SIXTH && self.backup_progress().is_some();
+                rotation.issued_at = is_backed_up.then_some(self.now());
                 if self.credentials.get(&rotation.credential).is_some_and(|row| row.placeholder.is_some()) {
                     self.credentials.update(&rotation.credential, |row| row.placeholder = None);
                 }

@@ -24,6 +24,7 @@ use crate::{
             self, HealthResult,
             schedule::{CheckHistory, CheckQueue, SLOW_INTERVALS},
         },
+        lost_users::remove_lost_users,
         revived_logins::{RevivalScope, check_ended_logins},
         rewound_target::test_logins_now,
     },
@@ -157,6 +158,11 @@ async fn run_scheduled_check(
 
 async fn check_database(context: &ServiceContext, name: &TargetName, number: u64) -> HealthResult {
     let survey = survey_and_log(context, name, SurveyDepth::Everything).await;
+    if !is_login_refused(&survey)
+        && let Err(error) = remove_lost_users(context, name).await
+    {
+        tracing::warn!(target = %name, error = error.to_string(), "failed to look for temporary users that a restore has lost");
+    }
     let ended =
         if is_login_refused(&survey) { Ok(()) } else { check_ended_and_log(context, name, number).await };
     HealthResult::of_survey(&survey, &ended)

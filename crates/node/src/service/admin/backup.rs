@@ -3,16 +3,21 @@
 use std::{ops::RangeInclusive, sync::Arc};
 
 use api::v1;
-use archive::HistoryError;
+use archive::{Archive, HistoryError};
 use history::History;
 use model::{
     State,
     audit::AuditRecord,
-    command::{ConfirmRestore, RecordBackupCompleted, RecordBackupStarted},
+    command::{ConfirmRestore, RecordBackupCompleted, RecordBackupProgress, RecordBackupStarted},
     history::ChainKind,
+    refusal::Code,
+    restore::BackupStep,
     table::RowRecord,
 };
-use workers::backup::{BackupError, BackupInfo, BackupWriter, next_chunk};
+use workers::{
+    RootKey,
+    backup::{BackupError, BackupInfo, BackupWriter, next_chunk},
+};
 use zeroize::Zeroizing;
 
 use crate::{
@@ -27,13 +32,80 @@ use crate::{
 
 type SnapshotSender = StreamSender<v1::SaveSnapshotResponse>;
 
+/// Takes the archive over first, so that the original stops before this cluster changes a target.
 pub(super) async fn confirm_restore(
     call: &ApiCall,
     request: v1::ConfirmRestoreRequest,
 ) -> Result<v1::ConfirmRestoreResponse, CallError> {
     call.record_object("cluster", "restore");
-    call.propose(ConfirmRestore { reason: request.reason }).await?;
+    let (state, force) = (call.current_state().await?, request.force);
+    state.check_not_rehearsal().map_err(CallError::Refused)?;
+    let command = ConfirmRestore {
+        reason: if force && !request.reason.trim().is_empty() {
+            format!("{} (forced)", request.reason)
+        } else {
+            request.reason
+        },
+    };
+    // A takeover cannot be undone, so the command must be valid first.
+    let actor = call.caller.principal.as_str().into();
+    let outcome = State::clone(&state).simulate(call.now(), &actor, &command.clone().into());
+    // The original must stop even if this cluster is not going to continue the backup.
+    let is_from_archive = state.restoration().get(&0).is_some_and(|restore| restore.is_from_archive);
+    let node = call.context.node.as_ref().filter(|node| node.has_backup || is_from_archive);
+    let roots = call.context.keys.root_keys(&state);
+    match (node.and_then(|node| node.archive.as_deref()), outcome) {
+        (Some(archive), Ok(_)) => match take_over(call, archive, &state, force).await {
+            Err(error @ HistoryError::Storage { .. }) if force => {
+                call.propose(command).await?;
+                return Err(CallError::History(format!(
+                    "the restore is confirmed, but the archive was not taken over, so the original would not stop: {error}; \
+                     confirm again once the archive works"
+                )));
+            }
+            taken => taken.map_err(takeover_refusal)?,
+        },
+        // The restore was confirmed without the archive, or by an earlier release.
+        (Some(archive), Err(refusal))
+            if refusal.code == Code::NotObserving && lacks_archive(archive, &state, &roots).await? =>
+        {
+            take_over(call, archive, &state, force).await.map_err(takeover_refusal)?;
+            call.propose(RecordBackupProgress { step: BackupStep::Started }).await?;
+            return Ok(v1::ConfirmRestoreResponse {});
+        }
+        (None, _) | (Some(_), Err(_)) => {}
+    }
+    call.propose(command).await?;
     Ok(v1::ConfirmRestoreResponse {})
+}
+
+async fn take_over(
+    call: &ApiCall,
+    archive: &Archive,
+    state: &State,
+    force: bool,
+) -> Result<(), HistoryError> {
+    let roots = &call.context.keys.root_keys(state);
+    if !force {
+        archive.check_others_have_stopped(state, roots).await?;
+    }
+    archive.take_over(state, roots, call.now()).await
+}
+
+/// Whether a cluster with a continuous backup is not its archive's writer.
+async fn lacks_archive(archive: &Archive, state: &State, roots: &[Arc<RootKey>]) -> Result<bool, CallError> {
+    if state.backup_progress().is_none() {
+        return Ok(false);
+    }
+    match archive.read_position(state, roots).await {
+        Err(HistoryError::OtherWriter) => Ok(true),
+        position => position.map(|_| false).map_err(takeover_refusal),
+    }
+}
+
+fn takeover_refusal(error: HistoryError) -> CallError {
+    let code = if matches!(error, HistoryError::RecentWrite { .. }) { Code::NotYet } else { Code::InUse };
+    CallError::refused(code, error.to_string())
 }
 
 /// Records the request in the audit log, then streams the resulting state and the audit records that are not archived.

@@ -74,6 +74,7 @@ pub(super) async fn get_cluster(
             ledger_entry: backup.ledger,
         }),
         continuous_backup: document::continuous_backup(&state),
+        has_backup_setting: call.context.node.as_ref().map(|node| node.has_backup),
         founded_ms: state.founded_at().0,
         unready: view.unready_reasons,
         disk_full: view.disk_full,

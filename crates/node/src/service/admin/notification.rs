@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use api::v1;
 use document::kind::Kind;
+use model::refusal::Code;
 use model::{audit::AuditRecord, command::RecordNotificationDelivery, name::NotificationName, time::Time};
 use provider_sdk::notify::NotificationMessage;
 
@@ -19,6 +20,12 @@ pub(super) async fn test_notification(
 ) -> Result<v1::TestNotificationResponse, CallError> {
     call.record_object(Kind::Notification.as_str(), &request.name);
     let (state, keys) = (call.current_state().await?, &*call.context.keys);
+    if state.is_rehearsal() {
+        return Err(CallError::refused(
+            Code::InvalidRequest,
+            "a rehearsal of a restore sends no notification",
+        ));
+    }
     let notifier = state.notifications().get(&document::parse("name", &request.name)?);
     let notifier = notifier.ok_or_else(|| resource::unknown_resource(Kind::Notification, &request.name))?;
     let result = if notifier.settings.streams_audit {

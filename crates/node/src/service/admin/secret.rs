@@ -15,6 +15,7 @@ use model::{
         credential::{Credential, Version, VersionState},
         target::Target,
     },
+    restore::SecretReader,
     sealed::associated,
 };
 use provider_sdk::{Material, secret::PASSWORD, target::find_target_kind};
@@ -39,7 +40,7 @@ pub(crate) async fn get_secret(
     if state.has_key_ring(credential) {
         return key_ring::read_ring(call, &state, credential).await;
     }
-    read_secret_version(call, &state, credential, readable_version(&state, credential)?).await
+    read_secret_version(call, &state, credential, readable_version(&state, &call.caller, credential)?).await
 }
 
 pub(crate) async fn read_secret_version(
@@ -163,10 +164,15 @@ pub(crate) fn find_readable_credential<'a>(
     })
 }
 
-fn readable_version<'a>(state: &'a State, credential: &Credential) -> Result<&'a Version, CallError> {
+fn readable_version<'a>(
+    state: &'a State,
+    caller: &Caller,
+    credential: &Credential,
+) -> Result<&'a Version, CallError> {
     let name = &credential.name;
     let refuse = |message: String| Err(CallError::refused(Code::NoSecret, message));
-    if let Some(reason) = state.reason_to_withhold(credential) {
+    let reader = if caller.role == Role::Admin { SecretReader::Admin } else { SecretReader::Application };
+    if let Some(reason) = state.reason_to_withhold_from(reader, credential) {
         return Err(CallError::Withheld(reason));
     }
     let Some(number) = credential.current else {

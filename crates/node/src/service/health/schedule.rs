@@ -99,6 +99,10 @@ impl CheckQueue {
             let (due, history) = match (self.take(&system), last) {
                 (Some((due, history)), HealthStatus::NotTried) if history.number == 0 => (due, history),
                 (Some((_, history)), _) => (now, CheckHistory { outages: 0, ..history }),
+                // The sessions of users that a restore has lost may be past their end already.
+                (None, HealthStatus::NotTried) if matches!(&system, ManagedSystem::Target(name) if state.lost_users_finding(name).is_some()) => {
+                    (now, CheckHistory::default())
+                }
                 (None, HealthStatus::NotTried) => (now + interval, CheckHistory::default()),
                 (None, HealthStatus::Refused) if may_lock_out(state, &system) => {
                     (now + interval * SLOW_INTERVALS, CheckHistory { last, ..CheckHistory::default() })

@@ -37,7 +37,9 @@ fn restored(accepted_loss: Option<&str>, since_backup: impl FnOnce(&mut Machine)
         backup_at: START,
         accepted_loss: accepted_loss.map(str::to_owned),
         skipped_revisions: 0,
+        surviving_secrets: Default::default(),
         is_from_archive: false,
+        is_rehearsal: false,
         consumer_records: Default::default(),
     };
     machine.state = backup;

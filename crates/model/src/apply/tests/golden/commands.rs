@@ -162,14 +162,7 @@ fn operations() -> Vec<Command> {
         RecordStoreScan { store: name("files"), summary: reason() }.into(),
         scan_login().into(),
         ChangeCluster { node: NodeId(2), change: ClusterChange::Rejoin, reason: reason() }.into(),
-        RecordRestore {
-            is_from_archive: false,
-            backup_at: Time(2),
-            backup: LedgerHead { sequence: 1, hash: [1; 32] },
-            ledger: LedgerHead { sequence: 2, hash: [2; 32] },
-            accepted_loss: Some(reason()),
-        }
-        .into(),
+        restore(LedgerHead { sequence: 1, hash: [1; 32] }, &reason()).into(),
         ConfirmRestore { reason: reason() }.into(),
         RecordBackupStarted { reason: reason() }.into(),
         backup_completed(7).into(),

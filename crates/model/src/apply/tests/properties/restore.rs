@@ -23,7 +23,9 @@ pub(super) fn restore_params(at: Time) -> RestoreParams {
         backup_at: at,
         accepted_loss: None,
         skipped_revisions: 0,
+        surviving_secrets: Default::default(),
         is_from_archive: false,
+        is_rehearsal: false,
         consumer_records,
     }
 }

@@ -294,7 +294,14 @@ fn restore(node: &TestNode) {
     let (backup, ledger) = Default::default();
     apply(
         node,
-        RecordRestore { is_from_archive: false, backup_at: Time(1), backup, ledger, accepted_loss: None },
+        RecordRestore {
+            is_from_archive: false,
+            is_rehearsal: false,
+            backup_at: Time(1),
+            backup,
+            ledger,
+            accepted_loss: None,
+        },
     );
     apply(node, ConfirmRestore { reason: "checked".into() });
 }

@@ -1,0 +1,138 @@
+//! Keeps a node from acting while it may belong to an outdated copy of the cluster. Serving a secret needs a linearizable
+//! read, and changing a target needs a committed intent, so it is enough to hold these two back.
+
+use std::{sync::Arc, time::Duration};
+
+use cluster::{Cluster, NodeOperationError, RaftProgress};
+use futures::future::BoxFuture;
+use history::History;
+use model::{Actor, State, command::Command, name::NodeId, outcome::CommandOutcome, time::Time};
+use tokio::{sync::watch, time::timeout};
+
+use super::{ClusterOperations, ClusterView, Consensus, ConsensusError, MemberChange};
+
+/// How long a call waits for the decision.
+const MAX_WAIT: Duration = Duration::from_secs(6);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+enum FenceState {
+    #[default]
+    Undecided,
+    Open,
+    /// With the reason why the node must stop.
+    Closed(String),
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Fence(watch::Sender<FenceState>);
+
+impl Fence {
+    /// A fence that was closed stays closed.
+    pub fn open(&self) {
+        self.0.send_modify(|state| {
+            if *state == FenceState::Undecided {
+                *state = FenceState::Open;
+            }
+        });
+    }
+
+    /// Stops the node. The first reason is kept.
+    pub fn close(&self, reason: String) {
+        self.0.send_modify(|state| {
+            if !matches!(state, FenceState::Closed(_)) {
+                *state = FenceState::Closed(reason);
+            }
+        });
+    }
+
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        *self.0.borrow() == FenceState::Open
+    }
+
+    #[must_use]
+    pub fn stop_reason(&self) -> Option<String> {
+        match &*self.0.borrow() {
+            FenceState::Closed(reason) => Some(reason.clone()),
+            FenceState::Undecided | FenceState::Open => None,
+        }
+    }
+
+    pub async fn wait_for_stop_reason(&self) -> String {
+        self.wait_for(|state| matches!(state, FenceState::Closed(_))).await;
+        self.stop_reason().unwrap_or_default()
+    }
+
+    async fn pass(&self) -> Result<(), ConsensusError> {
+        if self.is_open() {
+            return Ok(());
+        }
+        let decided = timeout(MAX_WAIT, self.wait_for(|state| *state != FenceState::Undecided)).await;
+        decided.map_err(|_| ConsensusError::NoLeader)?;
+        if self.is_open() { Ok(()) } else { Err(ConsensusError::Stopped) }
+    }
+
+    async fn wait_for(&self, condition: fn(&FenceState) -> bool) {
+        self.0.subscribe().wait_for(condition).await.map(drop).expect("this fence is the sender");
+    }
+}
+
+/// The cluster as services and reconcilers see it.
+pub struct FencedCluster {
+    pub cluster: Cluster,
+    pub fence: Fence,
+}
+
+impl Consensus for FencedCluster {
+    fn propose(
+        &self,
+        actor: Actor,
+        command: Command,
+    ) -> BoxFuture<'_, Result<CommandOutcome, ConsensusError>> {
+        Box::pin(async move {
+            self.fence.pass().await?;
+            Ok(self.cluster.propose(actor, command).await?)
+        })
+    }
+
+    fn read(&self) -> BoxFuture<'_, Result<Arc<State>, ConsensusError>> {
+        Box::pin(async move {
+            self.fence.pass().await?;
+            Ok(self.cluster.read().await?)
+        })
+    }
+
+    fn local(&self) -> Arc<State> {
+        self.cluster.local_state()
+    }
+
+    fn watch(&self) -> watch::Receiver<RaftProgress> {
+        self.cluster.watch()
+    }
+
+    fn view(&self) -> ClusterView {
+        Consensus::view(&self.cluster)
+    }
+
+    fn now(&self) -> Time {
+        Consensus::now(&self.cluster)
+    }
+}
+
+impl ClusterOperations for FencedCluster {
+    fn transfer_leader(&self, to: NodeId) -> BoxFuture<'_, Result<(), NodeOperationError>> {
+        ClusterOperations::transfer_leader(&self.cluster, to)
+    }
+
+    fn permit_rejoin(&self, node: NodeId) -> BoxFuture<'_, Result<(), NodeOperationError>> {
+        ClusterOperations::permit_rejoin(&self.cluster, node)
+    }
+
+    fn change_members(&self, change: MemberChange) -> BoxFuture<'_, Result<(), NodeOperationError>> {
+        ClusterOperations::change_members(&self.cluster, change)
+    }
+
+    fn history(&self) -> History {
+        self.cluster.history()
+    }
+}
