@@ -17,6 +17,7 @@ mod moved_target;
 mod provider;
 mod quickstart;
 mod reach;
+mod restore;
 mod revocation;
 mod split;
 mod target_down;

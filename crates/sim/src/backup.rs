@@ -67,6 +67,15 @@ impl BackupArchive for SimArchive {
         Box::pin(async move { self.send(|| self.checker.on_state_archived(applied, &state)).await })
     }
 
+    /// These worlds have no second copy of the cluster. See `disaster` for those that do.
+    fn send_heartbeat<'a>(&'a self, _: &'a State) -> BoxFuture<'a, Result<(), HistoryError>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn record_end<'a>(&'a self, _: &'a State, _: u64) -> BoxFuture<'a, Result<(), HistoryError>> {
+        Box::pin(self.send(|| {}))
+    }
+
     fn verify_and_prune(&self, _: Arc<State>, _: Time) -> BoxFuture<'_, Result<(), HistoryError>> {
         Box::pin(self.send(|| {}))
     }

@@ -9,6 +9,8 @@ mod check;
 mod client;
 mod clock;
 mod consumer;
+#[cfg(test)]
+mod disaster;
 mod executor;
 mod faults;
 mod jobs;

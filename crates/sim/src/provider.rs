@@ -23,7 +23,7 @@ use crate::{
     mishaps::{HOSTS, HostsProvider},
     secrets::secret_of,
     target::{Caller, SimTarget},
-    target_state::{MULTI_SECRET_PREFIX, TargetRequest, TargetResponse},
+    target_state::{TargetRequest, TargetResponse},
 };
 
 /// The simulated tools for one attempt.
@@ -120,15 +120,10 @@ impl Provider for SimTools {
             .await
     }
 
-    /// As at PostgreSQL, a user with one secret is disabled as a whole, unless the surviving version is its own.
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
-        let (user, secret) = (request.login.principal.clone(), secret_of(request.login));
-        if user.starts_with(MULTI_SECRET_PREFIX) {
-            self.send_change(TargetRequest::Retire { user, secret }).await
-        } else if request.survivor.is_some_and(|survivor| survivor.principal == user) {
-            Ok("its only secret is a newer one".to_owned())
-        } else {
-            self.send_change(TargetRequest::Disable { user }).await
+        match TargetRequest::for_retirement(request) {
+            Some(request) => self.send_change(request).await,
+            None => Ok("its only secret is a newer one".to_owned()),
         }
     }
 

@@ -44,21 +44,7 @@ const FIRST_ADOPTED_SECRET: Secret = 1_000_000;
 /// Returns the commands that declare the initial resources, in order.
 pub(crate) fn commands(rng: &mut SeededRng, world: &World) -> Vec<Command> {
     let mut commands: Vec<Command> = vec![
-        PutIdentity {
-            name: parsed("orders"),
-            owner: "payments".into(),
-            purpose: "takes orders".into(),
-            workload: "api".into(),
-            environment: "test".into(),
-            review_by: Time::MAX,
-            authentication: None,
-            autonomy: model::resource::identity::Autonomy::default(),
-            hours: None,
-            keys_from: None,
-            declared_tasks: None,
-            api_access: None,
-        }
-        .into(),
+        identity().into(),
         target().into(),
         PutStore { name: parsed(STORE), kind: "simulated".into(), params: BTreeMap::new(), access: None }
             .into(),
@@ -103,6 +89,23 @@ pub(crate) fn commands(rng: &mut SeededRng, world: &World) -> Vec<Command> {
 pub(crate) fn adopted_logins() -> impl Iterator<Item = (String, Secret)> {
     (0..INITIAL_CREDENTIALS)
         .filter_map(|number| Some((adopted(number)?.username, FIRST_ADOPTED_SECRET + number)))
+}
+
+pub(crate) fn identity() -> PutIdentity {
+    PutIdentity {
+        name: parsed("orders"),
+        owner: "payments".into(),
+        purpose: "takes orders".into(),
+        workload: "api".into(),
+        environment: "test".into(),
+        review_by: Time::MAX,
+        authentication: None,
+        autonomy: model::resource::identity::Autonomy::default(),
+        hours: None,
+        keys_from: None,
+        declared_tasks: None,
+        api_access: None,
+    }
 }
 
 pub(crate) fn target() -> PutTarget {

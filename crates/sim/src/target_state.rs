@@ -4,7 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{name::CredentialName, time::Time};
 
-use crate::{clock::true_time, secrets::Secret};
+use provider_sdk::RetireRequest;
+
+use crate::{
+    clock::true_time,
+    secrets::{Secret, secret_of},
+};
 
 /// The name prefix of users that can have several secrets at once.
 pub(crate) const MULTI_SECRET_PREFIX: &str = "keys_";
@@ -60,6 +65,17 @@ pub(crate) enum TargetRequest {
         unstaged: Secret,
         secret: Option<Secret>,
     },
+}
+
+impl TargetRequest {
+    /// As at PostgreSQL, a user with one secret is disabled as a whole, unless the surviving version is its own.
+    pub(crate) fn for_retirement(request: &RetireRequest<'_>) -> Option<Self> {
+        let (user, secret) = (request.login.principal.clone(), secret_of(request.login));
+        if user.starts_with(MULTI_SECRET_PREFIX) {
+            return Some(Self::Retire { user, secret });
+        }
+        request.survivor.is_none_or(|survivor| survivor.principal != user).then_some(Self::Disable { user })
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,11 +1,17 @@
 //! The continuous backup of one node in a directory: outages of the archive, drills, damage and earlier moments.
 
-use harness::{Child, stage::SingleNode};
+use harness::{
+    Child,
+    stage::{SingleNode, WITHIN},
+};
 
 const IDENTITY: &str =
     "owner: web, purpose: runs the shop, workload: shop, environment: test, reviewBy: 2099-12-31";
 const RESTORE: &str = "revolve cluster snapshot restore --config node-1.toml";
 const UP_TO_DATE: &str = "revolve status | grep -q '^backup .*up to date; verified'";
+
+mod bucket;
+mod takeover;
 
 struct BackedUpNode {
     server: Option<Child>,
@@ -36,6 +42,14 @@ impl BackedUpNode {
     /// Kills the node, and moves its data directory to `lost`.
     fn lose_disk(&mut self) {
         self.server.take().unwrap().kill();
+        self.discard_disk();
+    }
+
+    async fn stop(&mut self) {
+        assert!(self.server.take().unwrap().stop(WITHIN).await.success());
+    }
+
+    fn discard_disk(&self) {
         self.node.run("rm -rf lost; mv \"$(sed -n 's/^data = \"\\(.*\\)\"/\\1/p' node-1.toml)\" lost");
     }
 
@@ -181,8 +195,12 @@ async fn a_node_whose_disk_was_rolled_back_refuses_to_run_and_leaves_the_archive
     site.node.run(roll_back);
     site.node.assert_refused("timeout 60 revolve server --config node-1.toml", "rollback of its disks");
 
-    // Without its archive the node starts, and it stops when the archive is back.
     site.node.run("mv archive unmounted");
+    site.node.assert_refused("timeout 60 revolve server --config node-1.toml", "rollback of its disks");
+
+    // A node that has never been refused starts without its archive, and stops when the archive is back.
+    site.discard_disk();
+    site.node.run(roll_back);
     site.server = Some(site.node.spawn("node", "revolve server --config node-1.toml 2>refusal.log"));
     site.node.run_until_success("revolve token list").await;
     site.node.run("mv unmounted archive");
@@ -240,6 +258,7 @@ async fn a_restore_from_a_file_names_its_losses_and_withholds_a_ring_that_lacks_
     );
     site.node.run("revolve ledger export all.ledger");
     site.lose_disk();
+    site.node.run("rm -r archive/*");
     let report = site.node.run(&format!("{RESTORE} nightly --ledger all.ledger || [ $? = 2 ]"));
     assert!(
         report.contains("reported as leaked after the backup") && report.contains("may be missing"),
@@ -250,4 +269,104 @@ async fn a_restore_from_a_file_names_its_losses_and_withholds_a_ring_that_lacks_
     site.node.assert_refused("revolve secret get shop", "save it from an application");
     site.node.run("revolve finding list --kind secret-leaked | grep -q 'lost the incident'");
     site.node.run("revolve report evidence --identity shop -o json | jq -e '.omissions[] | select(contains(\"was restored\"))'");
+}
+
+#[tokio::test]
+async fn every_source_that_has_survived_contributes_the_newest_key() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    site.node.run("revolve cluster snapshot save nightly --reason test");
+    let key = site.revoke().await;
+    site.node
+        .run_until_success(&format!("test -z \"$(revolve rotation list --open -o name)\" && {UP_TO_DATE}"))
+        .await;
+    site.lose_disk();
+    site.node.run("mkdir mount; mv lost mount/disk; mv archive whole");
+    site.node.assert_refused(&format!("{RESTORE} --ledger mount"), "pass `--ledger mount/disk` instead");
+    site.node
+        .assert_refused(&format!("{RESTORE} --ledger mount/disk"), "may be newer than the data directory");
+    for (archive, sources) in [
+        ("mkdir", "--ledger mount/disk"),
+        ("mkdir", "nightly --ledger mount/disk"),
+        ("cp -a whole", "nightly"),
+        ("cp -a whole", "nightly --ledger mount/disk/ledger"),
+        ("cp -a whole", "nightly --ledger mount/disk"),
+    ] {
+        site.node.run(&format!("rm -rf archive; {archive} archive; {RESTORE} {sources} || [ $? = 2 ]"));
+        site.start_restored().await;
+        site.confirm();
+        assert_eq!(site.key(), key, "{sources}");
+        site.node.run_until_success(UP_TO_DATE).await;
+        site.lose_disk();
+    }
+}
+
+#[tokio::test]
+async fn a_clean_stop_archives_the_last_revocations() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    site.node.run("for n in 1 2; do revolve token issue t$n --role admin --out $n.token; done");
+    site.node.run_until_success(UP_TO_DATE).await;
+    site.node.run("for n in 1 2; do revolve token revoke t$n --reason leaked --yes; done");
+    site.stop().await;
+    site.discard_disk();
+    site.node.run(RESTORE);
+    site.start_restored().await;
+    site.node.assert_refused("revolve --token-file 2.token identity list", "revoked");
+}
+
+#[tokio::test]
+async fn an_archive_that_was_copied_while_the_cluster_ran_is_continued_without_a_finding() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    site.node.run_until_success(&format!("{UP_TO_DATE} && cp -a archive/. moved")).await;
+    let key = site.revoke().await;
+    site.node.run_until_success(UP_TO_DATE).await;
+    site.stop().await;
+    site.node.run("sed -i 's/^archive = .*/archive = \"moved\"/' node-1.toml");
+    site.start_restored().await;
+    site.node
+        .run_until_success(&format!("{UP_TO_DATE} && revolve cluster snapshot drill --config node-1.toml"))
+        .await;
+    assert_eq!(site.node.run("revolve finding list --kind history-lost -o name 2>/dev/null"), "");
+    site.lose_disk();
+    site.node.run(RESTORE);
+    site.start_restored().await;
+    site.confirm();
+    assert_eq!(site.key(), key);
+}
+
+#[tokio::test]
+async fn a_backup_that_was_turned_off_during_an_outage_is_known_to_be_incomplete() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    site.node.run_until_success(UP_TO_DATE).await;
+    site.stop().await;
+    site.node.run("sed -i 's/backup_days = 14/backup_days = 0/' node-1.toml; mv archive away; cp away/*/writers/*.head head");
+    site.start_restored().await;
+    site.node.run_until_success("! revolve status | grep -q '^backup .*verified'").await;
+    site.node.run("mv away archive");
+    site.node.run_until_success("! cmp -s head archive/*/writers/*.head").await;
+    site.lose_disk();
+    site.node.assert_refused(RESTORE, "--accept-loss");
+}
+
+#[tokio::test]
+async fn an_earlier_moment_returns_no_withdrawn_credential_and_no_removed_recipient() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    let node = &site.node;
+    node.run(&SingleNode::apply("Notification", "contractor", "owner: web, kind: smtp, params: {host: 127.0.0.1, port: '9', from: a@example.com, to: b@example.com}"));
+    let until = node.run("date -u -d '+1 second' +%FT%TZ | tee until");
+    node.run_until_success("[ $(date +%s) -gt $(date -d $(cat until) +%s) ]").await;
+    node.run("revolve notification delete contractor --yes");
+    node.run(
+        "revolve revocation create credential shop --reason-code cessation-of-operation --reason ended --yes",
+    );
+    node.run_until_success("revolve schedule delete shop --yes || :; revolve credential delete shop --yes")
+        .await;
+    site.stop().await;
+    site.discard_disk();
+    let report = site.node.run(&format!("{RESTORE} --until {} || [ $? = 2 ]", until.trim()));
+    for line in [
+        "credential/shop: it was removed without a working value",
+        "notification/contractor: its earlier recipient",
+    ] {
+        assert!(report.contains(line), "{report}");
+    }
 }

@@ -242,7 +242,8 @@ async fn assert_known(deployment: &stage::Deployment, in_use: [(&str, u64); 2], 
             "seed {seed}: {name}@{number} is lost: {credential}"
         );
     }
-    run(deployment, "cluster snapshot confirm --reason checked --yes");
+    // At a bucket, the confirmation would otherwise wait until the original has been silent for long enough.
+    run(deployment, "cluster snapshot confirm --reason checked --yes --force");
     for (name, number) in in_use {
         eventually(format!("seed {seed}: {name}@{number} to be replaced"), WITHIN, async || {
             drop(deployment.client.trigger_schedule(v1::TriggerScheduleRequest { name: name.into() }).await);

@@ -1,0 +1,76 @@
+//! A second copy of the cluster at the same archive: a rehearsal, or a restore that takes the archive over.
+
+use harness::{
+    Child,
+    stage::{SingleNode, WITHIN},
+};
+
+use super::{BackedUpNode, IDENTITY, RESTORE, UP_TO_DATE};
+
+const CONFIRM: &str = "revolve cluster snapshot confirm --reason checked --yes";
+const REFUSED_START: &str = "timeout 60 revolve server --config node-1.toml";
+
+/// Restores the site's archive on another host, and starts that node.
+async fn restore_beside(site: &BackedUpNode, flags: &str) -> (Child, SingleNode) {
+    site.node.run_until_success(UP_TO_DATE).await;
+    let (copy, from) = (SingleNode::init(), site.node.path(""));
+    let from = from.display();
+    copy.run(&format!(
+        "for file in root.key admin.token admin.pem admin.key ca.pem; do cp -f {from}/$file .; done
+         printf '[history]\\narchive = \"{from}/archive\"\\nbackup_days = 14\\n' >>node-1.toml; {RESTORE} {flags}"
+    ));
+    (copy.start("").await, copy)
+}
+
+#[tokio::test]
+async fn a_rehearsal_can_be_inspected_and_touches_nothing() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    let (_server, rehearsal) = restore_beside(&site, "--rehearsal").await;
+    site.stop().await;
+    let files = "find archive -type f | sort | xargs sha256sum";
+    let before = site.node.run(files);
+    rehearsal.run("revolve credential get shop");
+    rehearsal.assert_refused("revolve credential check shop", "rehearsal");
+    rehearsal.assert_refused(&format!("{CONFIRM} --force"), "rehearsal");
+    assert_eq!(site.node.run(files), before);
+}
+
+#[tokio::test]
+async fn a_confirmation_is_refused_while_the_original_runs_or_has_newer_changes() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    let (_server, copy) = restore_beside(&site, "").await;
+    copy.assert_refused(CONFIRM, "--force");
+    site.node.run(&SingleNode::apply("Identity", "later", IDENTITY));
+    site.stop().await;
+    copy.assert_refused(CONFIRM, "that this one lacks");
+    site.start_restored().await;
+    site.node.run_until_success(UP_TO_DATE).await;
+    site.node.run("revolve cluster snapshot drill --config node-1.toml");
+}
+
+#[tokio::test]
+async fn a_superseded_node_stops_and_stays_stopped_without_its_archive() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    let (_server, copy) = restore_beside(&site, "").await;
+    copy.run(&format!("{CONFIRM} --force"));
+    assert_eq!(site.server.take().unwrap().wait(WITHIN).await.code(), Some(5));
+    copy.run_until_success(UP_TO_DATE).await;
+    copy.run("revolve cluster snapshot drill --config node-1.toml");
+    site.node.assert_refused(REFUSED_START, "a restored cluster has replaced this one");
+    site.node.run("mv archive unmounted");
+    site.node.assert_refused(REFUSED_START, "a restored cluster has replaced this one");
+}
+
+#[tokio::test]
+async fn a_restore_that_was_forced_without_the_archive_takes_it_over_later() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    let (_server, copy) = restore_beside(&site, "").await;
+    site.lose_disk();
+    site.node.run("mv archive unmounted");
+    copy.assert_refused(CONFIRM, "cannot be used");
+    copy.assert_refused(&format!("{CONFIRM} --force"), "is confirmed, but the archive was not taken over");
+    site.node.run("mv unmounted archive");
+    copy.run(&format!("{CONFIRM} --force"));
+    copy.run_until_success(UP_TO_DATE).await;
+    copy.assert_refused(CONFIRM, "nothing waits to be confirmed");
+}
