@@ -134,7 +134,8 @@ async fn simulate(number: u64, disaster: Disaster) {
         site.application.version > before && site.works(&site.application),
         "no rotation reaches the application"
     );
-    assert_eq!(restored.state.open_jobs().count(), 0);
+    let open = Vec::from_iter(restored.state.open_jobs());
+    assert!(open.is_empty(), "{open:?} never ends: {:#?}", restored.state.rotations().values().last());
 }
 
 /// Simulates one in `stride` of the disasters. `number` selects the strategy.
