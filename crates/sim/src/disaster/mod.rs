@@ -14,7 +14,7 @@ mod site;
 use archive::HistoryError;
 use copy::ClusterCopy;
 use model::{
-    command::{CreateRevocation, TriggerSchedule},
+    command::{CreateRevocation, Tick, TriggerSchedule},
     feed::event::{ReasonCode, RevocationSubject},
     time::Span,
 };
@@ -134,8 +134,16 @@ async fn simulate(number: u64, disaster: Disaster) {
         site.application.version > before && site.works(&site.application),
         "no rotation reaches the application"
     );
+    // An inconclusive proof is repeated with growing pauses, which can be longer than `settle` waits.
+    site.now = site.now.plus(Span::days(1));
+    restored.accept(&mut site, Tick {});
+    restored.settle(&mut site).await;
     let open = Vec::from_iter(restored.state.open_jobs());
-    assert!(open.is_empty(), "{open:?} never ends: {:#?}", restored.state.rotations().values().last());
+    assert!(
+        open.is_empty(),
+        "{open:?} never ends: {:?}",
+        Vec::from_iter(restored.state.rotations().values())
+    );
 }
 
 /// Simulates one in `stride` of the disasters. `number` selects the strategy.
