@@ -214,6 +214,10 @@ impl ClusterCopy {
     pub(super) async fn upload(&mut self, site: &mut Site) -> Result<(), HistoryError> {
         check_writable(site)?;
         let (progress, root) = (self.state.backup_progress().unwrap(), Arc::clone(&site.roots[0]));
+        // As a node does, because anything may have happened to an archive during its outage.
+        if progress.problem.is_some() {
+            site.archive.read_position(&self.state, &site.roots).await?;
+        }
         let (after, point) = (progress.archived.index, self.state.backup_point(self.applied));
         let step = if progress.full.is_some() {
             let commands = self.log.iter().filter(|(index, _)| *index > after).cloned().collect();
