@@ -32,7 +32,14 @@ impl From<OperationError> for NodeOperationError {
 
 /// Asks the leader to transfer leadership to `to`, and waits until `to` is the leader.
 pub(crate) async fn transfer_leadership(context: &NodeContext, to: NodeId) -> Result<(), NodeOperationError> {
-    let leader = context.metrics().current_leader.map(NodeId).ok_or(NodeOperationError::NoLeader)?;
+    // A node that has just started does not know the leader yet.
+    let has_leader = |metrics: &RaftMetrics<TypeConfig>| metrics.current_leader.is_some();
+    let known = context.raft.wait(Some(context.settings.timeout / 2)).metrics(has_leader, "a leader").await;
+    let leader = known
+        .ok()
+        .and_then(|metrics| metrics.current_leader)
+        .map(NodeId)
+        .ok_or(NodeOperationError::NoLeader)?;
     if leader == to {
         return Ok(());
     }
@@ -132,6 +139,18 @@ async fn transfer_leadership_locally(context: &NodeContext, to: NodeId) -> Resul
     }
     if !metrics.membership_config.voter_ids().any(|id| id == to.0) {
         return Err(OperationError::Refused(format!("`{to}` is not a voter")));
+    }
+    // A transfer stops the replication, and a node with a shorter log cannot win the election.
+    let has_caught_up = |current: &RaftMetrics<TypeConfig>| {
+        let peers = context.peer_statuses(current);
+        to.0 == current.id
+            || peers.get(&to).is_some_and(|peer| peer.reachable && peer.matched >= metrics.last_log_index)
+    };
+    let waiting = context.raft.wait(Some(context.settings.timeout / 2));
+    if waiting.metrics(has_caught_up, "the successor").await.is_err() {
+        return Err(OperationError::Refused(format!(
+            "`{to}` is unreachable or still catching up: try again later"
+        )));
     }
     let stopping = |_| OperationError::Refused(format!("`{}` is stopping", context.node()));
     context.raft.trigger().transfer_leader(to.0).await.map_err(stopping)

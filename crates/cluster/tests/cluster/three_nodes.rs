@@ -131,6 +131,23 @@ async fn leadership_is_transferred_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn leadership_goes_to_a_restarted_node_once_it_has_caught_up() {
+    let mut nodes = Nodes::started(3).await;
+    let old = nodes.wait_for_leader().await;
+    let new = *nodes.running.keys().find(|node| **node != old).unwrap();
+    nodes.stop(new).await;
+    commit(nodes.node(old), "missed").await;
+    let refusal = nodes.node(old).transfer_leadership(new).await.unwrap_err().to_string();
+    assert!(refusal.contains("still catching up"), "{refusal}");
+
+    nodes.start(new).await;
+    nodes.node(new).transfer_leadership(new).await.unwrap();
+
+    assert!(has_identity(&read(nodes.node(new)).await, "missed"));
+    nodes.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn one_node_alone_is_a_quorum_of_one() {
     let mut nodes = Nodes::started(1).await;
     commit(nodes.any(), "alone").await;
