@@ -24,9 +24,9 @@ enum FenceState {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Fence(watch::Sender<FenceState>);
+pub struct OutdatedCopyFence(watch::Sender<FenceState>);
 
-impl Fence {
+impl OutdatedCopyFence {
     /// A fence that was closed stays closed.
     pub fn open(&self) {
         self.0.send_modify(|state| {
@@ -80,7 +80,7 @@ impl Fence {
 /// The cluster as services and reconcilers see it.
 pub struct FencedCluster {
     pub cluster: Cluster,
-    pub fence: Fence,
+    pub fence: OutdatedCopyFence,
 }
 
 impl Consensus for FencedCluster {

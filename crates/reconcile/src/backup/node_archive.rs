@@ -9,7 +9,7 @@ use archive::{
 use cluster::{Cluster, CommittedLog, LoggedCommand};
 use futures::future::BoxFuture;
 use model::{State, command::Tick, name::NodeId, time::Time};
-use node::{consensus::fence::Fence, keys::Keyring};
+use node::{consensus::fence::OutdatedCopyFence, keys::Keyring};
 use tokio::{sync::Mutex, task::spawn_blocking, time::Instant};
 use workers::{RootKey, backup::BackupInfo};
 
@@ -23,7 +23,7 @@ pub struct NodeArchive {
     pub(super) cluster: Cluster,
     pub(super) archive: Arc<Archive>,
     keys: Arc<Keyring>,
-    pub(super) fence: Fence,
+    pub(super) fence: OutdatedCopyFence,
     pub(super) data_dir: PathBuf,
     /// `None` until this node has checked that the cluster may write, and after a failure.
     session: Mutex<Option<WriterSession>>,
@@ -49,7 +49,7 @@ impl NodeArchive {
         cluster: Cluster,
         archive: Arc<Archive>,
         keys: Arc<Keyring>,
-        fence: Fence,
+        fence: OutdatedCopyFence,
         data_dir: PathBuf,
     ) -> Self {
         Self { node, cluster, archive, keys, fence, data_dir, session: Mutex::new(None) }

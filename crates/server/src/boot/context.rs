@@ -6,7 +6,7 @@ use cluster::Cluster;
 use model::{State, name::NodeId};
 use node::{
     config::NodeConfig,
-    consensus::fence::{Fence, FencedCluster},
+    consensus::fence::{FencedCluster, OutdatedCopyFence},
     keys::Keyring,
     pki::client_port::ClientPortTls,
 };
@@ -26,7 +26,7 @@ pub(super) struct NodeContext {
     pub(super) node: NodeId,
     pub(super) config: NodeConfig,
     pub(super) cluster: Cluster,
-    pub(super) fence: Fence,
+    pub(super) fence: OutdatedCopyFence,
     pub(super) keys: Arc<Keyring>,
     pub(super) client_tls: ClientPortTls,
     /// The remote workers that are connected to this node.

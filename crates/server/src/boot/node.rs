@@ -9,7 +9,7 @@ use model::{State, command::AnnounceNode, name::NodeId};
 use node::{
     auth::{authenticator::ANONYMOUS, bootstrap_token::BootstrapToken, refusals::RefusalBatcher},
     config::{ConfigError, NodeConfig},
-    consensus::{Consensus as _, fence::Fence},
+    consensus::{Consensus as _, fence::OutdatedCopyFence},
     keys::Keyring,
     pki::client_port::ClientPortTls,
     service::{
@@ -113,7 +113,7 @@ impl Server {
         client_tls.apply_revocations(&cluster.local_state());
 
         let (id, networks) = (NodeId(config.node), Arc::default());
-        let fence = Fence::default();
+        let fence = OutdatedCopyFence::default();
         let node =
             Arc::new(NodeContext { node: id, config, cluster, fence, keys, client_tls, networks, archive });
         let tasks = TaskTracker::new();

@@ -39,7 +39,7 @@ pub use node::ledger_file;
 use node::{config::JoinedNode, service::feed::snapshot::REVISION_GAP};
 pub use records::ConsumerRecord;
 use records::ConsumerRecordSet;
-use survivors::{Survivor, continue_archive, find_newer_secrets, read_survivors};
+use survivors::{SurvivingDirectory, continue_archive, find_newer_secrets, read_survivors};
 use workers::{
     DataKey, RootKey,
     backup::{BackupError, BackupInfo, BackupReader},
@@ -171,7 +171,7 @@ pub fn restore(plan: &RestorePlan<'_>) -> Result<RestoreReport, RestoreError> {
 /// A data directory is enough if there is no continuous backup. One that cannot be read now may be newer.
 fn rebuild_without_file(
     plan: &RestorePlan<'_>,
-    survivors: Vec<Survivor<'_>>,
+    survivors: Vec<SurvivingDirectory<'_>>,
     unused: &mut Vec<String>,
 ) -> Result<RebuiltState, RestoreError> {
     let error = match plan.access.rebuild(plan.cluster.clone(), plan.until) {
@@ -205,7 +205,7 @@ fn newer_archive(plan: &RestorePlan<'_>, backup: &State, unused: &mut Vec<String
 fn surviving_secrets(
     plan: &RestorePlan<'_>,
     backup: &State,
-    (archived, survivors): (Option<RebuiltState>, Vec<Survivor<'_>>),
+    (archived, survivors): (Option<RebuiltState>, Vec<SurvivingDirectory<'_>>),
     unused: &mut Vec<String>,
 ) -> SurvivingSecrets {
     let archived = archived.map(|rebuilt| ("the archive".to_owned(), Ok(rebuilt)));

@@ -27,25 +27,25 @@ use super::{
     continuous::{RebuiltState, resealer},
 };
 
-pub(super) struct Survivor<'a> {
+pub(super) struct SurvivingDirectory<'a> {
     node: SurvivingNode,
     pub(super) path: &'a Path,
 }
 
 /// Reads those of `paths` that are data directories, and returns the newest first. The others may be ledgers.
-pub(super) fn read_survivors(paths: &[PathBuf]) -> (Vec<Survivor<'_>>, Vec<RestoreError>) {
+pub(super) fn read_survivors(paths: &[PathBuf]) -> (Vec<SurvivingDirectory<'_>>, Vec<RestoreError>) {
     let (mut survivors, mut errors) = (Vec::new(), Vec::new());
     for path in paths {
         match cluster::read_surviving_node(path) {
-            Ok(node) => survivors.extend(node.map(|node| Survivor { node, path })),
+            Ok(node) => survivors.extend(node.map(|node| SurvivingDirectory { node, path })),
             Err(source) => errors.push(RestoreError::UnreadableNode { path: path.clone(), source }),
         }
     }
-    survivors.sort_by_key(|Survivor { node, .. }| Reverse((node.state.timeline(), node.last)));
+    survivors.sort_by_key(|SurvivingDirectory { node, .. }| Reverse((node.state.timeline(), node.last)));
     (survivors, errors)
 }
 
-impl Survivor<'_> {
+impl SurvivingDirectory<'_> {
     /// Rebuilds the state from this directory alone.
     pub(super) fn rebuild(self) -> Result<RebuiltState, RestoreError> {
         let Self { node, path } = self;
@@ -74,7 +74,7 @@ impl Survivor<'_> {
 /// Replaces the state from the archive with that of the first survivor that has more.
 pub(super) fn continue_archive(
     mut archived: RebuiltState,
-    survivors: Vec<Survivor<'_>>,
+    survivors: Vec<SurvivingDirectory<'_>>,
 ) -> Result<RebuiltState, RestoreError> {
     for survivor in survivors {
         let (path, known) = (survivor.path, &archived.replay.state);

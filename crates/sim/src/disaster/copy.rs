@@ -26,7 +26,7 @@ use model::{
 use node::task;
 use workers::{backup::BackupInfo, steps};
 
-use super::site::{ArchiveCondition, Site};
+use super::site::{ArchiveCondition, DisasterSite};
 use crate::{rng::SeededRng, secrets::PlaintextSeal, setup};
 
 const NODE: NodeId = NodeId(1);
@@ -49,7 +49,7 @@ struct RunningAttempt {
 
 impl ClusterCopy {
     /// A cluster whose credential has been rotated once.
-    pub(super) async fn found(site: &mut Site) -> Self {
+    pub(super) async fn found(site: &mut DisasterSite) -> Self {
         let mut cluster = Self { state: State::default(), log: Vec::new(), applied: 0, attempt: None };
         let schedule = setup::schedule(site.number, &mut SeededRng::new(0, 0));
         let name = schedule.name.clone();
@@ -77,7 +77,7 @@ impl ClusterCopy {
         cluster
     }
 
-    pub(super) async fn restore(site: &mut Site) -> Self {
+    pub(super) async fn restore(site: &mut DisasterSite) -> Self {
         let (archive, roots) = (Arc::clone(&site.archive), site.roots.clone());
         let rebuild = move || {
             let (cluster, _) = archive::backup::find_clusters(&archive, &roots)?.remove(0);
@@ -106,7 +106,7 @@ impl ClusterCopy {
         restored
     }
 
-    pub(super) async fn confirm(&mut self, site: &mut Site) -> Result<(), HistoryError> {
+    pub(super) async fn confirm(&mut self, site: &mut DisasterSite) -> Result<(), HistoryError> {
         site.silence_writers(&self.state.cluster_name());
         site.archive.check_others_have_stopped(&self.state, &site.roots).await?;
         check_writable(site)?;
@@ -115,18 +115,18 @@ impl ClusterCopy {
         Ok(())
     }
 
-    pub(super) async fn restart(&mut self, site: &mut Site) -> Result<(), HistoryError> {
+    pub(super) async fn restart(&mut self, site: &mut DisasterSite) -> Result<(), HistoryError> {
         self.attempt = None;
         site.archive.read_position(&self.state, &site.roots).await?;
         self.accept(site, AnnounceNode { id: NODE, client_address: "node:1".into(), version: "2".into() });
         Ok(())
     }
 
-    pub(super) fn accept(&mut self, site: &mut Site, command: impl Into<Command>) {
+    pub(super) fn accept(&mut self, site: &mut DisasterSite, command: impl Into<Command>) {
         self.propose(site, command.into()).unwrap();
     }
 
-    fn propose(&mut self, site: &mut Site, command: Command) -> CommandOutcome {
+    fn propose(&mut self, site: &mut DisasterSite, command: Command) -> CommandOutcome {
         site.now = site.now.plus(Span(10));
         let stamped = StampedCommand { at: site.now, actor: "system".into(), command };
         let outcome = self.state.apply(&stamped);
@@ -138,7 +138,7 @@ impl ClusterCopy {
     }
 
     /// Acts until nothing is left to do, or only what the target's outage holds up.
-    pub(super) async fn settle(&mut self, site: &mut Site) {
+    pub(super) async fn settle(&mut self, site: &mut DisasterSite) {
         let limit = if site.is_target_reachable() { MAX_ACTIONS } else { 8 };
         for _ in 0..limit {
             if !self.act(site).await {
@@ -153,7 +153,7 @@ impl ClusterCopy {
     }
 
     /// Takes the next action, and returns `false` if there is none.
-    pub(super) async fn act(&mut self, site: &mut Site) -> bool {
+    pub(super) async fn act(&mut self, site: &mut DisasterSite) -> bool {
         if let Some(RunningAttempt { job, fence, outcome: Some(outcome) }) =
             self.attempt.take_if(|it| it.outcome.is_some())
         {
@@ -182,7 +182,7 @@ impl ClusterCopy {
         self.keep_archive_current(site).await || self.check_logins(site).await || self.wait(site)
     }
 
-    async fn perform(&self, site: &Site, job: Job, fence: u64) -> StepOutcome {
+    async fn perform(&self, site: &DisasterSite, job: Job, fence: u64) -> StepOutcome {
         let work = self.state.begun_work(job, fence).filter(|work| {
             self.state.is_attempt_archived(fence)
                 || self.state.archive_wait(job, work.step) != ArchiveWait::UntilArchived
@@ -198,7 +198,7 @@ impl ClusterCopy {
     }
 
     /// Returns whether that has changed anything.
-    async fn keep_archive_current(&mut self, site: &mut Site) -> bool {
+    async fn keep_archive_current(&mut self, site: &mut DisasterSite) -> bool {
         let has_problem = self.state.backup_progress().is_some_and(|progress| progress.problem.is_some());
         let is_reported = has_problem && site.archive_condition != ArchiveCondition::Healthy;
         if self.state.is_observing() || self.state.has_archived_all_records() || is_reported {
@@ -211,7 +211,7 @@ impl ClusterCopy {
         true
     }
 
-    pub(super) async fn upload(&mut self, site: &mut Site) -> Result<(), HistoryError> {
+    pub(super) async fn upload(&mut self, site: &mut DisasterSite) -> Result<(), HistoryError> {
         check_writable(site)?;
         let (progress, root) = (self.state.backup_progress().unwrap(), Arc::clone(&site.roots[0]));
         // As a node does, because anything may have happened to an archive during its outage.
@@ -236,7 +236,7 @@ impl ClusterCopy {
         Ok(())
     }
 
-    async fn check_logins(&mut self, site: &mut Site) -> bool {
+    async fn check_logins(&mut self, site: &mut DisasterSite) -> bool {
         let mut login_checks = Vec::new();
         let due = Vec::from_iter(self.state.versions_due_for_login_check(None, site.now));
         for version in due {
@@ -260,7 +260,7 @@ impl ClusterCopy {
         has_checked
     }
 
-    fn wait(&mut self, site: &mut Site) -> bool {
+    fn wait(&mut self, site: &mut DisasterSite) -> bool {
         let timers = self.state.next_due().into_iter().chain(self.state.next_work_at(site.now));
         let checks = self.state.awaited_login_checks().map(|check| check.at.plus(caps::LOGIN_RECHECK_DELAY));
         let next = timers.filter(|_| self.state.open_jobs().next().is_some()).chain(checks).min();
@@ -271,7 +271,7 @@ impl ClusterCopy {
     }
 }
 
-fn check_writable(site: &Site) -> Result<(), HistoryError> {
+fn check_writable(site: &DisasterSite) -> Result<(), HistoryError> {
     if site.archive_condition == ArchiveCondition::Healthy {
         return Ok(());
     }

@@ -18,7 +18,7 @@ use model::{
     feed::event::{ReasonCode, RevocationSubject},
     time::Span,
 };
-use site::{ArchiveCondition, Site};
+use site::{ArchiveCondition, DisasterSite};
 
 use crate::setup::parsed;
 
@@ -44,7 +44,7 @@ struct Disaster {
 }
 
 /// Runs a rotation and then a revocation, and returns the number of actions before the disks were lost.
-async fn run_until_loss(site: &mut Site, original: &mut ClusterCopy, disaster: Disaster) -> usize {
+async fn run_until_loss(site: &mut DisasterSite, original: &mut ClusterCopy, disaster: Disaster) -> usize {
     let revocation = CreateRevocation {
         subject: RevocationSubject::Credential(site.credential.clone()),
         code: ReasonCode::KeyCompromise,
@@ -71,7 +71,11 @@ fn trigger(number: u64) -> TriggerSchedule {
 }
 
 /// Restores, lets the application fetch its value before and after the test logins, and confirms.
-async fn restore_and_confirm(site: &mut Site, former: &mut ClusterCopy, disaster: Disaster) -> ClusterCopy {
+async fn restore_and_confirm(
+    site: &mut DisasterSite,
+    former: &mut ClusterCopy,
+    disaster: Disaster,
+) -> ClusterCopy {
     site.set_target_reachable(disaster.is_target_reachable);
     let mut restored = ClusterCopy::restore(site).await;
     restored.settle(site).await;
@@ -92,14 +96,14 @@ async fn restore_and_confirm(site: &mut Site, former: &mut ClusterCopy, disaster
 }
 
 /// The former cluster must notice the takeover both when it starts and when it has kept running.
-async fn assert_superseded(site: &mut Site, former: &mut ClusterCopy) {
+async fn assert_superseded(site: &mut DisasterSite, former: &mut ClusterCopy) {
     for result in [former.upload(site).await, former.restart(site).await] {
         assert!(matches!(result, Err(HistoryError::Superseded { .. })), "two clusters act: {result:?}");
     }
 }
 
 async fn simulate(number: u64, disaster: Disaster) {
-    let mut site = Site::new(number, format!("{disaster:?}"));
+    let mut site = DisasterSite::new(number, format!("{disaster:?}"));
     let mut original = ClusterCopy::found(&mut site).await;
     run_until_loss(&mut site, &mut original, disaster).await;
     let mut restored = restore_and_confirm(&mut site, &mut original, disaster).await;
@@ -157,7 +161,7 @@ async fn simulate_all(number: u64, stride: usize) {
         former_node: Gone,
         has_second_restore: false,
     };
-    let mut site = Site::new(number, String::new());
+    let mut site = DisasterSite::new(number, String::new());
     let mut original = ClusterCopy::found(&mut site).await;
     let actions = run_until_loss(&mut site, &mut original, undisturbed).await;
     assert!((20..100).contains(&actions), "the rotation and the revocation take {actions} actions");

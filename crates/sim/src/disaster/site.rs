@@ -48,7 +48,7 @@ pub(super) struct HeldValue {
     secret: Secret,
 }
 
-pub(super) struct Site {
+pub(super) struct DisasterSite {
     /// The number of the credential in [`setup`].
     pub(super) number: u64,
     pub(super) credential: CredentialName,
@@ -64,7 +64,7 @@ pub(super) struct Site {
     description: String,
 }
 
-impl Site {
+impl DisasterSite {
     pub(super) fn new(number: u64, description: String) -> Self {
         // Thousands of archives would spend their time waiting for a disk.
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
@@ -133,7 +133,7 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for DisasterSite {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("in {}", self.description);
