@@ -144,6 +144,8 @@ pub struct ProofContext {
     pub must_confirm_idle: bool,
     /// No consumer vouches that an idle session of the old value has been abandoned.
     pub counts_idle_sessions: bool,
+    /// The candidate has failed its verification so often that something may have replaced it.
+    pub may_install_again: bool,
     /// Set if the step has to test the version that stays in use.
     pub survivor_doubt: Option<SurvivorDoubt>,
 }

@@ -1,7 +1,7 @@
 //! The steps of a rotation.
 
 use model::{
-    process::attempt::{FailureClass, Liveness, ProbeResult, Step, StepOutcome},
+    process::attempt::{FailureClass, Liveness, ProbeResult, Step, StepOutcome, UnfinishedStep},
     resource::credential::Strategy,
     sealed::associated,
     time::Span,
@@ -53,7 +53,14 @@ pub(super) async fn step(
         Step::Install if origin == ValueOrigin::Issued => keys::issue(task, rotation, tools, provider).await,
         Step::Install => install(task, rotation, tools, provider).await,
         Step::Probe => Ok(probe(task, rotation, tools, provider).await),
-        Step::Verify => verify(task, rotation, tools, provider).await,
+        Step::Verify => match verify(task, rotation, tools, provider).await {
+            Err(fault)
+                if origin == ValueOrigin::Generated && is_overwritten(rotation, &fault, provider).await =>
+            {
+                Ok(StepOutcome::Unfinished(UnfinishedStep::Overwritten))
+            }
+            verified => verified,
+        },
         Step::Publish => publish::publish(task, rotation, tools, provider).await,
         Step::Retire => {
             if let Some(unfinished) = placeholder::issue_if_needed(task, rotation, rules, provider).await? {
@@ -200,6 +207,16 @@ async fn verify(
         }
         verified => verified,
     }
+}
+
+/// Whether the target itself refuses the candidate, and installing it again can help. Revolve could not log in to install
+/// its own password.
+async fn is_overwritten(rotation: &RotationContext, fault: &Fault, provider: &dyn Provider) -> bool {
+    let Some(candidate) = &rotation.candidate else { return false };
+    rotation.proof.may_install_again
+        && fault.class == FailureClass::Retryable
+        && !rotation.is_own_login
+        && provider.probe(&candidate.login).await.liveness() == Liveness::Refused
 }
 
 /// A revoked candidate may have replaced the only password of its user. Putting the current one back is what ends it.

@@ -107,7 +107,8 @@ impl Apply for FinishAttempt {
             StepOutcome::Unfinished(
                 UnfinishedStep::StoreChanged { .. }
                 | UnfinishedStep::StoreRepaired { .. }
-                | UnfinishedStep::StoresConfirmed,
+                | UnfinishedStep::StoresConfirmed
+                | UnfinishedStep::Overwritten,
             ) => Level::SIXTH,
             StepOutcome::Unfinished(_) => Level::FOURTH,
             StepOutcome::Prepared { .. }

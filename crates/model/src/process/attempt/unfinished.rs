@@ -25,6 +25,8 @@ pub enum UnfinishedStep {
     StoreRepaired { repairs: String },
     /// The stores hold the current version, and a person does the rest of the step. Requires feature level 6.
     StoresConfirmed,
+    /// The target keeps refusing the new value, so it is installed again. Requires feature level 6.
+    Overwritten,
 }
 
 /// A key whose secret is discarded. It lets Revolve delete all other keys at a service that refuses to delete the last one.
@@ -47,7 +49,7 @@ impl UnfinishedStep {
             Self::Placeholder(_) => matches!(step, Step::Retire | Step::Rollback),
             Self::StoresConfirmed => matches!(step, Step::Retire),
             Self::Irreversible => matches!(step, Step::Rollback),
-            Self::OtherRights { .. } => matches!(step, Step::Verify),
+            Self::OtherRights { .. } | Self::Overwritten => matches!(step, Step::Verify),
             Self::StoreChanged { .. } | Self::StoreRepaired { .. } => {
                 matches!(step, Step::Watch | Step::Retire)
             }
@@ -61,6 +63,7 @@ impl UnfinishedStep {
             Self::Placeholder(_)
             | Self::Irreversible
             | Self::StoresConfirmed
+            | Self::Overwritten
             | Self::OtherRights { .. }
             | Self::StoreChanged { .. }
             | Self::StoreRepaired { .. } => {
@@ -88,6 +91,9 @@ impl fmt::Display for UnfinishedStep {
                 write!(f, "warning: the new value has other rights than expected: {difference}")
             }
             Self::StoresConfirmed => f.write_str("the stores hold the current version"),
+            Self::Overwritten => {
+ f.write_str("the target refuses the new value, which something else may have replaced, so it is installed again")
+}
             Self::StoreChanged { change } => f.write_str(change),
             Self::StoreRepaired { repairs } => write!(f, "repaired {repairs}"),
             Self::Irreversible => {

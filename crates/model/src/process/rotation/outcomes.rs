@@ -176,7 +176,8 @@ impl State {
                 UnfinishedStep::Waiting { .. }
                 | UnfinishedStep::StoreChanged { .. }
                 | UnfinishedStep::StoreRepaired { .. }
-                | UnfinishedStep::StoresConfirmed,
+                | UnfinishedStep::StoresConfirmed
+                | UnfinishedStep::Overwritten,
             )
             | StepOutcome::Failed { .. }
             | StepOutcome::Unknown { .. }
@@ -254,8 +255,22 @@ impl State {
             | RotationEvent::PlaceUnreachable
             | RotationEvent::Unfinished
             | RotationEvent::Irreversible
+            | RotationEvent::Overwritten
             | RotationEvent::InUse => event,
         }
+    }
+
+    /// Whether a candidate that the target refuses should be installed again. That happens only once within the retained
+    /// history, so that a target that never accepts it is reported as failing.
+    #[must_use]
+    pub fn may_install_again(&self, rotation: &Rotation) -> bool {
+        let stages = || rotation.history.iter().map(|entry| entry.stage);
+        let was_repeated =
+            stages().zip(stages().skip(1)).any(|it| it == (RotationStage::Verify, RotationStage::Install));
+        self.level() >= Level::SIXTH
+            && rotation.stage == RotationStage::Verify
+            && rotation.progress.retry.counted_failures + 1 >= caps::MAX_PERMANENT_FAILURES
+            && !was_repeated
     }
 
     /// A renewal that is due gives up only where a retry cannot help.
@@ -308,6 +323,7 @@ impl State {
             StepOutcome::Observed { .. } => RotationEvent::Done,
             StepOutcome::InUse { .. } => RotationEvent::InUse,
             StepOutcome::Unfinished(UnfinishedStep::Irreversible) => RotationEvent::Irreversible,
+            StepOutcome::Unfinished(UnfinishedStep::Overwritten) => RotationEvent::Overwritten,
             StepOutcome::Unfinished(_) => RotationEvent::Unfinished,
             StepOutcome::Prepared { .. }
             | StepOutcome::Reserved { .. }

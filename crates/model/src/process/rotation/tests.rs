@@ -222,3 +222,14 @@ fn completed_stages_tracks_each_stage_independently() {
         }
     }
 }
+
+#[test]
+fn an_overwritten_candidate_is_installed_again_only_from_its_verification() {
+    for order in [RotationOrder::OverlapFirst, RotationOrder::RevokeFirst] {
+        for stage in STAGES {
+            let next = transition(stage, RotationEvent::Overwritten, order, completed_before(stage, order));
+            let expected = (stage == RotationStage::Verify).then_some(RotationStage::Install);
+            assert_eq!(next.ok().map(|(next, _)| next), expected, "{order:?} {stage:?}");
+        }
+    }
+}

@@ -33,6 +33,8 @@ pub enum RotationEvent {
     Unfinished,
     /// A rollback found that the old version cannot be restored.
     Irreversible,
+    /// The installed candidate no longer works.
+    Overwritten,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +66,7 @@ pub fn transition(
         }
         (S::Rollback, E::Irreversible) => advance(after_interrupted_rollback(completed)),
 
+        (S::Verify, E::Overwritten) => advance(completed.without(S::Install)),
         (S::Install, E::Lost) => Ok((S::Uncertain, completed.with(S::Uncertain))),
         (working, E::Lost | E::Unfinished) if working.step().is_some() => Ok((stage, completed)),
         (S::Uncertain, E::Probed(Liveness::Live)) => {
