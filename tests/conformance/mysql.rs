@@ -1,6 +1,9 @@
 //! Tests for the behaviour in which MySQL differs from MariaDB.
 
-use harness::MySql;
+use harness::{
+    MySql,
+    sweep::{SweptCalls, WireProtocol},
+};
 use model::{resource::credential::Strategy, time::Time};
 use provider_sdk::{
     InstallRequest, IssueSeverity, Login, PreflightIssue, Probe, Provider, Requirements, RetireRequest,
@@ -26,6 +29,16 @@ async fn is_live(provider: &dyn Provider, login: &Login) -> bool {
         Probe::Refused(_) => false,
         other @ (Probe::Admitted(_) | Probe::Unknown(_) | Probe::Untestable(_)) => panic!("{other:?}"),
     }
+}
+
+#[tokio::test]
+async fn mysql_passes_the_sweep() {
+    let server = MySql::start_mysql(&[]).await;
+    server.run(SETUP).await;
+    let application = App(&server);
+    let mut subject = test_target(&server, alternating(), &application);
+    subject.params.insert("tls", "disable".into());
+    subject.sweep(&SweptCalls::default(), WireProtocol::MySql).run().await;
 }
 
 /// All cases share one server, because it takes seconds to start.
