@@ -28,10 +28,13 @@ mod yaml;
 
 use std::collections::BTreeMap;
 
-use api::v1::{self, resource::Kind as Message};
+use api::{
+    note::{NoteCode, coded_notes},
+    v1::{self, resource::Kind as Message},
+};
 pub use application::AdoptedApplication;
 use application::LoginRecord;
-use document::{Declaration, SecretRef, kind::Kind};
+use document::{Change, Declaration, SecretRef, kind::Kind};
 pub use first_rotation::first_rotation_note;
 pub use key::{KeyAdoption, KeyRequest, KeyTarget, choose_strategy, find_recipe};
 pub use login_url::{LoginUrl, LoginUrlError};
@@ -52,7 +55,7 @@ use provider_sdk::{
 };
 use secrecy::{ExposeSecret as _, SecretString};
 pub use server::generate_admin;
-use server::{describe_server, refuse_managed_login, targets_for_server, test_login, to_target};
+use server::{describe_server, distance, refuse_managed_login, targets_for_server, test_login, to_target};
 pub use stored_credential::{RotationTiming, StoredCredential, static_role_target_yaml};
 pub use undo::UndoPlan;
 pub use yaml::{YAML_HEADER, first_review_date, quote_yaml, remove_declarations, unique_resource_name};
@@ -182,7 +185,8 @@ impl Adoption {
         let login = Login::new(url.user.clone(), request.password.clone());
         let inspector = request.superuser.as_ref().or(request.admin.as_ref()).unwrap_or(&login).clone();
         let server = describe_server(&url, &request.params, &inspector.principal)?;
-        let targets = targets_for_server(&url, &server, existing);
+        let mut targets = targets_for_server(&url, &server, existing);
+        targets.sort_by_cached_key(|target| distance(target, &request, existing));
         refuse_managed_login(&url.user, &targets, existing)?;
         let names = [url.database.as_deref(), Some(url.user.as_str()), url.directory.as_deref()];
         let default = default_name(request.application.as_ref(), &names, url.provider());
@@ -345,8 +349,7 @@ impl Adoption {
     #[must_use]
     pub fn precheck(&self) -> Vec<v1::Resource> {
         let mut resources = self.batches().concat();
-        resources
-            .retain(|resource| !matches!(resource.kind, Some(Message::Schedule(_) | Message::Consumer(_))));
+        resources.retain(|resource| !matches!(resource.kind, Some(Message::Schedule(_))));
         for resource in &mut resources {
             // The cluster would refuse a second user whose rights the statements have yet to repair.
             if let Some(Message::Credential(credential)) = &mut resource.kind {
@@ -354,7 +357,6 @@ impl Adoption {
                 credential.usernames.truncate(1);
             }
         }
-        resources.extend(self.request.application.as_ref().and_then(AdoptedApplication::updated_consumer));
         resources
     }
 
@@ -458,6 +460,16 @@ pub async fn check_login(
         }
     }
     result
+}
+
+/// Says which target an adoption uses and who can read the login, from the result of its dry run.
+#[must_use]
+pub fn readers_note(changes: &[Change]) -> Option<String> {
+    changes.iter().find_map(|change| {
+        let mut notes = coded_notes(&change.notes, &change.note_codes);
+        let (_, note) = notes.find(|(code, _)| *code == NoteCode::Readers)?;
+        Some(format!("Credential `{}`: {note}.", change.name))
+    })
 }
 
 /// The request for the token with which the application reads its login. Only an admin may send it. The name of a

@@ -6,11 +6,14 @@ use api::v1::{self, resource::Kind as Message};
 use document::FromRequest as _;
 use model::{
     command::PutTarget,
-    resource::target::{Alphabet, SecretPolicy, Target},
+    resource::{
+        target::{Alphabet, SecretPolicy, Target},
+        teams::is_same_name,
+    },
 };
 use provider_sdk::{Login, NodeSettings, Password, Probe, provider::check_wrong_password_refused};
 
-use crate::{AdoptError, LoginUrl};
+use crate::{AdoptError, AdoptRequest, LoginUrl};
 
 /// Returns a login for a new administrative user. Its password has a symbol, which the usual password rules require.
 #[must_use]
@@ -54,6 +57,17 @@ pub(crate) fn targets_for_server(url: &LoginUrl, server: &Target, existing: &[v1
             || (consumers.host.as_ref() == Some(&url.host) && consumers.port == wanted.1)
     };
     targets.filter(|target| target.provider == server.provider && is_same_server(target)).collect()
+}
+
+/// Is lowest for a target that names the owner in its `teams`, and then for one that has the same database.
+pub(crate) fn distance(target: &Target, request: &AdoptRequest, existing: &[v1::Resource]) -> (bool, bool) {
+    let names_owner = existing.iter().any(|resource| {
+        let Some(Message::Target(other)) = &resource.kind else { return false };
+        let mut teams = other.teams.iter().flat_map(|teams| &teams.entries);
+        other.name == target.name.as_str() && teams.any(|team| is_same_name(&team.owner, &request.owner))
+    });
+    let url = &request.url;
+    (!names_owner, !url.kind.address(target).is_ok_and(|address| address.database == url.database))
 }
 
 pub(crate) fn is_managed(url: &LoginUrl, existing: &[v1::Resource]) -> bool {

@@ -9,15 +9,18 @@ pub enum NoteCode {
     /// The target or store lacks something, and the note has the statement that adds it.
     FixNeeded,
     NoSchedule,
+    /// Names the target of a new credential, and all who can read it.
+    Readers,
     Other,
 }
 
 /// Each code with its name, and the words by which to recognize it in a note from a node of release 0.4 or earlier.
-const CODES: [(NoteCode, &str, &str); 4] = [
+const CODES: [(NoteCode, &str, &str); 5] = [
     (NoteCode::UntestedValue, "untested-value", "the adopted password was not tested: "),
     (NoteCode::TargetUnchecked, "target-unchecked", "the target was not asked"),
     (NoteCode::FixNeeded, "fix-needed", "; run: "),
     (NoteCode::NoSchedule, "no-schedule", "no schedule rotates"),
+    (NoteCode::Readers, "readers", ", and can be read by "),
 ];
 
 impl NoteCode {

@@ -37,6 +37,8 @@ const TLS_MODES: [&str; 4] = ["verify-full", "verify-ca", "require", "disable"];
 #[derive(Clone)]
 pub(crate) struct PendingAdoption {
     adoption: Arc<Adoption>,
+    /// See [`adopt::readers_note`].
+    readers: Option<String>,
     is_server_prepared: bool,
     applied_batches: usize,
 }
@@ -91,8 +93,9 @@ pub(super) async fn submit_step(request: PageRequest, data: FormData) -> PageRes
             }
         },
         None => match inspect(&request, &entered).await {
-            Ok(adoption) => PendingAdoption {
+            Ok((adoption, readers)) => PendingAdoption {
                 adoption: Arc::new(adoption),
+                readers,
                 is_server_prepared: false,
                 applied_batches: 0,
             },
@@ -231,7 +234,10 @@ async fn existing_resources(request: &PageRequest) -> Result<Vec<v1::Resource>, 
     existing.await.map_err(unavailable)
 }
 
-async fn inspect(request: &PageRequest, entered: &FormState) -> Result<Adoption, FormError> {
+async fn inspect(
+    request: &PageRequest,
+    entered: &FormState,
+) -> Result<(Adoption, Option<String>), FormError> {
     let (existing, now) = (existing_resources(request).await?, request.now);
     let wanted = build_request(entered, request.context().consensus.local().level(), &existing)?;
     tracing::info!(
@@ -240,7 +246,7 @@ async fn inspect(request: &PageRequest, entered: &FormState) -> Result<Adoption,
         "inspecting a server to adopt a login"
     );
     let adoption = Adoption::inspect(wanted, &existing, now).await?;
-    apply_resources(request, adoption.precheck(), true).await?;
+    let readers = adopt::readers_note(&apply_resources(request, adoption.precheck(), true).await?);
     let needs_superuser = !adoption.statements().is_empty() && adoption.setup().manual_statements.is_none();
     if needs_superuser && !adoption.can_run_statements() {
         return Err(FormError::at(
@@ -248,7 +254,7 @@ async fn inspect(request: &PageRequest, entered: &FormState) -> Result<Adoption,
             "this server needs new users: enter a superuser's password",
         ));
     }
-    Ok(adoption)
+    Ok((adoption, readers))
 }
 
 impl From<AdoptError> for FormError {
@@ -307,6 +313,7 @@ fn review_page(request: &PageRequest, entered: &FormState, pending: &PendingAdop
             div.wrapped { (render_code(&adoption.format_statements(manual.unwrap_or(adoption.statements())).join("\n"))) }
         }
         h2 { "Plan" }
+        @if let Some(readers) = &pending.readers { p { (render_message(readers)) } }
         ul { @for (kind, name) in resources.iter().filter_map(v1::Resource::key) { li { (action(kind)) (kind) " " b { (name) } } } }
         (entered.render_confirmation(request, &actions))
         h2 { "YAML" }

@@ -6,7 +6,7 @@ use model::{State, finding::Severity, resource::notification::ResourceSelector};
 use crate::{
     causes::list_matches,
     components::foldable_filters,
-    owners::{belongs_to_user, is_mine_checked},
+    owners::{belongs_to_user, is_mine_checked, user_owner_names},
     request::PageRequest,
 };
 
@@ -27,11 +27,9 @@ pub(super) fn token_limits(request: &PageRequest, state: &State) -> ResourceSele
 pub(super) fn requested_selector(request: &PageRequest, state: &State) -> ResourceSelector {
     let limits = token_limits(request, state);
     let only_mine = is_mine_checked(request);
-    let token = state.tokens().get(&request.caller.token);
-    let names = token.into_iter().flat_map(|token| token.owners.iter().chain(token.groups()));
     let mut owners = match request.param("owner") {
         "" if !only_mine => return limits,
-        "" => names.chain([&request.caller.principal]).cloned().collect(),
+        "" => user_owner_names(request, state).map(str::to_owned).collect(),
         owner => vec![owner.to_owned()],
     };
     owners.retain(|owner| {

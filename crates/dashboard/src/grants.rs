@@ -214,15 +214,20 @@ fn decision_blocker(request: &PageRequest, state: &State, grant: &Grant) -> Opti
         Some("This is your request: someone else must decide.")
     } else if !request.is_allowed(Action::DecideGrant) {
         Some("Approvers and admins decide and review it.")
-    } else if !token_covers_grant(request, state, grant) {
+    } else if !token_covers_grant(request, state, grant, Action::DecideGrant) {
         Some("Your token is limited to other owners or environments: another approver must decide.")
     } else {
         None
     }
 }
 
-/// Whether the limits of the user's token allow changing the grant.
-pub(super) fn token_covers_grant(request: &PageRequest, state: &State, grant: &Grant) -> bool {
+/// Whether the limits of the user's token allow this action on the grant.
+pub(super) fn token_covers_grant(
+    request: &PageRequest,
+    state: &State,
+    grant: &Grant,
+    action: Action,
+) -> bool {
     let (id, reason) = (grant.id, String::new());
     let end_command = if id.is_lease() {
         EndLeases { id: Some(id), identity: None, task: String::new(), step: String::new(), reason }.into()
@@ -232,14 +237,19 @@ pub(super) fn token_covers_grant(request: &PageRequest, state: &State, grant: &G
     state
         .tokens()
         .get(&request.caller.token)
-        .is_some_and(|token| state.scope_violation(token, &end_command).is_none())
+        .is_some_and(|token| state.scope_violation(token, action.roles(), &end_command).is_none())
 }
 
 fn render_actions(request: &PageRequest, state: &State, grant: &Grant, blocker: Option<&str>) -> Markup {
     let (id, is_own_request) =
         (grant.id.to_string(), state.is_same_person(&grant.requester, &request.caller.principal));
     let may_end = matches!(grant.stage, GrantStage::Active | GrantStage::Scheduled)
-        && token_covers_grant(request, state, grant);
+        && token_covers_grant(
+            request,
+            state,
+            grant,
+            if grant.lease.is_some() { Change::EndLease } else { Change::End }.action(),
+        );
     if grant.lease.is_some() {
         return html! { @if may_end { (change_button(request, Change::EndLease, &id)) } };
     }

@@ -50,7 +50,7 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
                 td { (lease.task) @if !lease.step.is_empty() { ", " (lease.step) } }
                 td { (badge(if lease.state == "active" { Tone::Good } else { Tone::Plain }, &lease.state)) }
                 td { @if lease.state == "ended" { (lease.end_reason) } @else { (render_time(lease.expires_ms, request.now)) } }
-                @if may_end { td { @if lease.state == "active" && token_covers_grant(&request, &state, grant) { (change_button(&request, Change::EndLease, &lease.id)) } } }
+                @if may_end { td { @if lease.state == "active" && token_covers_grant(&request, &state, grant, Change::EndLease.action()) { (change_button(&request, Change::EndLease, &lease.id)) } } }
             }
         }
     };

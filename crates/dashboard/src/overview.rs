@@ -79,7 +79,9 @@ fn render_health(request: &PageRequest, state: &State) -> Markup {
                 li { a href={ "/ui/" (kind.plural()) } { (count_label(u32::try_from(size).unwrap_or(u32::MAX), kind)) } }
             }
         }
-        @if state.is_observing() {
+        @if state.is_rehearsal() {
+            p role="alert" { (badge(Tone::Bad, "rehearsal")) " This is a rehearsal of a restore, which contacts no target." }
+        } @else if state.is_observing() {
             p role="alert" {
                 (badge(Tone::Bad, "schedules are suspended")) " The state was restored from a backup. Next: "
                 code { "revolve cluster snapshot confirm" }

@@ -80,7 +80,10 @@ pub(super) fn user_owner_names<'a>(
     state: &'a State,
 ) -> impl Iterator<Item = &'a str> {
     let token = state.tokens().get(&request.caller.token);
-    let others = token.into_iter().flat_map(|token| token.owners.iter().chain(token.groups()));
+    let others = token.into_iter().flat_map(|token| {
+        let scoped = token.scoped_roles.iter().flat_map(|role| &role.owners);
+        token.owners.iter().chain(scoped).chain(token.groups())
+    });
     std::iter::once(&request.caller.principal).chain(others).map(String::as_str)
 }
 

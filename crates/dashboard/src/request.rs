@@ -71,7 +71,7 @@ impl PageRequest {
     }
 
     pub(super) fn is_allowed(&self, action: Action) -> bool {
-        check_role(self.caller.role, action).is_ok()
+        check_role(self.caller.role_for(action), action).is_ok()
     }
 
     /// Checks the role and the token's scope as the API does, which also audits a refusal.

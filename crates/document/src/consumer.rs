@@ -47,6 +47,10 @@ document! {
         /// The events it receives
         #[serde(default)]
         subscription: SubscriptionSpec,
+        /// The other owners whose credentials its targets and labels cover, or `*`; omit to keep the current ones. Only an
+        /// admin may change this
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        other_owners: Option<Vec<String>>,
         /// Whether rotations wait for it, and missing acknowledgements are escalated
         #[serde(default = "default_true")]
         required: bool,
@@ -201,7 +205,7 @@ conversions! {
 }
 
 conversions! {
-    Subscription <=> v1::Subscription { all, credentials, targets, }
+    Subscription <=> v1::Subscription { all, credentials, targets, excluded = (|_| Ok(Default::default()), |_, _| ()), }
 }
 
 conversions! {
@@ -262,6 +266,8 @@ pub fn to_wire(state: &State, consumer: &Consumer, now: Time) -> v1::Consumer {
         running_instances: state.running_instances(&consumer.name).map(str::to_owned).collect(),
         instance_states: describe_instances(state, consumer, now),
         unenforced: state.unenforced_credentials(consumer).into_iter().map(ToString::to_string).collect(),
+        other_owners: crate::teams::to_wire(state, &format!("consumer/{}", consumer.name)),
+        excluded: write(&consumer.subscription.excluded),
         ..v1::Consumer::from_row(consumer)
     }
 }
@@ -337,6 +343,7 @@ impl ResourceMessage for v1::Consumer {
             subscription.all
                 || subscription.credentials.contains(&credential.name)
                 || subscription.targets.contains(&credential.target)
+                    && !self.excluded.contains(&credential.name)
         })
     }
 }

@@ -54,6 +54,7 @@ pub mod status;
 pub mod store;
 pub mod target;
 pub mod task;
+pub mod teams;
 pub mod template;
 pub mod token;
 pub mod usage;

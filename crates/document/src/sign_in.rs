@@ -8,7 +8,7 @@ use model::{
     command::{Command, PutSignIn, RemoveSignIn},
     name::SignInName,
     refusal::Code,
-    resource::sign_in::{SignIn, SignInFlow},
+    resource::sign_in::{GroupLimits, SignIn, SignInFlow},
     table::Table,
     time::{Span, Time},
 };
@@ -46,6 +46,9 @@ document! {
         /// The role of each group, such as `platform: operator`
         #[schemars(extend("additionalProperties" = { "type": "string", "enum": names!(Role) }))]
         roles: BTreeMap<String, String>,
+        /// Limits the role of a group to some owners or environments; the other groups are unlimited
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        limits: Vec<GroupLimitsSpec>,
         /// The scopes to request; `openid email groups` by default
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         scope: Option<String>,
@@ -61,6 +64,20 @@ document! {
         /// The provider's keys (JWKS), for when the nodes cannot fetch them from the provider
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         keys: Option<String>,
+    }
+}
+
+document! {
+    /// The owners and environments within which a group is operator or approver
+    struct GroupLimitsSpec declares v1::GroupLimits {
+        /// A group of `roles`
+        group: String,
+        /// All owners by default
+        #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "scalar::nonempty")]
+        owners: Vec<String>,
+        /// All environments by default
+        #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "scalar::nonempty")]
+        environments: Vec<String>,
     }
 }
 
@@ -89,10 +106,15 @@ conversions! {
         name_claim = [name_claim unless DEFAULT_NAME_CLAIM.to_owned()],
         groups_claim = [groups_claim unless DEFAULT_GROUPS_CLAIM.to_owned()],
         roles,
+        limits,
         lasts = [lasts_ms unless DEFAULT_SESSION_TTL],
         keys,
         client_secret = (sealed_later, |row, wire| wire.has_client_secret = row.client_secret.is_some()),
     }
+}
+
+conversions! {
+    GroupLimits <=> v1::GroupLimits { group, environments, owners, }
 }
 
 fn read_flow(wire: &v1::SignIn) -> Result<Option<SignInFlow>, FieldError> {

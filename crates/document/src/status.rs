@@ -67,6 +67,9 @@ document! {
         not_asked: u32,
         // The versions whose result was not the expected one.
         odd: Vec<OddVersion>,
+        /// Whether it is a rehearsal, which cannot be confirmed
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        rehearsal: bool,
     }
 }
 

@@ -19,6 +19,7 @@ use crate::{
     health::{self, SystemHealth},
     kind::ResourceMessage,
     scalar,
+    teams::{self, StoreTeamSpec},
 };
 use api::v1;
 
@@ -34,6 +35,9 @@ document! {
         /// The secrets for connecting to it; omit to keep the current ones
         #[serde(default, skip_serializing)]
         access: BTreeMap<String, SecretRef>,
+        /// The teams that may use it; omit to keep the current ones. Only an admin may change this
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        teams: Option<Vec<StoreTeamSpec>>,
     }
 }
 
@@ -68,7 +72,11 @@ impl ResourceMessage for v1::Store {
 
     fn of_row(state: &State, row: &Store, _now: Time) -> Self {
         let health = Some(health::to_wire(state, &ManagedSystem::Store(row.name.clone())));
-        Self { health, ..v1::Store::from_row(row) }
+        Self {
+            health,
+            teams: teams::to_wire(state, &format!("store/{}", row.name)),
+            ..v1::Store::from_row(row)
+        }
     }
 
     fn removal(name: StoreName) -> Command {

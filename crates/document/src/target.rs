@@ -23,6 +23,7 @@ use crate::{
     kind::ResourceMessage,
     names::names,
     scalar,
+    teams::{self, TargetTeamSpec},
 };
 use api::v1;
 
@@ -53,6 +54,9 @@ document! {
         /// The private network whose remote workers connect to the target; by default the nodes connect directly
         #[serde(default, skip_serializing_if = "String::is_empty")]
         network: String,
+        /// The teams that may use it; omit to keep the current ones. Only an admin may change this
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        teams: Option<Vec<TargetTeamSpec>>,
     }
 }
 
@@ -145,7 +149,11 @@ impl ResourceMessage for v1::Target {
 
     fn of_row(state: &State, row: &Target, _now: Time) -> Self {
         let health = Some(health::to_wire(state, &ManagedSystem::Target(row.name.clone())));
-        Self { health, ..v1::Target::from_row(row) }
+        Self {
+            health,
+            teams: teams::to_wire(state, &format!("target/{}", row.name)),
+            ..v1::Target::from_row(row)
+        }
     }
 
     fn removal(name: TargetName) -> Command {

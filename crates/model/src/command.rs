@@ -234,6 +234,7 @@ crate::features::hooks::commands_with_features! {
     162 "notification.tell" RecordNotificationDelivery in resource::notification;
     630 "notification.stream" RecordAuditDelivery in resource::notification;
     170 "resource.label" SetLabels in resource::labels;
+    830 "resource.teams" SetTeams in resource::teams;
     171 "resource.update" IfGeneration in resource::generation;
     720 "resource.update" IfUnchanged in resource::if_unchanged;
     721 "resource.provenance" RecordProvenance in resource::provenance;

@@ -63,6 +63,7 @@ impl Apply for RaiseLevel {
         }
         if state.level() < Level::SIXTH && self.to >= Level::SIXTH {
             state.convert_turns_to_states();
+            state.record_effective_teams();
         }
         state.levels.put(0, FeatureLevel { level: self.to, since: state.now() });
         if self.to >= Level::SIXTH {

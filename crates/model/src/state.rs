@@ -209,6 +209,8 @@ crate::resource::tables_with_resources! {
     /// The outcomes of commands that had an idempotency key.
     idempotency_records: IdempotencyRecord;
     labels: ResourceLabels;
+    /// By `kind/name`.
+    pub teams: crate::resource::teams::ResourceTeams;
     /// The places at which a login was tested, for task receipts.
     tested_places: crate::evidence::TestedPlaces;
     /// The activity of each identity: last use, risk level, last review and readers.

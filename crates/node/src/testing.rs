@@ -260,11 +260,21 @@ impl TestNode {
 
     /// Issues a token after `customize` has changed the command.
     pub(crate) fn issue_token_with(&self, name: &str, role: Role, customize: impl FnOnce(&mut IssueToken)) {
+        self.issue_token_as("test", name, role, customize);
+    }
+
+    pub(crate) fn issue_token_as(
+        &self,
+        issuer: &str,
+        name: &str,
+        role: Role,
+        customize: impl FnOnce(&mut IssueToken),
+    ) {
         let bearer = BearerToken::generate(name.parse().unwrap());
         let mut command =
             IssueToken { role, ..IssueToken::admin(bearer.name().clone(), name.to_owned(), bearer.hash()) };
         customize(&mut command);
-        self.cluster.apply("test", command.into()).unwrap();
+        self.cluster.apply(issuer, command.into()).unwrap();
         self.tokens.lock().unwrap().insert(name.to_owned(), bearer.to_text().expose_secret().to_owned());
     }
 

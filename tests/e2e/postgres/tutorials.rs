@@ -20,6 +20,7 @@ use tempfile::TempDir;
 const FIRST_ROTATION: &str = include_str!("../../../docs/tutorials/first-rotation.md");
 const YOUR_APPLICATION: &str = include_str!("../../../docs/tutorials/your-application.md");
 const RESPOND_TO_A_LEAK: &str = include_str!("../../../docs/tutorials/respond-to-a-leak.md");
+const TEAMS: &str = include_str!("../../../docs/guides/teams.md");
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples");
 
 #[tokio::test]
@@ -79,6 +80,37 @@ async fn without_a_superuser_adopt_waits_until_its_statements_have_been_run() {
     assert_eq!(code, Some(0), "{screen}");
     let check = reader.shell("revolve credential check app").output().unwrap();
     assert!(check.status.success(), "{check:?}");
+}
+
+#[tokio::test]
+async fn the_guide_takes_an_admin_from_one_team_to_two() {
+    let mut reader = Reader::start().await;
+    let roles = "CREATE ROLE revolve LOGIN SUPERUSER PASSWORD 'admin'; CREATE ROLE repair_shop; CREATE ROLE repair_billing; \
+                 CREATE ROLE shop_a LOGIN; CREATE ROLE shop_b LOGIN; CREATE ROLE billing_a LOGIN; CREATE ROLE billing_b LOGIN";
+    reader.postgres.admin().await.batch_execute(roles).await.unwrap();
+    let (directory, port) = (reader.directory.path().to_owned(), reader.postgres.port().to_string());
+    for block in TEAMS.split("```yaml\n# ").skip(1) {
+        let (name, text) = block.split_once("```").unwrap().0.split_once('\n').unwrap();
+        let text = text.replace("5432", &port).replace("https://login.example.com", "http://127.0.0.1:1");
+        fs::write(directory.join(name), text).unwrap();
+    }
+    let one_team = "printf admin >admin.pw && chmod 600 admin.pw && \
+        { sed '/teams:/,$d' target.yaml; echo '  adminPassword: {file: admin.pw}'; echo ---; sed s/billing/shop/g billing.yaml; } \
+        >shop.yaml && revolve apply -f shop.yaml && revolve rotate shop";
+    let (code, output) = reader.run(one_team).await;
+    assert_eq!(code, Some(0), "{output}");
+
+    reader.follow(TEAMS).await;
+
+    let read = async |name: &str| {
+        reader.run(&format!("revolve secret get {name} --token-file billing-api.token -o json")).await
+    };
+    let login: serde_json::Value = serde_json::from_str(&read("billing").await.1).unwrap();
+    reader.postgres.try_login("billing_a", login["password"].as_str().unwrap()).await.unwrap();
+    let (code, output) = read("shop").await;
+    assert!(code != Some(0) && output.contains("not covered by the subscription"), "{output}");
+    let (_, refusal) = reader.run("revolve rotate shop --token-file billing.token").await;
+    assert!(refusal.contains("credential `shop` of team-shop"), "{refusal}");
 }
 
 /// The host of someone who follows the tutorials.

@@ -1,6 +1,7 @@
-//! Keycloak client secrets. There is one test, because Keycloak takes about a minute to start.
+//! Keycloak client secrets. They have one test, because Keycloak takes about a minute to start.
 
 mod process;
+mod teams;
 
 use std::{fs, path::Path, process::Command};
 

@@ -16,7 +16,7 @@ use std::{
 use adopt::{AdoptError, AdoptedApplication, Adoption, DECLARED_KINDS, DEFAULT_INTERVAL};
 use api::v1::{ApplyRequest, ListTokensRequest, Resource};
 use document::{Change, Span, kind::Kind};
-use model::process::attempt::FailureClass;
+use model::{process::attempt::FailureClass, refusal::Code};
 use revolve_client::Client;
 use serde::Serialize;
 
@@ -153,12 +153,13 @@ pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
     let token_file = output_path(&args.dir, &adoption.application().name, "token");
     app.output
         .print_note(&format!("Connected to {}. The password of `{user}` works.", adoption.setup().product));
+    if !args.dry_run {
+        check_new_files(&args.dir, adoption.name(), adoption.application())?;
+    }
+    precheck(app, &client, &adoption, args.dry_run).await?;
     if args.dry_run {
         server_setup::print_statements(app, &adoption, adoption.statements());
     } else {
-        check_new_files(&args.dir, adoption.name(), adoption.application())?;
-        let resources = adoption.precheck();
-        client.apply_resources(ApplyRequest { resources, dry_run: true, ..Default::default() }).await?;
         adoption = server_setup::prepare(app, adoption, &existing, &setup_file, args.yes).await?;
     }
     let (name, command) =
@@ -191,6 +192,36 @@ pub async fn run(app: &App, args: AdoptArgs) -> CommandResult {
         app.output.print_note(&note);
     }
     Ok(exit)
+}
+
+/// Asks the cluster whether it would accept the adoption, and prints who could then read the login. A caller who may only
+/// read can still see a dry run.
+async fn precheck(
+    app: &App,
+    client: &Client,
+    adoption: &Adoption,
+    dry_run: bool,
+) -> Result<(), CommandError> {
+    let request = ApplyRequest { dry_run: true, compare_only: dry_run, ..Default::default() };
+    let response =
+        client.apply_resources(ApplyRequest { resources: adoption.precheck(), ..request.clone() }).await?;
+    // Other refusals may concern the second user's rights, which the statements have yet to grant.
+    if !dry_run
+        && !adoption.statements().is_empty()
+        && let Err(error) =
+            client.apply_resources(ApplyRequest { resources: adoption.batches().concat(), ..request }).await
+        && error.refused().is_some_and(|refused| refused.code == Code::PermissionDenied.as_str())
+    {
+        return Err(error.into());
+    }
+    print_readers(app, &Vec::from_iter(response.changes.iter().map(Change::from)));
+    Ok(())
+}
+
+fn print_readers(app: &App, changes: &[Change]) {
+    if let Some(note) = adopt::readers_note(changes) {
+        app.output.print_note(&escape_line(&note));
+    }
 }
 
 /// The adoption is complete by now, so a failure here does not fail the command.

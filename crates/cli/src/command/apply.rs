@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use api::v1::{ApplyRequest, Resource, resource::Kind as Message};
 use document::Change;
-use model::caps;
+use model::{caps, level::Level};
 use revolve_client::Client;
 
-use super::{breakglass::check_level_4, prune::PruneArgs};
+use super::{breakglass::check_level, prune::PruneArgs};
 use crate::{
     app::App,
     exit::{CommandError, CommandResult, ExitKind},
@@ -150,8 +150,10 @@ async fn send_resources(
     let (dry_run, compare_only) = (!matches!(mode, SendMode::Apply { .. }), mode == SendMode::CompareOnly);
     let accept_loss = mode == SendMode::Apply { accept_loss: true };
     let batches = split_into_batches(declared, dry_run)?;
-    if let Some(field) = declared.iter().find_map(|located| find_level_4_field(&located.resource)) {
-        check_level_4(client, field).await?;
+    if let Some((level, field)) =
+        declared.iter().filter_map(|located| find_newest_field(&located.resource)).max()
+    {
+        check_level(client, level, field).await?;
     }
     // Report errors in later batches before applying the first.
     if let Ok(single_batch) = split_into_batches(declared, true)
@@ -186,9 +188,18 @@ async fn send_resources(
     Ok(changes)
 }
 
-/// Names a field that a node of an earlier release would silently drop.
-fn find_level_4_field(resource: &Resource) -> Option<&'static str> {
+/// Names a field that a node of an earlier release would silently drop, and the feature level that it needs.
+fn find_newest_field(resource: &Resource) -> Option<(Level, &'static str)> {
     let kind = resource.kind.as_ref()?;
+    if matches!(kind, Message::SignIn(sign_in) if !sign_in.limits.is_empty()) {
+        return Some((Level::SIXTH, "`limits`"));
+    }
+    if matches!(document::teams::declared(resource), Ok(Some((_, teams))) if !teams.is_empty()) {
+        return Some((
+            Level::SIXTH,
+            if matches!(kind, Message::Consumer(_)) { "`otherOwners`" } else { "`teams`" },
+        ));
+    }
     let fields = [
         (matches!(kind, Message::Schedule(schedule) if !schedule.windows.is_empty()), "`windows`"),
         (matches!(kind, Message::Identity(identity) if identity.api_access.is_some()), "`apiAccess`"),
@@ -197,7 +208,7 @@ fn find_level_4_field(resource: &Resource) -> Option<&'static str> {
             "`breakGlassWithoutApprover`",
         ),
     ];
-    fields.into_iter().find_map(|(is_set, field)| is_set.then_some(field))
+    fields.into_iter().find_map(|(is_set, field)| is_set.then_some((Level::FOURTH, field)))
 }
 
 /// Drops the "no schedule" warning of credentials whose schedule came in a later batch.

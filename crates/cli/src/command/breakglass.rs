@@ -196,7 +196,8 @@ async fn run_request(app: &App, args: RequestArgs) -> Result<(), CommandError> {
     let RequestArgs { target, role, duration, ticket, reason, at, without_approver } = args;
     let client = app.client()?;
     if at.is_some() || without_approver {
-        check_level_4(&client, if without_approver { "`--without-approver`" } else { "`--at`" }).await?;
+        check_level(&client, Level::FOURTH, if without_approver { "`--without-approver`" } else { "`--at`" })
+            .await?;
     }
     // In the API, 0 means no start time. Send the epoch as 1, so that it still counts as a time in the past.
     let starts_ms = at.map_or(0, |at| at.0.max(1));
@@ -237,14 +238,14 @@ async fn run_approve(app: &App, id: String) -> Result<(), CommandError> {
 
 /// Refuses `feature` if the responding node, or any node that it knows, is of an older version. Such a node would
 /// ignore the fields that it does not know, and accept the rest of the request.
-pub(super) async fn check_level_4(client: &Client, feature: &str) -> Result<(), CommandError> {
+pub(super) async fn check_level(client: &Client, level: Level, feature: &str) -> Result<(), CommandError> {
     let cluster = client.get_cluster(GetClusterRequest::default()).await?;
     let oldest = cluster.members.iter().filter_map(|member| member.known_feature_level).min();
-    if Level(oldest.unwrap_or_default().max(cluster.feature_level)) >= Level::FOURTH {
+    if Level(oldest.unwrap_or_default().max(cluster.feature_level)) >= level {
         return Ok(());
     }
     Err(CommandError::refused(
-        format!("{feature} needs feature level {}, and some nodes run an older version", Level::FOURTH),
+        format!("{feature} needs feature level {level}, and some nodes run an older version"),
         "upgrade the nodes that `revolve cluster status` names",
     ))
 }

@@ -79,6 +79,13 @@ fn render_unconfirmed_restore(restore: &UnconfirmedRestore) -> String {
         (first, last) if first == last => format!("ledger entry {first} replayed"),
         (first, last) => format!("ledger entries {first} to {last} replayed"),
     };
+    if restore.rehearsal {
+        let backup_at = time_format::format_utc(Time(restore.backup_at.0));
+        return format!(
+            "\nREHEARSAL of a restore from a backup of {backup_at}, {entries}. It contacts no target.{loss}\n\
+             next: inspect it, then stop the node and empty its data directory\n"
+        );
+    }
     format!(
         "\nRESTORED at {} from a backup of {}, {entries}. Rotations are paused until you confirm.{loss}\n\
          Changes after that backup may be missing, and the findings name those that are known.\n\

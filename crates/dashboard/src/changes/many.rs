@@ -103,7 +103,7 @@ fn hidden_fields(request: &PageRequest) -> Markup {
 
 pub(super) async fn submit_bulk_change(request: PageRequest, change: Change, form: FormData) -> PageResult {
     let bad_request = |message: String| PageError::new(StatusCode::BAD_REQUEST, message);
-    check_role(request.caller.role, change.action())
+    check_role(request.caller.role_for(change.action()), change.action())
         .map_err(|error| PageError::new(StatusCode::FORBIDDEN, error.to_string()))?;
     if !change.supports_bulk() {
         return Err(bad_request(format!(

@@ -27,7 +27,7 @@ pub(crate) fn is_within_limits(request: &PageRequest, state: &State, change: Cha
     let token = state.tokens().get(&request.caller.token).filter(|token| !token.is_unlimited());
     token.is_none_or(|token| {
         command_with_same_scope(change, name)
-            .is_none_or(|command| state.scope_violation(token, &command).is_none())
+            .is_none_or(|command| state.scope_violation(token, change.action().roles(), &command).is_none())
     })
 }
 

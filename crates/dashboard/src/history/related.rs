@@ -5,10 +5,13 @@ use std::collections::BTreeSet;
 use document::kind::Kind;
 use model::{
     State,
-    access::token::Token,
+    access::{
+        scope::{ChangeScope, TargetUse},
+        token::{Role, Token},
+    },
     audit::AuditRecord,
     feed::event::{Revocation, RevocationSubject},
-    name::{CredentialName, GrantId, IdentityName},
+    name::{CredentialName, GrantId, IdentityName, TargetName},
     process::rotation::{Rotation, RotationCause},
     time::Time,
 };
@@ -150,18 +153,22 @@ fn is_within_token_limits(state: &State, token: &Token, noun: &str, name: &str) 
         Some(is_allowed_by(&token.owners, &row.owner) && is_allowed_by(&token.environments, &row.environment))
     };
     let credential = |name: &CredentialName| identity(&state.credentials().get(name)?.identity);
+    let may_use = |target: &TargetName, usage| {
+        state.targets().contains(target)
+            && state.find_violation(token, &Role::ALL, &[ChangeScope::Target(target, usage)]).is_none()
+    };
     match noun {
         "identity" => identity(&name.parse().ok()?),
         "credential" => credential(&name.parse().ok()?),
         "schedule" => credential(&state.schedules().get(&name.parse().ok()?)?.credential),
         "rotation" => credential(&state.rotations().get(&name.parse().ok()?)?.credential),
         "consumer" => Some(is_allowed_by(&token.owners, &state.consumers().get(&name.parse().ok()?)?.owner)),
-        "target" => Some(state.is_target_in_scope(token, &name.parse().ok()?)),
+        "target" => Some(may_use(&name.parse().ok()?, TargetUse::Everything)),
         "grant" => {
             let row = state.grants().get(&name.parse().ok()?)?;
             match &row.lease {
                 Some(lease) => identity(&lease.identity),
-                None => Some(state.is_target_in_scope(token, &row.target)),
+                None => Some(may_use(&row.target, TargetUse::BreakGlass(&row.role))),
             }
         }
         "revocation" => {

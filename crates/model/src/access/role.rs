@@ -1,5 +1,7 @@
 //! The roles of tokens.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -34,6 +36,37 @@ impl Role {
         Backup = "backup",
         Worker = "worker",
         Scanner = "scanner",
+    }
+}
+
+/// A role, and the environments and owners within which it applies. An empty list means no limit.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ScopedRole {
+    pub role: Role,
+    pub environments: Vec<String>,
+    pub owners: Vec<String>,
+}
+
+impl ScopedRole {
+    #[must_use]
+    pub const fn is_unlimited(&self) -> bool {
+        self.environments.is_empty() && self.owners.is_empty()
+    }
+
+    /// The shortest list that admits whatever this list of any of the roles admits.
+    pub(super) fn span(roles: &[Self], list: fn(&Self) -> &Vec<String>) -> Vec<String> {
+        if roles.iter().any(|role| list(role).is_empty()) {
+            return Vec::new();
+        }
+        roles.iter().flat_map(list).cloned().collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Such as `environments staging and owners shop`.
+    #[must_use]
+    pub fn describe_limits(&self) -> String {
+        let lists = [("environments", &self.environments), ("owners", &self.owners)];
+        let limits = lists.into_iter().filter(|(_, list)| !list.is_empty());
+        Vec::from_iter(limits.map(|(kind, list)| format!("{kind} {}", list.join(", ")))).join(" and ")
     }
 }
 

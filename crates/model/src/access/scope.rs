@@ -1,30 +1,59 @@
-//! Checks what a token that is limited to certain environments or owners may change.
+//! Decides what a token that is limited to certain environments or owners may change.
+//!
+//! Each command lists what it touches, and one role of the token must cover all of that. Only declarations count: the
+//! owner of an identity, consumer or freeze, and the teams that an admin has given to a target or store.
 
 use crate::{
     State,
-    access::token::Token,
+    access::token::{Role, ScopedRole, Token},
     command::Command,
     feed::event::RevocationSubject,
-    name::{ConsumerName, CredentialName, GrantId, IdentityName, RotationId, ScheduleName, TargetName},
+    level::Level,
+    name::{
+        ConsumerName, CredentialName, FreezeName, GrantId, IdentityName, RotationId, ScheduleName, TargetName,
+    },
     resource::{
-        consumer::{PutConsumer, Subscription},
+        consumer::{Consumer, Subscriber},
+        credential::SecretPlacement,
         identity::Identity,
+        notification::ResourceSelector,
+        teams::{EVERYTHING, TeamAccess, matches_pattern},
     },
 };
 
-/// The ownership of something that a command changes.
+/// Something that a command changes or uses.
 pub enum ChangeScope<'a> {
     Identity(&'a IdentityName),
     Credential(&'a CredentialName),
-    Target(&'a TargetName),
+    Target(&'a TargetName, TargetUse<'a>),
+    /// A credential is written to a store. The identity is unknown if the same request declares it.
+    StorePath(&'a SecretPlacement, Option<&'a Identity>),
     /// A cluster-wide resource, which a limited token cannot change.
     Shared(&'static str),
     /// An identity as the command declares it.
     Declared(&'a Identity),
-    /// A consumer as the command declares it. Only its owner is checked, not an environment.
-    Consumer(&'a PutConsumer),
+    Consumer(Subscriber<'a>),
+    /// A new credential takes a name that this consumer still subscribes to.
+    ListedBy(&'a Consumer),
+    Freeze {
+        name: &'a FreezeName,
+        owner: &'a str,
+        selector: &'a ResourceSelector,
+    },
     /// The users of a directory.
     Directory,
+}
+
+#[derive(Clone, Copy)]
+pub enum TargetUse<'a> {
+    Subscribe,
+    /// Declaring a credential for this identity, which is unknown if the same request declares it.
+    Declare(Option<&'a Identity>),
+    /// Managing a user without knowing its password.
+    User(Option<&'a Identity>, &'a str),
+    BreakGlass(&'a str),
+    /// Something that can affect every user of the target.
+    Everything,
 }
 
 /// A token that is limited to this environment, and to no owners, may change the users of a directory.
@@ -34,12 +63,7 @@ impl Token {
     /// Whether the token is limited only by its role.
     #[must_use]
     pub const fn is_unlimited(&self) -> bool {
-        self.environments.is_empty() && self.owners.is_empty()
-    }
-
-    fn covers_identity(&self, identity: &Identity) -> bool {
-        matches_filter(&self.environments, &identity.environment)
-            && matches_filter(&self.owners, &identity.owner)
+        self.environments.is_empty() && self.owners.is_empty() && self.scoped_roles.is_empty()
     }
 }
 
@@ -48,56 +72,59 @@ pub(crate) fn matches_filter(list: &[String], text: &str) -> bool {
     list.is_empty() || list.iter().any(|entry| entry.to_lowercase() == text.to_lowercase())
 }
 
+fn matches_any(patterns: &[String], name: &str) -> bool {
+    patterns.iter().any(|pattern| pattern == EVERYTHING || matches_pattern(pattern, name))
+}
+
 impl State {
-    /// Describes what `command` would change outside the scope of `token`. The command itself refuses unknown
-    /// resources.
+    /// Says why the token's limits do not allow `command`. `roles` are the roles that may send it. The command itself
+    /// refuses unknown resources.
     #[must_use]
-    pub fn scope_violation(&self, token: &Token, command: &Command) -> Option<String> {
+    pub fn scope_violation(&self, token: &Token, roles: &[Role], command: &Command) -> Option<String> {
         if token.is_unlimited() {
             return None;
         }
-        command.scopes(self).into_iter().find_map(|scope| self.describe_if_out_of_scope(token, &scope))
+        self.find_violation(token, roles, &command.scopes(self))
     }
 
-    /// Whether all credentials at a target are within the token's scope.
+    /// Like [`Self::scope_violation`], for what a command would touch.
     #[must_use]
-    pub fn is_target_in_scope(&self, token: &Token, target: &TargetName) -> bool {
-        token.is_unlimited() || self.describe_if_out_of_scope(token, &ChangeScope::Target(target)).is_none()
+    pub fn find_violation(
+        &self,
+        token: &Token,
+        roles: &[Role],
+        scopes: &[ChangeScope<'_>],
+    ) -> Option<String> {
+        if token.is_unlimited() {
+            return None;
+        }
+        let held = token.roles();
+        let usable = Vec::from_iter(held.iter().filter(|it| held.len() == 1 || roles.contains(&it.role)));
+        let violations = usable.iter().map(|limits| {
+            let check = ScopeCheck { state: self, limits };
+            Vec::from_iter(scopes.iter().filter_map(|scope| check.describe_violation(scope)))
+        });
+        // The role that comes closest gives the most useful reason.
+        let Some(closest) = violations.min_by_key(Vec::len) else {
+            return Some(format!("`{}` has no role that may do this", token.principal));
+        };
+        let reason = closest.first()?;
+        if token.scoped_roles.is_empty() {
+            let limits = usable.first()?.describe_limits();
+            return Some(format!("token `{}` is limited to {limits}, and this {reason}", token.name));
+        }
+        let limits =
+            usable.iter().map(|it| format!("{} only for {}", it.role.as_str(), it.describe_limits()));
+        Some(format!("`{}` is {}, and this {reason}", token.principal, Vec::from_iter(limits).join(" and ")))
     }
 
-    pub(crate) fn describe_if_out_of_scope(&self, token: &Token, scope: &ChangeScope<'_>) -> Option<String> {
-        let is_outside = |identity: &Identity| !token.covers_identity(identity);
-        let ownership = |identity: &Identity| format!("of {} in {}", identity.owner, identity.environment);
-        let identity_of = |name: &CredentialName| {
-            self.credentials.get(name).and_then(|credential| self.identities.get(&credential.identity))
-        };
-        match scope {
-            ChangeScope::Identity(name) => self
-                .identities
-                .get(name)
-                .filter(|identity| is_outside(identity))
-                .map(|identity| format!("identity `{name}` {}", ownership(identity))),
-            ChangeScope::Credential(name) => identity_of(name)
-                .filter(|identity| is_outside(identity))
-                .map(|identity| format!("credential `{name}` {}", ownership(identity))),
-            // A target is in scope only if everything at it is.
-            ChangeScope::Target(name) => {
-                let mut identities = self.index.credentials_at(name).filter_map(identity_of).peekable();
-                let is_out_of_scope = identities.peek().is_none() || identities.any(is_outside);
-                is_out_of_scope.then(|| format!("target `{name}`, where others have credentials as well"))
-            }
-            ChangeScope::Shared(description) => Some((*description).to_owned()),
-            ChangeScope::Declared(identity) => {
-                is_outside(identity).then(|| format!("identity `{}` {}", identity.name, ownership(identity)))
-            }
-            ChangeScope::Consumer(put) => (!matches_filter(&token.owners, &put.owner))
-                .then(|| format!("consumer `{}` of {}", put.name, put.owner)),
-            ChangeScope::Directory => (!token.owners.is_empty()
-                || !matches_filter(&token.environments, DIRECTORY_ENVIRONMENT))
-            .then(|| {
-                format!("directory users, which needs a token with `--environment {DIRECTORY_ENVIRONMENT}`")
-            }),
-        }
+    pub(crate) fn scopes_of_freeze(&self, name: &FreezeName) -> Vec<ChangeScope<'_>> {
+        let freeze = self.freezes.get(name);
+        Vec::from_iter(freeze.map(|it| ChangeScope::Freeze {
+            name: &it.name,
+            owner: &it.owner,
+            selector: &it.selector,
+        }))
     }
 
     pub(crate) fn scopes_of_schedule(&self, name: &ScheduleName) -> Vec<ChangeScope<'_>> {
@@ -117,13 +144,14 @@ impl State {
     }
 
     pub(crate) fn scopes_of_grant(&self, id: GrantId) -> Vec<ChangeScope<'_>> {
-        self.grants.get(&id).map(|grant| ChangeScope::Target(&grant.target)).into_iter().collect()
+        Vec::from_iter(self.grants.get(&id).map(|grant| match &grant.lease {
+            Some(lease) => ChangeScope::Identity(&lease.identity),
+            None => ChangeScope::Target(&grant.target, TargetUse::BreakGlass(&grant.role)),
+        }))
     }
 
     pub(crate) fn scopes_of_consumer(&self, name: &ConsumerName) -> Vec<ChangeScope<'_>> {
-        self.consumers
-            .get(name)
-            .map_or_else(Vec::new, |consumer| scopes_of_subscription(&consumer.subscription))
+        Vec::from_iter(self.consumers.get(name).map(|consumer| ChangeScope::Consumer(consumer.into())))
     }
 
     pub(crate) fn scopes_of_subject<'a>(&'a self, subject: &'a RevocationSubject) -> Vec<ChangeScope<'a>> {
@@ -138,10 +166,189 @@ impl State {
     }
 }
 
-pub(crate) fn scopes_of_subscription(subscription: &Subscription) -> Vec<ChangeScope<'_>> {
-    if subscription.all {
-        return vec![ChangeScope::Shared("a subscription to everything")];
+/// Checks against one role's limits. Each description continues the words "this …".
+struct ScopeCheck<'a> {
+    state: &'a State,
+    limits: &'a ScopedRole,
+}
+
+impl ScopeCheck<'_> {
+    fn describe_violation(&self, scope: &ChangeScope<'_>) -> Option<String> {
+        let Self { state, limits } = *self;
+        if limits.is_unlimited() {
+            return None;
+        }
+        match *scope {
+            ChangeScope::Identity(name) => {
+                self.owned_by(state.identities.get(name)?, "identity", name.as_str())
+            }
+            ChangeScope::Declared(identity) => self.owned_by(identity, "identity", identity.name.as_str()),
+            ChangeScope::Credential(name) => {
+                let identity = state.identities.get(&state.credentials.get(name)?.identity)?;
+                self.owned_by(identity, "credential", name.as_str())
+            }
+            ChangeScope::Target(name, usage) => self.target_use(name, usage),
+            ChangeScope::StorePath(placement, identity) => self.store_use(placement, identity),
+            ChangeScope::Shared(description) => Some(format!("changes {description}")),
+            ChangeScope::Consumer(subscriber) => self.consumer(subscriber),
+            ChangeScope::ListedBy(consumer) => {
+                (!matches_filter(&limits.owners, &consumer.owner)).then(|| {
+                    format!(
+                        "takes a name that consumer `{}` of {} subscribes to: choose another",
+                        consumer.name, consumer.owner
+                    )
+                })
+            }
+            ChangeScope::Freeze { name, owner, selector } => self.freeze(name, owner, selector),
+            ChangeScope::Directory => {
+                let is_allowed =
+                    limits.owners.is_empty() && matches_filter(&limits.environments, DIRECTORY_ENVIRONMENT);
+                (!is_allowed).then(|| {
+                    format!("changes directory users, which needs a token with `--environment {DIRECTORY_ENVIRONMENT}`")
+                })
+            }
+        }
     }
-    let credentials = subscription.credentials.iter().map(ChangeScope::Credential);
-    credentials.chain(subscription.targets.iter().map(ChangeScope::Target)).collect()
+
+    fn owned_by(&self, identity: &Identity, kind: &str, name: &str) -> Option<String> {
+        let Identity { owner, environment, .. } = identity;
+        let is_own = matches_filter(&self.limits.owners, owner)
+            && matches_filter(&self.limits.environments, environment);
+        (!is_own).then(|| format!("changes {kind} `{name}` of {owner} in {environment}"))
+    }
+
+    /// Returns the entries for the caller's team, or else says why there is none.
+    fn own_entries<'t>(
+        &self,
+        teams: &'t [TeamAccess],
+        identity: Option<&Identity>,
+        resource: &str,
+    ) -> Result<Vec<&'t TeamAccess>, String> {
+        let is_own =
+            |team: &&TeamAccess| team.serves(self.limits) && identity.is_none_or(|it| team.includes(it));
+        let own = Vec::from_iter(teams.iter().filter(is_own));
+        if !own.is_empty() {
+            return Ok(own);
+        }
+        let team = match identity {
+            Some(identity) => {
+                format!("`{{owner: {}, environment: {}}}`", identity.owner, identity.environment)
+            }
+            None if self.limits.environments.is_empty() => "the team".to_owned(),
+            None => "the team, with its `environment`,".to_owned(),
+        };
+        Err(format!("uses {resource}: an admin has to add {team} to its `teams`"))
+    }
+
+    fn target_use(&self, name: &TargetName, usage: TargetUse<'_>) -> Option<String> {
+        self.state.targets.get(name)?;
+        let identity = if let TargetUse::Declare(identity) | TargetUse::User(identity, _) = usage {
+            identity
+        } else {
+            None
+        };
+        let teams = self.state.teams_at_target(name);
+        let own = match self.own_entries(&teams, identity, &format!("target `{name}`")) {
+            Ok(own) => own,
+            Err(reason) => return Some(reason),
+        };
+        let (is_allowed, action, entry) = match usage {
+            TargetUse::Subscribe | TargetUse::Declare(_) => return None,
+            TargetUse::User(_, user) => (
+                own.iter().any(|team| matches_any(&team.users, user)),
+                format!("takes over `{user}` without its current password (`adoptPassword`)"),
+                "that name to the team's `users`",
+            ),
+            TargetUse::BreakGlass(role) => (
+                own.iter().any(|team| matches_any(&team.break_glass_roles, role)),
+                format!("uses the break-glass role `{role}`"),
+                "that role to the team's `breakGlassRoles`",
+            ),
+            TargetUse::Everything => (
+                own.iter().any(|team| team.has_every_user()),
+                "can affect every team".to_owned(),
+                "`*` to the team's `users`",
+            ),
+        };
+        (!is_allowed).then(|| format!("{action} at target `{name}`: {}", self.advice(entry)))
+    }
+
+    fn store_use(&self, placement: &SecretPlacement, identity: Option<&Identity>) -> Option<String> {
+        let SecretPlacement { store, path, .. } = placement;
+        self.state.stores.get(store)?;
+        let teams = self.state.teams_at_store(store);
+        match self.own_entries(&teams, identity, &format!("store `{store}`")) {
+            Ok(own) if own.iter().any(|team| matches_any(&team.paths, path)) => None,
+            Ok(_) => Some(format!(
+                "writes to `{path}` in store `{store}`: {}",
+                self.advice("that path to the team's `paths`")
+            )),
+            Err(reason) => Some(reason),
+        }
+    }
+
+    fn advice(&self, entry: &str) -> String {
+        if self.state.level() >= Level::SIXTH {
+            format!("an admin has to add {entry} there")
+        } else {
+            "until all nodes run the new version, that needs a target that has only this team's credentials"
+                .to_owned()
+        }
+    }
+
+    /// A consumer can delay the rotations of all that it subscribes to, so all of that must be the team's own.
+    fn consumer(&self, subscriber: Subscriber<'_>) -> Option<String> {
+        let (Subscriber { name, owner, settings, .. }, limits) = (subscriber, self.limits);
+        let other_owners = self.state.teams_of(&format!("consumer/{name}"));
+        if !matches_filter(&limits.owners, owner) {
+            return Some(format!("changes consumer `{name}` of {owner}"));
+        }
+        if !settings.environment.is_empty() && !matches_filter(&limits.environments, &settings.environment) {
+            return Some(format!("changes consumer `{name}` in {}", settings.environment));
+        }
+        if subscriber.all {
+            return Some("changes a subscription to everything".to_owned());
+        }
+        if let Some(other) = other_owners.iter().find(|team| !matches_filter(&limits.owners, &team.owner)) {
+            return Some(format!(
+                "changes consumer `{name}`, which also receives the credentials of {}",
+                other.owner
+            ));
+        }
+        let mut named = subscriber.named.iter().map(ChangeScope::Credential);
+        if let Some(reason) = named.find_map(|scope| self.describe_violation(&scope)) {
+            return Some(reason);
+        }
+        let has_environment = !settings.environment.is_empty() && other_owners.is_empty();
+        let cause = if self.state.level() < Level::SIXTH {
+            "not all nodes run the new version"
+        } else if settings.listen_only {
+            "the consumer is `listenOnly`"
+        } else if !limits.environments.is_empty() && !has_environment {
+            "the consumer is not restricted to one `environment`"
+        } else {
+            return None;
+        };
+        let is_shared = |target: &TargetName| self.target_use(target, TargetUse::Everything).is_some();
+        (!subscriber.labels.is_empty() || subscriber.targets.iter().any(is_shared)).then(|| {
+            format!("changes a subscription by labels or targets that can cover other teams' credentials, because {cause}")
+        })
+    }
+
+    fn freeze(&self, name: &FreezeName, owner: &str, selector: &ResourceSelector) -> Option<String> {
+        let limits = self.limits;
+        if !matches_filter(&limits.owners, owner) {
+            return Some(format!("changes freeze `{name}` of {owner}"));
+        }
+        let lists = [
+            ("owners", &limits.owners, &selector.owners),
+            ("environments", &limits.environments, &selector.environments),
+        ];
+        lists.into_iter().find_map(|(field, limit, selected)| {
+            let is_narrow = !selected.is_empty() && selected.iter().all(|entry| matches_filter(limit, entry));
+            (!limit.is_empty() && !is_narrow).then(|| {
+                format!("changes freeze `{name}`, whose `selector` does not keep its `{field}` within these limits")
+            })
+        })
+    }
 }

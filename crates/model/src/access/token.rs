@@ -1,11 +1,11 @@
 //! Bearer tokens: issue and revocation.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use serde::{Deserialize, Serialize};
 
 use super::renewal::TokenSecret;
-pub use super::role::{Role, UnknownRoleError};
+pub use super::role::{Role, ScopedRole, UnknownRoleError};
 use crate::{
     Actor, State,
     apply::{Apply, check, refuse},
@@ -53,6 +53,10 @@ pub struct Token {
     /// Whether it has a machine's role, but was issued to a person. Its holder cannot extend it.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
     pub is_personal: bool,
+    /// The roles of a person with a limited group. `role` is then the first of them, and `environments` and `owners`
+    /// span them all.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub scoped_roles: Vec<ScopedRole>,
 }
 
 /// How a token was obtained, and how its expiry behaves.
@@ -126,6 +130,20 @@ impl Token {
     #[must_use]
     pub fn is_live(&self, now: Time) -> bool {
         self.revoked.is_none() && self.expires.is_none_or(|expires| now < expires)
+    }
+
+    /// Each role of the token, with the limits that apply to it.
+    #[must_use]
+    pub fn roles(&self) -> Cow<'_, [ScopedRole]> {
+        if !self.scoped_roles.is_empty() {
+            return self.scoped_roles.as_slice().into();
+        }
+        vec![ScopedRole {
+            role: self.role,
+            environments: self.environments.clone(),
+            owners: self.owners.clone(),
+        }]
+        .into()
     }
 
     /// The groups of a person who has signed in.
@@ -238,6 +256,7 @@ impl Apply for IssueToken {
         if self.expires.is_some_and(|end| end <= state.now()) {
             return refuse(Code::OutOfRange, "the token would have expired already");
         }
+        let scoped_roles = state.scoped_roles_of_session(actor, self)?;
         if let TokenTerms::SignedIn { account: Some(account), .. } = &self.terms {
             hooks::bind_account(state, &self.principal, account)?;
         }
@@ -266,7 +285,12 @@ impl Apply for IssueToken {
             terms: self.terms.clone(),
             secrets: Vec::new(),
             is_personal: false,
+            scoped_roles,
         };
+        if !token.scoped_roles.is_empty() {
+            token.environments = ScopedRole::span(&token.scoped_roles, |it| &it.environments);
+            token.owners = ScopedRole::span(&token.scoped_roles, |it| &it.owners);
+        }
         token.is_personal =
             state.level() >= Level::FIFTH && token.is_refreshable() && hooks::is_personal(state, &token);
         if let Some((_, identity)) = self.exchanged_consumer() {

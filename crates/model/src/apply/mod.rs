@@ -131,6 +131,7 @@ impl State {
         }
         if command.removes() {
             self.remove_labels(&command.object());
+            self.remove_teams(&command.object());
             self.remove_generation(&command.object());
         }
         if command.changes_declaration() && effect == CommandEffect::Changed {

@@ -103,7 +103,7 @@ fn has_outstanding<'a>(consumer: &Consumer, events: impl DoubleEndedIterator<Ite
 }
 
 fn subscribed_topics(subscription: &Subscription) -> impl Iterator<Item = FeedTopic> {
-    let Subscription { all, credentials, targets } = subscription;
+    let Subscription { all, credentials, targets, .. } = subscription;
     let credentials = credentials.iter().cloned().map(FeedTopic::Credential);
     credentials.chain(targets.iter().cloned().map(FeedTopic::Target)).chain(all.then_some(FeedTopic::All))
 }

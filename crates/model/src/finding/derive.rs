@@ -63,6 +63,7 @@ impl<'a> FindingSearch<'a> {
             ),
             Kind::RevokedKeyTrusted => Box::new(self.revoked_keys_trusted()),
             Kind::DestinationUnapproved => Box::new(self.destinations_unapproved()),
+            Kind::TeamsUnreviewed => Box::new(self.teams_unreviewed()),
             Kind::WorkerMissing => Box::new(self.workers_missing()),
             Kind::AccessRefused | Kind::ServerUnreachable => Box::new(self.systems_failing(kind).into_iter()),
             Kind::NodeAway => Box::new(self.nodes_unreachable()),
@@ -332,15 +333,19 @@ impl<'a> FindingSearch<'a> {
         is_selected.then(|| identity.owner.clone())
     }
 
-    /// The owners of a target's credentials, if it is selected.
+    /// The owners of a target's credentials and its declared teams, if it is selected.
     pub(crate) fn selected_owners_at(self, target: &TargetName) -> Option<Vec<String>> {
         let credentials = self.state.index.credentials_at(target);
         let identities = credentials
             .filter_map(|name| self.state.identities.get(&self.state.credentials.get(name)?.identity));
-        let owners: Vec<String> = identities
+        let mut owners: Vec<String> = identities
             .filter(|identity| self.selects_identity(identity))
             .map(|identity| identity.owner.clone())
             .collect();
+        let teams = self.state.teams_of(&format!("target/{target}"));
+        owners.extend(
+            teams.iter().filter(|team| team.is_selected_by(self.selector)).map(|team| team.owner.clone()),
+        );
         let is_for_all = self.selector.environments.is_empty() && self.selector.owners.is_empty();
         (self.selector.matches_target(target) && (is_for_all || !owners.is_empty())).then_some(owners)
     }

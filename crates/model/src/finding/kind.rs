@@ -334,6 +334,9 @@ kinds! {
     ServerUnreachable = "server-unreachable", Warning, "servers are unreachable",
         "Target or store is unreachable",
         "Rotations and revocations wait, and nothing is checked there.";
+    TeamsUnreviewed = "teams-unreviewed", Warning, "resources give teams access that looks unintended",
+        "Team access needs an admin's review",
+        "One team may be able to read or change what belongs to another.";
 }
 
 impl Kind {

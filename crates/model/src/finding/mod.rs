@@ -32,6 +32,7 @@ mod recorded;
 mod review;
 mod rewording;
 mod rollout;
+mod teams;
 mod upgrade;
 
 pub(crate) use alert::merge_into_alerts;

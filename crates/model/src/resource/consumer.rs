@@ -4,6 +4,7 @@ mod channel;
 mod identity;
 mod outage;
 mod readers;
+mod selection;
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Actor, State,
-    access::scope::{ChangeScope, scopes_of_subscription},
+    access::scope::{ChangeScope, TargetUse},
     apply::{Apply, check, put_if_changed, refuse},
     caps,
     features::hooks::{self, CoreEvent},
@@ -38,6 +39,7 @@ use crate::{
 pub use crate::feed::ranges::RevisionSet;
 pub use channel::{Channel, Webhook};
 pub use readers::CredentialReaders;
+pub use selection::Subscriber;
 pub use settings::ConsumerSettings;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -166,22 +168,28 @@ pub struct Subscription {
     pub credentials: BTreeSet<CredentialName>,
     /// Events about credentials and grants at these targets.
     pub targets: BTreeSet<TargetName>,
+    /// The credentials at these targets that it does not cover, because they belong to other teams. It is never declared.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub excluded: BTreeSet<CredentialName>,
 }
 
 impl Subscription {
     #[must_use]
     pub fn covers(&self, event: &Event) -> bool {
-        self.all
-            || self.targets.contains(&event.target)
-            || match &event.about {
-                EventSubject::Version { credential, .. } => self.credentials.contains(credential),
-                EventSubject::Grant(_) => false,
-            }
+        match &event.about {
+            EventSubject::Version { credential, .. } => self.covers_credential(credential, &event.target),
+            EventSubject::Grant(_) => self.all || self.targets.contains(&event.target),
+        }
     }
 
     #[must_use]
     pub fn covers_credential(&self, credential: &CredentialName, target: &TargetName) -> bool {
-        self.all || self.credentials.contains(credential) || self.targets.contains(target)
+        self.all || self.credentials.contains(credential) || self.covers_by_target(credential, target)
+    }
+
+    #[must_use]
+    pub fn covers_by_target(&self, credential: &CredentialName, target: &TargetName) -> bool {
+        self.targets.contains(target) && !self.excluded.contains(credential)
     }
 
     #[must_use]
@@ -303,20 +311,24 @@ impl Apply for PutConsumer {
     }
 
     fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
-        let mut scopes = vec![ChangeScope::Consumer(self)];
-        scopes.extend(scopes_of_subscription(&self.subscription));
+        let mut scopes = state.scopes_of_consumer(&self.name);
+        scopes.push(ChangeScope::Consumer(self.into()));
         scopes.extend(self.channel.signing_credential().map(ChangeScope::Credential));
-        scopes.extend(state.scopes_of_consumer(&self.name));
-        if !self.labels.is_empty() {
-            scopes.push(ChangeScope::Shared("a subscription by labels"));
-        }
+        let old = state.consumers.get(&self.name).map(|old| &old.subscription.targets);
+        let added = self.subscription.targets.iter().filter(|name| old.is_none_or(|old| !old.contains(name)));
+        scopes.extend(added.map(|name| ChangeScope::Target(name, TargetUse::Subscribe)));
         scopes
     }
 
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         let actor = actor.principal.as_str();
         self.check(state)?;
-        let (subscription, by_label) = state.resolve_subscription(&self.subscription, &self.labels);
+        let subscription = state.resolve_subscription(self.into());
+        let by_label = if self.labels.is_empty() {
+            LabelSubscription::default()
+        } else {
+            LabelSubscription { labels: self.labels.clone(), named: self.subscription.credentials.clone() }
+        };
         let old = state.consumers.get(&self.name);
         // The receiver owns its stream, so declaring the consumer again keeps the stream.
         let with_stream = old.filter(|old| self.channel == Channel::Feed && old.channel.stream().is_some());
@@ -449,20 +461,6 @@ impl Apply for ReplayConsumer {
 }
 
 impl State {
-    /// Returns the subscription extended by the credentials that have `labels`, and the selector that produced it.
-    fn resolve_subscription(
-        &self,
-        declared: &Subscription,
-        labels: &Labels,
-    ) -> (Subscription, LabelSubscription) {
-        let mut subscription = declared.clone();
-        if labels.is_empty() {
-            return (subscription, LabelSubscription::default());
-        }
-        subscription.credentials.extend(self.credentials_with_labels(labels));
-        (subscription, LabelSubscription { labels: labels.clone(), named: declared.credentials.clone() })
-    }
-
     /// Changes the subscription. If the cluster keeps the cursor, the consumer gets a snapshot next; other
     /// consumers detect the change themselves.
     pub(crate) fn resubscribe(&self, consumer: &mut Consumer, subscription: Subscription) {

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Actor, State,
-    access::scope::ChangeScope,
+    access::scope::{ChangeScope, TargetUse},
     apply::{Apply, check, put_if_changed, refuse},
     caps,
     evidence::{KeyRights, VersionEvidence},
@@ -187,8 +187,23 @@ impl Apply for PutCredential {
         format!("of {} at {}, {}", self.identity, self.target, self.strategy.as_str())
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
-        vec![ChangeScope::Identity(&self.identity), ChangeScope::Credential(&self.name)]
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
+        let (old, identity) = (state.credentials.get(&self.name), state.identities.get(&self.identity));
+        let mut scopes = vec![ChangeScope::Identity(&self.identity), ChangeScope::Credential(&self.name)];
+        if old.is_none_or(|old| old.target != self.target) {
+            scopes.push(ChangeScope::Target(&self.target, TargetUse::Declare(identity)));
+        }
+        let is_added = |placement: &&SecretPlacement| {
+            old.is_none_or(|old| {
+                !old.stores.iter().any(|it| it.store == placement.store && it.path == placement.path)
+            })
+        };
+        scopes.extend(self.stores.iter().filter(is_added).map(|it| ChangeScope::StorePath(it, identity)));
+        if old.is_none() {
+            let waiting = state.consumers.values().filter(|consumer| consumer.lists_credential(&self.name));
+            scopes.extend(waiting.map(ChangeScope::ListedBy));
+        }
+        scopes
     }
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {

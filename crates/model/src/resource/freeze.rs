@@ -85,8 +85,10 @@ impl Apply for PutFreeze {
         )
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
-        vec![ChangeScope::Shared("a freeze")]
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
+        let mut scopes = state.scopes_of_freeze(&self.name);
+        scopes.push(ChangeScope::Freeze { name: &self.name, owner: &self.owner, selector: &self.selector });
+        scopes
     }
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
@@ -133,8 +135,8 @@ impl Apply for RemoveFreeze {
         format!("freeze/{}", self.name)
     }
 
-    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
-        vec![ChangeScope::Shared("a freeze")]
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
+        state.scopes_of_freeze(&self.name)
     }
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {

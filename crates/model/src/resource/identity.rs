@@ -124,6 +124,11 @@ pub struct KeySource {
 }
 
 impl Identity {
+    #[must_use]
+    pub fn has_same_team(&self, other: &Self) -> bool {
+        self.owner == other.owner && self.environment == other.environment
+    }
+
     /// Whether this declaration allows a task author that `old` did not.
     #[must_use]
     pub fn has_more_task_authors_than(&self, old: &Self) -> bool {
@@ -466,15 +471,18 @@ impl State {
 
     pub(crate) fn write_identity(&mut self, identity: Identity) {
         let old = self.identities.get(&identity.name);
-        let has_moved =
-            old.is_some_and(|old| old.owner != identity.owner || old.environment != identity.environment);
+        let has_moved = old.is_some_and(|old| !old.has_same_team(&identity));
         if old.map(|old| old.review_by) != Some(identity.review_by) {
             if let Some(old) = old {
                 self.index.remove_identity(old);
             }
             self.index.add_identity(&identity);
         }
-        self.identities.put(identity.name.clone(), identity);
+        let name = identity.name.clone();
+        self.identities.put(name.clone(), identity);
+        if has_moved && self.level() >= Level::SIXTH {
+            self.reevaluate_identity_selectors(&name);
+        }
         if has_moved && !self.freezes.is_empty() {
             self.reevaluate_deferrals();
         }

@@ -73,7 +73,7 @@ impl Consumer {
     #[must_use]
     pub fn holds_key_ring(&self, credential: &Credential) -> bool {
         self.subscription.credentials.contains(&credential.name)
-            || self.subscription.targets.contains(&credential.target)
+            || self.subscription.covers_by_target(&credential.name, &credential.target)
             || self.subscription.all && self.settings.keys.contains_key(&credential.name)
     }
 

@@ -10,10 +10,9 @@ use crate::{
     apply::{Apply, check, refuse},
     caps,
     level::Level,
-    name::{ConsumerName, CredentialName, IdentityName},
+    name::{CredentialName, IdentityName},
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
-    resource::consumer::Consumer,
     table::Row,
 };
 
@@ -125,17 +124,12 @@ impl State {
         }
     }
 
-    fn reevaluate_identity_selectors(&mut self, identity: &IdentityName) {
+    pub(super) fn reevaluate_identity_selectors(&mut self, identity: &IdentityName) {
         let credentials: Vec<CredentialName> = self.index.credentials_of(identity).cloned().collect();
         credentials.iter().for_each(|name| self.reevaluate_selectors(name));
     }
 
-    /// Returns the credentials that have all of these labels, either directly or through their identity.
-    pub(crate) fn credentials_with_labels(&self, labels: &Labels) -> BTreeSet<CredentialName> {
-        let matching = self.credentials.keys().filter(|name| self.has_labels(name, labels));
-        matching.cloned().collect()
-    }
-
+    /// Whether the credential has all of these labels, either directly or through its identity.
     pub(crate) fn has_labels(&self, credential: &CredentialName, labels: &Labels) -> bool {
         let Some(stored) = self.credentials.get(credential) else { return false };
         let direct = self.labels_of(&format!("credential/{credential}"));
@@ -143,31 +137,9 @@ impl State {
         labels.iter().all(|(key, value)| direct.get(key).or_else(|| inherited.get(key)) == Some(value))
     }
 
-    /// Adds a credential to the subscriptions whose labels it matches, and removes it from the others. Also
-    /// re-evaluates which freezes apply to it.
+    /// Re-evaluates which subscriptions cover a credential, and which freezes apply to it.
     pub(crate) fn reevaluate_selectors(&mut self, credential: &CredentialName) {
         self.reevaluate_deferral(credential);
-        let is_outdated = |consumer: &&Consumer| {
-            let LabelSubscription { labels, named } = &consumer.by_label;
-            !labels.is_empty()
-                && !named.contains(credential)
-                && consumer.subscription.credentials.contains(credential)
-                    != self.has_labels(credential, labels)
-        };
-        let outdated: Vec<ConsumerName> =
-            self.consumers.values().filter(is_outdated).map(|consumer| consumer.name.clone()).collect();
-        for name in &outdated {
-            let Some(mut consumer) = self.consumers.get(name).cloned() else { continue };
-            let mut subscription = consumer.subscription.clone();
-            if !subscription.credentials.remove(credential) {
-                subscription.credentials.insert(credential.clone());
-            }
-            self.resubscribe(&mut consumer, subscription);
-            self.consumers.put(name.clone(), consumer);
-        }
-        if !outdated.is_empty() {
-            self.check_drains();
-            self.update_delivery_checks();
-        }
+        self.update_subscriptions_to(credential);
     }
 }

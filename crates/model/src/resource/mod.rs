@@ -24,6 +24,7 @@ pub mod sign_in;
 pub mod signals;
 pub mod store;
 pub mod target;
+pub mod teams;
 pub mod template;
 mod version;
 
@@ -116,7 +117,7 @@ impl State {
                 .get(&name.parse().ok()?)
                 .map(|identity| vec![ChangeScope::Identity(&identity.name)]),
             ResourceKind::Target => {
-                self.targets.get(&name.parse().ok()?).map(|target| vec![ChangeScope::Target(&target.name)])
+                self.targets.get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a target")])
             }
             ResourceKind::Store => {
                 self.stores.get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a store")])
@@ -144,7 +145,7 @@ impl State {
                 self.sign_ins.get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a way to sign in")])
             }
             ResourceKind::Freeze => {
-                self.freezes.get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a freeze")])
+                self.freezes.get(&name.parse().ok()?).map(|freeze| self.scopes_of_freeze(&freeze.name))
             }
             ResourceKind::Template => {
                 self.templates.get(&name.parse().ok()?).map(|template| Apply::scopes(template, self))

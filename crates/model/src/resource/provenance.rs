@@ -21,7 +21,7 @@ use crate::{
     level::Level,
     name::{CredentialName, StoreName, TargetName},
     outcome::{CommandEffect, CommandOutcome},
-    resource::{store::Store, target::Target},
+    resource::{store::Store, target::Target, teams::matches_pattern},
     table::{Row, Table},
 };
 
@@ -153,10 +153,7 @@ impl State {
     /// Whether an admin lets operators put any content at this path.
     #[must_use]
     pub fn is_path_offered(&self, store: &StoreName, path: &str) -> bool {
-        let matches = |pattern: &str| match pattern.strip_suffix('*') {
-            Some(prefix) => path.starts_with(prefix) && !path.contains("..") && !path.contains('%'),
-            None => path == pattern,
-        };
+        let matches = |pattern: &str| matches_pattern(pattern, path);
         self.is_store_approved(store)
             && (self.level() < Level::FIFTH
                 || self.operator_paths(store).is_some_and(|list| list.split(' ').any(matches)))

@@ -8,15 +8,16 @@ use crate::{
     Actor, State,
     access::{
         scope::ChangeScope,
-        token::{Role, Token},
+        token::{IssueToken, Role, ScopedRole, Token, TokenTerms},
     },
     apply::{Apply, check, put_if_changed, refuse},
     caps,
     level::Level,
     name::SignInName,
     outcome::{CommandEffect, CommandOutcome},
-    refusal::Code,
+    refusal::{Code, Refusal},
     sealed::Ciphertext,
+    stored,
     table::Row,
     time::Span,
 };
@@ -34,7 +35,7 @@ pub struct SignIn {
     pub name_claim: String,
     /// The claim that lists their groups.
     pub groups_claim: String,
-    /// The role of each group. A member of several gets the first of admin, operator, approver and auditor.
+    /// The role of each group. A member of several unlimited ones gets the first of admin, operator, approver and auditor.
     pub roles: BTreeMap<String, Role>,
     /// The lifetime of a sign-in session.
     pub lasts: Span,
@@ -45,6 +46,16 @@ pub struct SignIn {
     pub client_secret: Option<Ciphertext>,
     /// The only flow that the client may use. `None` allows both.
     pub flow: Option<SignInFlow>,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub limits: Vec<GroupLimits>,
+}
+
+/// The environments and owners within which a group has its role. A group may have several such entries.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupLimits {
+    pub group: String,
+    pub environments: Vec<String>,
+    pub owners: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,7 +102,65 @@ impl SignIn {
         groups.into_iter().filter_map(|group| self.roles.get(group)).min().copied()
     }
 
-    /// Revokes the sessions of this sign-in, except those to which `successor` still gives their role.
+    /// Returns the role of each limited group, and the first role of the other groups. The list is empty if that first
+    /// role says everything.
+    #[must_use]
+    pub fn scoped_roles(&self, groups: &[impl AsRef<str>]) -> Vec<ScopedRole> {
+        let groups = || groups.iter().map(AsRef::as_ref);
+        let is_limited = |group: &str| self.limits.iter().any(|limits| limits.group == group);
+        let unlimited = self.role_for_groups(groups().filter(|group| !is_limited(group)));
+        let limits = self.limits.iter().filter(|limits| groups().any(|group| group == limits.group));
+        let mut roles = Vec::from_iter(limits.filter_map(|GroupLimits { group, environments, owners }| {
+            let role = *self.roles.get(group).filter(|role| Some(**role) != unlimited)?;
+            Some(ScopedRole { role, environments: environments.clone(), owners: owners.clone() })
+        }));
+        if roles.is_empty() || unlimited == Some(Role::Admin) {
+            return Vec::new();
+        }
+        roles.extend(unlimited.map(|role| ScopedRole { role, environments: Vec::new(), owners: Vec::new() }));
+        roles.sort();
+        roles.dedup();
+        roles
+    }
+
+    /// Whether a member of these groups has all the access of this session.
+    #[must_use]
+    pub fn still_grants(&self, session: &Token, groups: &[impl AsRef<str>]) -> bool {
+        session.roles().iter().all(|held| {
+            let mut groups = groups.iter().map(AsRef::as_ref);
+            groups.any(|group| {
+                let limits = self.scoped_roles(&[group]);
+                self.roles.get(group) == Some(&held.role) && (limits.is_empty() || limits.contains(held))
+            })
+        })
+    }
+
+    fn check_limits(&self) -> Result<(), Refusal> {
+        check::max_count("limits", self.limits.len(), caps::MAX_LIST_ENTRIES)?;
+        for GroupLimits { group, environments, owners } in &self.limits {
+            let problem = match self.roles.get(group) {
+                None => "which is not in `roles`",
+                Some(Role::Operator | Role::Approver) if environments.is_empty() && owners.is_empty() => {
+                    "without `owners` or `environments`"
+                }
+                Some(Role::Operator | Role::Approver) => "",
+                Some(_) => "but only operators and approvers can be limited",
+            };
+            if !problem.is_empty() {
+                return refuse(
+                    Code::InvalidRequest,
+                    format!("`limits` names the group `{group}`, {problem}"),
+                );
+            }
+            for (field, texts) in [("limits.environments", environments), ("limits.owners", owners)] {
+                check::max_count(field, texts.len(), caps::MAX_LIST_ENTRIES)?;
+                texts.iter().try_for_each(|text| check::required_text(field, text, Code::TextRequired))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Revokes the sessions of this sign-in, except those to which `successor` still gives their access.
     fn revoke_sessions(&self, state: &mut State, successor: Option<&Self>) {
         if state.level() < Level::FIFTH {
             return;
@@ -103,14 +172,47 @@ impl SignIn {
         });
         let keeps_role = |token: &Token| {
             successor.is_some_and(|new| {
-                new.roles == self.roles
-                    || token.groups().iter().any(|group| new.roles.get(group) == Some(&token.role))
+                (new.roles == self.roles && new.limits == self.limits)
+                    || new.still_grants(token, token.groups())
             })
         };
         let issued_by = self.object();
         state.revoke_live_tokens(|token| {
             token.is_exchanged() && token.issued_by == issued_by && !keeps_role(token)
         });
+    }
+}
+
+impl State {
+    /// The roles of a new session, if the sign-in `issuer` limits one of its groups. They are computed here, because the
+    /// sign-in may have changed since the node read it.
+    pub(crate) fn scoped_roles_of_session(
+        &self,
+        issuer: &str,
+        session: &IssueToken,
+    ) -> Result<Vec<ScopedRole>, Refusal> {
+        let (Some(name), TokenTerms::SignedIn { groups, .. }) =
+            (issuer.strip_prefix("sign-in/"), &session.terms)
+        else {
+            return Ok(Vec::new());
+        };
+        if self.level() < Level::SIXTH {
+            return Ok(Vec::new());
+        }
+        match name.parse().ok().and_then(|name| self.sign_ins.get(&name)) {
+            Some(sign_in) if sign_in.limits.is_empty() => Ok(Vec::new()),
+            Some(sign_in)
+                if sign_in.role_for_groups(groups.iter().map(String::as_str)) == Some(session.role) =>
+            {
+                Ok(sign_in.scoped_roles(groups))
+            }
+            Some(_) | None => {
+                let message = format!(
+                    "sign-in `{name}` has just changed, or too many of the person's groups have a role: try again"
+                );
+                refuse(Code::Conflict, message)
+            }
+        }
     }
 }
 
@@ -136,7 +238,10 @@ impl Apply for PutSignIn {
     fn detail(&self) -> String {
         let roles: Vec<_> =
             self.roles.iter().map(|(group, role)| format!("{group} is {}", role.as_str())).collect();
-        format!("{}: {}", self.issuer, roles.join(", "))
+        let limits = self.limits.iter().map(|GroupLimits { group, environments, owners }| {
+            format!("; {group} is limited to {}", [owners.as_slice(), environments].concat().join(" "))
+        });
+        format!("{}: {}{}", self.issuer, roles.join(", "), String::from_iter(limits))
     }
 
     fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
@@ -166,6 +271,7 @@ impl Apply for PutSignIn {
                 return refuse(Code::OutOfRange, message);
             }
         }
+        self.check_limits()?;
         state.check_data_key_usable(self.client_secret.as_ref())?;
         let client_secret = self.client_secret.as_ref().or(self.stored_secret(state)).cloned();
         if let Some(old) = state.sign_ins.get(&self.name).cloned() {

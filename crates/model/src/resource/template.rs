@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Actor, State,
-    access::scope::ChangeScope,
+    access::scope::{ChangeScope, TargetUse},
     apply::{Apply, check, put_if_changed, refuse, truncate_str},
     caps,
     features::hooks::{self, CoreEvent},
@@ -210,7 +210,7 @@ impl Apply for PutLeaseTemplate {
 
     fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
         let identities = self.identities.iter().map(ChangeScope::Identity);
-        identities.chain([ChangeScope::Target(&self.target)]).collect()
+        identities.chain([ChangeScope::Target(&self.target, TargetUse::Everything)]).collect()
     }
 
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {

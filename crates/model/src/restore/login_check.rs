@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Actor, State,
+    access::scope::ChangeScope,
     apply::{Apply, check, refuse, truncate_str},
     caps,
     evidence::KeyRights,
@@ -120,6 +121,16 @@ impl Apply for RecordBackupCompleted {
 impl Apply for RecordLoginChecks {
     fn object(&self) -> String {
         format!("{} versions", self.login_checks.len())
+    }
+
+    fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
+        let stores = self.stores.iter().map(|result| &result.credential);
+        self.login_checks
+            .iter()
+            .map(|result| &result.credential)
+            .chain(stores)
+            .map(ChangeScope::Credential)
+            .collect()
     }
 
     fn detail(&self) -> String {

@@ -410,6 +410,7 @@ impl State {
             self.update_provenance(self.plan_removal(resource.clone()));
         }
         self.remove_row(kind, name);
+        self.remove_teams(&resource);
         self.remove_generation(&resource);
     }
 

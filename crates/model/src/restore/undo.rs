@@ -118,7 +118,9 @@ impl State {
             }
             let has_other_labels =
                 is_old && earlier.labels.get_by_text(&resource) != self.labels.get_by_text(&resource);
+            let has_other_teams = is_old && earlier.teams_of(&resource) != self.teams_of(&resource);
             match result {
+                Ok(None) if has_other_teams => summary.kept.push((resource, PARTLY.to_owned())),
                 Ok(None) if has_other_labels => summary.kept.push((resource, LABELS_KEPT.to_owned())),
                 Ok(None) => summary.undone.push(resource),
                 Ok(Some(reason)) => summary.kept.push((resource, reason.to_owned())),

@@ -22,6 +22,7 @@ use tonic::metadata::MetadataMap;
 
 use super::{
     bearer_token::BearerToken,
+    permission::Action,
     scope::{ScopedToken, TokenScope},
 };
 use crate::{
@@ -47,7 +48,10 @@ const FIRST_TOKEN_TIMEOUT: Duration = Duration::from_secs(4);
 pub struct Caller {
     pub token: TokenName,
     pub principal: String,
+    /// The role in which the caller acts.
     pub role: Role,
+    /// All roles of a person who has different ones in different teams.
+    scoped_roles: Vec<Role>,
     /// The consumer that the token acts for.
     pub consumer: Option<ConsumerName>,
     /// The identity for which the caller may hold leases.
@@ -69,6 +73,7 @@ impl Caller {
             token: token.name.clone(),
             principal: token.principal.clone(),
             role: token.role,
+            scoped_roles: token.scoped_roles.iter().map(|scoped| scoped.role).collect(),
             consumer: token.consumer.clone(),
             identity: token.acting_identity().cloned(),
             issued: token.issued,
@@ -87,6 +92,7 @@ impl Caller {
             principal: name.to_string(),
             token: name,
             role: Role::Scanner,
+            scoped_roles: Vec::new(),
             consumer: None,
             identity: None,
             issued: Time(0),
@@ -96,6 +102,12 @@ impl Caller {
             hash: [0; 32],
             is_external: true,
         }
+    }
+
+    /// The caller's first role that may perform the action, or else the current one.
+    #[must_use]
+    pub fn role_for(&self, action: Action) -> Role {
+        self.scoped_roles.iter().copied().find(|role| action.roles().contains(role)).unwrap_or(self.role)
     }
 
     /// Fails if the token has expired, was revoked, or was replaced by another token with the same name.

@@ -18,7 +18,8 @@ macro_rules! actions {
                 match self { $(Self::$name => $text,)* }
             }
 
-            pub(crate) const fn roles(self) -> &'static [Role] {
+            #[must_use]
+            pub const fn roles(self) -> &'static [Role] {
                 match self { $(Self::$name => &[$(Role::$role),*],)* }
             }
         }

@@ -233,20 +233,15 @@ impl ApiCall {
     /// Refuses a command outside the environments or owners that the caller's token is limited to.
     pub(crate) fn check_token_scope(&self, state: &State, command: &Command) -> Result<(), CallError> {
         let token = state.tokens().get(&self.caller.token);
-        let Some((token, out_of_scope)) =
-            token.and_then(|token| Some((token, state.scope_violation(token, command)?)))
-        else {
-            return Ok(());
-        };
-        let limits = [("environments", &token.environments), ("owners", &token.owners)];
-        let limits = limits.into_iter().filter(|(_, list)| !list.is_empty());
-        let limits = limits.map(|(kind, list)| format!("{kind} {}", list.join(", "))).collect::<Vec<_>>();
-        let message = format!(
-            "token `{}` is limited to {}, and this changes {out_of_scope}",
-            token.name,
-            limits.join(" and ")
-        );
-        Err(CallError::refused(Code::PermissionDenied, message))
+        match token.and_then(|token| state.scope_violation(token, self.permitted_roles(), command)) {
+            Some(message) => Err(CallError::refused(Code::PermissionDenied, message)),
+            None => Ok(()),
+        }
+    }
+
+    /// The roles that may make this call.
+    pub(crate) const fn permitted_roles(&self) -> &'static [Role] {
+        self.action.roles()
     }
 
     pub fn respond<T>(&self, result: Result<T, CallError>) -> Result<Response<T>, Status> {

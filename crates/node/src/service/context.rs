@@ -175,7 +175,7 @@ impl ServiceContext {
         if self.shutdown.is_cancelled() {
             return Err(CallError::ShuttingDown.to_status(&request_id));
         }
-        let caller = match self.authenticator.authenticate(metadata).await {
+        let mut caller = match self.authenticator.authenticate(metadata).await {
             Ok(caller) => caller,
             Err(AuthenticationError { actor, error }) => {
                 return Err(self.error_status(&request_id, &actor, presumed, "", &error));
@@ -183,6 +183,7 @@ impl ServiceContext {
         };
         trace::record_actor(&caller.principal);
         let action = action_of.map_or(presumed, |action_of| action_of(&caller));
+        caller.role = caller.role_for(action);
         let is_read = action == Action::Read || extensions.get::<ReadOnlyRequest>().is_some();
         let limit = if is_read { &self.read_limit } else { &self.write_limit };
         let slot = limit.acquire().await.map_err(|error| error.to_status(&request_id))?;

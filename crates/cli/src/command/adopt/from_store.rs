@@ -53,6 +53,7 @@ pub async fn run(app: &App, args: &AdoptArgs, store: &str) -> CommandResult {
     }
     let mut planned = plan_adoptions(app, args, &mut inventory.accounts, names_in_use(app).await?)?;
     explain_consequences(app, &client, args, &planned).await;
+    name_readers(app, &client, &planned).await?;
     let yaml = planned.iter().map(|adoption| adoption.yaml.as_str()).collect::<Vec<_>>().join("---\n");
     if !args.dry_run && !planned.is_empty() {
         confirm(&app.output, args.yes, &format!("adopting the selected logins ({})", planned.len()), store)?;
@@ -167,6 +168,32 @@ async fn explain_consequences(app: &App, client: &Client, args: &AdoptArgs, plan
                 .print_note(&format!("Copies outside `{}` were not searched for.", escape_line(prefix)));
         }
     }
+}
+
+async fn name_readers(
+    app: &App,
+    client: &Client,
+    planned: &[PlannedAdoption<'_>],
+) -> Result<(), CommandError> {
+    for adoption in planned {
+        let resources = adoption.resources.clone();
+        let request = v1::ApplyRequest {
+            resources,
+            dry_run: true,
+            compare_only: true,
+            brief: true,
+            ..Default::default()
+        };
+        match client.apply_resources(request).await {
+            Ok(response) => {
+                super::print_readers(app, &Vec::from_iter(response.changes.iter().map(Into::into)))
+            }
+            // The adoption meets the same refusal, and reports it with the login.
+            Err(error) if error.refused().is_some() => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
 }
 
 async fn send_adoptions(

@@ -59,6 +59,7 @@ pub async fn run(app: &App, args: &AdoptArgs) -> CommandResult {
         return Ok(ExitKind::Done);
     }
     check_new_files(&args.dir, name, &adoption.application)?;
+    super::print_readers(app, &changes);
     apply_resources(app, &client, vec![adoption.resources]).await?;
     let exit = save_files(app, &client, &args.dir, &result, &adoption.application).await?;
     app.output.print_note("\nThe key has not changed. Restart the application like this, with its own variable for `API_KEY`:\n");

@@ -52,6 +52,7 @@ fn removing_a_resource_clears_its_labels() {
 fn a_label_subscription_tracks_label_changes() {
     let mut machine = machine();
     let by_label = PutConsumer {
+        owner: "payments".into(),
         subscription: Subscription::default(),
         labels: labels(&[("team", "payments"), ("tier", "1")]),
         ..consumer("partner", true)

@@ -13,6 +13,7 @@ use crate::{
     name::GrantId,
     outcome::CommandEffect,
     refusal::Code,
+    resource::sign_in::GroupLimits,
     resource::sign_in::SignInFlow,
     sealed::SecretLocation,
     time::{Span, Time},
@@ -168,6 +169,7 @@ fn corp() -> PutSignIn {
         keys: String::new(),
         client_secret: None,
         flow: None,
+        limits: Vec::new(),
     }
 }
 
@@ -176,16 +178,19 @@ fn a_session_ends_when_its_sign_in_no_longer_gives_its_role() {
     let mut wider = corp();
     wider.roles.insert("security".into(), Role::Approver);
     let lowered = PutSignIn { roles: [("platform".to_owned(), Role::Auditor)].into(), ..corp() };
-    let changes: [(Command, bool); 4] = [
+    let limits =
+        vec![GroupLimits { group: "platform".into(), environments: Vec::new(), owners: vec!["shop".into()] }];
+    let changes: [(Command, bool); 5] = [
         (wider.into(), false),
+        (PutSignIn { limits, ..corp() }.into(), true),
         (lowered.into(), true),
         (PutSignIn { issuer: "https://other.example".into(), ..corp() }.into(), true),
         (RemoveSignIn { name: name("corp") }.into(), true),
     ];
     for (change, ends_session) in changes {
         let mut machine = machine();
-        machine.ok(corp());
         for provider in ["corp", "other"] {
+            machine.ok(PutSignIn { name: name(provider), ..corp() });
             let session = IssueToken {
                 principal: provider.into(),
                 terms: TokenTerms::SignedIn { account: None, groups: vec!["platform".into()] },

@@ -10,6 +10,7 @@ use crate::{
     level::Level,
     name::GrantId,
     refusal::Code,
+    resource::teams::{SetTeams, TeamAccess},
     time::{Span, Time},
     timing::Timing,
 };
@@ -54,7 +55,8 @@ fn a_scoped_token_changes_only_resources_in_its_scope() {
     let mut machine = machine();
     let owner = identity("orders").owner;
     let token = token(&mut machine, limited(&[&identity("orders").environment], &[&owner]));
-    let violation = |machine: &Machine, command: Command| machine.state.scope_violation(&token, &command);
+    let violation =
+        |machine: &Machine, command: Command| machine.state.scope_violation(&token, &Role::ALL, &command);
     let within: [Command; 4] = [
         identity("orders").into(),
         identity("new").into(),
@@ -73,7 +75,17 @@ fn a_scoped_token_changes_only_resources_in_its_scope() {
         starts: None,
         without_approver: false,
     };
-    assert_eq!(violation(&machine, request.clone().into()), None, "everything at the target is theirs");
+    assert!(
+        violation(&machine, request.clone().into()).is_some(),
+        "its credentials do not make the target theirs"
+    );
+    let team = TeamAccess {
+        environment: identity("orders").environment,
+        break_glass_roles: vec!["reader".into()],
+        ..TeamAccess::of_owner(&owner)
+    };
+    machine.ok(SetTeams { resource: "target/db".into(), teams: vec![team] });
+    assert_eq!(violation(&machine, request.into()), None);
     let own_certificate = RecordCertificate {
         serial: "4f0c".parse().unwrap(),
         name: name("ops"),

@@ -199,7 +199,7 @@ fn a_scoped_token_can_sign_only_with_credentials_in_its_scope() {
             subscription: subscription.clone(),
             ..signed_with(credential)
         };
-        machine.state.scope_violation(&token, &put.into())
+        machine.state.scope_violation(&token, &Role::ALL, &put.into())
     };
     assert_eq!(violation("orders-db"), None);
     assert!(violation("theirs").unwrap().contains("`theirs`"));

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Actor, State,
-    access::scope::ChangeScope,
+    access::scope::{ChangeScope, TargetUse},
     apply::{Apply, check, refuse},
     caps,
     level::Level,
@@ -76,7 +76,7 @@ impl Apply for SealEnvelope {
     }
 
     fn scopes<'a>(&'a self, _: &'a State) -> Vec<ChangeScope<'a>> {
-        vec![ChangeScope::Target(&self.target)]
+        vec![ChangeScope::Target(&self.target, TargetUse::BreakGlass(&self.role))]
     }
 
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {

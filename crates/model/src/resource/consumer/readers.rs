@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Consumer, PutConsumer};
+use super::{Consumer, PutConsumer, Subscriber};
 use crate::{
     State,
     access::token::{Token, TokenTerms},
@@ -37,9 +37,7 @@ impl Consumer {
     /// Whether its subscription lists the credential by name.
     #[must_use]
     pub fn lists_credential(&self, credential: &CredentialName) -> bool {
-        let by_label = &self.by_label;
-        let named = if by_label.labels.is_empty() { &self.subscription.credentials } else { &by_label.named };
-        named.contains(credential)
+        Subscriber::from(self).named.contains(credential)
     }
 
     pub(crate) fn may_read(&self, credential: &Credential) -> bool {

@@ -95,7 +95,7 @@ pub async fn sign_out(context: &ServiceContext, name: TokenName) -> Result<(), C
     revoke_session(context, principal, name, "signed out").await
 }
 
-/// Returns the person's sessions of this sign-in whose role none of their current groups gives.
+/// Returns the person's sessions of this sign-in that have access which their current groups do not give.
 fn outdated_sessions(state: &State, config: &SignIn, claims: &Value) -> Result<Vec<TokenName>, CallError> {
     let address = claims::read_address(config, claims)?;
     let principal = claims::read_account(config, claims, address)
@@ -109,7 +109,7 @@ fn outdated_sessions(state: &State, config: &SignIn, claims: &Value) -> Result<V
         .filter(|token| {
             token.issued_by == issued_by && token.principal == principal && token.is_live(state.now())
         })
-        .filter(|token| !groups.iter().any(|group| config.roles.get(*group) == Some(&token.role)))
+        .filter(|token| !config.still_grants(token, &groups))
         .map(|token| token.name.clone())
         .collect())
 }

@@ -11,6 +11,7 @@ mod notes;
 mod pending_changes;
 mod permissions;
 mod plan;
+mod readers;
 mod route_check;
 mod routes;
 mod simulation;
@@ -72,10 +73,11 @@ pub(super) async fn apply(call: &ApiCall, request: v1::ApplyRequest) -> Result<v
         &mut notes,
     )?;
     permissions::add_notes([&before, &simulation.after], &planned, dry_run, &mut notes);
+    readers::add_notes([&before, &simulation.after], &planned, dry_run, &mut notes);
     let mut notes = target_checks::check_targets(call, &before, &simulation, &planned, notes).await?;
     store_checks::check_stores(call, &simulation, &planned, &mut notes).await?;
     if dry_run {
-        let effects = simulation.effects_with_labels().collect();
+        let effects = simulation.effects_with_follow_ups().collect();
         return build_response(
             call,
             planned,
@@ -121,8 +123,9 @@ async fn compare(
     let planned = plan_changes(call, &before, resources, SecretUse::Ignore).await?;
     let simulation = simulate_on_state(call, &before, &planned).await?;
     let (effects, mut notes) =
-        (simulation.effects_with_labels().collect(), vec![notes::ChangeNotes::default(); planned.len()]);
+        (simulation.effects_with_follow_ups().collect(), vec![notes::ChangeNotes::default(); planned.len()]);
     permissions::add_notes([&before, &simulation.after], &planned, dry_run, &mut notes);
+    readers::add_notes([&before, &simulation.after], &planned, dry_run, &mut notes);
     build_response(call, planned, effects, notes, (!brief).then_some([&before, &simulation.after]))
 }
 
@@ -167,7 +170,7 @@ fn build_response(
 }
 
 /// Plans against the local state if possible, because the model validates every command again on commit. The current
-/// state is needed only for refusals, dry runs, operators, targets, changed timings and omitted review dates.
+/// state is needed only for refusals, dry runs, operators, targets, teams, changed timings and omitted review dates.
 async fn plan_request(
     call: &ApiCall,
     resources: Vec<v1::Resource>,
@@ -183,7 +186,10 @@ async fn plan_request(
     let omits_review_date = resources.iter().any(|resource| {
         matches!(&resource.kind, Some(v1::resource::Kind::Identity(identity)) if identity.review_by_ms == 0)
     });
+    let declares_teams =
+        resources.iter().any(|resource| matches!(document::teams::declared(resource), Ok(Some(_))));
     if !must_be_current
+        && !declares_teams
         && !omits_review_date
         && let Ok(planned) = plan_changes(call, &local, resources.clone(), SecretUse::Seal).await
         && !planned.iter().any(needs_current)

@@ -154,7 +154,7 @@ pub(crate) fn find_readable_credential<'a>(
             })
             .ok_or_else(|| {
                 let message = format!(
-                    "credential `{name}` is not covered by the subscription: check its name, and the consumer's `subscription`"
+                    "credential `{name}` is not covered by the subscription: check its name, and the consumer's `subscription` and `owner`"
                 );
                 CallError::refused(Code::PermissionDenied, message)
             });

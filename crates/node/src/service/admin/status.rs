@@ -126,6 +126,7 @@ fn restoration_status(state: &State) -> Option<v1::Restoration> {
         backup_entry: restore.backup.sequence,
         ledger_entry: restore.ledger.sequence,
         accepted_loss: restore.accepted_loss.clone(),
+        rehearsal: restore.is_rehearsal,
         ..login_check_summary(state)
     })
 }

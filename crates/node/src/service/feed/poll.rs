@@ -112,6 +112,10 @@ pub async fn get_snapshot(call: &ApiCall, view: &FeedView) -> Result<(v1::Snapsh
 
 /// Lets a reader detect that its subscription changed between polls.
 fn subscription_digest(subscription: &Subscription) -> String {
-    let text = format!("{subscription:?}");
+    // Nodes of earlier releases compute the same text, as long as nothing is excluded.
+    let Subscription { all, credentials, targets, excluded } = subscription;
+    let mut text =
+        format!("Subscription {{ all: {all}, credentials: {credentials:?}, targets: {targets:?} }}");
+    text.extend(excluded.iter().map(|name| format!(" {name}")));
     hex::encode(&Sha256::digest(text)[..8])
 }

@@ -276,6 +276,7 @@ pub(super) fn sign_in() -> PutSignIn {
         keys: "{}".into(),
         client_secret: None,
         flow: None,
+        limits: Vec::new(),
     }
 }
 

@@ -5,7 +5,10 @@ use serde::{Deserialize, Serialize};
 use super::{Leak, LeakEscalation, SecretStatus};
 use crate::{
     Actor, State,
-    access::{scope::ChangeScope, token::Token},
+    access::{
+        scope::{ChangeScope, TargetUse},
+        token::{Role, Token},
+    },
     apply::{Apply, join_with_spaces},
     caps,
     features::leaks::fingerprint::{FingerprintMatch, LeakSubject},
@@ -191,13 +194,16 @@ impl State {
     /// Whether the holder of `token` may learn of this match and report it.
     #[must_use]
     pub fn is_leak_in_scope(&self, token: &Token, found: &FingerprintMatch) -> bool {
-        token.is_unlimited() || self.describe_if_out_of_scope(token, &self.scope_of_leak(found)).is_none()
+        self.find_violation(token, &[Role::Operator], &[self.scope_of_leak(found)]).is_none()
     }
 
     fn scope_of_leak<'a>(&'a self, found: &'a FingerprintMatch) -> ChangeScope<'a> {
         match (self.leaked_identity(found), self.leaked_target(found)) {
             (Some(identity), _) => ChangeScope::Identity(&identity.name),
-            (None, Some(target)) if self.leaked_credential(found).is_none() => ChangeScope::Target(target),
+            (None, Some(target)) if self.leaked_credential(found).is_none() => {
+                let role = self.leaked_grant(found).map(|grant| TargetUse::BreakGlass(&grant.role));
+                ChangeScope::Target(target, role.unwrap_or(TargetUse::Everything))
+            }
             (None, _) => ChangeScope::Shared("a secret that belongs to no identity"),
         }
     }

@@ -31,6 +31,7 @@ fn corp() -> SignIn {
         keys: String::new(),
         client_secret: None,
         flow: None,
+        limits: Vec::new(),
     }
 }
 
@@ -51,6 +52,7 @@ async fn sign_in_with_claims(
 ) -> Result<(String, ExchangedToken), String> {
     let spec = token_spec(node, config, &claims)?;
     let principal = spec.principal.clone();
+    node.cluster.apply("test", config.clone().into()).unwrap();
     Ok((principal, issue_token(&node.context, "sign-in/corp".to_owned(), spec).await.unwrap()))
 }
 

@@ -2,6 +2,7 @@
 
 use model::{
     State,
+    access::scope::{ChangeScope, TargetUse},
     command::{Command, PutCredential},
     features::leaks::fingerprint::EndedValue,
     refusal::Code,
@@ -52,7 +53,9 @@ pub(super) fn check(
             call.record_object(change.kind.as_str(), &change.name);
             CallError::refused(Code::PermissionDenied, message)
         };
-        if let Some(reason) = login_takeover_reason(call, before, change.verified_username.as_deref(), put) {
+        if let Some(reason) =
+            login_takeover_reason(call, [before, after], change.verified_username.as_deref(), put)
+        {
             return Err(denied(reason));
         }
         let Some((adopt, credential)) = put.adopt.as_ref().zip(after.credentials().get(&put.name)) else {
@@ -153,10 +156,10 @@ fn ended_value_error(call: &ApiCall, change: &PlannedChange, origin: &str) -> Ca
     CallError::refused(Code::InvalidRequest, message)
 }
 
-/// Refuses to let a limited token take over a login that no credential owns yet, because it may belong to another team.
+/// Refuses to let a limited token take over a login without its password, unless an admin has given it to the team.
 fn login_takeover_reason(
     call: &ApiCall,
-    before: &State,
+    [before, after]: [&State; 2],
     verified_username: Option<&str>,
     put: &PutCredential,
 ) -> Option<String> {
@@ -165,12 +168,10 @@ fn login_takeover_reason(
     let is_owned = |user: &str| {
         verified_username == Some(user) || old.is_some_and(|old| old.strategy.usernames().contains(&user))
     };
-    let user = put.strategy.usernames().into_iter().find(|user| !is_owned(user))?;
-    (!before.is_target_in_scope(token, &put.target)).then(|| {
-        format!(
-            "token `{}` is limited, and `{user}` at target `{}` may belong to someone else: provide its password as `adoptPassword`, \
-             or let an unlimited operator declare it",
-            token.name, put.target
-        )
-    })
+    let identity = after.identities().get(&put.identity)?;
+    let users = put.strategy.usernames().into_iter().filter(|user| !is_owned(user));
+    let scopes = users.map(|user| ChangeScope::Target(&put.target, TargetUse::User(Some(identity), user)));
+    let scopes = Vec::from_iter([ChangeScope::Declared(identity)].into_iter().chain(scopes));
+    // An unchanged credential of another team may be part of the request.
+    (scopes.len() > 1).then(|| before.find_violation(token, call.permitted_roles(), &scopes)).flatten()
 }

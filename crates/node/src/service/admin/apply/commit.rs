@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::{
     MAX_CONCURRENT_PROPOSALS, PlannedChange, permissions,
     route_check::Operator,
-    simulation::{ExpectedChange, effect_with_labels, simulate_on_state},
+    simulation::{ExpectedChange, effect_with_follow_up, simulate_on_state},
 };
 use crate::{
     error::CallError,
@@ -132,7 +132,7 @@ async fn commit_plan(
     Ok(())
 }
 
-/// Commits the command, if it changes anything, and then the labels. Unless this is the request's only command, a
+/// Commits the command, if it changes anything, and then the labels and teams. Unless this is the request's only command, a
 /// failure must not claim that nothing was changed.
 async fn propose_change(
     call: &ApiCall,
@@ -143,15 +143,14 @@ async fn propose_change(
     progress: &mut Progress,
 ) -> Result<(), CallError> {
     let command = expected.spec_changed.then(|| command.clone());
-    let labels = change.labels.clone().filter(|_| expected.labels_changed).map(Command::from);
-    for command in command.into_iter().chain(labels) {
+    for command in command.into_iter().chain(expected.follow_ups.iter().cloned()) {
         // The precondition guards only the first command, which then advances the generation.
         let generation = change.precondition().filter(|_| !progress.is_begun);
         let outcome = call.propose_if(Conditions { generation, basis }, command).await.map_err(|error| {
             call.record_object(change.kind.as_str(), &change.name);
             if is_only_command && !progress.is_begun { error } else { error.after_partial_commit() }
         })?;
-        progress.effect = effect_with_labels(progress.effect.clone(), outcome != CommandEffect::Unchanged);
+        progress.effect = effect_with_follow_up(progress.effect.clone(), outcome != CommandEffect::Unchanged);
         progress.is_begun = true;
     }
     progress.is_done = true;

@@ -6,7 +6,8 @@ use super::notes::ChangeNotes;
 use super::{ApplySimulation, PlannedChange, route_check::Operator};
 use crate::{error::CallError, service::call::ApiCall};
 
-/// Checks the token's scope and, unless the caller is an admin, where secrets would go. It contacts nothing.
+/// Decides whether a caller who is not an admin may make these changes: by the token's limits, and by where secrets would
+/// go. It contacts nothing.
 pub(super) fn check(
     call: &ApiCall,
     operator: Option<&Operator<'_>>,
@@ -14,17 +15,17 @@ pub(super) fn check(
     planned: &[(PlannedChange, Command)],
     simulation: &ApplySimulation,
 ) -> Result<(), CallError> {
-    let effects = planned.iter().zip(simulation.effects_with_labels());
+    let Some(operator) = operator else { return Ok(()) };
+    // A request can fail after any kind of resource, so the state after each kind must be safe too. A resource may also
+    // belong to another resource that the same request declares.
+    let states = [before].into_iter().chain(&simulation.between_kinds).chain([&*simulation.after]);
+    let effects = planned.iter().zip(simulation.effects_with_follow_ups());
     for ((change, command), _) in effects.filter(|(_, effect)| *effect != CommandEffect::Unchanged) {
-        // A resource may belong to another resource that the same request declares.
-        for state in [before, &*simulation.after] {
+        for state in states.clone() {
             call.check_token_scope(state, command)
                 .inspect_err(|_| call.record_object(change.kind.as_str(), &change.name))?;
         }
     }
-    let Some(operator) = operator else { return Ok(()) };
-    // A request can fail after any kind of resource, so the state after each kind must be safe too.
-    let states = [before].into_iter().chain(&simulation.between_kinds).chain([&*simulation.after]);
     states
         .clone()
         .zip(states.skip(1))

@@ -9,7 +9,7 @@
 //!   otherwise test guesses.
 
 mod consumer;
-mod labels;
+mod follow_ups;
 
 use std::{collections::BTreeMap, mem};
 
@@ -19,7 +19,7 @@ use model::{
     State, caps,
     command::{
         AdoptedSecret, Command, PutCredential, PutFreeze, PutIdentity, PutLeaseTemplate, PutNotification,
-        PutPolicy, PutSignIn, PutStore, PutTarget, SetLabels,
+        PutPolicy, PutSignIn, PutStore, PutTarget,
     },
     level::Level,
     name::{CredentialName, IdentityName, StoreName, TargetName},
@@ -32,7 +32,7 @@ use policy::PolicyEngine;
 use provider_sdk::{FULL_BUILD_ADVICE, Material, notify, params::ParamError, store, target};
 use secrecy::{ExposeSecret as _, SecretString};
 
-use self::labels::set_labels_command;
+use self::follow_ups::plan_follow_ups;
 use super::findable::resolve_findable;
 use crate::{
     auth::declaration, cooperative::YieldTimer, error::CallError, service::call::ApiCall,
@@ -51,7 +51,8 @@ pub struct PlannedChange {
     pub position: String,
     pub kind: Kind,
     pub name: String,
-    pub labels: Option<SetLabels>,
+    /// The commands that set its labels and its teams, once it exists.
+    pub follow_ups: Vec<Command>,
     /// The Git file that it came from, if the request says.
     pub(super) source: Option<String>,
     pub(super) is_new: bool,
@@ -138,7 +139,8 @@ pub(super) async fn plan_changes(
     for ((kind, name), (position, resource)) in ordered {
         call.record_object(kind.as_str(), &name);
         let position = format!("{position} ({kind} `{name}`)");
-        let labels = set_labels_command(call, state, kind, &name, &resource);
+        let follow_ups = plan_follow_ups(call, state, kind, &name, &resource)
+            .map_err(|error| with_position(error.into(), &position))?;
         let (expected_generation, source) = (resource.expected_generation, resource.source.clone());
         if expected_generation.is_some() {
             crate::service::admin::resource::require_generations(state)?;
@@ -155,7 +157,7 @@ pub(super) async fn plan_changes(
             position,
             kind,
             name,
-            labels,
+            follow_ups,
             source,
             is_new,
             expected_generation,

@@ -6,6 +6,7 @@
 //!   subscription already covers it.
 //! - Content that an operator chooses goes only to their own stores and to the paths that an admin has offered, and
 //!   never takes the name of something that an admin provided.
+//! - An existing resource keeps its owner.
 //! - Every other route needs an admin.
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -207,6 +208,7 @@ impl Step<'_> {
             }
             // Nothing can sign in as a new identity until an admin allows it.
             Route::Privilege(Privilege::TaskAuthors(_)) => require(is_new, Reason::AdminOnly),
+            Route::Owner(..) => require(is_new, Reason::AdminOnly),
             Route::Subscription(_) | Route::Privilege(_) => Err(Reason::AdminOnly),
         }
     }

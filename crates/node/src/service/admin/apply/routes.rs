@@ -34,6 +34,8 @@ pub(super) enum Route<'a> {
     NotificationLogin(&'a NotificationName),
     /// A consumer that has a token reads the credentials that will match its subscription.
     Subscription(&'a ConsumerName),
+    /// The team to which the resource of this kind and name belongs.
+    Owner(&'static str, &'a str),
     Privilege(Privilege<'a>),
 }
 
@@ -61,6 +63,8 @@ pub(super) enum Place<'a> {
 pub(super) enum Privilege<'a> {
     BreakGlass(&'a TargetName),
     OperatorPaths(&'a StoreName),
+    /// The teams of the resource with this kind and name.
+    Teams(&'static str, &'a str),
     Gate(&'a ConsumerName),
     ActAsConsumer(&'a IdentityName, &'a ConsumerName),
     Authentication(&'a IdentityName),
@@ -146,6 +150,16 @@ impl<'a> Derivation<'a, '_> {
                 after.$table().changed_keys(before.$table()).filter_map(|name| state.$table().get(name))
             };
         }
+        for resource in after.teams().changed_keys(before.teams()) {
+            if let Some((noun, name)) = resource.split_once('/')
+                && noun == kind.as_str()
+            {
+                self.add_privilege(
+                    Privilege::Teams(kind.as_str(), name),
+                    Address::Teams(state.teams_of(resource)),
+                );
+            }
+        }
         match kind {
             ResourceKind::Target => scope.targets.iter().for_each(|name| self.add_target(name)),
             ResourceKind::Store => {
@@ -173,6 +187,7 @@ impl<'a> Derivation<'a, '_> {
                 }
             }),
             ResourceKind::Identity => changed!(identities).for_each(|row| {
+                self.add_owner(kind, row.name.as_str(), &row.owner);
                 self.add_privilege(Privilege::TaskAuthors(&row.name), Address::TaskAuthors(row));
                 if let Some(proof) = &row.authentication {
                     let address = Address::Authentication(proof, row.keys_from.as_deref());
@@ -188,8 +203,11 @@ impl<'a> Derivation<'a, '_> {
                 .for_each(|row| self.add_privilege(Privilege::Policy(&row.name), Address::Policy(row))),
             ResourceKind::SignIn => changed!(sign_ins)
                 .for_each(|row| self.add_privilege(Privilege::SignIn(&row.name), Address::SignIn(row))),
-            // These only decide when something happens.
-            ResourceKind::Schedule | ResourceKind::Freeze => {}
+            ResourceKind::Freeze => {
+                changed!(freezes).for_each(|row| self.add_owner(kind, row.name.as_str(), &row.owner))
+            }
+            // It only decides when something happens.
+            ResourceKind::Schedule => {}
         }
     }
 
@@ -246,6 +264,9 @@ impl<'a> Derivation<'a, '_> {
         let (state, scope, name) = (self.state, self.scope, &consumer.name);
         let is_changed = scope.consumers.contains(name);
         let is_in_scope = |credential: &&CredentialName| is_changed || scope.credentials.contains(credential);
+        if is_changed {
+            self.add_owner(ResourceKind::Consumer, name.as_str(), &consumer.owner);
+        }
         if is_changed && consumer.settings.gate {
             self.add_privilege(Privilege::Gate(name), Address::Fixed);
         }
@@ -282,6 +303,10 @@ impl<'a> Derivation<'a, '_> {
         }
     }
 
+    fn add_owner(&mut self, kind: ResourceKind, name: &'a str, owner: &'a str) {
+        self.routes.insert(Route::Owner(kind.as_str(), name), Address::Owner(owner));
+    }
+
     fn add_privilege(&mut self, privilege: Privilege<'a>, address: Address<'a>) {
         self.routes.insert(Route::Privilege(privilege), address);
     }
@@ -292,6 +317,7 @@ impl Route<'_> {
     pub(super) fn object(&self) -> (&'static str, &str) {
         match *self {
             Self::Values(name, _) => ("credential", name.as_str()),
+            Self::Owner(kind, name) | Self::Privilege(Privilege::Teams(kind, name)) => (kind, name),
             Self::TargetLogin(name) | Self::Privilege(Privilege::BreakGlass(name)) => {
                 ("target", name.as_str())
             }
@@ -341,6 +367,7 @@ impl fmt::Display for Route<'_> {
                 f.write_str("would use access that the caller has not supplied")
             }
             Self::Subscription(_) => f.write_str("has a token, and would read more secrets"),
+            Self::Owner(..) => f.write_str("would move to another `owner`"),
             Self::Privilege(privilege) => f.write_str(privilege.effect()),
         }
     }
@@ -351,6 +378,7 @@ impl Privilege<'_> {
         match self {
             Self::BreakGlass(_) => "would allow more break-glass without an approver",
             Self::OperatorPaths(_) => "would offer other paths to operators",
+            Self::Teams(..) => "would have other `teams` or `otherOwners`",
             Self::Gate(_) => "would act on behalf of workloads, as a gate",
             Self::ActAsConsumer(..) => "would issue its tokens to the workloads of its `identity`",
             Self::Authentication(_) => "would accept other proofs, which obtain its leases",

@@ -19,7 +19,8 @@ pub(super) struct ApplySimulation {
 pub(super) struct ExpectedChange {
     /// Also true if an admin approves an unchanged declaration by applying it.
     pub spec_changed: bool,
-    pub labels_changed: bool,
+    /// The labels and teams that change.
+    pub follow_ups: Vec<Command>,
 }
 
 impl ApplySimulation {
@@ -27,16 +28,18 @@ impl ApplySimulation {
         self.expected
     }
 
-    /// The outcome for each resource, including its labels.
-    pub(super) fn effects_with_labels(&self) -> impl Iterator<Item = CommandEffect> {
+    /// The outcome for each resource, including its labels and teams.
+    pub(super) fn effects_with_follow_ups(&self) -> impl Iterator<Item = CommandEffect> {
         let outcomes = self.outcomes.iter().zip(&self.expected);
-        outcomes.map(|(outcome, expected)| effect_with_labels(outcome.clone(), expected.labels_changed))
+        outcomes.map(|(outcome, expected)| {
+            effect_with_follow_up(outcome.clone(), !expected.follow_ups.is_empty())
+        })
     }
 }
 
-/// A change of labels alone counts as a change.
-pub(super) fn effect_with_labels(outcome: CommandEffect, labels_changed: bool) -> CommandEffect {
-    if labels_changed && outcome == CommandEffect::Unchanged { CommandEffect::Changed } else { outcome }
+/// A change of labels or teams alone counts as a change.
+pub(super) fn effect_with_follow_up(outcome: CommandEffect, has_changed: bool) -> CommandEffect {
+    if has_changed && outcome == CommandEffect::Unchanged { CommandEffect::Changed } else { outcome }
 }
 
 /// Applies the commands to a copy of the state, with the same code and refusals as a commit. The local state may be
@@ -57,7 +60,7 @@ pub(super) async fn simulate_apply(
     Ok((current, simulation))
 }
 
-/// Validates a request that only changes identities. No other resource or system can be affected, so an admin's request needs
+/// Validates a request that only changes identities, and moves none to another team. No other resource or system can be affected, so an admin's request needs
 /// no copy of the state. Returns `None` for any other request, and if anything is invalid.
 pub(super) fn validate_identities(
     call: &ApiCall,
@@ -66,10 +69,11 @@ pub(super) fn validate_identities(
 ) -> Option<Vec<ExpectedChange>> {
     let now = call.now().max(state.now());
     let validate = |(change, command): &(PlannedChange, Command)| {
-        let is_valid = change.labels.is_none()
+        let is_valid = change.follow_ups.is_empty()
             && change.expected_generation.is_none()
-            && matches!(command, Command::PutIdentity(put) if put.validate(state, now) == Ok(CommandEffect::Changed));
-        is_valid.then_some(ExpectedChange { spec_changed: true, labels_changed: false })
+            && matches!(command, Command::PutIdentity(put) if put.validate(state, now) == Ok(CommandEffect::Changed)
+                && state.identities().get(&put.name).is_none_or(|old| old.has_same_team(put)));
+        is_valid.then_some(ExpectedChange { spec_changed: true, follow_ups: Vec::new() })
     };
     planned.iter().map(validate).collect()
 }
@@ -100,13 +104,15 @@ pub(super) async fn simulate_on_state(
         let provenances = state.provenances().digest();
         let outcome = state.simulate(at, &actor, command).map_err(refused)?;
         let is_approved = state.level() >= Level::FIFTH && state.provenances().digest() != provenances;
-        let labels = change.labels.clone().map(|set| state.simulate(at, &actor, &set.into()));
+        let mut follow_ups = Vec::new();
+        for follow_up in &change.follow_ups {
+            if state.simulate(at, &actor, follow_up).map_err(refused)? != CommandEffect::Unchanged {
+                follow_ups.push(follow_up.clone());
+            }
+        }
         expected.push(ExpectedChange {
             spec_changed: outcome != CommandEffect::Unchanged || is_approved,
-            labels_changed: labels
-                .transpose()
-                .map_err(refused)?
-                .is_some_and(|set| set != CommandEffect::Unchanged),
+            follow_ups,
         });
         outcomes.push(outcome);
         yield_timer.yield_if_due().await;

@@ -4,10 +4,10 @@ use v1::watch_resources_response::Event;
 
 use super::*;
 
-fn owned_by(owner: &str, expected_generation: Option<u64>) -> v1::Resource {
+fn with_purpose(purpose: &str, expected_generation: Option<u64>) -> v1::Resource {
     let mut resource = v1::Resource { expected_generation, ..identity() };
     if let Some(v1::resource::Kind::Identity(identity)) = &mut resource.kind {
-        identity.owner = owner.to_owned();
+        identity.purpose = purpose.to_owned();
     }
     resource
 }
@@ -26,13 +26,13 @@ fn reason(status: &tonic::Status) -> String {
 #[tokio::test]
 async fn an_update_from_a_stale_generation_is_refused_and_changes_nothing() {
     let node = TestNode::start_upgraded();
-    assert_eq!(put(&node, owned_by("a", Some(0))).await.unwrap(), 1);
-    assert_eq!(put(&node, owned_by("b", Some(1))).await.unwrap(), 2);
-    for (owner, stale) in [("c", 0), ("c", 1), ("b", 1)] {
-        assert_eq!(reason(&put(&node, owned_by(owner, Some(stale))).await.unwrap_err()), "conflict");
+    assert_eq!(put(&node, with_purpose("a", Some(0))).await.unwrap(), 1);
+    assert_eq!(put(&node, with_purpose("b", Some(1))).await.unwrap(), 2);
+    for (purpose, stale) in [("c", 0), ("c", 1), ("b", 1)] {
+        assert_eq!(reason(&put(&node, with_purpose(purpose, Some(stale))).await.unwrap_err()), "conflict");
     }
     assert_eq!(
-        put(&node, owned_by("b", None)).await.unwrap(),
+        put(&node, with_purpose("b", None)).await.unwrap(),
         2,
         "an unchanged resource keeps its generation"
     );
@@ -44,13 +44,13 @@ async fn an_update_from_a_stale_generation_is_refused_and_changes_nothing() {
 #[tokio::test]
 async fn a_precondition_is_refused_until_all_nodes_are_upgraded() {
     let node = TestNode::start();
-    assert_eq!(reason(&put(&node, owned_by("a", Some(0))).await.unwrap_err()), "unsupported");
+    assert_eq!(reason(&put(&node, with_purpose("a", Some(0))).await.unwrap_err()), "unsupported");
 }
 
 #[tokio::test]
 async fn a_watch_sends_existing_resources_and_then_changes_of_its_kind() {
     let node = TestNode::start_upgraded();
-    put(&node, owned_by("a", None)).await.unwrap();
+    put(&node, with_purpose("a", None)).await.unwrap();
     let kind = v1::ResourceKind::Identity.into();
     let request = node.request("auditor", v1::WatchResourcesRequest { kind });
     let mut stream = node.admin().watch_resources(request).await.unwrap().into_inner();
@@ -64,7 +64,7 @@ async fn a_watch_sends_existing_resources_and_then_changes_of_its_kind() {
         access: None,
     };
     node.cluster.apply("test", other_kind.into()).unwrap();
-    put(&node, owned_by("b", None)).await.unwrap();
+    put(&node, with_purpose("b", None)).await.unwrap();
     assert!(matches!(next().await, Event::Resource(resource) if resource.generation == 2));
     let removal = v1::RemoveResourceRequest { kind, name: "orders".into() };
     node.admin().remove_resource(node.request("operator", removal)).await.unwrap();

@@ -3,6 +3,7 @@
 mod estate;
 mod random;
 mod secrets;
+mod teams;
 
 use estate::{Estate, OWN_SECRET, VAULT_TOKEN, by_label, key_target, login, ring, strings, subscriber};
 
@@ -94,8 +95,40 @@ async fn a_limited_token_cannot_take_over_an_unowned_login() {
     let request =
         v1::ApplyRequest { resources: vec![staging_identity.into(), takeover.into()], ..Default::default() };
     let error = node.admin().apply(node.request("narrow", request.clone())).await.unwrap_err();
-    assert!(error.message().contains("may belong to someone else"), "{error:?}");
+    assert!(error.message().contains("takes over `billing` without its current password"), "{error:?}");
     node.admin().apply(node.request("operator", request)).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_new_password_that_another_writer_replaces_is_installed_again() {
+    for is_revocation in [false, true] {
+        let estate = Estate::start().await;
+        if is_revocation {
+            estate.revoke("admin", "billing").await.unwrap();
+        } else {
+            estate.start_rotation("admin", "billing").await.unwrap();
+        }
+        let user = ("erp".to_owned(), "billing".to_owned());
+        let is_installed = || !estate.servers.lock().unwrap().erp_passwords.is_empty();
+        for _ in 0..12 {
+            if !is_installed() {
+                estate.work(1).await;
+            }
+        }
+        assert!(is_installed());
+        estate.servers.lock().unwrap().passwords.insert(user.clone(), "set by someone else".into());
+
+        for _ in 0..6 {
+            estate.work(12).await;
+            estate.node.cluster.advance(Span::minutes(10));
+        }
+
+        let delivered = estate.read("app", "billing").await.unwrap();
+        assert_eq!(
+            (delivered.version, &delivered.password),
+            (2, &estate.servers.lock().unwrap().passwords[&user])
+        );
+    }
 }
 
 fn offering(store: v1::Store, paths: &str) -> v1::Resource {

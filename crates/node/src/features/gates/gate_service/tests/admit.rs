@@ -287,5 +287,6 @@ async fn only_an_admin_declares_a_gate_and_templates_only_name_gates() {
     assert_refused(apply("admin", vec![template_with_gate("plain")]).await, "invalid_request", "is no gate");
     assert_refused(apply("admin", vec![template_with_gate("gate-3")]).await, "unknown_consumer", "gate-3");
     apply("admin", vec![template_with_gate("gate-3"), gate("gate-3", "ops")]).await.unwrap();
-    apply("operator", vec![gate("gate-3", "platform")]).await.unwrap();
+    apply("operator", vec![gate("gate-3", "ops")]).await.unwrap();
+    assert_refused(apply("operator", vec![gate("gate-3", "platform")]).await, "permission_denied", "admin");
 }

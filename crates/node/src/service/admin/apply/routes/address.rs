@@ -10,6 +10,7 @@ use model::resource::{
     sign_in::SignIn,
     store::Store,
     target::Target,
+    teams::{TeamAccess, is_same_name},
     template::LeaseTemplate,
 };
 use provider_sdk::{notify, params::KindDescription, store, target};
@@ -26,7 +27,10 @@ pub(in super::super) enum Address<'a> {
     Subscription(&'a Consumer),
     BreakGlass(&'a Target),
     TaskAuthors(&'a Identity),
+    /// Case does not matter.
+    Owner(&'a str),
     // Any change of these counts.
+    Teams(&'a [TeamAccess]),
     Authentication(&'a WorkloadAuthentication, Option<&'a KeySource>),
     ApiAccess(&'a ApiAccess),
     Paths(&'a str),
@@ -82,6 +86,7 @@ impl<'a> Address<'a> {
             (Self::TaskAuthors(old), Self::TaskAuthors(new)) => {
                 new.has_more_task_authors_than(old).then_some("")
             }
+            (Self::Owner(old), Self::Owner(new)) => (!is_same_name(old, new)).then_some(""),
             _ => Some(""),
         }
     }

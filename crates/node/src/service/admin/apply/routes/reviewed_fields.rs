@@ -26,8 +26,8 @@ macro_rules! reviewed_fields {
 
 reviewed_fields! {
     Identity {
-        routes: environment authentication keys_from declared_tasks api_access;
-        harmless: name owner purpose workload review_by autonomy hours
+        routes: owner environment authentication keys_from declared_tasks api_access;
+        harmless: name purpose workload review_by autonomy hours
     }
     // A further break-glass role still needs an approver.
     Target { routes: name provider params admin network without_approver; harmless: secrets break_glass_roles profile }
@@ -38,8 +38,8 @@ reviewed_fields! {
     KeyRingPolicy { routes: ; harmless: token_lifetime jwks_max_age encrypts_data }
     ConsumerAddress { routes: host port database; harmless:  }
     SecretPlacement { routes: store path keys; harmless: }
-    PutConsumer { routes: name subscription channel labels settings; harmless: owner required instances silence }
-    Subscription { routes: all credentials targets; harmless: }
+    PutConsumer { routes: name owner subscription channel labels settings; harmless: required instances silence }
+    Subscription { routes: all credentials targets excluded; harmless: }
     ConsumerSettings { routes: environment listen_only gate identity key_role keys; harmless: }
     ConsumerKey { routes: role check_url; harmless: }
     Webhook { routes: url sign_with; harmless: }
@@ -47,7 +47,7 @@ reviewed_fields! {
     NotificationSettings { routes: streams_audit; harmless: events selector }
     PutSchedule { routes: ; harmless: name credential timing jitter misfire policy settings job_wait }
     ScheduleSettings { routes: ; harmless: overlap_min window stagger max_delay overlap_quiet windows require_use }
-    Freeze { routes: ; harmless: name owner reason dates zone selector labels periods }
+    Freeze { routes: owner; harmless: name reason dates zone selector labels periods }
 }
 
 // Events have no secrets, and only a webhook is signed with a credential.

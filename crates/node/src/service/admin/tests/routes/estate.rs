@@ -32,6 +32,8 @@ const REQUESTS: &str = "
 headers: {Authorization: 'Bearer {access.token}'}
 install: {method: PUT, path: '/users/{account}', body: {password: '{password}'}}
 retire: {method: DELETE, path: '/users/{account}/password'}
+lend: {method: PUT, path: '/users/{account}', body: {password: '{password}'}}
+remove: {method: DELETE, path: '/users/{account}/password'}
 probe: {path: /me, basic: '{account}:{password}'}";
 
 /// Saves loading the system's certificates for each request.
@@ -67,6 +69,13 @@ impl Drop for Estate {
 
 impl Estate {
     pub(super) async fn start() -> Self {
+        let estate = Self::start_empty(TestNode::upgraded).await;
+        estate.declare_admins_resources().await;
+        estate
+    }
+
+    /// `prepare` can raise the feature level.
+    pub(super) async fn start_empty(prepare: fn(TestNode) -> TestNode) -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let passwords = [(("erp".to_owned(), "billing".to_owned()), BILLING_PASSWORD.to_owned())].into();
@@ -74,19 +83,22 @@ impl Estate {
         let router = axum::Router::new().fallback(respond).with_state(Arc::clone(&servers));
         let server = tokio::spawn(async { axum::serve(listener, router).await.unwrap() });
         let allowed_addresses = AddressGuard::new(vec!["127.0.0.0/8".parse().unwrap()]);
-        let node = TestNode::start_with(ServiceLimits { allowed_addresses, ..Default::default() }).upgraded();
+        let node = prepare(TestNode::start_with(ServiceLimits { allowed_addresses, ..Default::default() }));
         let announce =
             AnnounceNode { id: NodeId(1), client_address: "127.0.0.1:1".into(), version: "0".into() };
         node.cluster.apply("node-1", announce.into()).unwrap();
         node.cluster.apply("node-1", ReportReachable { nodes: [NodeId(1)].into() }.into()).unwrap();
 
-        let estate = Self { node, servers, url, server };
+        Self { node, servers, url, server }
+    }
+
+    async fn declare_admins_resources(&self) {
         let resources = vec![
             identity(),
-            estate.web_target("erp", "erp", ERP_TOKEN).into(),
+            self.web_target("erp", "erp", ERP_TOKEN).into(),
             key_target("keys").into(),
-            estate.store("vault", "vault", VAULT_TOKEN).into(),
-            estate.pager("pager", "vault", PAGER_KEY).into(),
+            self.store("vault", "vault", VAULT_TOKEN).into(),
+            self.pager("pager", "vault", PAGER_KEY).into(),
             v1::Credential {
                 adopt_password: BILLING_PASSWORD.into(),
                 ..login("billing", "erp", &[("vault", "billing")])
@@ -96,12 +108,11 @@ impl Estate {
             v1::Consumer { key_role: "both".into(), ..subscriber("app", &["billing", "sessions"]) }.into(),
             by_label("tool", "team", "tools").into(),
         ];
-        estate.apply("admin", resources).await.unwrap();
-        estate.node.issue_token("app", Role::Consumer, Some("app"), None);
-        estate.node.issue_token_with("tool", Role::Consumer, |token| {
+        self.apply("admin", resources).await.unwrap();
+        self.node.issue_token("app", Role::Consumer, Some("app"), None);
+        self.node.issue_token_with("tool", Role::Consumer, |token| {
             (token.consumer, token.principal) = (Some("tool".parse().unwrap()), "operator".into());
         });
-        estate
     }
 
     pub(super) fn url(&self, server: &str) -> String {
@@ -163,6 +174,17 @@ impl Estate {
         let mut request = self.node.request(token, v1::GetSecretRequest { credential: name.into() });
         request.metadata_mut().insert(api::KEY_RINGS, "1".parse().unwrap());
         self.node.admin().get_secret(request).await.map(Response::into_inner)
+    }
+
+    pub(super) async fn revoke(&self, token: &str, name: &str) -> Result<(), Status> {
+        let subject = Some(v1::revocation_subject::Subject::Credential(name.into()));
+        let request = v1::CreateRevocationRequest {
+            subject: Some(v1::RevocationSubject { subject }),
+            reason_code: "key-compromise".into(),
+            reason: "test".into(),
+            ..Default::default()
+        };
+        self.node.admin().create_revocation(self.node.request(token, request)).await.map(drop)
     }
 
     /// Declares a schedule for the credential, and triggers it.
@@ -232,7 +254,7 @@ pub(super) fn ring(name: &str, target: &str) -> v1::Credential {
 pub(super) fn subscriber(name: &str, credentials: &[&str]) -> v1::Consumer {
     let credentials = credentials.iter().map(ToString::to_string).collect();
     let subscription = Some(v1::Subscription { credentials, ..Default::default() });
-    v1::Consumer { name: name.into(), owner: "team".into(), subscription, ..Default::default() }
+    v1::Consumer { name: name.into(), owner: "team-orders".into(), subscription, ..Default::default() }
 }
 
 pub(super) fn by_label(name: &str, key: &str, value: &str) -> v1::Consumer {

@@ -52,7 +52,7 @@ async fn the_random_steps_find_an_unchecked_move_and_an_unchecked_new_credential
     }
 }
 
-fn seeds() -> RangeInclusive<u64> {
+pub(super) fn seeds() -> RangeInclusive<u64> {
     let text = std::env::var("REVOLVE_TEST_SEEDS").unwrap_or_else(|_| "1-12".to_owned());
     let (first, last) = text.split_once('-').unwrap_or((&text, &text));
     first.parse().unwrap()..=last.parse().unwrap()
@@ -200,18 +200,7 @@ impl Run {
         {
             result = self.estate.send("admin", request.clone()).await;
         }
-        // Most fields are empty, and the certificate is long.
-        let text = format!("{request:?}");
-        let is_shown = |field: &&str| {
-            !field.contains("ca_cert")
-                && ![": 0", ": None", ": false", ": []", ": {}", ": \"\""]
-                    .iter()
-                    .any(|end| field.ends_with(end))
-        };
-        self.record(
-            format!("{caller} sends {}", text.split(", ").filter(is_shown).collect::<Vec<_>>().join(", ")),
-            result,
-        );
+        self.record(format!("{caller} sends {}", describe_request(&request)), result);
     }
 
     fn resource(&mut self) -> v1::Resource {
@@ -354,4 +343,13 @@ impl Run {
         (privileges + state.audit_streams().count() > 0 || has_gate)
             .then(|| "a caller has granted access".to_owned())
     }
+}
+
+/// Leaves out the empty fields, and the long certificate.
+pub(super) fn describe_request(request: &impl Debug) -> String {
+    let text = format!("{request:?}");
+    let is_empty = |field: &str| {
+        [": 0", ": None", ": false", ": []", ": {}", ": \"\""].iter().any(|end| field.ends_with(end))
+    };
+    Vec::from_iter(text.split(", ").filter(|field| !field.contains("ca_cert") && !is_empty(field))).join(", ")
 }

@@ -1,0 +1,33 @@
+//! Findings about access that the upgrade has recorded for teams, and that looks unintended.
+
+use super::{Finding, Kind, derive::FindingSearch, sanitize_line};
+
+impl<'a> FindingSearch<'a> {
+    pub(super) fn teams_unreviewed(self) -> impl Iterator<Item = Finding> + 'a {
+        let selector = self.selector;
+        let is_for_admins =
+            selector.environments.is_empty() && selector.owners.is_empty() && selector.targets.is_empty();
+        let rows = is_for_admins.then(|| self.state.teams().marked());
+        rows.into_iter().flatten().filter_map(move |(resource, row)| {
+            let (kind, name) = resource.split_once('/')?;
+            let owners = |count| {
+                let owners = row.teams.iter().take(count).map(|team| team.owner.as_str());
+                sanitize_line(&Vec::from_iter(owners).join(", "))
+            };
+            let (problem, field) = match kind {
+                "target" => (
+                    format!(
+                        "{} can take over any login at target `{name}`, although other teams use that server too",
+                        owners(1)
+                    ),
+                    "teams",
+                ),
+                "store" => (format!("every team can write to any path in store `{name}`"), "teams"),
+                _ => (format!("consumer `{name}` receives the credentials of {}", owners(8)), "otherOwners"),
+            };
+            let text = format!("{problem}. The upgrade kept this access: apply the {kind} with the `{field}` that it should have");
+            let (since, next_step) = (self.state.levels.get(&0)?.since, format!("revolve {kind} get {name}"));
+            Some(Finding::new(Kind::TeamsUnreviewed, resource.to_string(), since, text, next_step))
+        })
+    }
+}

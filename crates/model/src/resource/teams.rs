@@ -1,0 +1,329 @@
+//! What an admin has declared about the teams that may use a target or store, and about the other teams whose
+//! credentials a consumer may receive.
+//!
+//! - A target or store that names no team belongs to the admins and the unlimited operators.
+//! - Below feature level 6 nothing can be declared, and a target belongs to the owners of its credentials. Reaching that
+//!   level records this access once, as far as a limited token has it.
+
+use std::{borrow::Cow, collections::BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use smol_str::SmolStr;
+
+use crate::{
+    Actor, State,
+    access::{scope::matches_filter, token::ScopedRole},
+    apply::{Apply, check, put_if_changed, refuse},
+    caps,
+    level::Level,
+    name::{StoreName, TargetName},
+    outcome::{CommandEffect, CommandOutcome},
+    refusal::{Code, Refusal},
+    resource::{ResourceKind, identity::Identity, notification::ResourceSelector},
+    table::Row,
+};
+
+/// Stands for every owner, environment, user, role or path.
+pub const EVERYTHING: &str = "*";
+
+/// What one team may do. A `*` at the end of a user, role or path matches any further text.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TeamAccess {
+    /// If this is empty, the entry serves only tokens that are not limited by owner. Several owners, separated by commas,
+    /// serve only a token that has them all.
+    pub owner: String,
+    /// Is matched in the same way as the owner.
+    pub environment: String,
+    /// The users of a target that the team may manage without knowing their passwords.
+    pub users: Vec<String>,
+    pub break_glass_roles: Vec<String>,
+    /// The paths in a store that the team's credentials may be written to.
+    pub paths: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResourceTeams {
+    pub teams: Vec<TeamAccess>,
+    /// Whether the upgrade recorded this, and it looks unintended.
+    pub needs_review: bool,
+}
+
+impl Row for ResourceTeams {
+    /// The kind and name, such as `target/orders-pg`.
+    type Key = SmolStr;
+    const TAG: u8 = 236;
+    const SINCE: Level = Level::SIXTH;
+
+    fn is_marked(&self) -> bool {
+        self.needs_review
+    }
+}
+
+/// Replaces the teams of a target, store or consumer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetTeams {
+    /// The kind and name.
+    pub resource: String,
+    pub teams: Vec<TeamAccess>,
+}
+
+impl TeamAccess {
+    /// An entry for every team, which allows nothing but adopting a login with its password.
+    fn for_everyone() -> Self {
+        Self { owner: EVERYTHING.to_owned(), environment: EVERYTHING.to_owned(), ..Self::default() }
+    }
+
+    /// Whether the holder of these limits belongs to the team.
+    pub(crate) fn serves(&self, limits: &ScopedRole) -> bool {
+        is_within(&limits.owners, &self.owner) && is_within(&limits.environments, &self.environment)
+    }
+
+    pub(crate) fn includes(&self, identity: &Identity) -> bool {
+        let includes = |names: &str, name: &str| {
+            names.is_empty()
+                || is_named(names, name)
+                || names.split(',').any(|part| is_named(part.trim(), name))
+        };
+        includes(&self.owner, &identity.owner) && includes(&self.environment, &identity.environment)
+    }
+
+    /// Whether this is a single team, whose findings the selector includes.
+    pub(crate) fn is_selected_by(&self, selector: &ResourceSelector) -> bool {
+        let is_single = !self.owner.is_empty() && self.owner != EVERYTHING && !self.owner.contains(',');
+        is_single
+            && selector.matches_owner(&self.owner)
+            && is_within(&selector.environments, &self.environment)
+    }
+
+    /// Whether the team may manage every user, so that the target is its own.
+    pub(crate) fn has_every_user(&self) -> bool {
+        self.users.iter().any(|pattern| pattern == EVERYTHING)
+    }
+
+    fn check(&self, kind: ResourceKind) -> Result<(), Refusal> {
+        check::optional_text("owner", &self.owner)?;
+        check::optional_text("environment", &self.environment)?;
+        if self.owner.trim().is_empty() && self.environment.trim().is_empty() {
+            return refuse(Code::OwnerRequired, "each team needs an `owner`, an `environment` or both");
+        }
+        if kind == ResourceKind::Store && self.paths.is_empty() {
+            return refuse(Code::TextRequired, "each team of a store needs `paths`, such as `shop/*`");
+        }
+        let lists = [
+            ("users", &self.users, ResourceKind::Target),
+            ("breakGlassRoles", &self.break_glass_roles, ResourceKind::Target),
+            ("paths", &self.paths, ResourceKind::Store),
+        ];
+        for (field, patterns, suitable_kind) in lists {
+            if kind != suitable_kind && !patterns.is_empty() {
+                let message = format!("only the teams of a {} have `{field}`", suitable_kind.as_str());
+                return refuse(Code::InvalidRequest, message);
+            }
+            check::max_count(field, patterns.len(), caps::MAX_LIST_ENTRIES)?;
+            for pattern in patterns {
+                check::required_text(field, pattern, Code::TextRequired)?;
+                if pattern.strip_suffix('*').unwrap_or(pattern).contains('*') {
+                    let message =
+                        format!("`{field}` has `{pattern}`, but `*` can only be the last character");
+                    return refuse(Code::InvalidRequest, message);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether a token's list of owners or environments has all of `names`.
+pub(crate) fn is_within(limits: &[String], names: &str) -> bool {
+    names == EVERYTHING
+        || matches_filter(limits, names)
+        || names.split(',').all(|name| matches_filter(limits, name.trim()))
+}
+
+/// Ignores case.
+pub(crate) fn is_named(declared: &str, name: &str) -> bool {
+    declared == EVERYTHING || is_same_name(declared, name)
+}
+
+/// Whether two owners or environments are equal apart from case.
+#[must_use]
+pub fn is_same_name(one: &str, other: &str) -> bool {
+    one == other || one.to_lowercase() == other.to_lowercase()
+}
+
+/// A name does not match a prefix if a store could resolve it to a path outside that prefix.
+pub(crate) fn matches_pattern(pattern: &str, name: &str) -> bool {
+    match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix) && !name.contains("..") && !name.contains('%'),
+        None => name == pattern,
+    }
+}
+
+impl Apply for SetTeams {
+    const SINCE: Level = Level::SIXTH;
+    const CHANGES_DECLARATION: bool = true;
+
+    fn object(&self) -> String {
+        self.resource.clone()
+    }
+
+    fn detail(&self) -> String {
+        let teams = self.teams.iter().map(|team| {
+            let words = [&team.owner, &team.environment].into_iter();
+            let words = words.chain(&team.users).chain(&team.break_glass_roles).chain(&team.paths);
+            Vec::from_iter(words.filter(|word| !word.is_empty()).map(String::as_str)).join(" ")
+        });
+        Vec::from_iter(teams).join("; ")
+    }
+
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
+        let (noun, name) = self.resource.split_once('/').unwrap_or_default();
+        let kind = match ResourceKind::named(noun) {
+            Some(kind @ (ResourceKind::Target | ResourceKind::Store | ResourceKind::Consumer))
+                if state.resource_scopes(&self.resource).is_some() =>
+            {
+                kind
+            }
+            Some(_) | None => {
+                let message = format!("`{}` is not an existing target, store or consumer", self.resource);
+                return refuse(Code::InvalidRequest, message);
+            }
+        };
+        check::max_count("teams", self.teams.len(), caps::MAX_LIST_ENTRIES)?;
+        self.teams.iter().try_for_each(|team| team.check(kind))?;
+        let key = SmolStr::from(&self.resource);
+        let effect = if self.teams.is_empty() {
+            state.teams.remove(&key).map_or(CommandEffect::Unchanged, |_| CommandEffect::Changed)
+        } else {
+            put_if_changed(
+                &mut state.teams,
+                key,
+                ResourceTeams { teams: self.teams.clone(), needs_review: false },
+            )
+        };
+        if kind == ResourceKind::Consumer
+            && let Ok(consumer) = name.parse()
+        {
+            state.resolve_subscription_again(&consumer);
+        }
+        Ok(effect)
+    }
+}
+
+impl State {
+    /// The teams that are declared for `kind/name`.
+    #[must_use]
+    pub fn teams_of(&self, resource: &str) -> &[TeamAccess] {
+        self.teams.get_by_text(resource).map_or(&[], |row| &row.teams)
+    }
+
+    #[must_use]
+    pub fn teams_need_review(&self, resource: &str) -> bool {
+        self.teams.get_by_text(resource).is_some_and(|row| row.needs_review)
+    }
+
+    pub(crate) fn remove_teams(&mut self, resource: &str) {
+        if self.teams.get_by_text(resource).is_some() {
+            self.teams.remove(&resource.into());
+        }
+    }
+
+    pub(crate) fn teams_at_target(&self, target: &TargetName) -> Cow<'_, [TeamAccess]> {
+        if self.level() >= Level::SIXTH {
+            return self.teams_of(&format!("target/{target}")).into();
+        }
+        let identities = Vec::from_iter(self.identities_at(target));
+        let join = |field: fn(&Identity) -> &str| {
+            let names: BTreeSet<&str> = identities.iter().map(|identity| field(identity)).collect();
+            let joined = Vec::from_iter(names).join(", ");
+            if joined.len() <= caps::TEXT_BYTES { joined } else { String::new() }
+        };
+        let owners = TeamAccess {
+            owner: join(|identity| &identity.owner),
+            environment: join(|identity| &identity.environment),
+            users: vec![EVERYTHING.to_owned()],
+            break_glass_roles: vec![EVERYTHING.to_owned()],
+            paths: Vec::new(),
+        };
+        let mut teams = vec![TeamAccess::for_everyone()];
+        if !identities.is_empty() {
+            teams.insert(0, owners);
+        }
+        teams.into()
+    }
+
+    pub(crate) fn teams_at_store(&self, store: &StoreName) -> Cow<'_, [TeamAccess]> {
+        if self.level() >= Level::SIXTH {
+            return self.teams_of(&format!("store/{store}")).into();
+        }
+        vec![TeamAccess { paths: vec![EVERYTHING.to_owned()], ..TeamAccess::for_everyone() }].into()
+    }
+
+    fn identities_at(&self, target: &TargetName) -> impl Iterator<Item = &Identity> {
+        let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials.get(name));
+        credentials.filter_map(|credential| self.identities.get(&credential.identity))
+    }
+
+    /// Records the access that exists just before the cluster reaches feature level 6.
+    pub(crate) fn record_effective_teams(&mut self) {
+        let limits = self.limits_in_use();
+        let in_use = |teams: Cow<'_, [TeamAccess]>| {
+            let used = teams.iter().filter(|team| limits.iter().any(|limits| team.serves(limits)));
+            Vec::from_iter(used.cloned())
+        };
+        let mut rows = Vec::new();
+        for target in self.targets.values().filter(|_| !limits.is_empty()) {
+            let teams = in_use(self.teams_at_target(&target.name));
+            let neighbours =
+                || self.index.targets_on_same_server(target).flat_map(|name| self.identities_at(name));
+            let reaches_others =
+                |team: &TeamAccess| team.has_every_user() && neighbours().any(|it| !team.includes(it));
+            let needs_review = teams.iter().any(reaches_others);
+            rows.push((format!("target/{}", target.name), ResourceTeams { teams, needs_review }));
+        }
+        for store in self.stores.keys() {
+            let credentials =
+                self.credentials.values().filter(|row| row.stores.iter().any(|it| it.store == *store));
+            let owners: BTreeSet<_> =
+                self.owners_of(credentials.map(|row| &row.identity)).into_iter().collect();
+            let teams = in_use(self.teams_at_store(store));
+            rows.push((format!("store/{store}"), ResourceTeams { teams, needs_review: owners.len() > 1 }));
+        }
+        // A consumer's owner may be a contact or a third party. Only one with identities of its own is another team.
+        let team_names: BTreeSet<_> = self.identities.values().map(|row| row.owner.to_lowercase()).collect();
+        for consumer in self.consumers.values() {
+            let owners = self.foreign_owners_selected_by(consumer);
+            let needs_review = team_names.contains(&consumer.owner.to_lowercase())
+                && owners.iter().any(|owner| !is_same_name(owner, &consumer.owner));
+            let teams = match owners.len() {
+                0..=caps::MAX_LIST_ENTRIES => owners.into_iter().map(TeamAccess::of_owner).collect(),
+                _ => vec![TeamAccess::of_owner(EVERYTHING)],
+            };
+            rows.push((format!("consumer/{}", consumer.name), ResourceTeams { teams, needs_review }));
+        }
+        for (resource, row) in rows.into_iter().filter(|(_, row)| !row.teams.is_empty()) {
+            self.teams.put(resource.into(), row);
+        }
+    }
+
+    /// An expired token counts, because it may be issued again.
+    fn limits_in_use(&self) -> BTreeSet<ScopedRole> {
+        let tokens = self.tokens.values().filter(|token| token.revoked.is_none());
+        let pipelines = self.identities.values().filter_map(|identity| identity.api_access.as_deref());
+        let pipelines = pipelines.map(|access| ScopedRole {
+            role: access.role,
+            environments: access.environments.clone(),
+            owners: access.owners.clone(),
+        });
+        let all = tokens.flat_map(|token| token.roles().into_owned()).chain(pipelines);
+        all.filter(|limits| !limits.is_unlimited()).collect()
+    }
+}
+
+impl TeamAccess {
+    /// The entry by which a consumer receives this owner's credentials.
+    #[must_use]
+    pub fn of_owner(owner: &str) -> Self {
+        Self { owner: owner.to_owned(), ..Self::default() }
+    }
+}

@@ -1,0 +1,107 @@
+//! Tells the caller who can read a new credential, and which consumers do not receive what they seem to subscribe to.
+
+use api::note::NoteCode;
+use model::{
+    State,
+    command::Command,
+    resource::{consumer::Consumer, credential::Credential},
+};
+
+use super::{PlannedChange, notes::ChangeNotes};
+
+/// The number of credentials or consumers that a warning names.
+const MAX_NAMED: usize = 3;
+
+pub(super) fn add_notes(
+    [before, after]: [&State; 2],
+    planned: &[(PlannedChange, Command)],
+    dry_run: bool,
+    notes: &mut [ChangeNotes],
+) {
+    for ((change, command), notes) in planned.iter().zip(notes) {
+        if let Command::PutCredential(put) = command
+            && change.is_new
+            && let Some(credential) = after.credentials().get(&put.name)
+        {
+            if dry_run {
+                notes.add(NoteCode::Readers, describe_readers(before, after, credential));
+            }
+            notes.extend(unreceived_warning(after, credential));
+        } else if let Command::PutConsumer(put) = command
+            && let Some(consumer) = after.consumers().get(&put.name)
+            && before.consumers().get(&put.name) != Some(consumer)
+        {
+            notes.extend(narrow_subscription_warning(after, consumer));
+        } else if let Command::PutIdentity(put) = command
+            && before.identities().get(&put.name).is_some_and(|old| !old.has_same_team(put))
+        {
+            let credentials = after.credentials().values().filter(|row| row.identity == put.name);
+            notes.extend(credentials.filter_map(|credential| lost_reader_warning(before, after, credential)));
+        }
+    }
+}
+
+fn describe_readers(before: &State, after: &State, credential: &Credential) -> String {
+    let consumers = after.consumers().values().filter(|consumer| after.is_readable_by(credential, consumer));
+    let consumers = consumers.map(|consumer| format!("consumer `{}` of {}", consumer.name, consumer.owner));
+    let stores =
+        credential.stores.iter().map(|it| format!("the readers of `{}` in store `{}`", it.path, it.store));
+    let readers = Vec::from_iter(["admins".to_owned()].into_iter().chain(consumers).chain(stores));
+    let age = if before.targets().contains(&credential.target) { "existing" } else { "new" };
+    format!("it uses the {age} target `{}`, and can be read by {}", credential.target, readers.join(", "))
+}
+
+/// Another team's subscription to the same target is normal, as long as some consumer does receive the credential.
+fn unreceived_warning(state: &State, credential: &Credential) -> Option<String> {
+    let mut consumers = state.consumers().values();
+    if credential.settings.access_for.is_some()
+        || consumers.clone().any(|it| state.is_readable_by(credential, it))
+    {
+        return None;
+    }
+    let consumer = consumers.find(|consumer| state.is_kept_from(consumer, credential))?;
+    Some(format!(
+        "consumer `{}` of {} does not receive it, because their owners or environments differ: if it should, an admin \
+         has to add the credential's owner to its `otherOwners`",
+        consumer.name, consumer.owner
+    ))
+}
+
+fn narrow_subscription_warning(state: &State, consumer: &Consumer) -> Option<String> {
+    let mut names =
+        Vec::from_iter(state.credentials_kept_from(consumer).map(|row| format!("`{}`", row.name)));
+    names.sort();
+    names.dedup();
+    (!names.is_empty()).then(|| {
+        format!(
+            "it does not receive {}, of another owner or environment, unless an admin names that owner in its \
+             `otherOwners`",
+            abbreviate(&names)
+        )
+    })
+}
+
+fn lost_reader_warning(before: &State, after: &State, credential: &Credential) -> Option<String> {
+    let covers =
+        |consumer: &Consumer| consumer.subscription.covers_credential(&credential.name, &credential.target);
+    let has_lost = |new: &&Consumer| !covers(new) && before.consumers().get(&new.name).is_some_and(covers);
+    let names =
+        Vec::from_iter(after.consumers().values().filter(has_lost).map(|row| format!("`{}`", row.name)));
+    (!names.is_empty()).then(|| {
+        format!(
+            "credential `{}` is no longer delivered to consumer {}: move that too, or name the new owner in its \
+             `otherOwners`",
+            credential.name,
+            abbreviate(&names)
+        )
+    })
+}
+
+fn abbreviate(names: &[String]) -> String {
+    let (named, others) = names.split_at(names.len().min(MAX_NAMED));
+    if others.is_empty() {
+        named.join(", ")
+    } else {
+        format!("{} and {} more", named.join(", "), others.len())
+    }
+}
