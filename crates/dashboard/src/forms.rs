@@ -219,6 +219,12 @@ impl ResourceForm {
             }
         }
         drop_outdated_phase(&self.base, &mut document);
+        // Omitting one of these lists would keep the stored one.
+        for list in ["teams", "otherOwners", "limits"] {
+            if self.base["spec"][list].is_array() && document["spec"][list].is_null() {
+                document["spec"][list] = Value::Array(Vec::new());
+            }
+        }
         let mut declaration: Declaration = serde_path_to_error::deserialize(&document).map_err(|error| {
             let input = error.path().to_string().replace('[', ".").replace(']', "");
             FormError::at(&input, format!("`{}`: {}", input.trim_start_matches("spec."), error.inner()))

@@ -12,9 +12,14 @@ use axum::extract::Path;
 use document::{FromRow, Tone, kind::Kind};
 use maud::{Markup, html};
 use model::{
-    State, caps,
+    State,
+    access::{
+        scope::{ChangeScope, TargetUse},
+        token::Role,
+    },
+    caps,
     command::{EndGrant, EndLeases},
-    name::GrantId,
+    name::{GrantId, TargetName},
     process::grant::{Grant, GrantEnd, GrantStage},
     time::Span,
 };
@@ -44,7 +49,9 @@ pub(super) async fn list_page(request: PageRequest) -> PageResult {
         text.split_whitespace().all(|word| all.contains(word))
     };
     let all = state.grants().range(..GrantId::FIRST_LEASE).rev().map(|(_, row)| row);
-    let mut found: Vec<&Grant> = all.filter(matches_query).collect();
+    // Only a search finds the grants of other teams.
+    let is_listed = |row: &&Grant| !text.is_empty() || is_own_role(&request, &state, &row.target, &row.role);
+    let mut found: Vec<&Grant> = all.filter(matches_query).filter(is_listed).collect();
     found.sort_by_key(|grant| {
         (grant.stage != GrantStage::Requested, grant.stage.is_terminal() || grant.is_sealed())
     });
@@ -98,12 +105,13 @@ fn render_request_form(request: &PageRequest, state: &State) -> Markup {
     let roles = state
         .targets()
         .values()
-        .flat_map(|target| target.break_glass_roles.iter().map(|role| format!("{}/{role}", target.name)));
-    let roles: Vec<String> = roles.collect();
+        .flat_map(|target| target.break_glass_roles.iter().map(|role| (&target.name, role)));
+    let roles = roles.filter(|(target, role)| is_own_role(request, state, target, role));
+    let roles: Vec<String> = roles.map(|(target, role)| format!("{target}/{role}")).collect();
     html! {
         h2 { "Request access" }
         @if roles.is_empty() {
-            p { "No target allows break-glass access yet. Set " code { "breakGlassRoles" } " in the target's definition." }
+            p { "No target allows you break-glass access yet. An admin can set " code { "breakGlassRoles" } " in the target's definition." }
         } @else {
             (change_form(request, Change::Ask, "", &html! {
                 (labelled_field("login", "Target and role", &html! {
@@ -234,10 +242,14 @@ pub(super) fn token_covers_grant(
     } else {
         EndGrant { id, reason }.into()
     };
-    state
-        .tokens()
-        .get(&request.caller.token)
-        .is_some_and(|token| state.scope_violation(token, action.roles(), &end_command).is_none())
+    request.is_within_limits(state, action, &end_command)
+}
+
+/// Whether one of the user's teams may use this break-glass role.
+fn is_own_role(request: &PageRequest, state: &State, target: &TargetName, role: &str) -> bool {
+    let scopes = [ChangeScope::Target(target, TargetUse::BreakGlass(role))];
+    let token = state.tokens().get(&request.caller.token);
+    token.is_some_and(|token| state.find_violation(token, &Role::ALL, &scopes).is_none())
 }
 
 fn render_actions(request: &PageRequest, state: &State, grant: &Grant, blocker: Option<&str>) -> Markup {

@@ -20,7 +20,7 @@ use axum::{
     },
     response::{IntoResponse as _, Redirect, Response},
 };
-use model::{State, time::Time};
+use model::{State, command::Command, time::Time};
 use node::{
     auth::{
         authenticator::{AUTHENTICATED, Caller},
@@ -72,6 +72,12 @@ impl PageRequest {
 
     pub(super) fn is_allowed(&self, action: Action) -> bool {
         check_role(self.caller.role_for(action), action).is_ok()
+    }
+
+    /// Whether the limits of the user's token allow the command.
+    pub(super) fn is_within_limits(&self, state: &State, action: Action, command: &Command) -> bool {
+        let token = state.tokens().get(&self.caller.token);
+        token.is_some_and(|token| state.scope_violation(token, action.roles(), command).is_none())
     }
 
     /// Checks the role and the token's scope as the API does, which also audits a refusal.

@@ -14,9 +14,9 @@ use model::{
 };
 
 use crate::{
-    FieldError, FromRow, SecretRef, Summary,
-    conversion::{conversions, sealed_later},
-    field::document,
+    FieldError, FromRow, ReadSecret, SecretRef, Summary,
+    conversion::{conversions, read, sealed_later, write},
+    field::{FromWire, IntoWire, document},
     kind::ResourceMessage,
     names::names,
     scalar,
@@ -46,9 +46,10 @@ document! {
         /// The role of each group, such as `platform: operator`
         #[schemars(extend("additionalProperties" = { "type": "string", "enum": names!(Role) }))]
         roles: BTreeMap<String, String>,
-        /// Limits the role of a group to some owners or environments; the other groups are unlimited
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        limits: Vec<GroupLimitsSpec>,
+        /// Limits the role of a group to some owners or environments; the other groups are unlimited. Omit to keep
+        /// the current limits
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        limits: Option<Vec<GroupLimitsSpec>>,
         /// The scopes to request; `openid email groups` by default
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         scope: Option<String>,
@@ -106,7 +107,7 @@ conversions! {
         name_claim = [name_claim unless DEFAULT_NAME_CLAIM.to_owned()],
         groups_claim = [groups_claim unless DEFAULT_GROUPS_CLAIM.to_owned()],
         roles,
-        limits,
+        limits = (read_limits, write_limits),
         lasts = [lasts_ms unless DEFAULT_SESSION_TTL],
         keys,
         client_secret = (sealed_later, |row, wire| wire.has_client_secret = row.client_secret.is_some()),
@@ -115,6 +116,28 @@ conversions! {
 
 conversions! {
     GroupLimits <=> v1::GroupLimits { group, environments, owners, }
+}
+
+impl<T: FromWire<v1::GroupLimits>> FromWire<v1::SignInLimits> for Vec<T> {
+    fn from_wire(wire: &v1::SignInLimits) -> Self {
+        wire.entries.iter().map(T::from_wire).collect()
+    }
+}
+
+impl<T: IntoWire<v1::GroupLimits>> IntoWire<v1::SignInLimits> for Vec<T> {
+    fn into_wire<E>(self, secrets: ReadSecret<'_, E>) -> Result<v1::SignInLimits, E> {
+        let entries = self.into_iter().map(|limits| limits.into_wire(secrets)).collect::<Result<_, _>>()?;
+        Ok(v1::SignInLimits { entries })
+    }
+}
+
+fn read_limits(wire: &v1::SignIn) -> Result<Vec<GroupLimits>, FieldError> {
+    wire.limits.as_ref().map_or(Ok(Vec::new()), |limits| read("limits", &limits.entries))
+}
+
+fn write_limits(row: &SignIn, wire: &mut v1::SignIn) {
+    let entries: Vec<v1::GroupLimits> = row.limits.iter().map(write).collect();
+    wire.limits = (!entries.is_empty()).then_some(v1::SignInLimits { entries });
 }
 
 fn read_flow(wire: &v1::SignIn) -> Result<Option<SignInFlow>, FieldError> {

@@ -2,7 +2,10 @@
 //! the stored one, from an empty one.
 
 use api::v1::{self, resource::Kind as Message};
-use model::{State, resource::teams::TeamAccess};
+use model::{
+    State,
+    resource::teams::{EVERYTHING, TeamAccess},
+};
 
 use crate::{
     FieldError, ReadSecret,
@@ -85,7 +88,12 @@ pub fn declared(resource: &v1::Resource) -> Result<Option<(&'static str, Vec<Tea
     } else {
         return Ok(None);
     };
-    teams.as_ref().map(|teams| Ok((field, read(field, &teams.entries)?))).transpose()
+    let Some(v1::Teams { entries }) = teams else { return Ok(None) };
+    let mut names = entries.iter().flat_map(|team| [&team.owner, &team.environment]);
+    if let Some(name) = names.find(|name| name.contains('*') && *name != EVERYTHING) {
+        return Err(FieldError::new(field, format!("has `{name}`: write a whole name, or `*` for all")));
+    }
+    Ok(Some((field, read(field, entries)?)))
 }
 
 pub(crate) fn to_wire(state: &State, resource: &str) -> Option<v1::Teams> {

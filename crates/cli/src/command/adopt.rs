@@ -336,8 +336,14 @@ async fn issue_token(app: &App, client: &Client, name: &str, path: &Path) -> Com
             Ok(ExitKind::Done)
         }
         Err(error) => {
+            let is_denied = matches!(error, revolve_client::Error::PermissionDenied(_));
+            let cause = if is_denied {
+                "your role may not issue one".to_owned()
+            } else {
+                format!("issuing it failed: {error}")
+            };
             app.output.print_note(&format!(
-                "The application needs a token, and issuing it failed: {error}\n\
+                "The application needs a token, and {cause}\n\
                  An admin can run: revolve token issue {name} --role consumer --consumer {name} --out {name}.token"
             ));
             Ok(ExitKind::Attention)

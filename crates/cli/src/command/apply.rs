@@ -191,7 +191,8 @@ async fn send_resources(
 /// Names a field that a node of an earlier release would silently drop, and the feature level that it needs.
 fn find_newest_field(resource: &Resource) -> Option<(Level, &'static str)> {
     let kind = resource.kind.as_ref()?;
-    if matches!(kind, Message::SignIn(sign_in) if !sign_in.limits.is_empty()) {
+    if matches!(kind, Message::SignIn(sign_in) if sign_in.limits.as_ref().is_some_and(|it| !it.entries.is_empty()))
+    {
         return Some((Level::SIXTH, "`limits`"));
     }
     if matches!(document::teams::declared(resource), Ok(Some((_, teams))) if !teams.is_empty()) {

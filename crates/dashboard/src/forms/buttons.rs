@@ -2,7 +2,7 @@
 
 use document::kind::Kind;
 use maud::{Markup, html};
-use model::State;
+use model::{State, command::SetLabels, resource::labels::Labels};
 use node::auth::permission::Action;
 
 use crate::{adopt::may_adopt, request::PageRequest};
@@ -25,8 +25,10 @@ pub(crate) fn render_add_button(request: &PageRequest, kind: Kind) -> Markup {
 /// Renders the buttons beside the title of a resource's page.
 pub(crate) fn render_edit_buttons(request: &PageRequest, state: &State, kind: Kind, name: &str) -> Markup {
     let credential = name.parse().ok().filter(|_| kind == Kind::Credential);
+    // Labels are part of the declaration, so the same limits apply to them.
+    let edit = SetLabels { resource: format!("{kind}/{name}"), labels: Labels::default() };
     html! {
-        @if may_declare(request, kind) {
+        @if may_declare(request, kind) && request.is_within_limits(state, Action::Apply, &edit.into()) {
             div.page-actions {
                 @if let Some(credential) = &credential {
                     @match state.schedule_of(credential) {

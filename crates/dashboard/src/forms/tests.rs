@@ -206,6 +206,22 @@ async fn an_edit_changes_only_what_was_typed() {
 }
 
 #[tokio::test]
+async fn an_emptied_list_of_other_owners_is_removed() {
+    let site = Site::start();
+    let consumer = [
+        ("metadata.name", "reports"),
+        ("spec.owner", "team-reports"),
+        ("spec.subscription.credentials", "orders-db"),
+        ("spec.otherOwners", "team-orders"),
+    ];
+    let other_owners = || site.declared(Kind::Consumer, "reports").unwrap()["spec"]["otherOwners"].clone();
+    site.create("/ui/new/consumer", &consumer).await;
+    assert_eq!(other_owners(), json!(["team-orders"]));
+    site.create("/ui/edit/consumer/reports", &[("spec.otherOwners", "")]).await;
+    assert_eq!(other_owners(), Value::Null);
+}
+
+#[tokio::test]
 async fn a_change_after_the_preview_is_a_conflict_that_keeps_the_input() {
     let site = Site::start();
     site.create("/ui/new/schedule", &SCHEDULE).await;
@@ -278,6 +294,10 @@ async fn a_form_cannot_make_the_node_read_its_own_files_or_environment() {
 async fn a_limited_token_cannot_change_other_environments() {
     let site = Site::start();
     site.node.issue_token_for_environments("elsewhere", Role::Operator, None, None, &["production"]);
+    for (user, may_edit) in [("elsewhere", false), ("operator", true)] {
+        let page = site.get(user, "/ui/credentials/orders-db").await;
+        assert_eq!(page.html.contains("/ui/edit/credential/orders-db"), may_edit, "{user}");
+    }
     let form = site.get("elsewhere", "/ui/new/schedule").await;
     site.submit("elsewhere", &form, "apply", &SCHEDULE).await.assert(StatusCode::FORBIDDEN, "callout error");
     assert_eq!(site.declared(Kind::Schedule, "nightly"), None);

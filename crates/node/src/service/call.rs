@@ -129,6 +129,11 @@ impl ApiCall {
         self.caller.role == Role::Admin
     }
 
+    /// Whether the caller's token is limited to some owners or environments.
+    pub(crate) fn is_limited(&self, state: &State) -> bool {
+        state.tokens().get(&self.caller.token).is_none_or(|token| !token.is_unlimited())
+    }
+
     /// The time against which expiries are checked.
     pub fn now(&self) -> Time {
         self.context.consensus.now()

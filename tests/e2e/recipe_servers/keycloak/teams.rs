@@ -40,7 +40,7 @@ spec: {identity: TEAM-api, target: keys, strategy: overlapping, usernames: [TEAM
 apiVersion: revolve/v1
 kind: Schedule
 metadata: {name: TEAM-key}
-spec: {credential: TEAM-key, every: 30d}
+spec: {credential: TEAM-key, timing: {every: 30d}}
 ";
 
 #[tokio::test]
@@ -73,7 +73,7 @@ async fn people_of_two_groups_see_and_change_only_their_own_team() {
         let callback = response.lines().find_map(|line| line.strip_prefix("Location: ")).expect(&response);
         browser.request("GET", callback.trim());
 
-        for page in ["credential", "identity", "schedule"] {
+        for page in ["credentials", "identities", "schedules"] {
             let (status, text) = browser.request("GET", &format!("{dashboard}/ui/{page}"));
             assert_eq!(status, 200, "{text}");
             assert!(

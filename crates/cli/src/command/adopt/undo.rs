@@ -11,7 +11,7 @@ use std::{
 use adopt::{AdoptedApplication, UndoPlan, remove_declarations};
 use api::v1;
 use document::{Span, check::IssueWeight, kind::Kind};
-use model::time::Time;
+use model::{refusal::Code, time::Time};
 use provider_sdk::{Login, adoption::ServerTeardown};
 use revolve_client::Client;
 use secrecy::SecretString;
@@ -73,6 +73,14 @@ struct UndoRun<'a> {
 }
 
 pub async fn run(app: &App, args: &UnadoptArgs) -> CommandResult {
+    unadopt(app, args).await.map_err(|error| {
+        let CommandError::Client(error) = error else { return error };
+        let next = "ask an admin to run this command, because it hands out the password and revokes tokens";
+        CommandError::with_remedy(error, Code::PermissionDenied, next)
+    })
+}
+
+async fn unadopt(app: &App, args: &UnadoptArgs) -> CommandResult {
     let (client, name) = (app.client()?, &args.name);
     let credential = query::fetch_credential(&client, name).await?;
     check_can_be_handed_over(&credential)?;

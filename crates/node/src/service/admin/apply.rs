@@ -53,6 +53,7 @@ pub(super) async fn apply(call: &ApiCall, request: v1::ApplyRequest) -> Result<v
         let effects = commit::commit_as_admin(call, &planned, &expected).await?;
         return finish(call, planned, effects, notes, before).await;
     }
+    permissions::check_names(call, &planned_on, &planned)?;
     let operator_state = (!call.is_admin()).then(|| Arc::clone(&planned_on));
     let operator = operator_state.as_deref().map(|state| Operator::new(call, state, &planned));
     let (before, mut simulation) = simulate_apply(call, planned_on, &planned, needs_current).await?;
@@ -170,16 +171,20 @@ fn build_response(
 }
 
 /// Plans against the local state if possible, because the model validates every command again on commit. The current
-/// state is needed only for refusals, dry runs, operators, targets, teams, changed timings and omitted review dates.
+/// state is needed only for refusals, dry runs, operators, targets, sign-ins, teams, changed timings and omitted review
+/// dates.
 async fn plan_request(
     call: &ApiCall,
     resources: Vec<v1::Resource>,
     must_be_current: bool,
 ) -> Result<(Arc<State>, Vec<(PlannedChange, Command)>), CallError> {
     let local = call.local_state();
-    // A schedule that this node has not seen yet must keep its phase, and a target its `secrets.findable`.
+    // A schedule that this node has not seen yet must keep its phase, a target its `secrets.findable`, and a sign-in its
+    // limits.
     let needs_current = |(_, command): &(PlannedChange, Command)| {
-        let Command::PutSchedule(put) = command else { return matches!(command, Command::PutTarget(_)) };
+        let Command::PutSchedule(put) = command else {
+            return matches!(command, Command::PutTarget(_) | Command::PutSignIn(_));
+        };
         local.schedules().get(&put.name).is_none_or(|old| old.timing != put.timing)
     };
     // A stale state would undo a review that this node has not seen yet.

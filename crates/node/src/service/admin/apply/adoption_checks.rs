@@ -8,7 +8,7 @@ use model::{
     refusal::Code,
     sealed::associated,
 };
-use provider_sdk::{Material, target};
+use provider_sdk::{Material, ValueOrigin, target};
 use secrecy::{ExposeSecret as _, SecretString};
 
 use super::{
@@ -53,9 +53,7 @@ pub(super) fn check(
             call.record_object(change.kind.as_str(), &change.name);
             CallError::refused(Code::PermissionDenied, message)
         };
-        if let Some(reason) =
-            login_takeover_reason(call, [before, after], change.verified_username.as_deref(), put)
-        {
+        if let Some(reason) = login_takeover_reason(call, [before, after], change, put) {
             return Err(denied(reason));
         }
         let Some((adopt, credential)) = put.adopt.as_ref().zip(after.credentials().get(&put.name)) else {
@@ -160,10 +158,18 @@ fn ended_value_error(call: &ApiCall, change: &PlannedChange, origin: &str) -> Ca
 fn login_takeover_reason(
     call: &ApiCall,
     [before, after]: [&State; 2],
-    verified_username: Option<&str>,
+    change: &PlannedChange,
     put: &PutCredential,
 ) -> Option<String> {
     let token = before.tokens().get(&call.caller.token)?;
+    // Keys that Revolve generates replace nothing at another system.
+    let is_generated = |target| {
+        target::kind_of(target).is_ok_and(|kind| kind.capabilities(target).origin == ValueOrigin::Generated)
+    };
+    if after.targets().get(&put.target).is_some_and(|it| it.profile().has_key_ring && is_generated(it)) {
+        return None;
+    }
+    let verified_username = change.verified_username.as_deref().filter(|_| !change.may_accept_any_password);
     let old = before.credentials().get(&put.name).filter(|old| old.target == put.target);
     let is_owned = |user: &str| {
         verified_username == Some(user) || old.is_some_and(|old| old.strategy.usernames().contains(&user))
@@ -173,5 +179,11 @@ fn login_takeover_reason(
     let scopes = users.map(|user| ChangeScope::Target(&put.target, TargetUse::User(Some(identity), user)));
     let scopes = Vec::from_iter([ChangeScope::Declared(identity)].into_iter().chain(scopes));
     // An unchanged credential of another team may be part of the request.
-    (scopes.len() > 1).then(|| before.find_violation(token, call.permitted_roles(), &scopes)).flatten()
+    let reason =
+        (scopes.len() > 1).then(|| before.find_violation(token, call.permitted_roles(), &scopes))??;
+    Some(if change.may_accept_any_password {
+        format!("the target has not refused a wrong password, so the given one proves nothing; {reason}")
+    } else {
+        reason
+    })
 }

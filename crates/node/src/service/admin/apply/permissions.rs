@@ -32,6 +32,22 @@ pub(super) fn check(
         .try_for_each(|(before, after)| operator.check_step(call, before, after))
 }
 
+/// Refuses the name of another team's credential. The simulation would advise releasing that credential instead.
+pub(super) fn check_names(
+    call: &ApiCall,
+    state: &State,
+    planned: &[(PlannedChange, Command)],
+) -> Result<(), CallError> {
+    planned.iter().try_for_each(|(change, command)| {
+        let Command::PutCredential(put) = command else { return Ok(()) };
+        if state.credentials().get(&put.name).is_none_or(|old| old.identity == put.identity) {
+            return Ok(());
+        }
+        call.check_token_scope(state, command)
+            .inspect_err(|_| call.record_object(change.kind.as_str(), &change.name))
+    })
+}
+
 /// Refuses a change that can destroy data unless an admin confirms it. A dry run needs no confirmation.
 pub(crate) fn check_losses(
     call: &ApiCall,

@@ -63,6 +63,8 @@ pub struct PlannedChange {
     pub secret: SuppliedSecret,
     /// The user that logged in successfully with the adopted password.
     pub(super) verified_username: Option<String>,
+    /// Whether the target did not refuse a wrong password for that user. Only a limited token's request is tested.
+    pub(super) may_accept_any_password: bool,
 }
 
 impl PlannedChange {
@@ -165,6 +167,7 @@ pub(super) async fn plan_changes(
             jitter: schedule_jitter,
             secret,
             verified_username: None,
+            may_accept_any_password: false,
         };
         planned.push((change, command));
         yield_timer.yield_if_due().await;
@@ -231,7 +234,12 @@ impl ResourceParser<'_> {
 
     fn parse_sign_in(&self, mut wire: v1::SignIn) -> Result<ParsedResource, CallError> {
         let secret = SecretString::from(mem::take(&mut wire.client_secret));
+        let keeps_limits = wire.limits.is_none();
         let mut put = PutSignIn::from_request(wire)?;
+        // An older file must not give the limited groups their role for every team.
+        if let Some(old) = self.state.sign_ins().get(&put.name).filter(|_| keeps_limits) {
+            put.limits = old.limits.iter().filter(|it| put.roles.contains_key(&it.group)).cloned().collect();
+        }
         self.check_issuer(&put.issuer, &put.keys)?;
         let associated_data = SecretLocation::SignIn(put.name.clone()).associated_data();
         let (sealed, supplied) =

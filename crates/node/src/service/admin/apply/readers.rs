@@ -1,10 +1,10 @@
-//! Tells the caller who can read a new credential, and which consumers do not receive what they seem to subscribe to.
+//! Tells the caller who can read a new or moved credential, and which consumers do not receive what they seem to subscribe to.
 
 use api::note::NoteCode;
 use model::{
     State,
     command::Command,
-    resource::{consumer::Consumer, credential::Credential},
+    resource::{consumer::Consumer, credential::Credential, teams::is_same_name},
 };
 
 use super::{PlannedChange, notes::ChangeNotes};
@@ -32,11 +32,15 @@ pub(super) fn add_notes(
             && before.consumers().get(&put.name) != Some(consumer)
         {
             notes.extend(narrow_subscription_warning(after, consumer));
+            notes.extend(moved_consumer_warning(before, after, consumer));
         } else if let Command::PutIdentity(put) = command
             && before.identities().get(&put.name).is_some_and(|old| !old.has_same_team(put))
         {
             let credentials = after.credentials().values().filter(|row| row.identity == put.name);
-            notes.extend(credentials.filter_map(|credential| lost_reader_warning(before, after, credential)));
+            for credential in credentials {
+                notes.extend(lost_reader_warning(before, after, credential));
+                notes.extend(moved_credential_warnings(before, after, credential, &put.owner));
+            }
         }
     }
 }
@@ -95,6 +99,43 @@ fn lost_reader_warning(before: &State, after: &State, credential: &Credential) -
             abbreviate(&names)
         )
     })
+}
+
+/// Names the consumers that gain a credential by its move, and those of other owners that keep it.
+fn moved_credential_warnings(
+    before: &State,
+    after: &State,
+    credential: &Credential,
+    owner: &str,
+) -> Vec<String> {
+    let could_read = |consumer: &Consumer| {
+        let old = before.credentials().get(&credential.name).zip(before.consumers().get(&consumer.name));
+        old.is_some_and(|(credential, consumer)| before.is_readable_by(credential, consumer))
+    };
+    let readers = after.consumers().values().filter(|consumer| after.is_readable_by(credential, consumer));
+    let warnings = readers.filter_map(|consumer| {
+        let reader = format!("consumer `{}` of {}", consumer.name, consumer.owner);
+        if !could_read(consumer) {
+            return Some(format!("{reader} can now read credential `{}`", credential.name));
+        }
+        (!is_same_name(&consumer.owner, owner)).then(|| {
+            format!(
+                "{reader} can still read credential `{}`: if it should not, change its `subscription` and rotate the \
+                 credential",
+                credential.name
+            )
+        })
+    });
+    warnings.collect()
+}
+
+/// Names the credentials that a consumer can read after it has moved to another owner.
+fn moved_consumer_warning(before: &State, after: &State, consumer: &Consumer) -> Option<String> {
+    before.consumers().get(&consumer.name).filter(|old| !is_same_name(&old.owner, &consumer.owner))?;
+    let readable = after.credentials().values().filter(|row| after.is_readable_by(row, consumer));
+    let names = Vec::from_iter(readable.map(|row| format!("`{}`", row.name)));
+    (!names.is_empty())
+        .then(|| format!("it moves to {}, and its tokens can read {}", consumer.owner, abbreviate(&names)))
 }
 
 fn abbreviate(names: &[String]) -> String {

@@ -19,13 +19,13 @@ use model::{
     refusal::Code,
     resource::{
         credential::{Credential, KeyTimes, ManagedSystem, NO_SCHEDULE_WARNING, Strategy, Version},
-        target::Target,
+        target::{SecretPolicy, Target},
     },
     sealed::{Ciphertext, associated},
     timing::Timing,
 };
 use provider_sdk::{
-    Fault, IssueSeverity, KeyRights, Login, Material, PreflightIssue, ValueOrigin, store,
+    Fault, IssueSeverity, KeyRights, Login, Material, Password, PreflightIssue, ValueOrigin, store,
     target::find_target_kind,
 };
 use tokio::time::{Instant, timeout_at};
@@ -79,6 +79,12 @@ pub(super) async fn try_adopted_passwords(
                 change.verified_username = Some(username);
                 notes.extend(rights.err().map(|fault| fault.message));
             }
+            Some(LoginResult::AcceptedWithoutProof(username)) => {
+                if let Command::PutCredential(PutCredential { adopt: Some(adopt), .. }) = command {
+                    adopt.username.clone_from(&username);
+                }
+                (change.verified_username, change.may_accept_any_password) = (Some(username), true);
+            }
             Some(LoginResult::Refused(reason)) => {
                 call.record_object(change.kind.as_str(), &change.name);
                 let problem = format!(
@@ -107,6 +113,8 @@ pub(super) async fn try_adopted_passwords(
 
 enum LoginResult {
     Accepted(String, KeyTimes, Result<Option<KeyRights>, Fault>),
+    /// The target did not refuse a wrong password either, so the caller need not know the real one.
+    AcceptedWithoutProof(String),
     /// The target refused the password for each of the credential's users.
     Refused(String),
     /// The target issues the values, and the id of this one was not found.
@@ -173,13 +181,26 @@ async fn try_password(
                 let rights = workers::steps::read_rights(probe_request, tools, remaining).await;
                 return LoginResult::Accepted(username.clone(), times, rights);
             }
-            (Liveness::Live, _) => return LoginResult::Accepted(username.clone(), times, Ok(None)),
+            (Liveness::Live, _) => {
+                let needs_proof = !is_issued && call.is_limited(state);
+                if needs_proof && !refuses_wrong_password(call, probe_request, deadline).await {
+                    return LoginResult::AcceptedWithoutProof(username.clone());
+                }
+                return LoginResult::Accepted(username.clone(), times, Ok(None));
+            }
             (Liveness::Refused | Liveness::Absent, reason) => refusals.push(reason),
             (Liveness::Unknown, reason) if is_issued => return LoginResult::Unmatched(reason),
             (Liveness::Unknown, reason) => return LoginResult::Unknown(reason),
         }
     }
     LoginResult::Refused(refusals.join("; "))
+}
+
+async fn refuses_wrong_password(call: &ApiCall, mut request: LoginProbeRequest, deadline: Instant) -> bool {
+    let wrong = request.login.material.with_all_replaced(&Password::generate(&SecretPolicy::default()));
+    request.login = Login::new(&request.login.principal, wrong);
+    let probe = workers::try_login(request, Arc::clone(&call.context.tools), TIMEOUT);
+    matches!(timeout_at(deadline, probe).await, Ok((Liveness::Refused, _)))
 }
 
 /// The target as it will be after the request.
@@ -483,13 +504,16 @@ fn no_consumer_warning(state: &State, put: &PutSchedule) -> Option<String> {
     if has_required_consumer(credential) || credential.settings.access_for.is_some() {
         return None;
     }
+    let has_optional_consumer = state.consumers().values().any(|it| state.is_readable_by(credential, it));
+    let (consumer, nobody) =
+        if has_optional_consumer { ("required consumer", "waited for") } else { ("consumer", "notified") };
     Some(match credential.strategy {
         Strategy::SingleUser { .. } => format!(
-            "`{}` has one user and no consumer: the old password stops working with each rotation, and nobody is notified",
+            "`{}` has one user and no {consumer}: the old password stops working with each rotation, and nobody is {nobody}",
             credential.name
         ),
         Strategy::AlternatingUsers { .. } | Strategy::Overlapping { .. } => format!(
-            "`{}` has no consumer: after each rotation the old login works for {} more, or until the next one",
+            "`{}` has no {consumer}: after each rotation the old login works for {} more, or until the next one",
             credential.name, put.policy.overlap_max
         ),
     })

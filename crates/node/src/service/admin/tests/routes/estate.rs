@@ -44,6 +44,8 @@ static CA: LazyLock<String> = LazyLock::new(|| rcgen::generate_simple_self_signe
 pub(super) struct Servers {
     /// By server and user.
     pub passwords: BTreeMap<(String, String), String>,
+    /// The users that can log in with any password.
+    pub trusted_users: BTreeSet<String>,
     /// Every password that has ever worked at `erp`.
     pub erp_passwords: BTreeSet<String>,
     /// The secrets in the stores, by URL path.
@@ -286,7 +288,8 @@ async fn respond(
     if segments[1..] == ["me"] {
         let (user, password) = basic.split_once(':').unwrap();
         return reply(
-            servers.passwords.get(&(server, user.to_owned())).is_some_and(|it| it == password),
+            servers.trusted_users.contains(user)
+                || servers.passwords.get(&(server, user.to_owned())).is_some_and(|it| it == password),
             "{}",
         );
     }

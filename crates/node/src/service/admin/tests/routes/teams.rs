@@ -74,7 +74,7 @@ fn sign_in(estate: &Estate) -> v1::SignIn {
     for team in TEAMS {
         for (group, role) in [(team.to_owned(), "operator"), (format!("{team}-leads"), "approver")] {
             sign_in.roles.insert(group.clone(), role.into());
-            sign_in.limits.push(v1::GroupLimits {
+            sign_in.limits.get_or_insert_default().entries.push(v1::GroupLimits {
                 group,
                 owners: vec![owner(team)],
                 environments: vec!["test".into()],
@@ -343,7 +343,58 @@ async fn a_subscription_follows_the_owners_and_the_plan_names_the_readers() {
 
     let moved = notes(&estate.apply("admin", vec![team_identity("billing", "shop")]).await.unwrap());
     assert!(moved.contains("no longer delivered to consumer `billing-app`"), "{moved}");
+    assert!(moved.contains("consumer `shop-app` of team-shop can now read"), "{moved}");
     assert_eq!(readers().await, ["shop-app", "labelled"]);
+
+    let by_name = |team| v1::Consumer { owner: owner(team), ..subscriber("job", &["job-billing"]) }.into();
+    estate.apply("admin", vec![by_name("shop")]).await.unwrap();
+    let moved = notes(&estate.apply("admin", vec![team_identity("billing", "billing")]).await.unwrap());
+    assert!(moved.contains("consumer `job` of team-shop can still read credential `job-billing`"), "{moved}");
+    let moved = notes(&estate.apply("admin", vec![by_name("billing")]).await.unwrap());
+    assert!(moved.contains("its tokens can read `job-billing`"), "{moved}");
+}
+
+#[tokio::test]
+async fn a_password_proves_nothing_where_the_target_accepts_any() {
+    let estate = two_teams().await;
+    estate.servers.lock().unwrap().trusted_users.extend(["job-billing", "shop-a"].map(String::from));
+    let adopt = |user| {
+        let login =
+            v1::Credential { adopt_password: "made-up-password".into(), ..team_login(user, "shop", "erp") };
+        estate.apply("shop-ci", vec![team_identity("shop", "shop"), login.into()])
+    };
+    assert_refused(adopt("job-billing").await, "the given one proves nothing");
+    adopt("shop-a").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_team_declares_a_key_ring_but_not_under_a_name_of_another_team() {
+    let estate = two_teams().await;
+    let keys = v1::Target { teams: entries(&TEAMS, |_| v1::TeamAccess::default()), ..key_target("keys") };
+    estate.apply("admin", vec![keys.into()]).await.unwrap();
+    let declare = |team: &str| {
+        vec![
+            team_identity(team, team),
+            v1::Credential { identity: team.into(), ..ring("sessions", "keys") }.into(),
+        ]
+    };
+    estate.apply("shop-ci", declare("shop")).await.unwrap();
+    assert_refused(
+        estate.apply("billing-ci", declare("billing")).await,
+        "credential `sessions` of team-shop",
+    );
+}
+
+#[tokio::test]
+async fn a_sign_in_keeps_its_limits_until_they_are_removed_explicitly() {
+    let estate = two_teams().await;
+    let mut without_leads = sign_in(&estate);
+    without_leads.roles.remove("shop-leads");
+    for (limits, remaining) in [(None, 3), (Some(v1::SignInLimits::default()), 0)] {
+        estate.apply("admin", vec![v1::SignIn { limits, ..without_leads.clone() }.into()]).await.unwrap();
+        let state = estate.node.context.consensus.local();
+        assert_eq!(state.sign_ins().values().next().unwrap().limits.len(), remaining);
+    }
 }
 
 #[tokio::test]
@@ -386,7 +437,8 @@ async fn limits_that_would_leave_a_group_unlimited_are_refused() {
             owners: vec![owner("shop"); owners],
             environments: Vec::new(),
         };
-        let changed = v1::SignIn { limits: vec![limits], ..sign_in(&estate) };
+        let changed =
+            v1::SignIn { limits: Some(v1::SignInLimits { entries: vec![limits] }), ..sign_in(&estate) };
         assert_refused(estate.apply("admin", vec![changed.into()]).await, expected);
     }
 }
