@@ -39,6 +39,8 @@ struct CredentialVersions {
     /// Why the newest version does not work. `current` is then an older version, or the failing one if there is no
     /// fallback.
     failure: Option<VerifyLoginError>,
+    /// The version in use, if it is newer than all in the last snapshot. It was revoked, or a restore has lost it.
+    unlisted_version: Option<u32>,
     /// When connections were last closed at `overlapMax`.
     closed_at: Option<Instant>,
 }
@@ -165,7 +167,8 @@ impl TrackedCredential {
         condition
     }
 
-    /// Ends the versions that a snapshot does not list as valid.
+    /// Ends the versions that a snapshot does not list as valid. A current version that is newer than all listed ones stays
+    /// until [`Self::end_unlisted_version`], because a restored cluster may lack the only login that works.
     pub fn apply_snapshot(&self, snapshot: &v1::Snapshot) -> EnforcementCondition {
         let listed_versions = || snapshot.versions.iter().filter(|listed| listed.credential == self.name);
         // A tainted version is being phased out, but still works.
@@ -173,12 +176,32 @@ impl TrackedCredential {
             listed_versions()
                 .any(|listed| listed.version == number && ["active", "tainted"].contains(&&*listed.state))
         };
-        let reason = self.ended_refusal(format!("the login of `{}` is not valid any more", self.name));
         self.update_state(|state| {
-            state.end_versions(|number| !is_valid(number), &reason);
+            let current = state.current.as_ref().map(|current| current.number);
+            let unlisted = current.filter(|number| listed_versions().all(|listed| listed.version < *number));
+            state.end_versions(
+                |number| !is_valid(number) && Some(number) != unlisted,
+                &self.unlisted_refusal(),
+            );
+            state.unlisted_version = unlisted;
             state.invalidate();
         });
         EnforcementCondition::MovedTo(u32::MAX)
+    }
+
+    /// Must be called when the fetch in `generation` has a final result. A restored cluster gives none while it withholds
+    /// its own value.
+    pub fn end_unlisted_version(&self, generation: u64) {
+        self.update_state(|state| {
+            let is_fresh = state.generation == generation;
+            if let Some(unlisted) = state.unlisted_version.take_if(|_| is_fresh) {
+                state.end_versions(|number| number == unlisted, &self.unlisted_refusal());
+            }
+        });
+    }
+
+    fn unlisted_refusal(&self) -> Refusal {
+        self.ended_refusal(format!("the login of `{}` is not valid any more", self.name))
     }
 
     /// Ends every version, because the gate would no longer be notified of their revocation.

@@ -140,7 +140,11 @@ impl GateFeedFollower<'_> {
             let (generation, mut route) = (credential.wait_until_stale().await, self.gate.link.watch_route());
             let request = || v1::GetSecretRequest { credential: credential.name.clone() };
             let fetching = self.gate.link.call(|client| async move { client.get_secret(request()).await });
-            let error = match fetching.await {
+            let fetched = fetching.await;
+            if !fetched.as_ref().is_err_and(Error::is_transient) {
+                credential.end_unlisted_version(generation);
+            }
+            let error = match fetched {
                 Ok(secret) => {
                     tokio::select! {
                         biased;
@@ -152,7 +156,7 @@ impl GateFeedFollower<'_> {
                 }
                 Err(error) => error,
             };
-            let refused = error.refused().filter(|_| !error.is_transient());
+            let refused = error.refused().filter(|it| !error.is_transient() || it.code == "key_unavailable");
             let reason = refused.map_or("the cluster is unreachable", |refused| &refused.message);
             credential.record_fetch_failure(
                 generation,

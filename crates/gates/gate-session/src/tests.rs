@@ -139,6 +139,20 @@ async fn a_snapshot_ends_unlisted_versions_and_is_acknowledged_once_all_have_mov
 }
 
 #[tokio::test]
+async fn a_version_newer_than_a_snapshot_ends_only_with_the_result_of_a_later_fetch() {
+    let (fixture, mut pending) = (TestGate::ready(listener()).await, PendingAcks::default());
+    let session = fixture.admit().await.unwrap();
+    let (held, credential) = (login(&session).await, fixture.gate.credential(CREDENTIAL));
+    pending.apply_snapshot(&fixture.gate, &v1::Snapshot { revision: 1, versions: Vec::new() });
+    let generation = credential.wait_until_stale().await;
+    credential.end_unlisted_version(generation - 1);
+    assert!(credential.has_login() && held.ended().now_or_never().is_none());
+    assert_eq!(acknowledge_all(&mut pending, &fixture), []);
+    credential.end_unlisted_version(generation);
+    assert!(!credential.has_login() && held.ended().now_or_never().is_some());
+}
+
+#[tokio::test]
 async fn a_refused_login_is_followed_by_the_next_version_once_that_is_published() {
     let fixture = TestGate::ready(listener()).await;
     let session = fixture.admit().await.unwrap();
