@@ -135,6 +135,16 @@ def test_an_undeclared_review_date_is_not_drift(project):
     project.tofu("plan", "-detailed-exitcode")
 
 
+def test_other_owners_are_removed_with_their_argument_and_kept_if_never_declared(project):
+    consumer = 'resource "revolve_consumer" "all" {\nname = "all"\nowner = "a"\nsubscription = { all = true }\n%s\n}'
+    for argument, expected in [('other_owners = ["b"]', ["b"]), ("", None)]:
+        project.write(project.preamble, consumer % argument)
+        project.apply()
+        assert project.query("consumer", "get", "all")["spec"].get("otherOwners") == expected
+    project.change_outside("consumer", "all", otherOwners=["b"])
+    project.tofu("plan", "-detailed-exitcode")
+
+
 def test_mistakes_fail_in_the_plan(project):
     project.apply()
     for old, new, message in [

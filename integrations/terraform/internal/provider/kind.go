@@ -30,15 +30,15 @@ type kindTraits struct {
 
 var traits = map[string]kindTraits{
 	"Identity":      {collection: "identities", required: []string{"owner", "purpose", "workload", "environment"}, keptIfOmitted: "reviewBy"},
-	"Target":        {replacedBy: "kind"},
-	"Store":         {replacedBy: "kind"},
+	"Target":        {replacedBy: "kind", keptIfOmitted: "teams"},
+	"Store":         {replacedBy: "kind", keptIfOmitted: "teams"},
 	"Notification":  {replacedBy: "kind"},
 	"Schedule":      {replacedBy: "credential"},
 	"Credential":    {isContextual: true},
-	"Consumer":      {isContextual: true},
+	"Consumer":      {isContextual: true, keptIfOmitted: "otherOwners"},
 	"LeaseTemplate": {noun: "template", isContextual: true},
 	"Policy":        {collection: "policies"},
-	"SignIn":        {collection: "sign-ins"},
+	"SignIn":        {collection: "sign-ins", keptIfOmitted: "limits"},
 }
 
 // kind is a kind of resource, such as Credential.

@@ -60,7 +60,7 @@ func (r *kindResource) Schema(_ context.Context, _ resource.SchemaRequest, resp 
 }
 
 func (r *kindResource) Create(ctx context.Context, req resource.CreateRequest, resp *resource.CreateResponse) {
-	applied := r.write(ctx, req.Plan.Raw, &req.Config.Raw, 0, &resp.Diagnostics)
+	applied := r.write(ctx, req.Plan.Raw, nil, &req.Config.Raw, 0, &resp.Diagnostics)
 	if resp.Diagnostics.HasError() {
 		return
 	}
@@ -80,7 +80,7 @@ func (r *kindResource) Update(ctx context.Context, req resource.UpdateRequest, r
 		secrets = &req.Config.Raw
 	}
 	previous := readPrivate[baseline](ctx, req.Private, &resp.Diagnostics)
-	applied := r.write(ctx, req.Plan.Raw, secrets, previous.Generation, &resp.Diagnostics)
+	applied := r.write(ctx, req.Plan.Raw, r.root.toJSON(req.State.Raw).(object), secrets, previous.Generation, &resp.Diagnostics)
 	if resp.Diagnostics.HasError() {
 		return
 	}
@@ -136,10 +136,15 @@ func (r *kindResource) ImportState(ctx context.Context, req resource.ImportState
 
 // write applies the plan if the resource still has the given generation, which is 0 for one that does not exist.
 func (r *kindResource) write(
-	ctx context.Context, plan tftypes.Value, secrets *tftypes.Value, generation int64, diagnostics *diag.Diagnostics,
+	ctx context.Context, plan tftypes.Value, prior object, secrets *tftypes.Value, generation int64, diagnostics *diag.Diagnostics,
 ) baseline {
 	name, request := nameOf(plan), r.newApplyRequest(plan)
 	declared := request.Resources[0].flatten()
+	spec := request.Resources[0].Spec
+	if _, wasList := prior[r.keptIfOmitted].([]any); wasList && spec[r.keptIfOmitted] == nil {
+		// The plan has shown that the list is removed, and omitting it would keep it.
+		spec[r.keptIfOmitted] = []any{}
+	}
 	request.Resources[0].Metadata.ExpectedGeneration = &generation
 	if secrets != nil {
 		request.addSecrets(r.root, *secrets)
