@@ -46,7 +46,8 @@ async fn single_and_batch_lookups_list_the_same_consumers() {
         let [credentials, targets] =
             [credentials, targets].map(|names| names.iter().map(ToString::to_string).collect());
         let subscription = Some(v1::Subscription { all, credentials, targets, ..Default::default() });
-        v1::Consumer { name: name.into(), owner: "team".into(), subscription, ..Default::default() }.into()
+        v1::Consumer { name: name.into(), owner: "team-orders".into(), subscription, ..Default::default() }
+            .into()
     };
     let consumers = vec![
         consumer("a", false, &[], &[TARGET]),

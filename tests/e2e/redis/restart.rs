@@ -42,6 +42,8 @@ async fn restart_after(rotations: usize) {
         "read -r user password <login; REDISCLI_AUTH=$password redis-cli -p {port} --user $user PING | grep PONG"
     ))
     .await;
+    // A login with the old password would count as a client, and prolong the overlap.
+    node.run_until_success("! revolve rotation list --open | grep rot-").await;
     node.run_until_success(&format!("{with_old_password} PING 2>&1 | grep WRONGPASS")).await;
     adopter.wait_until_nothing_is_critical().await;
     application.stop(WITHIN).await;

@@ -704,6 +704,39 @@ spec:
                     minimum: 1.0
                     type: integer
                 type: object
+              teams:
+                description: >-
+                  The teams that may use it; omit to keep the current ones. Only an admin may
+                  change this
+                items:
+                  description: >-
+                    A team that may use the target. It can always adopt a login whose password it
+                    has
+                  properties:
+                    breakGlassRoles:
+                      description: The break-glass roles that it may request and approve
+                      items:
+                        type: string
+                      type: array
+                    environment:
+                      description: >-
+                        The team's environment, or `*` for all; a token that is limited by environment
+                        needs this field
+                      type: string
+                    owner:
+                      description: >-
+                        The team's owner, or `*` for all; a token that is limited by owner needs this
+                        field
+                      type: string
+                    users:
+                      description: >-
+                        The users, new or existing, that it may manage without their passwords, such as
+                        `shop_*`
+                      items:
+                        type: string
+                      type: array
+                  type: object
+                type: array
             required:
             - provider
             type: object
@@ -847,6 +880,32 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 description: Parameters specific to the kind
                 type: object
+              teams:
+                description: >-
+                  The teams that may use it; omit to keep the current ones. Only an admin may
+                  change this
+                items:
+                  description: A team that may use the store
+                  properties:
+                    environment:
+                      description: >-
+                        The team's environment, or `*` for all; a token that is limited by environment
+                        needs this field
+                      type: string
+                    owner:
+                      description: >-
+                        The team's owner, or `*` for all; a token that is limited by owner needs this
+                        field
+                      type: string
+                    paths:
+                      description: The paths that its credentials may be written to, such as `shop/*`
+                      items:
+                        type: string
+                      type: array
+                  required:
+                  - paths
+                  type: object
+                type: array
             required:
             - kind
             type: object
@@ -1570,6 +1629,13 @@ spec:
               listenOnly:
                 description: Whether it receives only events and no secrets
                 type: boolean
+              otherOwners:
+                description: |-
+                  The other owners whose credentials its targets and labels cover, or `*`; omit to keep the current ones. Only an
+                  admin may change this
+                items:
+                  type: string
+                type: array
               owner:
                 description: The responsible person or team
                 type: string
@@ -1861,6 +1927,7 @@ spec:
                   - delivery-failing
                   - access-refused
                   - server-unreachable
+                  - teams-unreviewed
                   type: string
                 type: array
               kind:
@@ -2382,6 +2449,30 @@ spec:
                   The provider's keys (JWKS), for when the nodes cannot fetch them from the
                   provider
                 type: string
+              limits:
+                description: |-
+                  Limits the role of a group to some owners or environments; the other groups are unlimited. Omit to keep
+                  the current limits
+                items:
+                  description: The owners and environments within which a group is operator or approver
+                  properties:
+                    environments:
+                      description: All environments by default
+                      items:
+                        type: string
+                      type: array
+                    group:
+                      description: A group of `roles`
+                      type: string
+                    owners:
+                      description: All owners by default
+                      items:
+                        type: string
+                      type: array
+                  required:
+                  - group
+                  type: object
+                type: array
               nameClaim:
                 description: The claim that names the person; `email` by default
                 type: string

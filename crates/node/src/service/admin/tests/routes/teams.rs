@@ -334,7 +334,10 @@ async fn a_subscription_follows_the_owners_and_the_plan_names_the_readers() {
     for (teams, expected) in
         [(&["billing"][..], &["billing-app", "shop-app", "labelled"][..]), (&[], &["billing-app"])]
     {
-        let consumers = [target_subscriber("shop-app", "shop", "erp"), labelled.clone()];
+        // A consumer with an environment would be refused a login that another consumer reads.
+        let shop_app =
+            v1::Consumer { environment: String::new(), ..target_subscriber("shop-app", "shop", "erp") };
+        let consumers = [shop_app, labelled.clone()];
         let other_owners = entries(teams, |_| v1::TeamAccess::default());
         let consumers = consumers.map(|it| v1::Consumer { other_owners: other_owners.clone(), ..it }.into());
         estate.apply("admin", consumers.to_vec()).await.unwrap();
