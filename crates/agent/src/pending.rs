@@ -25,7 +25,8 @@ pub struct PendingWork {
     pub revoked_keys: BTreeSet<u32>,
     /// The installed version, if it is newer than all in the last snapshot. It was revoked, or a restore has lost it.
     pub unlisted_version: Option<u32>,
-    /// Whether the installed version is invalid only because the last snapshot does not list it.
+    /// Whether the installed version is invalid only because the last snapshot does not list it, or if it does not
+    /// list the newest key of the installed ring.
     pub is_missing_from_snapshot: bool,
     /// Whether the cluster has said, since the last event, that a restore has lost the installed version.
     pub is_lost: bool,
@@ -128,6 +129,7 @@ impl PendingWork {
         if listed().next().is_none() {
             self.revoked_keys.extend(ring);
         }
+        self.is_missing_from_snapshot |= listed().all(|entry| Some(&entry.version) != ring.iter().max());
         self.revoked_keys.retain(|version| listed().all(|entry| entry.version != *version));
         self.revoked_keys.extend(listed().filter(|entry| entry.state == "held").map(|entry| entry.version));
         self.invalid_versions.extend(&self.revoked_keys);

@@ -178,6 +178,7 @@ crate::features::hooks::commands_with_features! {
     801 "consumer.instance" ConfirmConnections in feed::rollout::commands;
     802 "consumer.turn" ReportInstanceState in feed::rollout::commands;
     803 "consumer.forget" ForgetInstances in feed::rollout::commands;
+    840 "consumer.lost-key" ReportLostKey in restore;
     22 "rotation.abort" AbortRotation in process::rotation;
     23 "rotation.retry" RetryRotation in process::rotation;
     24 "rotation.confirm" ConfirmStep in process::rotation;

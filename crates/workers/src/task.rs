@@ -146,6 +146,10 @@ pub struct ProofContext {
     pub counts_idle_sessions: bool,
     /// The candidate has failed its verification so often that something may have replaced it.
     pub may_install_again: bool,
+    /// Installing the candidate a second time has not helped yet.
+    pub was_installed_again: bool,
+    /// Set if applications may have a value that a restore has lost.
+    pub replacement_doubt: Option<model::restore::ReplacementDoubt>,
     /// Set if the step has to test the version that stays in use.
     pub survivor_doubt: Option<SurvivorDoubt>,
 }

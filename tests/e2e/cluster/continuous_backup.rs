@@ -103,19 +103,24 @@ async fn while_the_archive_is_down_rotations_wait_and_revocations_do_not() {
     site.node.run("revolve cluster snapshot drill --config node-1.toml");
 }
 
-#[tokio::test]
-async fn an_agent_keeps_a_replacement_that_the_archive_lacks_and_its_number_is_not_used_again() {
-    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+/// Restores an archive that lacks a revocation. The returned agent has the replacement, version 2, in the file `ring`.
+async fn lose_replacement(site: &mut BackedUpNode) -> Child {
     site.node.run(
         "revolve consumer register app --owner web --credential shop
          revolve token issue app --role consumer --consumer app --out app.token
          echo \"{state: $PWD/state, credentials: [{name: shop, grace: 100ms, files: [{path: $PWD/ring, format: json}]}]}\" >agent.yaml",
     );
-    let _agent = site
+    let agent = site
         .node
         .spawn("agent", "env REVOLVE_TOKEN_FILE=app.token revolve agent --config agent.yaml 2>agent.log");
     site.node.run_until_success(&format!("test -s ring && {UP_TO_DATE}")).await;
     site.node.run("mv archive unmounted");
+    // A key that encrypts data can be revoked only without that setting.
+    site.node.run(&SingleNode::apply(
+        "Credential",
+        "shop",
+        "identity: shop, target: shop, keyRing: {tokenLifetime: 1s}",
+    ));
     site.revoke().await;
     site.node.run_until_success("jq -e '.version == 2' ring").await;
     site.lose_disk();
@@ -123,9 +128,31 @@ async fn an_agent_keeps_a_replacement_that_the_archive_lacks_and_its_number_is_n
     site.start_restored().await;
     site.node.run_until_success("grep -qa 'failed to fetch the newest value' agent.log").await;
     site.node.run("jq -e '.version == 2' ring");
+    site.node.run("revolve finding list --kind secret-lost -o json | grep -q 'shop@2'");
     site.confirm();
-    site.revoke().await;
-    site.node.run_until_success("jq -e '.version > 2' ring").await;
+    agent
+}
+
+#[tokio::test]
+async fn a_signing_key_whose_replacement_the_archive_lacks_is_replaced_again() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+    let _agent = lose_replacement(&mut site).await;
+    site.node.run_until_success("jq -e '.version > 100' ring").await;
+    site.node.run("jq -e '.ring == (.version | tostring)' ring");
+    site.node.run_until_success("! revolve finding list --kind secret-lost -o json | grep -q shop").await;
+}
+
+#[tokio::test]
+async fn an_agent_keeps_the_only_copy_of_a_key_that_encrypts_data() {
+    let mut site = BackedUpNode::start("encryptsData: true").await;
+    let agent = lose_replacement(&mut site).await;
+    site.node.assert_refused("revolve secret get shop", "save it from an application");
+    drop(agent);
+    let _agent = site
+        .node
+        .spawn("agent", "env REVOLVE_TOKEN_FILE=app.token revolve agent --config agent.yaml 2>second.log");
+    site.node.run_until_success("grep -qa 'save it from an application' second.log").await;
+    site.node.run("jq -e '.version == 2' ring");
 }
 
 #[tokio::test]

@@ -122,14 +122,18 @@ impl<H: ValueSink> FeedFollower<H> {
 
     /// A snapshot omits both revoked versions and those that a restore has lost. Only the cluster knows which it is.
     /// Taking a lost version for a revoked one would restart all replicas together, so the credential waits for a response.
+    /// A cluster that learns of a lost key withholds its older ring.
     pub(super) async fn identify_lost_versions(&mut self, client: &Client) {
-        let doubtful = self
-            .credentials
-            .iter()
-            .filter(|(name, it)| it.is_missing_from_snapshot && self.has_revoked_value(name, it));
         let versions =
-            doubtful.filter_map(|(name, _)| Some((name.clone(), self.sink.installed(name)?.version)));
-        // A request without an instance records nothing.
+            self.credentials.iter().filter(|(_, it)| it.is_missing_from_snapshot).filter_map(|(name, it)| {
+                let version = match self.sink.installed_ring(name) {
+                    Some(ring) => ring.into_iter().max()?,
+                    None if self.has_revoked_value(name, it) => self.sink.installed(name)?.version,
+                    None => return None,
+                };
+                Some((name.clone(), version))
+            });
+        // A request without an instance records no state.
         let request = ReportStateRequest { versions: versions.collect(), ..Default::default() };
         if request.versions.is_empty() || !self.is_named() {
             return;

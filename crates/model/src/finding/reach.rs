@@ -40,7 +40,10 @@ impl<'a> FindingSearch<'a> {
                 sanitize_line(&recorded.text)
             };
             let text = format!("{}{times}", reword(&text));
-            let next_step = format!("revolve finding close {} --reason REASON", recorded.id);
+            let next_step = match self.state.credential_with_lost_replacement(recorded) {
+                Some(name) => format!("revolve rotate {name}"),
+                None => format!("revolve finding close {} --reason REASON", recorded.id),
+            };
             let finding = Finding {
                 id: Some(recorded.id),
                 revision: if kind.is_sent_for_each_occurrence() { recorded.count } else { 1 },

@@ -122,7 +122,7 @@ impl State {
     }
 
     /// Makes a version the current one, unless it is known to be no longer live.
-    fn replay_activation(&mut self, key: &VersionKey) {
+    pub(super) fn replay_activation(&mut self, key: &VersionKey) {
         let (credential, number) = key;
         if !self.ensure_version_row(key).state.is_live() {
             return;
@@ -140,7 +140,7 @@ impl State {
         self.credentials.update(credential, |credential| credential.current = Some(*number));
     }
 
-    fn replay_revocation(&mut self, key: &VersionKey, revision: Option<u64>) {
+    pub(super) fn replay_revocation(&mut self, key: &VersionKey, revision: Option<u64>) {
         if !self.ensure_version_row(key).state.is_live() {
             return;
         }

@@ -5,7 +5,7 @@ use crate::{
     State,
     apply::refuse,
     feed::event::RevocationSubject,
-    finding::Kind,
+    finding::{Kind, RecordedFinding},
     ledger::LoginCheck,
     level::Level,
     name::{CredentialName, FindingId},
@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// How many version numbers of a credential are skipped if applications may have versions that a restore has lost.
-const SKIPPED_VERSIONS: u32 = 100;
+pub(super) const SKIPPED_VERSIONS: u32 = 100;
 
 impl State {
     /// Records a finding for each loss that needs a person, and drops from the summary what no longer matters.
@@ -205,6 +205,17 @@ impl State {
         self.record_finding(Kind::SecretLost, replacement_object(name), text, owners);
     }
 
+    /// The credential whose next rotation resolves this finding.
+    pub(crate) fn credential_with_lost_replacement(
+        &self,
+        finding: &RecordedFinding,
+    ) -> Option<&CredentialName> {
+        let name =
+            finding.object.strip_prefix("version/")?.strip_suffix("@lost")?.parse::<CredentialName>().ok()?;
+        let credential = self.credentials.get(&name)?;
+        (!issues_keys(credential) || self.has_lost_replacement(credential)).then_some(&credential.name)
+    }
+
     pub(super) fn current_login_check(&self, credential: &Credential) -> Option<&LoginCheck> {
         self.login_checks.get(&(credential.name.clone(), credential.current?))
     }
@@ -217,7 +228,11 @@ impl State {
     /// The number that follows a credential's last version. Applications must never see two values with one number.
     pub(crate) fn version_after(&self, last: &Version) -> u32 {
         let restore = self.restoration.get(&0);
-        let may_lack_later = restore.is_some_and(|it| it.is_from_archive && last.created <= it.at);
+        // A lost key is recorded when an application reports it.
+        let is_lost = self.level() >= Level::SIXTH
+            && self.lost.get(&last.credential).is_some_and(|it| it.version == last.number);
+        let may_lack_later =
+            restore.is_some_and(|it| it.is_from_archive && (last.created <= it.at || is_lost));
         last.number.saturating_add(1 + if may_lack_later { SKIPPED_VERSIONS } else { 0 })
     }
 
@@ -240,7 +255,7 @@ impl State {
 }
 
 /// Whether a new value leaves the others at the target as they are.
-const fn issues_keys(credential: &Credential) -> bool {
+pub(super) const fn issues_keys(credential: &Credential) -> bool {
     matches!(credential.strategy, Strategy::Overlapping { .. })
 }
 

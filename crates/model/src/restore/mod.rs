@@ -44,16 +44,20 @@ use crate::{
 
 mod consumer_record;
 mod continuous;
+mod interrupted;
 mod login_check;
 mod losses;
+mod lost_keys;
 mod lost_users;
 mod undo;
 mod withholding;
 
 pub use continuous::{ArchiveWait, BackupPoint, BackupProgress, BackupStep, RecordBackupProgress};
+pub use interrupted::ReplacementDoubt;
 pub use login_check::{
     LoginCheckResult, RecordBackupCompleted, RecordBackupStarted, RecordLoginChecks, StoreCheckResult,
 };
+pub use lost_keys::ReportLostKey;
 pub use undo::{ResealRequest, UndoParams, UndoSummary};
 pub use withholding::SecretReader;
 
@@ -195,6 +199,7 @@ impl Apply for ConfirmRestore {
         state.conclude_restore_checks();
         if state.level() >= Level::SIXTH {
             state.record_possibly_lost_users();
+            state.retest_interrupted_candidates();
         } else {
             state.skip_missed_runs();
         }

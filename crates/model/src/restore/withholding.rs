@@ -1,17 +1,11 @@
 //! Which values a restored cluster does not serve. Applications may have a newer value, and would drop it for the restored
 //! one. Only a test at the target after the confirmation, or a rotation, shows that they do not.
 
-use super::losses::replacement_object;
 use crate::{
     State,
-    finding::Kind,
     ledger::{LoginCheck, RestoreRecord},
     level::Level,
-    process::{
-        JobProcess as _,
-        attempt::{Job, Step},
-        rotation::{Rotation, RotationOrder, RotationStage, TargetChange},
-    },
+    process::rotation::{Rotation, RotationStage, TargetChange},
     resource::{credential::Credential, target::Target},
 };
 
@@ -39,7 +33,7 @@ impl State {
         }
         let name = &credential.name;
         let is_refused = self.may_lack_replacements() && self.is_current_refused(credential);
-        if is_refused && self.recorded_finding(Kind::SecretLost, &replacement_object(name)).is_some() {
+        if self.has_lost_replacement(credential) {
             return Some(format!(
                 "a restore lost the value that has replaced that of `{name}`: rotate the credential"
             ));
@@ -76,22 +70,15 @@ impl State {
         self.login_checks.marked().map(|(_, check)| check).filter(|check| check.is_awaited).filter(is_current)
     }
 
-    /// Whether this step would end the old login of an overlap, while applications and stores cannot get the new one.
-    pub(crate) fn awaits_test_of_successor(&self, job: Job, step: Step) -> bool {
-        let Job::Rotation(id) = job else { return false };
-        let rotation = self
-            .rotations
-            .get(&id)
-            .filter(|it| step == Step::Retire && it.order == RotationOrder::OverlapFirst && !it.is_urgent());
-        let credential = rotation.and_then(|rotation| self.credentials.get(&rotation.credential));
-        credential.and_then(|it| self.current_login_check(it)).is_some_and(|check| check.is_awaited)
-    }
-
     /// The steps after `install` do not wait for the archive, so applications may have the candidate although the old
     /// version still works.
     fn may_have_published(&self, credential: &Credential, rotation: &Rotation) -> bool {
         let is_manual = self.targets.get(&credential.target).is_some_and(Target::is_manual);
-        let is_installing = matches!(rotation.stage, RotationStage::Install | RotationStage::Uncertain);
+        // A rotation that is back in `prepare` has discarded a candidate.
+        let is_installing = matches!(
+            rotation.stage,
+            RotationStage::Prepare | RotationStage::Install | RotationStage::Uncertain
+        );
         let may_be_installed = matches!(rotation.stage, RotationStage::Verify | RotationStage::Publish)
             || is_installing && rotation.target_change != TargetChange::NotYet && !is_manual;
         may_be_installed && rotation.to != credential.current && self.level() >= Level::SIXTH

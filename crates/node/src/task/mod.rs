@@ -150,7 +150,6 @@ fn rotation_subject(
         Some(installed) => Some(installed),
         None => current.map(open).transpose()?.flatten(),
     };
-    let previous = rotation.from.and_then(|from| state.versions().get(&(name.clone(), from)));
     let watched_since = watched_since(state, rotation);
     let delay_start = if rotation.stage == RotationStage::Drain {
         watched_since
@@ -160,7 +159,7 @@ fn rotation_subject(
     let mut subject = RotationContext {
         credential: name.clone(),
         strategy: credential.strategy.clone(),
-        former_user: previous.map(|version| version.principal.clone()),
+        former_user: state.former_user(rotation).map(str::to_owned),
         next_version: state.next_version(name),
         candidate,
         install: install_progress(rotation),

@@ -88,6 +88,8 @@ impl ClusterCopy {
         let (replay, damage) = tokio::task::spawn_blocking(rebuild).await.unwrap().unwrap();
         assert!(damage.is_none(), "{damage:?}");
         site.now = site.now.plus(Span::seconds(1));
+        // The original may have ended the value with its last action.
+        site.was_served = site.works(&site.application);
         let mut state = replay.state;
         let params = RestoreParams {
             at: site.now,

@@ -5,6 +5,7 @@
 //!
 //! - At most one cluster acts.
 //! - The application never trades a value that works for one that does not, or for an older one.
+//! - The restored cluster ends the application's value only to finish a revocation, or where there is no overlap.
 //! - A revoked value never works again, and does not go on working if the archive had its revocation.
 //! - The restored cluster rotates again, and the application gets the new value.
 
@@ -42,6 +43,15 @@ struct Disaster {
     former_node: FormerNode,
     has_second_restore: bool,
 }
+
+const UNDISTURBED: Disaster = Disaster {
+    lost_after: 1_000,
+    archive: ArchiveCondition::Healthy,
+    outage_length: 0,
+    is_target_reachable: true,
+    former_node: FormerNode::Gone,
+    has_second_restore: false,
+};
 
 /// Runs a rotation and then a revocation, and returns the number of actions before the disks were lost.
 async fn run_until_loss(site: &mut DisasterSite, original: &mut ClusterCopy, disaster: Disaster) -> usize {
@@ -150,21 +160,19 @@ async fn simulate(number: u64, disaster: Disaster) {
     );
 }
 
+/// How many actions the rotation and the revocation take.
+async fn count_actions(number: u64) -> usize {
+    let mut site = DisasterSite::new(number, String::new());
+    let mut original = ClusterCopy::found(&mut site).await;
+    let actions = run_until_loss(&mut site, &mut original, UNDISTURBED).await;
+    assert!((20..100).contains(&actions), "the rotation and the revocation take {actions} actions");
+    actions
+}
+
 /// Simulates one in `stride` of the disasters. `number` selects the strategy.
 async fn simulate_all(number: u64, stride: usize) {
     use FormerNode::{Gone, ReturnsAfterConfirmation, ReturnsBeforeConfirmation};
-    let undisturbed = Disaster {
-        lost_after: 1_000,
-        archive: ArchiveCondition::Healthy,
-        outage_length: 0,
-        is_target_reachable: true,
-        former_node: Gone,
-        has_second_restore: false,
-    };
-    let mut site = DisasterSite::new(number, String::new());
-    let mut original = ClusterCopy::found(&mut site).await;
-    let actions = run_until_loss(&mut site, &mut original, undisturbed).await;
-    assert!((20..100).contains(&actions), "the rotation and the revocation take {actions} actions");
+    let actions = count_actions(number).await;
     let outages = [ArchiveCondition::Unreachable, ArchiveCondition::Full].into_iter();
     let outages = outages.flat_map(|condition| OUTAGE_LENGTHS.map(|length| (condition, length)));
     let mut disasters = Vec::new();
@@ -198,6 +206,32 @@ async fn each_strategy_survives_a_sample_of_the_disasters() {
         // A prime, so that the sample has every value of every choice.
         simulate_all(number, 17).await;
     }
+}
+
+/// The archive fails after each action in turn, and so lacks the revocation or its replacement.
+async fn simulate_long_outages(number: u64) {
+    for outage_start in 0..count_actions(number).await {
+        for is_target_reachable in [true, false] {
+            let (archive, outage_length) =
+                (ArchiveCondition::Unreachable, UNDISTURBED.lost_after - outage_start);
+            simulate(number, Disaster { archive, outage_length, is_target_reachable, ..UNDISTURBED }).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn alternating_users_survive_a_lost_revocation() {
+    simulate_long_outages(0).await;
+}
+
+#[tokio::test]
+async fn a_single_user_survives_a_lost_revocation() {
+    simulate_long_outages(1).await;
+}
+
+#[tokio::test]
+async fn overlapping_secrets_survive_a_lost_revocation() {
+    simulate_long_outages(2).await;
 }
 
 mod suite_scale {

@@ -60,6 +60,8 @@ pub(super) struct DisasterSite {
     pub(super) application: HeldValue,
     pub(super) revoked: Option<HeldValue>,
     has_refused_revoked: bool,
+    /// Whether the application's value worked after its last fetch.
+    pub(super) was_served: bool,
     directory: TempDir,
     description: String,
 }
@@ -83,6 +85,7 @@ impl DisasterSite {
             application: HeldValue::default(),
             revoked: None,
             has_refused_revoked: false,
+            was_served: false,
             directory,
             description,
         }
@@ -109,6 +112,18 @@ impl DisasterSite {
         let is_refused = self.revoked.is_some() && !self.revoked_works();
         assert!(is_refused || !self.has_refused_revoked, "the revoked value works again");
         self.has_refused_revoked = is_refused;
+        let has_overlap =
+            state.credentials().get(&self.credential).is_some_and(|it| it.strategy.has_overlap());
+        let may_interrupt = state.timeline() == 0 || !has_overlap || !state.revocations().is_empty();
+        assert!(
+            may_interrupt || !self.was_served || self.works(&self.application),
+            "the restored cluster has ended the application's value"
+        );
+        self.fetch_current(state);
+        self.was_served = self.works(&self.application);
+    }
+
+    fn fetch_current(&mut self, state: &State) {
         let served =
             state.credentials().get(&self.credential).filter(|it| state.reason_to_withhold(it).is_none());
         let version = served.and_then(|it| state.versions().get(&(it.name.clone(), it.current?)));

@@ -15,6 +15,7 @@ mod key_lookup;
 pub(crate) mod key_ring;
 mod keys;
 pub mod lost_users;
+mod lost_value;
 mod open_sessions;
 mod placeholder;
 mod places;

@@ -9,7 +9,7 @@ use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, RetireRequest, Value
 use super::{
     StepTools, describe_closed_sessions, done, join_notes,
     keys::{describe_lost_token, list_key_ids, overwrites_current, retire_unrecorded_keys},
-    open_sessions, placeholder,
+    lost_value, open_sessions, placeholder,
     places::missed_sessions,
     proof,
     rotation::{
@@ -46,6 +46,9 @@ pub(super) async fn rollback(
     let provider = provider.as_ref();
     if rotation.is_own_login && current.is_none() {
         return Err(Fault::permanent("there is no older value of Revolve's own login to return to"));
+    }
+    if lost_value::was_replaced(rotation, provider).await? {
+        return Ok(StepOutcome::Unfinished(UnfinishedStep::Irreversible));
     }
     let rules = tools.key_rules(&task.target);
     let early_outcome = match current {

@@ -12,8 +12,10 @@ use provider_sdk::{
 };
 
 use super::{
-    StepTools, certificate, done, inherited, join_notes, keys, no_such_step, open_sessions, placeholder,
-    places, proof, proxy, publish, readers, retry_delay, rollback, steady, wait_for_delay, watch,
+    StepTools, certificate, done, inherited, join_notes, keys,
+    lost_value::{self, UserChoice},
+    no_such_step, open_sessions, placeholder, places, proof, proxy, publish, readers, retry_delay, rollback,
+    steady, wait_for_delay, watch,
 };
 use crate::{
     crash::crash_point,
@@ -29,7 +31,10 @@ pub(super) async fn step(
 ) -> Result<StepOutcome, Fault> {
     let origin = tools.capabilities(&task.target)?.origin;
     if task.step == Step::Prepare && origin == ValueOrigin::Generated {
-        return prepare(task, rotation, tools);
+        return match Box::pin(lost_value::choose_user(task, rotation, tools)).await? {
+            UserChoice::Chosen(user) => prepare(task, rotation, user, tools),
+            UserChoice::Postponed(outcome) => Ok(outcome),
+        };
     }
     let provider = tools.provider(&task.target, task.access.as_ref());
     if task.step == Step::Rollback {
@@ -59,6 +64,9 @@ pub(super) async fn step(
             {
                 Ok(StepOutcome::Unfinished(UnfinishedStep::Overwritten))
             }
+            Err(fault) if rotation.proof.was_installed_again && fault.class == FailureClass::Retryable => Err(fault.with_advice(
+                "it was installed twice, so another writer may be changing it: stop that, and then retry the rotation",
+            )),
             verified => verified,
         },
         Step::Publish => publish::publish(task, rotation, tools, provider).await,
@@ -94,9 +102,13 @@ pub(super) fn next_user(rotation: &RotationContext) -> &str {
     rotation.strategy.next_username(rotation.former_user.as_deref())
 }
 
-fn prepare(task: &StepTask, rotation: &RotationContext, tools: &dyn StepTools) -> Result<StepOutcome, Fault> {
+fn prepare(
+    task: &StepTask,
+    rotation: &RotationContext,
+    user: &str,
+    tools: &dyn StepTools,
+) -> Result<StepOutcome, Fault> {
     let associated_data = associated::version(&rotation.credential, rotation.next_version);
-    let user = next_user(rotation);
     if let Some(value) = tools.generate_value(&task.target)? {
         let sealed = task.seal(&value, &associated_data)?;
         return Ok(StepOutcome::Prepared { principal: user.to_owned(), sealed });

@@ -11,7 +11,7 @@ use crate::{
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
-    process::attempt::{Job, Liveness, Step},
+    process::attempt::{FailureClass, Job, Liveness, Step, StepOutcome, UnfinishedStep},
     refusal::Code,
     resource::{credential::Strategy, identity::ApiAccess},
     restore::{
@@ -195,6 +195,70 @@ fn a_password_that_an_aborted_rotation_has_overwritten_is_withheld_until_it_is_b
     assert_eq!(machine.state.versions_due_for_login_check(None, machine.now).count(), 1);
     record_check(&mut machine, Liveness::Live);
     assert_eq!(machine.state.reason_to_withhold(&machine.credential()), None);
+}
+
+#[test]
+fn a_candidate_from_before_a_restore_is_published_only_after_a_test_and_never_installed_again() {
+    for strategy in [single(), alternating(), overlapping()] {
+        for done in 1..=3 {
+            for is_live in [true, false] {
+                let mut machine = at_level_6(strategy.clone());
+                let id = machine.trigger();
+                machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify][..done]);
+                restore_from_archive(&mut machine, false);
+                machine.ok(ConfirmRestore { reason: "checked".into() });
+                let (step, refusal) = match done {
+                    1 => (Step::Probe, probed(Liveness::Refused)),
+                    _ => (Step::Verify, StepOutcome::Unfinished(UnfinishedStep::Overwritten)),
+                };
+                assert_eq!(machine.stage(id).step(), Some(step));
+                if !is_live {
+                    machine.attempt(Job::Rotation(id), step, refusal);
+                    machine.wait_for_retry(id);
+                } else if step == Step::Probe {
+                    machine.attempt(Job::Rotation(id), step, probed(Liveness::Live));
+                }
+                assert!(machine.state.reason_to_withhold(&machine.credential()).is_some());
+                machine.run(id);
+                assert_eq!(machine.credential().current, Some(if is_live { 2 } else { 103 }));
+            }
+        }
+    }
+}
+
+#[test]
+fn the_rotation_after_a_lost_value_may_keep_its_user_and_cannot_go_back() {
+    let mut machine = at_level_6(alternating());
+    restore_from_archive(&mut machine, false);
+    machine.ok(ConfirmRestore { reason: "checked".into() });
+    record_check(&mut machine, Liveness::Refused);
+    let id = machine.trigger();
+    machine.attempt(Job::Rotation(id), Step::Prepare, prepared_for(&machine.version(1).principal));
+    machine.perform(id, &[Step::Install, Step::Verify, Step::Publish]);
+    machine.refused(Code::PastAbort, crate::command::AbortRotation { id, reason: "errors".into() });
+    let is_reported = |machine: &Machine| {
+        finding_objects(machine, Kind::SecretLost).contains(&"version/orders-db@lost".into())
+    };
+    assert!(is_reported(&machine), "the other user may still have the lost value");
+    machine.wait_until(machine.rotation(id).drain_until.unwrap());
+    machine.run(id);
+    rotate(&mut machine);
+    assert!(!is_reported(&machine));
+}
+
+#[test]
+fn a_retry_installs_a_password_that_was_overwritten_twice() {
+    let mut machine = at_level_6(single());
+    let id = machine.trigger();
+    let job = Job::Rotation(id);
+    machine.perform(id, &[Step::Prepare, Step::Install]);
+    machine.refused(Code::NotQuarantined, crate::command::RetryRotation { id });
+    machine.attempt(job, Step::Verify, StepOutcome::Unfinished(UnfinishedStep::Overwritten));
+    machine.perform(id, &[Step::Install]);
+    machine.attempt(job, Step::Verify, failed(FailureClass::Retryable, Span::seconds(1)));
+    assert!(!machine.state.may_install_again(&machine.rotation(id)));
+    machine.ok(crate::command::RetryRotation { id });
+    assert_eq!(machine.stage(id).step(), Some(Step::Install));
 }
 
 #[test]

@@ -106,15 +106,20 @@ impl Apply for RetryRotation {
             state.force_despite_delivery_check(rotation, since);
             return Ok(CommandEffect::Changed);
         }
+        let is_overwritten =
+            state.was_installed_again(&rotation) && rotation.progress.retry.last_failure.is_some();
         let Ok((next, completed)) = transition(
             rotation.stage,
-            RotationEvent::RetryRequested,
+            if is_overwritten { RotationEvent::Overwritten } else { RotationEvent::RetryRequested },
             rotation.order,
             rotation.completed_stages,
         ) else {
             let message = format!("{} is in `{}`, not quarantined", self.id, rotation.stage.as_str());
             return refuse(Code::NotQuarantined, message);
         };
+        if is_overwritten {
+            rotation.progress.cancel_attempt();
+        }
         rotation.progress.retry = rotation.progress.retry.reset();
         rotation.failed_retirements = 0;
         rotation.completed_stages = completed;
@@ -174,6 +179,8 @@ impl State {
             watch: OverlapWatch::default(),
             readers: super::ReaderGuard::default(),
             issued_at: None,
+            follows_lost_value: false,
+            has_restored_candidate: false,
         };
         if rotation.retiring.is_empty() && order == RotationOrder::OverlapFirst {
             for stage in [
@@ -194,6 +201,11 @@ impl State {
 
     /// Moves a rotation into `stage` and applies the effects of entering it.
     pub(crate) fn enter_rotation_stage(&mut self, mut rotation: Rotation, stage: RotationStage) {
+        let stage = if stage == RotationStage::Install {
+            self.discard_restored_candidate(&mut rotation)
+        } else {
+            stage
+        };
         let has_more_to_retire =
             stage == RotationStage::Settled && self.queue_remaining_versions(&mut rotation);
         rotation.stage = if has_more_to_retire { RotationStage::Drain } else { stage };

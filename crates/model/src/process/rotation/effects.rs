@@ -78,6 +78,7 @@ impl State {
         self.credentials.update(&rotation.credential, |credential| credential.current = Some(to));
         self.lost.remove(&rotation.credential);
         self.close_replaced_losses(&rotation.credential, to);
+        self.report_unretired_lost_value(rotation, to);
         // The record moves on, because old versions are pruned.
         if let Some(rights) = self.recorded_rights(&rotation.credential).cloned() {
             self.record_rights(&rotation.credential, to, &rights);

@@ -131,6 +131,12 @@ pub struct Rotation {
     /// When the target issued the candidate, while the continuous backup was on.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub issued_at: Option<Time>,
+    /// Whether applications had a value that a restore has lost, instead of `from`, when the candidate was prepared.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub follows_lost_value: bool,
+    /// Whether the candidate is older than a restore, so that the original cluster may have published and revoked it.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub has_restored_candidate: bool,
 }
 
 impl Row for Rotation {

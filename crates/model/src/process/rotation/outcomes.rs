@@ -260,17 +260,23 @@ impl State {
         }
     }
 
-    /// Whether a candidate that the target refuses should be installed again. That happens only once within the retained
-    /// history, so that a target that never accepts it is reported as failing.
+    /// Whether a candidate that the target refuses should be installed again. That happens by itself only once within the
+    /// retained history, so that a target that never accepts it is reported as failing.
     #[must_use]
     pub fn may_install_again(&self, rotation: &Rotation) -> bool {
-        let stages = || rotation.history.iter().map(|entry| entry.stage);
-        let was_repeated =
-            stages().zip(stages().skip(1)).any(|it| it == (RotationStage::Verify, RotationStage::Install));
         self.level() >= Level::SIXTH
             && rotation.stage == RotationStage::Verify
             && rotation.progress.retry.counted_failures + 1 >= caps::MAX_PERMANENT_FAILURES
-            && !was_repeated
+            && !self.was_installed_again(rotation)
+    }
+
+    /// Whether the rotation is verifying a candidate that it had to install a second time.
+    #[must_use]
+    pub fn was_installed_again(&self, rotation: &Rotation) -> bool {
+        let stages = || rotation.history.iter().map(|entry| entry.stage);
+        self.level() >= Level::SIXTH
+            && rotation.stage == RotationStage::Verify
+            && stages().zip(stages().skip(1)).any(|it| it == (RotationStage::Verify, RotationStage::Install))
     }
 
     /// A renewal that is due gives up only where a retry cannot help.
@@ -282,9 +288,11 @@ impl State {
 
     fn check_candidate(&self, rotation: &Rotation, principal: &str) -> Result<(), Refusal> {
         let credential = self.require_credential(&rotation.credential)?;
-        let current = rotation.from.and_then(|from| self.versions.get(&(credential.name.clone(), from)));
-        let expected = credential.strategy.next_username(current.map(|version| version.principal.as_str()));
-        if rotation.to.is_some() || expected != principal {
+        let expected = credential.strategy.next_username(self.former_user(rotation));
+        // Only the target can show which user a lost value has.
+        let is_free_choice =
+            self.replaces_lost_value(rotation) && credential.strategy.usernames().contains(&principal);
+        if rotation.to.is_some() || expected != principal && !is_free_choice {
             let message =
                 format!("the candidate of {} must be one new version for user `{expected}`", rotation.id);
             return refuse(Code::OutcomeMismatch, message);
@@ -293,6 +301,7 @@ impl State {
     }
 
     fn add_candidate(&mut self, rotation: &mut Rotation, principal: &str, sealed: Option<Ciphertext>) {
+        rotation.follows_lost_value = self.replaces_lost_value(rotation);
         rotation.to = Some(self.add_version(&rotation.credential, principal, sealed));
     }
 

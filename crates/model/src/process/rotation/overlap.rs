@@ -242,6 +242,9 @@ impl State {
         cause: RotationCause,
         policy: RotationPolicy,
     ) -> RotationId {
+        if let Some(waiting) = self.rotation_kept_for_lost_value(credential).cloned() {
+            return self.overtake(waiting, cause, policy);
+        }
         let in_use = self.open_rotation_of(credential).filter(|it| it.is_seen_in_use()).cloned();
         if let Some(previous) = in_use {
             self.report_ended_in_use(&previous);
@@ -285,6 +288,9 @@ impl State {
     /// The rotation that prevents another rotation of `credential` from starting.
     #[must_use]
     pub fn blocking_rotation(&self, credential: &CredentialName) -> Option<RotationId> {
+        if self.rotation_kept_for_lost_value(credential).is_some() {
+            return None;
+        }
         let rotation = self.open_rotation_of(credential)?;
         let has_readers = rotation.is_seen_in_use()
             || rotation.readers.store_change.is_some()

@@ -88,7 +88,7 @@ impl State {
 
     /// Ends a waiting rotation and starts the next one, which retires the expired versions first and keeps the others.
     /// A follow-up rotation goes on with those that are already revoked.
-    fn overtake(
+    pub(super) fn overtake(
         &mut self,
         mut waiting: Rotation,
         cause: RotationCause,

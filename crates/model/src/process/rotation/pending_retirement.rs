@@ -27,7 +27,7 @@ impl State {
     pub fn version_in_use(&self, rotation: &Rotation) -> Option<u32> {
         let number = rotation.from?;
         let version = self.versions.get(&(rotation.credential.clone(), number))?;
-        version.state.is_live().then_some(number)
+        (version.state.is_live() && !self.replaces_lost_value(rotation)).then_some(number)
     }
 
     /// How a rotation goes on after its proof. Only the follow-up rotation waits for the pending retirements.

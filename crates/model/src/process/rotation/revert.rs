@@ -22,6 +22,9 @@ impl State {
     pub(super) fn why_no_return(&self, rotation: &Rotation) -> Option<String> {
         let is_published = rotation.published_revision.is_some() && self.level() >= Level::FIFTH;
         let (name, old) = (&rotation.credential, rotation.from.filter(|_| is_published)?);
+        if rotation.follows_lost_value {
+            return Some(format!("`{name}@{old}` was replaced by a value that a restore has lost"));
+        }
         if self.has_expired(name, old) {
             return Some(format!("`{name}@{old}` has expired"));
         }

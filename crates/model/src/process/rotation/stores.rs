@@ -69,6 +69,7 @@ impl State {
             && self.can_watch(rotation)
             && self.may_delay_retirement(rotation)
             && !self.is_observing()
+            && self.replacement_doubt(&rotation.credential).is_none()
             && current.is_some_and(|it| !self.is_held(&rotation.credential, it))
     }
 

@@ -52,7 +52,7 @@ impl Rotation {
     }
 
     /// Whether someone who should not have the old value may have it, and could keep it alive by using it.
-    pub(super) const fn replaces_exposed_value(&self) -> bool {
+    pub(crate) const fn replaces_exposed_value(&self) -> bool {
         matches!(self.cause, RotationCause::Leak | RotationCause::Departure) || self.readers.is_waived
     }
 

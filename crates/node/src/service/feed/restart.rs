@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use api::v1;
 use model::{
-    command::{ReportInstanceState, TakeTurn},
+    command::{ReportInstanceState, ReportLostKey, TakeTurn},
     feed::{
         budget::{InstanceState, StateReport, ValueCondition},
         turn::SwitchPermission,
@@ -90,6 +90,14 @@ async fn report_state(
     };
     if !response.has_budget {
         return Ok(response);
+    }
+    for (credential, version) in &command.versions {
+        let lost_key =
+            ReportLostKey { consumer: consumer.clone(), credential: credential.clone(), version: *version };
+        if lost_key.is_news(&state) {
+            call.propose(lost_key).await?;
+            state = call.local_state();
+        }
     }
     let lost = command.versions.iter().filter(|(name, number)| state.is_lost_version(name, **number));
     response.lost = lost.map(|(name, _)| name.to_string()).collect();

@@ -1,0 +1,77 @@
+//! A key of a ring that only applications have. The replacement of a revoked key does not wait for the archive, so a
+//! restored cluster learns of it only from an application that holds it.
+
+use serde::{Deserialize, Serialize};
+
+use super::{ReplaySummary, losses::SKIPPED_VERSIONS};
+use crate::{
+    Actor, State,
+    apply::Apply,
+    level::Level,
+    name::{ConsumerName, CredentialName},
+    outcome::{CommandEffect, CommandOutcome},
+};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportLostKey {
+    pub consumer: ConsumerName,
+    pub credential: CredentialName,
+    pub version: u32,
+}
+
+impl ReportLostKey {
+    /// Whether the key can have been issued after the archive's end, and is not known to be lost yet.
+    #[must_use]
+    pub fn is_news(&self, state: &State) -> bool {
+        let (name, number) = (&self.credential, self.version);
+        let ring = state.credentials.get(name).filter(|it| state.has_key_ring(it));
+        let is_holder =
+            state.consumers.get(&self.consumer).zip(ring).is_some_and(|(it, ring)| it.holds_key_ring(ring));
+        if !is_holder || state.level() < Level::SIXTH || !state.may_lack_replacements() {
+            return false;
+        }
+        let Some(last_restored) = state.versions_of(name).rfind(|it| it.created.0 < state.timeline()) else {
+            return false;
+        };
+        match state.versions.get(&(name.clone(), number)) {
+            // Its number was reserved, but its value was not archived.
+            Some(known) => known == last_restored && known.sealed.is_none() && !known.is_destroyed(),
+            None => number > last_restored.number && number - last_restored.number <= SKIPPED_VERSIONS,
+        }
+    }
+}
+
+impl Apply for ReportLostKey {
+    const SINCE: Level = Level::SIXTH;
+
+    fn object(&self) -> String {
+        format!("credential/{}", self.credential)
+    }
+
+    fn detail(&self) -> String {
+        format!("consumer {} holds version {}, which a restore has lost", self.consumer, self.version)
+    }
+
+    /// Treats the key like one that a ledger names and a backup lacks.
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
+        if !self.is_news(state) {
+            return Ok(CommandEffect::Unchanged);
+        }
+        let name = &self.credential;
+        // Any key from before the restore may be the revoked one. Stored data may still need it, so then a person decides.
+        if !state.require_credential(name)?.key_ring_policy().encrypts_data {
+            let restored = state
+                .versions_of(name)
+                .filter(|it| it.created.0 < state.timeline() && it.number != self.version);
+            for number in Vec::from_iter(restored.map(|version| version.number)) {
+                state.replay_revocation(&(name.clone(), number), None);
+            }
+        }
+        state.replay_activation(&(name.clone(), self.version));
+        let mut summary = ReplaySummary::default();
+        state.reconcile_restored_credential(name, &mut summary);
+        state.record_losses(&mut summary);
+        state.flush_and_rebuild_derived();
+        Ok(CommandEffect::Changed)
+    }
+}

@@ -1,0 +1,85 @@
+//! Keeps a rotation from ending a value that a restore has lost, while applications still use it.
+
+use std::collections::BTreeSet;
+
+use model::{
+    process::attempt::{StepOutcome, UnfinishedStep},
+    resource::credential::Strategy,
+    restore::ReplacementDoubt,
+    time::Span,
+};
+use provider_sdk::{Fault, Login, Probe, Provider};
+
+use super::{StepTools, rotation::next_user};
+use crate::task::{RotationContext, StepTask};
+
+const CHECK_PAUSE: Span = Span::seconds(10);
+
+pub(super) enum UserChoice<'a> {
+    Chosen(&'a str),
+    Postponed(StepOutcome),
+}
+
+/// Returns the user of the next version.
+pub(super) async fn choose_user<'a>(
+    task: &StepTask,
+    rotation: &'a RotationContext,
+    tools: &dyn StepTools,
+) -> Result<UserChoice<'a>, Fault> {
+    let Some(doubt) = rotation.proof.replacement_doubt else {
+        return Ok(UserChoice::Chosen(next_user(rotation)));
+    };
+    let provider = tools.provider(&task.target, task.access.as_ref())?;
+    match (doubt, &rotation.current, &rotation.strategy) {
+        (ReplacementDoubt::Untested, Some(current), _) if is_refused(&current.login, &*provider).await? => {
+            let note = "the restored version is refused, which its next check will record".to_owned();
+            let waiting = UnfinishedStep::Waiting { note, retry_after: CHECK_PAUSE };
+            Ok(UserChoice::Postponed(StepOutcome::Unfinished(waiting)))
+        }
+        (ReplacementDoubt::Lost, _, Strategy::AlternatingUsers { usernames }) => {
+            find_free_user(rotation, usernames, &*provider).await.map(UserChoice::Chosen)
+        }
+        _ => Ok(UserChoice::Chosen(next_user(rotation))),
+    }
+}
+
+/// The user that does not have the lost value.
+async fn find_free_user<'a>(
+    rotation: &RotationContext,
+    [first, second]: &'a [String; 2],
+    provider: &dyn Provider,
+) -> Result<&'a str, Fault> {
+    let users = BTreeSet::from([first.clone(), second.clone()]);
+    let enabled = provider.inspector().enabled_users(&users).await?.unwrap_or_default();
+    if enabled.len() == 1 {
+        return Ok(if enabled.contains(first) { second } else { first });
+    }
+    for version in rotation.retiring.iter().filter(|version| version.login.principal == *first) {
+        if !is_refused(&version.login, provider).await? {
+            return Ok(first);
+        }
+    }
+    // The replacement of a revoked credential goes to the first user.
+    Ok(second)
+}
+
+/// Whether neither value of an aborted rotation works, so that the old one may have been revoked and must not be put back.
+pub(super) async fn was_replaced(rotation: &RotationContext, provider: &dyn Provider) -> Result<bool, Fault> {
+    if rotation.proof.replacement_doubt.is_none() {
+        return Ok(false);
+    }
+    for version in rotation.candidate.iter().chain(&rotation.current) {
+        if version.login.material.is_empty() || !is_refused(&version.login, provider).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+async fn is_refused(login: &Login, provider: &dyn Provider) -> Result<bool, Fault> {
+    match provider.probe(login).await {
+        Probe::Refused(_) => Ok(true),
+        Probe::Live | Probe::Admitted(_) | Probe::Untestable(_) => Ok(false),
+        Probe::Unknown(fault) => Err(fault),
+    }
+}
