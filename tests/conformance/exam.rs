@@ -60,6 +60,7 @@ impl<'a> TestTarget<'a> {
             network: None,
             profile: None,
             without_approver: None,
+            requires_review: None,
         }
     }
 

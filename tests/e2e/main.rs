@@ -15,6 +15,7 @@ mod faults;
 mod frameworks;
 mod gate;
 mod http_api;
+mod incidents;
 mod integrations;
 mod keys;
 mod leaks;

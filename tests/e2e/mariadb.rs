@@ -1,5 +1,7 @@
 //! `revolve adopt` at MariaDB and MySQL.
 
+mod incidents;
+
 use harness::{MySql, eventually, stage::WITHIN};
 
 use crate::adoption::{Adopter, OLD_PASSWORD};

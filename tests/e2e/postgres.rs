@@ -8,6 +8,7 @@ mod declared_tasks;
 mod drain;
 mod feed_protocols;
 mod health;
+mod incidents;
 mod jobs;
 mod leases;
 mod least_privilege;

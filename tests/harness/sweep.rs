@@ -63,6 +63,7 @@ impl FaultSweep<'_> {
             network: None,
             profile: Some(find_target_kind(kind).unwrap().profile()),
             without_approver: None,
+            requires_review: None,
         };
         let secrets = access.iter().map(|(name, secret)| ((*name).to_owned(), (*secret).into()));
         Self {

@@ -206,9 +206,16 @@ fn render_details(request: &PageRequest, grant: &Grant) -> Markup {
             }
             @if wire.expires_ms > 0 && wire.ended_ms == 0 { dt { "Expires" } dd { (render_time(wire.expires_ms, now)) } }
             @if wire.revealed_ms > 0 { dt { "Login shown" } dd { "to " (wire.requester) ", " (render_time(wire.revealed_ms, now)) } }
+            @for warning in &wire.warnings { dt { "Warning" } dd { (render_message(warning)) } }
+            @if wire.first_used_ms > 0 { dt { "First seen in use" } dd { "from " (wire.first_used_from) ", " (render_time(wire.first_used_ms, now)) } }
             @if wire.ended_ms > 0 { dt { "Ended" } dd { (wire.end_reason) ", " (render_time(wire.ended_ms, now)) } }
             @if wire.refused_ms > 0 { dt { "Login refused" } dd { (render_time(wire.refused_ms, now)) } }
             @if !wire.refused_except_at.is_empty() { dt { "Login refused except at" } dd { (wire.refused_except_at.join(", ")) } }
+            @for test in &wire.tests { dt { "Test" } dd { (test.place) ": " (test.result) @if !test.control.is_empty() { "; control: " (test.control) } } }
+            @if wire.compared_ms > 0 { dt { "Target compared" } dd { (render_time(wire.compared_ms, now)) } }
+            @for leftover in &wire.leftovers { dt { "Left behind" } dd { (render_message(leftover)) } }
+            @for change in &wire.changes { dt { "While active" } dd { (render_message(change)) } }
+            @for gap in &wire.not_compared { dt { "Not compared" } dd { (render_message(gap)) } }
             @if wire.reviewed_ms > 0 { dt { "Reviewed" } dd { (wire.reviewed_by) ": " (wire.review_note) } }
             @if !wire.failure.is_empty() { dt { "Failed" } dd { (render_message(&wire.failure)) } }
             @for note in &wire.notes { dt { "Note" } dd { (render_message(note)) } }

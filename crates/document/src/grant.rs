@@ -9,7 +9,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    FieldError, FromRequest, FromRow, Span, Timestamp, field::document, names::names, or_zero, parse,
+    FieldError, FromRequest, FromRow, Span, TestResult, Timestamp, field::document, names::names, or_zero,
+    parse,
 };
 use api::v1;
 
@@ -63,6 +64,26 @@ document! {
         reviewed: Timestamp = reviewed_ms,
         /// When an envelope last passed a drill
         drilled: Timestamp = drilled_ms,
+        /// What the requester should know before they use the login
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        warnings: Vec<String>,
+        /// When a session was first seen; sessions are sampled, so a short one can be missed
+        first_used: Timestamp = first_used_ms,
+        first_used_from: Option<String>,
+        /// When the target was compared with its state at the start
+        compared: Timestamp = compared_ms,
+        /// What was used, created or changed while it was active, as far as the target reports that
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        changes: Vec<String>,
+        /// What it has left at the target that needs a person's decision; each is also a finding
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        leftovers: Vec<String>,
+        /// What it could have used or changed unnoticed
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        not_compared: Vec<String>,
+        /// The tests of its end
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        tests: Vec<TestResult>,
     }
 }
 
@@ -98,7 +119,18 @@ impl FromRow<&grant::Grant> for v1::Grant {
         let review = grant.review.as_ref();
         let envelope = grant.envelope.as_deref();
         let holders = envelope.into_iter().flat_map(|envelope| &envelope.holders);
+        let no_history = grant::GrantHistory::default();
+        let history = grant.history.as_deref().unwrap_or(&no_history);
+        let (first_used_at, first_used_from) = history.first_use.clone().unzip();
         Self {
+            warnings: history.warnings.clone(),
+            first_used_ms: or_zero(first_used_at),
+            first_used_from: first_used_from.unwrap_or_default(),
+            compared_ms: or_zero(history.compared_at),
+            changes: history.changes.clone(),
+            leftovers: history.leftovers.clone(),
+            not_compared: history.not_compared.clone(),
+            tests: crate::evidence::of_grant(grant),
             id: grant.id.to_string(),
             requester: grant.requester.clone(),
             target: grant.target.to_string(),

@@ -42,6 +42,12 @@ document! {
         /// The places that could not be closed or tested, if all others have refused the login
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         refused_except_at: Vec<String>,
+        /// What it has left at the target that needs a person's decision; each is also a finding
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        leftovers: Vec<String>,
+        /// What it could have used or changed unnoticed
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        not_compared: Vec<String>,
         failure: Option<String>,
     }
 }
@@ -160,6 +166,8 @@ pub fn to_wire(grant: &Grant) -> Option<v1::Lease> {
         end_reason: grant.ended.as_ref().map(|(end, _)| end_reason(end)).unwrap_or_default(),
         refused_ms: or_zero(grant.proven_refused_at()),
         refused_except_at: crate::evidence::grant_exceptions(grant),
+        leftovers: grant.history.as_ref().map(|it| it.leftovers.clone()).unwrap_or_default(),
+        not_compared: grant.history.as_ref().map(|it| it.not_compared.clone()).unwrap_or_default(),
         failure: grant
             .progress
             .retry

@@ -51,6 +51,10 @@ document! {
         /// Allows short break-glass grants without an approver; only an admin can turn this on or widen it
         #[serde(default, skip_serializing_if = "Option::is_none")]
         break_glass_without_approver: Option<WithoutApproverSpec>,
+        /// Refuses a break-glass request of a person whose earlier grants lack a review; only an admin may change this. It is
+        /// on by default in a cluster that was upgraded from 0.5.0 or earlier
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        break_glass_requires_review: Option<bool>,
         /// The private network whose remote workers connect to the target; by default the nodes connect directly
         #[serde(default, skip_serializing_if = "String::is_empty")]
         network: String,
@@ -107,6 +111,7 @@ conversions! {
         secrets,
         break_glass_roles,
         without_approver = break_glass_without_approver,
+        requires_review = (|wire| Ok(wire.break_glass_requires_review), |row, wire| wire.break_glass_requires_review = row.requires_review),
         network,
         // The server fills this in from the provider.
         profile = (|_| Ok(None), |_, _| ()),

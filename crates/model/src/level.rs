@@ -9,6 +9,7 @@ use crate::{
     apply::Apply,
     features::hooks::{self, CoreEvent},
     outcome::{CommandEffect, CommandOutcome},
+    stored,
     table::Row,
     time::Time,
 };
@@ -19,6 +20,9 @@ pub use types::level::Level;
 pub struct FeatureLevel {
     pub level: Level,
     pub since: Time,
+    /// Whether the cluster has run at a level at which a missing review always refused the next break-glass request.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub requires_reviews: bool,
 }
 
 impl Row for FeatureLevel {
@@ -65,7 +69,8 @@ impl Apply for RaiseLevel {
             state.convert_turns_to_states();
             state.record_effective_teams();
         }
-        state.levels.put(0, FeatureLevel { level: self.to, since: state.now() });
+        let requires_reviews = self.to >= Level::SIXTH && state.requires_reviews_by_default();
+        state.levels.put(0, FeatureLevel { level: self.to, since: state.now(), requires_reviews });
         if self.to >= Level::SIXTH {
             // Overlaps that are already running get watched too.
             state.check_drains();

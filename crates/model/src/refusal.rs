@@ -137,7 +137,7 @@ codes! {
     NotLeased = "not_leased", "see `revolve template list`; ask the target's owner to declare a template";
     LeaseTooLong = "lease_too_long", "request a `ttl` within the limit, and renew the lease as needed; when declaring a template, lower its `maxTtl`";
     TooManyLeases = "too_many_leases", "end the leases that are no longer needed, or wait until one expires";
-    ReviewOverdue = "review_overdue", "check that the identity is still needed, and declare it with a new `reviewBy`";
+    ReviewOverdue = "review_overdue", "check that the identity is still needed, and run `revolve identity review`";
     IdentityLocked = "identity_locked", "see why with `revolve revocation list`; `revolve identity unlock` lifts the lock";
     IdentityBinding = "identity_binding", "use `--identity` with role `workload`, and with no other role";
     /// The target did not create a login in time.
@@ -160,7 +160,7 @@ codes! {
     ReviewIncomplete = "review_incomplete", "provide all five: --permissions, --usage, --expiry, --owner and --last-used";
     NotLocked = "not_locked", "nothing needs to be done";
     /// The requester's last grant is overdue for review.
-    ReviewMissing = "review_missing", "ask someone else to run `revolve breakglass review`";
+    ReviewMissing = "review_missing", "ask someone else to run `revolve breakglass review`, or an admin to set the target's `breakGlassRequiresReview` to false";
     UnknownJob = "unknown_job", "list them with `revolve job list`";
     UnknownFreeze = "unknown_freeze", "list them with `revolve freeze list`";
     /// The task is not declared for this identity, or not for this run.

@@ -328,6 +328,7 @@ pub fn declare_credentials(cluster: &FakeCluster, keys: &Keyring, names: impl In
         network: None,
         profile: None,
         without_approver: None,
+        requires_review: None,
     }
     .into());
     for name in names {

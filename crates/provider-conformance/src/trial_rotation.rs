@@ -326,6 +326,8 @@ impl<'a> TrialRotation<'a> {
             valid_until,
             accepted: Some(BTreeMap::new()),
             relies_on_other_lease: false,
+            comparison: None,
+            may_keep_user: false,
         };
         let (principal, sealed) = match self.run_grant_step(Step::Prepare, &grant).await? {
             StepOutcome::Prepared { principal, sealed } => (principal, sealed),

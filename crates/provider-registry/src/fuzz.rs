@@ -36,6 +36,7 @@ pub fn params(text: &str) {
             network: None,
             profile: None,
             without_approver: None,
+            requires_review: None,
         });
     }
     for kind in store::store_kinds() {

@@ -6,6 +6,7 @@
 //! [`notify::NotifierKind`] sends notifications. A [`key_wrapper::KeyWrapperKind`] encrypts the root key. The
 //! [`KindRegistry`] lists the kinds that a binary was built with, and a [`KindSource`] adds those that recipes describe.
 
+pub mod access_report;
 pub mod adoption;
 pub mod certificate;
 pub mod clients;

@@ -179,6 +179,7 @@ mod tests {
                 network: None,
                 profile: None,
                 without_approver: None,
+                requires_review: None,
             };
             cluster.apply("test", target.into()).unwrap();
         }
@@ -293,6 +294,7 @@ mod tests {
             network: None,
             profile: None,
             without_approver: None,
+            requires_review: None,
         };
         cluster.apply("test", put.into()).unwrap();
         let (context, mut cursor) = (context(&cluster, &keys), None);

@@ -121,6 +121,7 @@ pub(crate) fn target() -> PutTarget {
         network: None,
         profile: None,
         without_approver: None,
+        requires_review: None,
     }
 }
 

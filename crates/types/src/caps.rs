@@ -87,6 +87,10 @@ pub const ENVELOPE_GRACE: Span = Span::hours(1);
 pub const MAX_FORMER_SERVERS: usize = 8;
 /// Notes kept of one grant.
 pub const MAX_GRANT_NOTES: usize = 8;
+/// Most users, memberships and privileges that are recorded when a grant starts. With more, nothing is compared at its end.
+pub const MAX_BASELINE_FACTS: usize = 10_000;
+/// Most changes, and most leftovers, that are listed for one grant. The rest are counted.
+pub const MAX_GRANT_CHANGES: usize = 30;
 /// How often a working active version is checked with a test login.
 pub const LOGIN_CHECK_INTERVAL: Span = Span::days(1);
 /// How often an active version is checked after the target refused it.

@@ -32,6 +32,9 @@ pub struct Target {
     /// The break-glass access that needs no approver. If `None`, every grant needs one.
     #[serde(default, skip_serializing_if = "added_fields::is_default", with = "added_fields::level_4")]
     pub without_approver: Option<Box<WithoutApproverPolicy>>,
+    /// Whether a person's missing review refuses their next request here. If `None`, the cluster's default applies.
+    #[serde(default, skip_serializing_if = "added_fields::is_default", with = "added_fields::level_6")]
+    pub requires_review: Option<bool>,
 }
 
 /// The limits within which a target allows break-glass without an approver.

@@ -36,7 +36,10 @@ impl StepTask {
                 let ring = rotation.ring.iter().flat_map(|ring| ring.keys.logins());
                 versions.map(|version| &version.login).chain(ring).collect()
             }
-            StepSubject::Grant(grant) => grant.login.iter().collect(),
+            StepSubject::Grant(grant) => {
+                let values = grant.comparison.iter().flat_map(|comparison| &comparison.values);
+                grant.login.iter().chain(values.map(|(_, version)| &version.login)).collect()
+            }
         };
         self.access.iter().chain(logins.into_iter().map(|login| &login.material)).cloned().collect()
     }
@@ -289,6 +292,17 @@ pub struct GrantContext {
     pub accepted: Option<BTreeMap<String, Time>>,
     /// The lease was handed out without a test of its own, because another one had just passed.
     pub relies_on_other_lease: bool,
+    /// Set if the step has to record what the role can change, or to compare the target with that record.
+    pub comparison: Option<ComparisonContext>,
+    /// Whether the cluster can record that a user has to stay. Otherwise its removal is retried without end.
+    pub may_keep_user: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct ComparisonContext {
+    pub baseline: model::process::grant::AccessBaseline,
+    /// The managed values of the baseline's logins.
+    pub values: Vec<(CredentialName, OpenedVersion)>,
 }
 
 /// One attempt to log in, to see whether a version is accepted.

@@ -154,6 +154,7 @@ fn every_example_declares_a_valid_target() {
             network: None,
             profile: None,
             without_approver: None,
+            requires_review: None,
         };
         let http = find_target_kind(&target.provider).unwrap();
         assert_eq!(http.check(&target), Ok(()), "{path:?}");

@@ -75,6 +75,7 @@ pub fn demo_target(host: &str, port: u16) -> Target {
         network: None,
         profile: None,
         without_approver: None,
+        requires_review: None,
     }
 }
 

@@ -418,6 +418,7 @@ fn target(port: &str) -> Target {
         network: None,
         profile: None,
         without_approver: None,
+        requires_review: None,
     }
 }
 

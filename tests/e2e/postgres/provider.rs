@@ -341,6 +341,8 @@ async fn short_lock_timeout_does_not_carry_over_to_the_next_step() {
         valid_until,
         accepted: None,
         relies_on_other_lease: false,
+        comparison: None,
+        may_keep_user: false,
     };
     expect_success(&stage.perform_grant_step(Step::Install, &grant).await);
     // This step waits at most half a second for a lock, and the next step reuses its session.
@@ -411,6 +413,8 @@ async fn break_glass_objects_pass_to_the_role_without_exposing_privileges() {
         valid_until: Time(4_000_000_000_000),
         accepted: None,
         relies_on_other_lease: false,
+        comparison: None,
+        may_keep_user: false,
     };
     let StepOutcome::Prepared { principal, sealed } = stage.perform_grant_step(Step::Prepare, &grant).await
     else {
@@ -440,7 +444,8 @@ async fn break_glass_objects_pass_to_the_role_without_exposing_privileges() {
     let owners = admin.query(owners, &[]).await.unwrap();
     assert_eq!(owners.iter().map(|row| row.get(0)).collect::<Vec<String>>(), ["orders"]);
     let clerk = stage.postgres.client("clerk", "clerk", "postgres").await.unwrap();
-    assert!(clerk.batch_execute("SELECT repair('GRANT orders TO clerk')").await.is_err());
+    let escalation = clerk.batch_execute("SELECT repair('ALTER ROLE clerk CREATEDB')").await;
+    assert!(escalation.is_err(), "the function has the privileges of the administrative user");
     let app = stage.postgres.client("app", "app", "postgres").await.unwrap();
     app.batch_execute("SELECT * FROM recent; SELECT repair('SELECT 1')").await.unwrap();
     let joined = "SELECT pg_has_role('revolve', 'orders', 'MEMBER')";
@@ -468,6 +473,8 @@ async fn overprivileged_roles_are_refused_for_break_glass() {
             valid_until: Time(4_000_000_000_000),
             accepted: None,
             relies_on_other_lease: false,
+            comparison: None,
+            may_keep_user: false,
         };
         let outcome = stage.perform_grant_step(Step::Install, &grant).await;
         assert!(format!("{outcome:?}").contains("is not allowed for break-glass"), "{outcome:?}");
@@ -515,6 +522,8 @@ async fn temporary_user_expires_on_the_server_and_its_objects_remain() {
         valid_until: Time(4_000_000_000_000),
         accepted: None,
         relies_on_other_lease: false,
+        comparison: None,
+        may_keep_user: false,
     };
     let prepared = stage.perform_grant_step(Step::Prepare, &grant).await;
     let StepOutcome::Prepared { principal, sealed } = prepared else { panic!("{prepared:?}") };

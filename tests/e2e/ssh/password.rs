@@ -41,6 +41,7 @@ async fn both_strategies_pass_the_conformance_suite() {
                 network: None,
                 profile: None,
                 without_approver: None,
+                requires_review: None,
             },
             access: Some(Material::new([("private_key".to_owned(), stage.run("cat revolve").into())])),
             strategy,

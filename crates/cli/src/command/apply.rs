@@ -195,6 +195,9 @@ fn find_newest_field(resource: &Resource) -> Option<(Level, &'static str)> {
     {
         return Some((Level::SIXTH, "`limits`"));
     }
+    if matches!(kind, Message::Target(target) if target.break_glass_requires_review.is_some()) {
+        return Some((Level::SIXTH, "`breakGlassRequiresReview`"));
+    }
     if matches!(document::teams::declared(resource), Ok(Some((_, teams))) if !teams.is_empty()) {
         return Some((
             Level::SIXTH,

@@ -175,7 +175,11 @@ pub async fn run(app: &App, verb: BreakglassCommand) -> CommandResult {
         BreakglassCommand::Reveal { id } => {
             let client = app.client()?;
             wait_for_login(app, &client, "reveal", &id).await?;
+            let grant = client.get_grant(GetGrantRequest { id: id.clone() }).await?.grant;
             let login = client.reveal_grant(RevealGrantRequest { id }).await?;
+            for warning in grant.iter().flat_map(|grant| &grant.warnings) {
+                app.output.print_note(&format!("warning: {warning}"));
+            }
             app.output.print_note("this login is shown once, now; it ends by itself");
             app.output.print_view(&Login::from(login))?;
         }

@@ -24,6 +24,7 @@ fn site_with_repeat_request() -> DashboardFixture {
         network: None,
         profile: None,
         without_approver: None,
+        requires_review: None,
     };
     site.apply_as("admin", target);
     let state = site.node.context.consensus.local();

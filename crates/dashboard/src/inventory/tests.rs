@@ -320,6 +320,7 @@ impl Fleet {
             network: None,
             profile: None,
             without_approver: None,
+            requires_review: None,
         });
         fleet.credential("cart", "checkout", "db", "Checkout0");
         fleet.credential("till", "checkout", "erp", "till");

@@ -333,6 +333,7 @@ impl Fleet {
             network: None,
             profile: None,
             without_approver: None,
+            requires_review: None,
         });
     }
 

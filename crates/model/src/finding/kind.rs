@@ -337,6 +337,9 @@ kinds! {
     TeamsUnreviewed = "teams-unreviewed", Warning, "resources give teams access that looks unintended",
         "Team access needs an admin's review",
         "One team may be able to read or change what belongs to another.";
+    GrantLeftover = "grant-leftover", Critical, "temporary logins have left something behind",
+        "Temporary login has left something behind",
+        "Access may outlive the grant, or an application may depend on what remains.";
 }
 
 impl Kind {

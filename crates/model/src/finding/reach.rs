@@ -32,8 +32,8 @@ impl<'a> FindingSearch<'a> {
             };
             let times =
                 if recorded.count > 1 { format!(" ({} times)", recorded.count) } else { String::new() };
-            // This kind describes the privileges before and after the change, so it needs more room.
-            let is_long = kind == Kind::PrivilegeGrown;
+            // These kinds list privileges or statements, so they need more room.
+            let is_long = matches!(kind, Kind::PrivilegeGrown | Kind::GrantLeftover);
             let text = if is_long {
                 sanitize_line_up_to(&recorded.text, caps::TEXT_BYTES)
             } else {

@@ -1,7 +1,7 @@
 //! Findings about the review dates of identities and the expiry of exceptions, before and after the date.
 
 use super::{
-    Finding, Kind,
+    Finding, Kind, Severity,
     derive::{FindingSearch, format_to_second},
     expiry::reminder_revision,
 };
@@ -36,8 +36,14 @@ impl<'a> FindingSearch<'a> {
         } else {
             format!("identity `{name}` is due for review, and gets no lease or API access from {date} on")
         };
-        let next_step = format!("revolve identity get {name}");
-        let finding = self.dated_finding(format!("identity/{name}"), identity.review_by, text, next_step);
+        let next_step = format!(
+            "revolve identity review {name} --next DATE --permissions TEXT --usage TEXT --expiry TEXT --owner TEXT --last-used TEXT"
+        );
+        let mut finding = self.dated_finding(format!("identity/{name}"), identity.review_by, text, next_step);
+        let has_leases = || self.state.templates.values().any(|template| template.identities.contains(name));
+        if finding.kind == Kind::ReviewOverdue && (identity.api_access.is_some() || has_leases()) {
+            finding.severity = Severity::Critical;
+        }
         Some(finding.with_owners([identity.owner.clone()]))
     }
 

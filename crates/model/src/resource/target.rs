@@ -77,6 +77,7 @@ impl Apply for PutTarget {
             network: self.network.clone(),
             profile: self.profile,
             without_approver: self.without_approver.clone(),
+            requires_review: self.requires_review,
         };
         let added_roles = added_break_glass_roles(self, state);
         if let Some(old) = old {

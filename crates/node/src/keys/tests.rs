@@ -37,6 +37,7 @@ fn put_target_secret(keys: &Keyring, state: &mut State, secret: &str) {
         network: None,
         profile: None,
         without_approver: None,
+        requires_review: None,
     };
     apply(state, target);
 }

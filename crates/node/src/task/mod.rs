@@ -32,8 +32,8 @@ use workers::{
     Seal, StepTask,
     placement::{OwnLogins, SecretOwnership, StorePlacement},
     task::{
-        GrantContext, InstallProgress, LoginProbeRequest, OpenedVersion, Publication, RotationContext,
-        StepSubject, TargetCheck, TemplateAccess,
+        ComparisonContext, GrantContext, InstallProgress, LoginProbeRequest, OpenedVersion, Publication,
+        RotationContext, StepSubject, TargetCheck, TemplateAccess,
     },
 };
 
@@ -341,6 +341,14 @@ fn grant_subject(
         None => Material::default(),
     };
     let login = grant.principal.as_ref().map(|principal| Login::new(principal, material));
+    let mut comparison =
+        state.baseline_for_step(grant).map(|baseline| ComparisonContext { baseline, values: Vec::new() });
+    if let Some(ComparisonContext { baseline, values }) = &mut comparison {
+        for version in state.managed_versions(grant, &baseline.logins) {
+            let opened = open_version(state, secrets, &version.credential, version.number)?;
+            values.extend(opened.map(|opened| (version.credential.clone(), opened)));
+        }
+    }
     let subject = GrantContext {
         id,
         role: grant.role.clone(),
@@ -350,6 +358,8 @@ fn grant_subject(
         valid_until: grant.expires.unwrap_or(Time(0)),
         accepted: state.keeps_evidence().then(|| grant.acceptances()),
         relies_on_other_lease: grant.relies_on_other_lease(),
+        comparison,
+        may_keep_user: state.level() >= model::level::Level::SIXTH,
     };
     Ok((StepSubject::Grant(subject), find_target(state, &grant.target)?))
 }

@@ -68,6 +68,7 @@ impl KeyService {
                 network: None,
                 profile: None,
                 without_approver: None,
+                requires_review: None,
             },
             access: None,
             strategy: if self.rules.replaces_in_place {

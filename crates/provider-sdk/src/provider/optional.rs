@@ -15,7 +15,10 @@ use super::{
     ClosedSessions, LoginActivity, Probe, Provider, RetireRequest, RightsByName, TargetPlace, TemporaryUser,
     unknown_password_fault,
 };
-use crate::{Fault, IssueRequest, IssuedKey, KeyInfo, KeyRights, Login, PartialRead, PreflightIssue};
+use crate::{
+    Fault, IssueRequest, IssuedKey, KeyInfo, KeyRights, Login, PartialRead, PreflightIssue,
+    access_report::{AccessQuery, AccessReport},
+};
 
 /// A target that creates the secrets itself, such as access keys.
 #[async_trait]
@@ -42,8 +45,14 @@ pub trait TemporaryUsers: Send + Sync {
     /// Creates the user, or changes an existing one to match the description.
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault>;
 
-    /// Removes the user. Objects that it owns are reassigned to `role`.
+    /// Removes the user. Objects that it owns are reassigned to `role`. A permanent fault means that the user has to stay,
+    /// and says what a person can do about that.
     async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault>;
+
+    /// Reports what a temporary member of a role can change, or has changed. Changes nothing.
+    async fn report_access(&self, _query: &AccessQuery) -> Result<Option<AccessReport>, Fault> {
+        Ok(None)
+    }
 
     /// Lists the reasons why a temporary user cannot be given exactly these permissions. Changes nothing.
     async fn check_permissions(&self, _permissions: &LeasePermissions) -> Result<Vec<PreflightIssue>, Fault> {

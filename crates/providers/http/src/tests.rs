@@ -33,6 +33,7 @@ fn target(url: &str, requests: &str, extra_params: &[(&str, &str)]) -> Target {
         network: None,
         profile: None,
         without_approver: None,
+        requires_review: None,
     }
 }
 

@@ -4,10 +4,12 @@
 //!
 //! docs/guides/mysql.md lists the privileges that the admin user needs; [`Provider::preflight`] reports missing ones.
 
+mod access_report;
 mod accounts;
 mod activity;
 mod adoption;
 mod auth_method;
+mod definers;
 mod docs;
 mod errors;
 mod grants;
@@ -38,6 +40,7 @@ use provider_sdk::{
     LoginActivity, Material, NodeSettings, PartialRead, Password, PreflightIssue, Probe, Provider,
     Requirements, RetireRequest, RightsByName, RightsComparison, TargetAddress, TemporaryUser,
     TemporaryUsers, Topology, ValueOrigin, Verification,
+    access_report::{AccessQuery, AccessReport},
     adoption::Adoptable,
     clients::SamplingGoal,
     network::Endpoint,
@@ -210,6 +213,9 @@ impl MySqlProvider {
         }
         for role in requirements.break_glass_roles {
             report.issues.extend(preflight::check_break_glass_role(&mut session, &admin, role).await?);
+            report
+                .issues
+                .extend(access_report::check_role(&mut session, admin.server_info.dialect, role).await?);
         }
         Ok(report)
     }
@@ -378,7 +384,15 @@ impl Provider for MySqlProvider {
         if survivor.is_some() {
             return users.retire(request.login, survivor).await;
         }
-        let mut notes = vec![self.lock_user(&mut users, request.login).await?];
+        let name = &request.login.principal;
+        let locked = self.lock_user(&mut users, request.login).await.map_err(|fault| {
+            if fault.class.is_transient() || !name.starts_with(provider_sdk::TEMPORARY_PREFIX) {
+                return fault;
+            }
+            let user = quoting::quote_account(name, self.user_host());
+            fault.with_advice(&format!("as an administrator, run: ALTER USER {user} ACCOUNT LOCK"))
+        });
+        let mut notes = vec![locked?];
         notes.extend(self.lock_renamed(&mut users, request.login).await?);
         Ok(notes.join("; "))
     }
@@ -452,6 +466,11 @@ impl TemporaryUsers for MySqlProvider {
             self.set_default_role(temporary).await?;
         }
         Ok(note)
+    }
+
+    async fn report_access(&self, query: &AccessQuery) -> Result<Option<AccessReport>, Fault> {
+        let UserManager { mut session, server_info, host, .. } = self.user_manager().await?;
+        access_report::read(&mut session, &server_info, host, query).await.map(Some)
     }
 
     async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault> {

@@ -2,7 +2,6 @@
 //!
 //! Rotated accounts are changed with `IF EXISTS`, because a replica that lacks one would otherwise stop replicating.
 
-use mysql_async::Error;
 use provider_sdk::{Effect, Fault, InstallRequest, Login, TEMPORARY_PREFIX, TemporaryUser};
 use types::time::Time;
 use zeroize::Zeroizing;
@@ -11,7 +10,7 @@ use crate::{
     accounts,
     accounts::{Dialect, MySqlAccount, ServerInfo},
     auth_method::{AuthMethod, NATIVE},
-    errors,
+    definers, errors,
     permissions::TableGrant,
     privileges,
     quoting::{quote_account, quote_identifier, quote_literal},
@@ -20,8 +19,6 @@ use crate::{
 
 /// Connection limit of a temporary user.
 const TEMPORARY_CONNECTION_LIMIT: u8 = 8;
-/// Maximum number of leftover objects of a temporary user to list.
-const MAX_LEFTOVERS_LISTED: usize = 20;
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 
 pub struct UserManager<'a> {
@@ -296,50 +293,52 @@ impl UserManager<'_> {
         self.execute_with_secret(Zeroizing::new(unlock), login).await.map(|()| days)
     }
 
-    /// Drops a temporary user, and reports the objects that still name it as their definer.
+    /// Drops a temporary user. MariaDB lets its role take over the objects that run as the user. MySQL does not, so there the
+    /// locked user stays as their definer.
     pub async fn remove_temporary(&mut self, name: &str, role: &str) -> Result<String, Fault> {
         let user = self.quote_temporary_user(name)?;
         if self.read_accounts(name).await?.0.is_none() {
             return Ok(format!("there is no user {user}"));
         }
-        let account_id = (name.to_owned(), self.host.to_owned());
-        // A user without a role could not define any objects.
-        let objects =
-            match privileges::direct_roles(&mut self.session, self.server_info.dialect, &account_id).await {
-                Ok(roles) if roles.is_empty() => Ok(Vec::new()),
-                Ok(_) | Err(_) => self.list_defined_objects(name, role).await,
-            };
-        self.execute(&format!("DROP USER IF EXISTS {user}")).await?;
-        Ok(match objects {
-            Err(_) => format!("{user} is removed; failed to look up the objects that it defined"),
-            Ok(objects) if objects.is_empty() => {
-                format!("{user} is removed; no objects defined by it were found")
+        let (account_id, dialect) = ((name.to_owned(), self.host.to_owned()), self.server_info.dialect);
+        let roles = privileges::direct_roles(&mut self.session, dialect, &account_id).await?;
+        // A user without a role could not define any objects. After a restore, the caller does not know the role.
+        let role = roles.iter().map(|(name, _)| name.as_str()).min_by_key(|name| *name != role);
+        let mut note = "no objects defined by it were found".to_owned();
+        if let Some(role) = role {
+            if !definers::activate_role(&mut self.session, role).await? {
+                note = format!(
+                    "the administrative user is not a member of `{role}`, and may not see all objects that it defined"
+                );
             }
-            Ok(objects) => {
-                let shown = objects[..objects.len().min(MAX_LEFTOVERS_LISTED)].join(", ");
-                let overflow = objects.len().saturating_sub(MAX_LEFTOVERS_LISTED);
-                let overflow = if overflow > 0 { format!(" and {overflow} more") } else { String::new() };
-                format!(
-                    "{user} is removed; these objects still have it as their definer and must be recreated: {shown}{overflow}"
-                )
+            let objects = definers::list(&mut self.session, &[format!("{name}@{}", self.host)]).await?;
+            let statement = format!("DROP USER {user}");
+            if !objects.is_empty() && dialect == Dialect::MySql {
+                return Err(Fault::permanent(format!(
+                    "{} would stop working without it. Recreate or drop them, and then run: {statement}",
+                    definers::summarize(&objects)
+                )));
             }
-        })
-    }
-
-    /// Lists the objects whose definer is the user, as far as they are visible to the role. The server records no other
-    /// ownership.
-    async fn list_defined_objects(&mut self, name: &str, role: &str) -> Result<Vec<String>, Error> {
-        const QUERY: &str = "SELECT CONCAT('view ', TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.VIEWS WHERE DEFINER = ? \
-            UNION ALL SELECT CONCAT(LOWER(ROUTINE_TYPE), ' ', ROUTINE_SCHEMA, '.', ROUTINE_NAME) \
-                FROM information_schema.ROUTINES WHERE DEFINER = ? \
-            UNION ALL SELECT CONCAT('trigger ', TRIGGER_SCHEMA, '.', TRIGGER_NAME) FROM information_schema.TRIGGERS WHERE DEFINER = ? \
-            UNION ALL SELECT CONCAT('event ', EVENT_SCHEMA, '.', EVENT_NAME) FROM information_schema.EVENTS WHERE DEFINER = ?";
-        self.session.execute(&format!("SET ROLE {}", quote_identifier(role))).await?;
-        let definer = format!("{name}@{}", self.host);
-        let values = (&definer, &definer, &definer, &definer);
-        let objects = self.session.query_with_params(QUERY, values).await;
-        self.session.execute("SET ROLE NONE").await?;
-        objects
+            for object in &objects {
+                definers::hand_over(&mut self.session, object, &user, role).await.map_err(|fault| {
+                    let advice = format!(
+                        "it does not work until it is recreated with another definer. Then run: {statement}"
+                    );
+                    fault.with_context(&object.to_string()).with_advice(&advice)
+                })?;
+                note = format!("`{role}` is now the definer of {}", definers::summarize(&objects));
+            }
+        }
+        // The handover has changed the settings of the session.
+        self.execute("SET SESSION sql_mode = ''").await?;
+        self.execute(&format!("DROP USER IF EXISTS {user}")).await.map_err(|fault| {
+            if fault.class.is_transient() {
+                fault
+            } else {
+                fault.with_advice(&format!("as an administrator, run: DROP USER {user}"))
+            }
+        })?;
+        Ok(format!("{user} is removed; {note}"))
     }
 
     /// Returns the user's declared account and its other accounts.

@@ -5,6 +5,7 @@
 //! docs/guides/postgres.md lists the privileges that the admin user needs; [`Provider::preflight`] reports missing
 //! ones.
 
+mod access_report;
 mod access_stats;
 mod admin_session;
 mod adoption;
@@ -48,6 +49,7 @@ use provider_sdk::{
     Login, LoginActivity, Material, NodeSettings, PartialRead, Password, PreflightIssue, Probe, Provider,
     Requirements, RetireRequest, RightsByName, RightsComparison, TargetAddress, TargetPlace, TemporaryUser,
     TemporaryUsers, ValueOrigin, Verification,
+    access_report::{AccessQuery, AccessReport},
     adoption::Adoptable,
     certificate::{CLIENT_CERTIFICATE, ClientCertificate},
     clients::SamplingGoal,
@@ -237,7 +239,11 @@ impl Provider for PostgresProvider {
         issues.extend(topology.unchecked.iter().cloned().map(PreflightIssue::notice));
         issues.extend(self.describe_pooled_clients().await.map(PreflightIssue::notice));
         for role in requirements.break_glass_roles {
-            issues.extend(preflight::check_break_glass_role(&client, &admin, role).await?);
+            let role_issues = preflight::check_break_glass_role(&client, &admin, role).await?;
+            if fail_if_blocking(&role_issues).is_ok() {
+                issues.extend(access_report::check_role(&client, role).await?);
+            }
+            issues.extend(role_issues);
         }
         Ok(issues)
     }
@@ -301,7 +307,12 @@ impl Provider for PostgresProvider {
         let topology = self.topology(SessionSource::Cached).await;
         let mut results = Vec::new();
         for primary in topology.all_primaries()? {
-            results.push(roles::retire(primary, request.login).await);
+            results.push(match roles::retire(primary, request.login).await {
+                Err(fault) if username.starts_with(provider_sdk::TEMPORARY_PREFIX) => {
+                    self.retire_blocked_temporary(primary, request.login, fault).await
+                }
+                result => result,
+            });
         }
         let mut notes = results.into_iter().collect::<Result<Vec<String>, Fault>>()?;
         notes.dedup();
@@ -377,6 +388,10 @@ impl TemporaryUsers for PostgresProvider {
             Some(permissions) => self.install_with_permissions(temporary, permissions).await,
             None => self.install_member(temporary).await,
         }
+    }
+
+    async fn report_access(&self, query: &AccessQuery) -> Result<Option<AccessReport>, Fault> {
+        self.read_access_report(query).await.map(Some)
     }
 
     async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault> {

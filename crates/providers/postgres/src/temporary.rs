@@ -3,21 +3,21 @@
 use std::sync::Arc;
 
 use futures::try_join;
-use postgres_protocol::escape::escape_literal;
-use provider_sdk::{Fault, TEMPORARY_PREFIX, TemporaryUser, preflight::fail_if_blocking};
-use tokio_postgres::error::SqlState;
-use types::permissions::LeasePermissions;
+use postgres_protocol::escape::{escape_identifier, escape_literal};
+use provider_sdk::{Fault, Login, TEMPORARY_PREFIX, TemporaryUser, preflight::fail_if_blocking};
+use types::{observation::FailureClass, permissions::LeasePermissions};
 use zeroize::Zeroizing;
 
 use crate::{
     PostgresProvider,
     admin_session::AdminSession,
+    catalog::query,
     counters::new_role_label,
     errors, grants,
     label::RoleLabel,
     permissions::GrantPlan,
     preflight,
-    roles::{password_literal, quote_role},
+    roles::{self, password_literal, quote_role},
     topology::{PrimaryServer, SessionSource},
 };
 
@@ -63,7 +63,7 @@ impl PostgresProvider {
         let statement = Zeroizing::new(format!("{}{revoke_previous}{}", *create, plan.statements(name)));
         grants::execute_with_retry(&client, &statement)
             .await
-            .map_err(|error| classify_change_error(&error, name))?;
+            .map_err(|error| classify_change_error(&error))?;
         let rights = permissions
             .rights()
             .into_iter()
@@ -127,13 +127,74 @@ impl PostgresProvider {
     }
 
     async fn remove_at(&self, primary: &PrimaryServer, name: &str, new_owner: &str) -> Result<String, Fault> {
-        let user = quote_temporary_role(name)?;
         let client = Arc::clone(&primary.session);
-        let (exists, databases) =
-            try_join!(role_exists(&client, name), databases_with_dependencies(&client, name))?;
+        let (exists, databases, prepared) = try_join!(
+            role_exists(&client, name),
+            databases_with_dependencies(&client, name),
+            list_prepared_transactions(&client, name, false)
+        )?;
         if !exists {
             return Ok(format!("there is no role `{name}`"));
         }
+        let cleanup = || {
+            let places = if databases.is_empty() {
+                String::new()
+            } else {
+                format!(
+                    "`REASSIGN OWNED BY {name} TO {}; DROP OWNED BY {name}` in the database `{}`, and then ",
+                    escape_identifier(new_owner),
+                    databases.join("` and `")
+                )
+            };
+            format!("as a superuser, run {places}`DROP ROLE {name}`")
+        };
+        // Its coordinator may have committed it elsewhere, so only a person can decide.
+        if let Some((id, database)) = prepared.first() {
+            return Err(Fault::permanent(format!(
+                "its prepared transaction keeps its locks: in the database `{database}`, run `ROLLBACK PREPARED {}` or commit it, \
+                 and likewise any other in `pg_prepared_xacts`. Afterwards, {}",
+                escape_literal(id),
+                cleanup()
+            )));
+        }
+        self.drop_with_objects(primary, name, new_owner, &databases).await.map_err(|fault| {
+            if fault.class == FailureClass::Unreachable { fault } else { fault.with_advice(&cleanup()) }
+        })
+    }
+
+    /// Disables a temporary role after rolling back its prepared changes of roles, which would keep it working for ever.
+    pub async fn retire_blocked_temporary(
+        &self,
+        primary: &PrimaryServer,
+        login: &Login,
+        fault: Fault,
+    ) -> Result<String, Fault> {
+        let (name, user) = (&login.principal, quote_temporary_role(&login.principal)?);
+        if fault.class == FailureClass::Unreachable {
+            return Err(fault);
+        }
+        let blocking = list_prepared_transactions(&primary.session, name, true).await?;
+        if blocking.is_empty() {
+            return Err(fault.with_advice(&format!(
+                "as a superuser, run `ALTER ROLE {name} NOSUPERUSER NOLOGIN PASSWORD NULL`"
+            )));
+        }
+        for (id, database) in &blocking {
+            let session = primary.connector.open_admin_session(&self.admin, Some(database)).await?;
+            execute(&session, &format!("GRANT {user} TO CURRENT_USER; SET ROLE {user}")).await?;
+            execute(&session, &format!("ROLLBACK PREPARED {}", escape_literal(id))).await?;
+        }
+        roles::retire(primary, login).await
+    }
+
+    async fn drop_with_objects(
+        &self,
+        primary: &PrimaryServer,
+        name: &str,
+        new_owner: &str,
+        databases: &[String],
+    ) -> Result<String, Fault> {
+        let (user, client) = (quote_temporary_role(name)?, Arc::clone(&primary.session));
         if databases.is_empty() {
             drop_role(&client, name).await?;
             return Ok(format!("`{name}` is removed; it owned nothing"));
@@ -146,15 +207,10 @@ impl PostgresProvider {
             execute(&client, &format!("GRANT {user} TO CURRENT_USER")).await?;
         }
         let has_new_owner = !has_may && role_exists(&client, new_owner).await?;
-        let reassign = if has_new_owner {
-            reassign_statements(&user, &quote_role(new_owner)?, superuser || may_reassign)
-        } else {
-            String::new()
-        };
         let mut all_objects = Vec::new();
         for database in databases {
             let with_database = |fault: Fault| fault.with_context(&format!("database `{database}`"));
-            let session = primary.connector.open_admin_session(&self.admin, Some(&database)).await?;
+            let session = primary.connector.open_admin_session(&self.admin, Some(database)).await?;
             let objects = list_owned_objects(&session, name).await.map_err(with_database)?;
             if !has_may && !has_new_owner && !objects.is_empty() {
                 let objects = summarize_list(objects);
@@ -163,17 +219,26 @@ impl PostgresProvider {
                 ))));
             }
             all_objects.extend(objects);
-            let revoke_functions =
-                revoke_functions_statements(&session, name).await.map_err(with_database)?;
             let revoke = if has_may || label.is_none() {
                 grants::revoke_statements(&session, name).await.map_err(with_database)?
             } else {
                 String::new()
             };
-            let statement = format!("{revoke_functions}{revoke}{reassign}DROP OWNED BY {user}");
-            grants::execute_with_retry(&session, &statement)
-                .await
-                .map_err(|error| with_database(classify_cleanup_error(&error, name)))?;
+            let drop_owned = format!("DROP OWNED BY {user}");
+            // The objects are handed over even if a privilege that a superuser has given keeps the role from being dropped.
+            let transactions = if has_new_owner {
+                let defaults =
+                    default_privilege_statements(&session, name, new_owner).await.map_err(with_database)?;
+                let handover =
+                    handover_statements(&user, &quote_role(new_owner)?, &defaults, superuser || may_reassign);
+                vec![format!("{revoke}{handover}"), drop_owned]
+            } else {
+                vec![format!("{revoke}{drop_owned}")]
+            };
+            for statements in transactions {
+                let result = grants::execute_with_retry(&session, &statements).await;
+                result.map_err(|error| with_database(classify_change_error(&error)))?;
+            }
         }
         drop_role(&client, name).await?;
         Ok(match (all_objects.is_empty(), has_new_owner) {
@@ -193,13 +258,13 @@ impl PostgresProvider {
 
 async fn drop_role(client: &AdminSession, name: &str) -> Result<(), Fault> {
     let dropped = client.batch_execute(&format!("DROP ROLE IF EXISTS {}", quote_temporary_role(name)?)).await;
-    dropped.map_err(|error| classify_change_error(&error, name))
+    dropped.map_err(|error| classify_change_error(&error))
 }
 
 /// Reassigning to a role needs membership in it. The membership lasts only for this transaction, so no other session
 /// sees it.
-fn reassign_statements(user: &str, new_owner: &str, is_member: bool) -> String {
-    let reassign = format!("REASSIGN OWNED BY {user} TO {new_owner}; ");
+fn handover_statements(user: &str, new_owner: &str, defaults: &str, is_member: bool) -> String {
+    let reassign = format!("{defaults}REASSIGN OWNED BY {user} TO {new_owner}; ");
     if is_member {
         reassign
     } else {
@@ -207,24 +272,12 @@ fn reassign_statements(user: &str, new_owner: &str, is_member: bool) -> String {
     }
 }
 
-fn classify_change_error(error: &tokio_postgres::Error, name: &str) -> Fault {
+fn classify_change_error(error: &tokio_postgres::Error) -> Fault {
     let fault = errors::classify_write_error(error);
     if errors::is_lock_timeout(error) {
         fault.with_advice("an open transaction keeps a table locked: wait for it, or end it")
     } else if errors::has_dependents(error) {
-        fault.with_advice(&format!(
-            "other roles have granted it privileges or depend on its objects: run `DROP OWNED BY {name}` as a superuser"
-        ))
-    } else {
-        fault
-    }
-}
-
-/// `DROP OWNED` is denied if the role has privileges on an object that the administrative role cannot manage.
-fn classify_cleanup_error(error: &tokio_postgres::Error, name: &str) -> Fault {
-    let fault = classify_change_error(error, name);
-    if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
-        fault.with_advice(&format!("if other roles have granted privileges to `{name}`, revoke them"))
+        fault.with_advice("other roles have granted it privileges or depend on its objects")
     } else {
         fault
     }
@@ -258,17 +311,39 @@ async fn list_owned_objects(client: &AdminSession, username: &str) -> Result<Vec
     Ok(rows.iter().filter_map(|row| row.get(0)).collect())
 }
 
-/// Returns statements that revoke the role's `SECURITY DEFINER` functions from everyone but their owner. PostgreSQL
-/// lets `PUBLIC` call a new function, and its creator may have granted it to others.
-async fn revoke_functions_statements(client: &AdminSession, username: &str) -> Result<String, Fault> {
-    const QUERY: &str = "SELECT coalesce(string_agg(DISTINCT format('REVOKE ALL ON ROUTINE %s FROM %s CASCADE; ', \
-            oid::regprocedure, CASE WHEN grantee = 0 THEN 'PUBLIC' ELSE grantee::regrole::text END), ''), '') \
-        FROM pg_proc, aclexplode(coalesce(proacl, acldefault('f', proowner))) \
-        WHERE prosecdef AND grantee <> proowner \
-            AND proowner = (SELECT oid FROM pg_roles WHERE rolname = $1)";
-    let row =
-        client.query_one(QUERY, &[&username]).await.map_err(|error| errors::classify_read_error(&error))?;
-    Ok(row.get(0))
+/// Returns statements that give `new_owner` the role's default privileges. A rule for all schemas also lists what `PUBLIC`
+/// has by default, which is left out.
+async fn default_privilege_statements(
+    client: &AdminSession,
+    username: &str,
+    new_owner: &str,
+) -> Result<String, Fault> {
+    const QUERY: &str = "SELECT format('ALTER DEFAULT PRIVILEGES FOR ROLE %I%s GRANT %s ON %s TO %s; ', $2::text, \
+            ' IN SCHEMA ' || nullif(defaclnamespace, 0)::regnamespace::text, privilege_type, \
+            CASE defaclobjtype WHEN 'r' THEN 'TABLES' WHEN 'S' THEN 'SEQUENCES' WHEN 'f' THEN 'FUNCTIONS' WHEN 'T' THEN 'TYPES' \
+                WHEN 'n' THEN 'SCHEMAS' ELSE 'LARGE OBJECTS' END, \
+            CASE WHEN grantee = 0 THEN 'PUBLIC' ELSE grantee::regrole::text END) \
+        FROM pg_default_acl, aclexplode(defaclacl) \
+        WHERE defaclrole = (SELECT oid FROM pg_roles WHERE rolname = $1) AND grantee <> defaclrole \
+            AND NOT (grantee = 0 AND defaclnamespace = 0 AND defaclobjtype IN ('f', 'T'))";
+    Ok(query(client, QUERY, &[&username, &new_owner])
+        .await?
+        .iter()
+        .map(|row| row.get::<_, &str>(0))
+        .collect())
+}
+
+/// Returns the id and the database of each of the role's prepared transactions, or of those that have changed a role.
+async fn list_prepared_transactions(
+    client: &AdminSession,
+    username: &str,
+    only_role_changes: bool,
+) -> Result<Vec<(String, String)>, Fault> {
+    const QUERY: &str = "SELECT gid, database::text FROM pg_prepared_xacts WHERE owner = $1 AND (NOT $2 OR EXISTS ( \
+        SELECT FROM pg_locks AS own JOIN pg_locks AS held USING (virtualtransaction) WHERE own.transactionid = transaction \
+            AND own.granted AND held.relation = 'pg_authid'::regclass AND held.mode = 'RowExclusiveLock')) ORDER BY prepared";
+    let rows = query(client, QUERY, &[&username, &only_role_changes]).await?;
+    Ok(rows.iter().map(|row| (row.get(0), row.get(1))).collect())
 }
 
 async fn execute(client: &AdminSession, statement: &str) -> Result<(), Fault> {

@@ -367,6 +367,7 @@ mod tests {
             network: None,
             profile: None,
             without_approver: None,
+            requires_review: None,
         };
         let access = Material::from(secrecy::SecretString::from("administrator"));
         let server = RabbitMq.connect(&target, access, &NodeSettings::default()).unwrap();

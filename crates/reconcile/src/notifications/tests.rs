@@ -84,6 +84,7 @@ fn cluster() -> Arc<FakeCluster> {
         network: None,
         profile: None,
         without_approver: None,
+        requires_review: None,
     };
     cluster.apply("test", target.into()).unwrap();
     for name in ["dead", "ops"] {

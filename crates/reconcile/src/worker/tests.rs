@@ -146,6 +146,7 @@ fn state_with_pending_step() -> Arc<State> {
             network: None,
             profile: None,
             without_approver: None,
+            requires_review: None,
         }
         .into(),
         PutCredential {

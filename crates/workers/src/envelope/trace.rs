@@ -113,6 +113,7 @@ pub async fn open_at_target(
         network: None,
         profile: None,
         without_approver: None,
+        requires_review: None,
     };
     let other_secrets = access.iter().map(|(name, secret)| (name.to_owned(), secret.clone()));
     let own_material = Material::new(other_secrets.chain([(PASSWORD.to_owned(), password.clone())]));
@@ -214,6 +215,7 @@ mod tests {
             network: None,
             profile: None,
             without_approver: None,
+            requires_review: None,
         };
         assert_eq!(Vec::from_iter(printed_params(&target).unwrap().into_keys()), ["host", "tls"]);
         assert_eq!(connection_params(&target).unwrap()["host"], "db");

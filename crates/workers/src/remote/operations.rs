@@ -17,6 +17,7 @@ use provider_sdk::{
     KeyIssuer, KeyRights, Login, LoginActivity, Material, PartialRead, PreflightIssue, Probe, Provider,
     Requirements, RetireRequest, RightsByName, TargetPlace, TemporaryUser, TemporaryUsers, Topology,
     Verification,
+    access_report::{AccessQuery, AccessReport},
 };
 use serde::{Deserialize, Serialize};
 
@@ -142,6 +143,7 @@ operations! {
         Changes remove_user: Remove { principal: &str as String, role: &str as String } -> Result<String, Fault>;
         Reads check_permissions: CheckPermissions(permissions: &LeasePermissions as Plain<LeasePermissions>)
             -> Result<Vec<PreflightIssue>, Fault>;
+        Reads report_access: ReportAccess(query: &AccessQuery as Plain<AccessQuery>) -> Result<Option<AccessReport>, Fault>;
         Reads right_to_all_data: RightToAllData(role: &str as String) -> Result<Option<String>, Fault>;
     }
 

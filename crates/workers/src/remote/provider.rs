@@ -32,7 +32,7 @@ impl StepTools for RemoteTools {
             local: Arc::clone(&self.local),
             relay: Arc::clone(&self.relay),
             network: network.clone(),
-            target: Target { admin: None, without_approver: None, ..target.clone() },
+            target: Target { admin: None, without_approver: None, requires_review: None, ..target.clone() },
             access: access.cloned(),
         }))
     }

@@ -56,6 +56,7 @@ impl Fixture {
             network: network.map(|name| name.parse().unwrap()),
             profile: None,
             without_approver: None,
+            requires_review: None,
         };
         let tools = RemoteTools { local: Arc::new(RealTools::default()), relay };
         tools.provider(&target, Some(&login("admin", "of-the-admin").material)).unwrap()

@@ -1,16 +1,24 @@
 //! The steps of a break-glass grant, which create and remove a temporary user.
 
 use model::{
-    process::attempt::{FailureClass, Liveness, ProbeResult, Step, StepOutcome},
+    process::{
+        attempt::{FailureClass, Liveness, ProbeResult, Step, StepOutcome, UnfinishedStep},
+        grant::GrantObservation,
+    },
     sealed::associated,
 };
 use provider_sdk::{Effect, Fault, Provider, RetireRequest, TEMPORARY_PREFIX, TemporaryUser};
 
-use super::{StepTools, describe_closed_sessions, done, grant_proof, no_such_step, retry_delay};
+use super::{
+    StepTools, describe_closed_sessions, done, grant_comparison, grant_proof, no_such_step, retry_delay,
+};
 use crate::{
     crash::crash_point,
     task::{GrantContext, StepTask},
 };
+
+const RETRIES_AFTER_REJECTION: u32 = 2;
+const RETRIES_WHILE_LOCKED: u32 = 15;
 
 pub(super) async fn step(
     task: &StepTask,
@@ -44,6 +52,9 @@ pub(super) async fn step(
                     super::check::check_role_scope(provider, &grant.role).await?.as_slice(),
                 )?;
             }
+            if let Some(baseline) = grant_comparison::record_baseline(grant, login, provider).await {
+                return Ok(observed(baseline));
+            }
             let temporary = TemporaryUser {
                 login: login.clone(),
                 role: grant.role.clone(),
@@ -63,21 +74,49 @@ pub(super) async fn step(
         })),
         Step::Verify => grant_proof::verify(grant, login, provider, None).await,
         Step::Retire => provider.retire(&request).await.map(done),
-        Step::Sever => sever(&request, provider).await,
+        Step::Sever => sever(task, grant, &request, provider).await,
         Step::ProveRefused => grant_proof::prove_refused(task, grant, tools, login, provider).await,
-        Step::Remove => provider.temporary_users().remove_user(&login.principal, &grant.role).await.map(done),
+        Step::Remove => match provider.temporary_users().remove_user(&login.principal, &grant.role).await {
+            Err(fault) if grant.may_keep_user && is_final(&fault, task.failures) => {
+                Ok(observed(GrantObservation::UserKept { reason: fault.message }))
+            }
+            result => result.map(done),
+        },
         Step::Prepare | Step::Publish | Step::Rollback | Step::Watch => Err(no_such_step(task.step, "grant")),
     }
 }
 
-/// Closes sessions wherever possible. Fails if a place was unreachable, so that the step is retried.
-async fn sever(request: &RetireRequest<'_>, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
+/// Closes sessions wherever possible. Fails if a place was unreachable, so that the step is retried. The comparison does not
+/// wait for such a place, because a changed password must not stay in use while a replica is down.
+async fn sever(
+    task: &StepTask,
+    grant: &GrantContext,
+    request: &RetireRequest<'_>,
+    provider: &dyn Provider,
+) -> Result<StepOutcome, Fault> {
     let closed = provider.sever(request).await?;
-    if closed.missed.is_empty() {
-        Ok(done(describe_closed_sessions(&closed)))
-    } else {
-        Err(Fault::unreachable(describe_closed_sessions(&closed)))
+    let note = describe_closed_sessions(&closed);
+    match grant_comparison::compare(grant, request.login, provider, closed.count).await {
+        Ok(Some(observation)) => Ok(observed(observation)),
+        _ if !closed.missed.is_empty() => Err(Fault::unreachable(note)),
+        Ok(None) => Ok(done(note)),
+        Err(fault) if task.failures < RETRIES_AFTER_REJECTION => Err(fault),
+        Err(fault) => Ok(observed(grant_comparison::failure(&fault))),
     }
+}
+
+/// Whether another attempt to remove a user is pointless. An outage or a wrong administrative password will pass.
+const fn is_final(fault: &Fault, failures: u32) -> bool {
+    match fault.class {
+        FailureClass::Permanent => true,
+        FailureClass::RejectedByTarget => failures >= RETRIES_AFTER_REJECTION,
+        FailureClass::Retryable => failures >= RETRIES_WHILE_LOCKED,
+        FailureClass::Unreachable | FailureClass::WrongCredential => false,
+    }
+}
+
+fn observed(observation: GrantObservation) -> StepOutcome {
+    StepOutcome::Unfinished(UnfinishedStep::Grant(Box::new(observation)))
 }
 
 fn prepare(task: &StepTask, grant: &GrantContext, tools: &dyn StepTools) -> Result<StepOutcome, Fault> {

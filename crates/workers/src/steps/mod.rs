@@ -7,6 +7,7 @@ mod certificate;
 mod check;
 mod former_server;
 mod grant;
+mod grant_comparison;
 mod grant_proof;
 mod health;
 mod inherited;

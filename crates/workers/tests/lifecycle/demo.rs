@@ -158,6 +158,8 @@ async fn a_temporary_user_is_removed_and_expires_at_the_target() {
         valid_until: Time::MAX,
         accepted: None,
         relies_on_other_lease: false,
+        comparison: None,
+        may_keep_user: false,
     };
     for step in [Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove] {
         expect_done(&fixture.grant(step, &grant).await);
@@ -220,6 +222,7 @@ impl Fixture {
             network: None,
             profile: None,
             without_approver: None,
+            requires_review: None,
         };
         target::find_target_kind("demo").unwrap().check(&target).unwrap();
         Self { service, target, key: Arc::new(DataKey::generate(1)) }

@@ -99,6 +99,7 @@ impl Fixture {
             network: None,
             profile: None,
             without_approver: None,
+            requires_review: None,
         };
         let (subject, key) = (StepSubject::Rotation(rotation), Arc::clone(&self.key) as Arc<_>);
         let task = StepTask { step, subject, target, access: None, key, failures: 0 };

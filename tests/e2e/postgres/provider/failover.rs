@@ -26,6 +26,8 @@ fn lease() -> GrantContext {
         valid_until: Time(4_000_000_000_000),
         accepted: None,
         relies_on_other_lease: false,
+        comparison: None,
+        may_keep_user: false,
     }
 }
 

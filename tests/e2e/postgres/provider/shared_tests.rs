@@ -124,6 +124,8 @@ fn lease(number: u64, role: &str) -> GrantContext {
         valid_until: Time(4_000_000_000_000),
         accepted: Some([].into()),
         relies_on_other_lease: false,
+        comparison: None,
+        may_keep_user: false,
     }
 }
 

@@ -68,6 +68,7 @@ impl ProviderFixture {
             network: None,
             profile: None,
             without_approver: None,
+            requires_review: None,
         };
         target::find_target_kind("postgres").unwrap().check(&target).unwrap();
         Self { postgres, proxy, target, key: Arc::new(DataKey::generate(1)) }

@@ -42,6 +42,8 @@ async fn check_temporary_user(stage: &ProviderFixture, version: i32) {
         valid_until: Time(4_000_000_000_000),
         accepted: None,
         relies_on_other_lease: false,
+        comparison: None,
+        may_keep_user: false,
     };
     let StepOutcome::Prepared { principal, sealed } = stage.perform_grant_step(Step::Prepare, &grant).await
     else {

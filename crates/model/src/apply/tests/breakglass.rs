@@ -1,5 +1,6 @@
 //! Break-glass grants: approved by another person, revealed once, and expired automatically.
 
+mod comparison;
 mod scheduled;
 pub(super) mod unapproved;
 

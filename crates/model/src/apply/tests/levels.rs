@@ -76,7 +76,7 @@ fn a_newer_level_fails_to_decode_and_load() {
     let raised =
         StampedCommand { at: START, actor: "system".into(), command: RaiseLevel { to: newer }.into() };
     assert_eq!(StampedCommand::decode(&raised.encode()), Err(DecodeError::UnknownLevel(newer)));
-    let row = FeatureLevel { level: newer, since: Time(1) };
+    let row = FeatureLevel { level: newer, since: Time(1), requires_reviews: false };
     let record =
         RowRecord { table: FeatureLevel::TAG, key: vec![0], value: Some(postcard::to_stdvec(&row).unwrap()) };
     assert_eq!(State::load([Ok(record)]).err(), Some(LoadError::NewerLevel(newer)));

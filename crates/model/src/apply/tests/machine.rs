@@ -323,6 +323,7 @@ pub(super) fn target(text: &str) -> PutTarget {
         network: None,
         profile: None,
         without_approver: None,
+        requires_review: None,
     }
 }
 

@@ -9,7 +9,6 @@ use crate::{
     caps,
     command::split_actor,
     finding::Kind,
-    level::Level,
     name::{GrantId, TargetName},
     outcome::{CommandEffect, CommandOutcome},
     process::grant::{Grant, GrantEnd, GrantEvent, GrantReview, GrantStage},
@@ -89,10 +88,10 @@ impl Apply for RequestGrant {
             return refuse(Code::DurationOutOfBounds, message);
         }
         if self.without_approver {
-            state.check_without_approver(self, actor)?;
+            state.check_without_approver(self)?;
         }
         self.starts.map_or(Ok(()), |at| state.check_grant_start(at))?;
-        state.check_no_overdue_review(actor)?;
+        state.check_reviews(self, actor)?;
         let id = state.next_grant_id();
         let base = Grant::new_request(id, actor, &self.target, &self.role, self.duration, state.now());
         let Self { ticket, reason, starts, without_approver, .. } = self.clone();
@@ -290,30 +289,6 @@ impl State {
             return Ok(());
         }
         refuse(Code::RoleNotAllowed, format!("target `{target}` does not hand out the role `{role}`"))
-    }
-
-    /// Refuses a requester whose earlier grant is overdue for review. This is enforced from feature level 3 on.
-    fn check_no_overdue_review(&self, actor: &str) -> Result<(), Refusal> {
-        if self.level() < Level::THIRD {
-            return Ok(());
-        }
-        let is_overdue = |grant: &&Grant| {
-            grant.stage == GrantStage::AwaitingReview
-                && grant.envelope.is_none()
-                && grant
-                    .ended
-                    .as_ref()
-                    .is_some_and(|(_, at)| at.plus(caps::GRANT_REVIEW_DEADLINE) <= self.now())
-        };
-        let overdue = self
-            .grants
-            .values()
-            .filter(is_overdue)
-            .find(|grant| self.is_same_person(&grant.requester, actor));
-        overdue.map_or(Ok(()), |grant| {
-            let message = format!("{} was yours and has ended, and nobody has reviewed it", grant.id);
-            refuse(Code::ReviewMissing, message)
-        })
     }
 
     fn grant_of_other_requester(&self, actor: &str, id: GrantId, verb: &str) -> Result<Grant, Refusal> {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::{
     caps,
     finding::{
-        Finding, Kind,
+        Finding, Kind, Severity,
         derive::{FindingSearch, format_to_second},
         sanitize_line,
     },
@@ -78,9 +78,13 @@ impl<'a> FindingSearch<'a> {
         let Grant { id, target, duration, .. } = grant;
         let [requester, role, reason, ticket] =
             [&grant.requester, &grant.role, &grant.reason, &grant.ticket].map(|text| sanitize_line(text));
-        let text = format!(
+        let mut text = format!(
             "{requester} took the role `{role}` at `{target}` for {duration} without an approver: {reason} ({ticket})"
         );
+        let unreviewed = self.state.unreviewed_without_approver(&grant.requester);
+        if unreviewed.len() >= caps::MAX_UNAPPROVED_GRANTS && self.state.has_target_that_requires_review() {
+            text.push_str("; until it is reviewed, targets with `breakGlassRequiresReview` refuse a further request without one");
+        }
         let next_step = if grant.stage == GrantStage::AwaitingReview {
             format!("revolve breakglass review {id} --note NOTE")
         } else {
@@ -149,28 +153,51 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(crate) fn grant_reviews(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
-        self.open_grants().filter(|grant| grant.stage == GrantStage::AwaitingReview).filter_map(
-            move |grant| {
-                let (_, ended_at) = grant.ended.as_ref()?;
-                let due = ended_at.plus(caps::GRANT_REVIEW_DEADLINE);
-                let (actual_kind, since) = if due <= self.now {
-                    (Kind::ReviewOverdue, due)
-                } else {
-                    (Kind::GrantUnreviewed, *ended_at)
-                };
-                let owners = (actual_kind == kind).then(|| self.selected_owners_at(&grant.target))??;
-                let (id, requester) = (grant.id, sanitize_line(&grant.requester));
-                let mut text = format!(
-                    "{id} of {requester} at `{}` has ended, and nobody has reviewed it",
-                    grant.target
-                );
-                if grant.envelope.is_some() && grant.opened_at().is_none() {
-                    text.push_str("; its printed envelope no longer works");
-                }
-                let next_step = format!("revolve breakglass review {id} --note NOTE");
-                Some(Finding::new(kind, format!("grant/{id}"), since, text, next_step).with_owners(owners))
-            },
-        )
+        self.open_grants().filter_map(move |grant| self.grant_review(grant, kind))
+    }
+
+    /// An overdue review of a login that someone had is critical, and is sent again with each further request of theirs.
+    fn grant_review(self, grant: &Grant, kind: Kind) -> Option<Finding> {
+        let (due, (_, ended_at)) = (grant.review_due_at()?, grant.ended.as_ref()?);
+        let is_overdue = due <= self.now;
+        let (actual_kind, since) =
+            if is_overdue { (Kind::ReviewOverdue, due) } else { (Kind::GrantUnreviewed, *ended_at) };
+        let owners = (actual_kind == kind).then(|| self.selected_owners_at(&grant.target))??;
+        let (id, requester) = (grant.id, sanitize_line(&grant.requester));
+        let mut text =
+            format!("{id} of {requester} at `{}` has ended, and nobody has reviewed it", grant.target);
+        let is_unopened = grant.envelope.is_some() && grant.opened_at().is_none();
+        if is_unopened {
+            text.push_str("; its printed envelope no longer works");
+        }
+        let is_later = |other: &&Grant| {
+            other.requested >= due && self.state.is_same_person(&other.requester, &grant.requester)
+        };
+        let requests = self.state.grants.values().take_while(|other| !other.id.is_lease());
+        let later = Vec::from_iter(requests.filter(is_later).map(|other| other.id));
+        if let Some(last) = later.last() {
+            text = format!(
+                "{text}; {requester} has requested {last} meanwhile, so an approver or admin should review it now"
+            );
+        }
+        if grant.envelope.is_none() && self.state.has_target_that_requires_review() {
+            let start = if is_overdue {
+                "until someone does".to_owned()
+            } else {
+                format!("from {} on", format_to_second(due))
+            };
+            text = format!(
+                "{text}; {start}, targets with `breakGlassRequiresReview` refuse any further request of {requester}"
+            );
+        }
+        let next_step = format!("revolve breakglass review {id} --note NOTE");
+        let mut finding =
+            Finding::new(kind, format!("grant/{id}"), since, text, next_step).with_owners(owners);
+        if is_overdue && !is_unopened {
+            finding.severity = Severity::Critical;
+            finding.revision += u32::try_from(later.len()).unwrap_or(0);
+        }
+        Some(finding)
     }
 }
 

@@ -5,6 +5,7 @@ use crate::finding::{Kind, derive::FindingSource};
 mod commands;
 pub mod envelope;
 mod findings;
+mod review_block;
 mod scheduled;
 mod unapproved;
 

@@ -91,6 +91,7 @@ impl Apply for RecordAccounts {
                 state.record_finding_at(target, identity.as_ref(), kind, &object, text.clone());
                 state.audit_system_change(before, "target.watch", object, text);
             }
+            state.record_first_grant_use(target, &report.name, account);
             if let Some(identity) = identity.filter(|_| report.is_in_use) {
                 state.record_identity_use(&identity);
             }
@@ -181,6 +182,18 @@ impl State {
             }
         }
         findings
+    }
+
+    fn record_first_grant_use(&mut self, target: &TargetName, user: &str, account: &WatchedAccount) {
+        let Some(LoginOwner::Grant(&Grant { id, lease: None, .. })) = self.login_owner(target, user) else {
+            return;
+        };
+        if self.level() >= Level::SIXTH && !account.clients.is_empty() {
+            let used = (self.now(), Vec::from_iter(account.clients.iter().map(String::as_str)).join(", "));
+            self.grants.update(&id, |grant| {
+                grant.history_mut().first_use.get_or_insert(used);
+            });
+        }
     }
 
     /// The number of addresses that a login may be used from: the instance count of its consumers, or the most that one

@@ -108,7 +108,8 @@ impl Apply for FinishAttempt {
                 UnfinishedStep::StoreChanged { .. }
                 | UnfinishedStep::StoreRepaired { .. }
                 | UnfinishedStep::StoresConfirmed
-                | UnfinishedStep::Overwritten,
+                | UnfinishedStep::Overwritten
+                | UnfinishedStep::Grant(_),
             ) => Level::SIXTH,
             StepOutcome::Unfinished(_) => Level::FOURTH,
             StepOutcome::Prepared { .. }
@@ -155,7 +156,11 @@ impl Apply for FinishAttempt {
             && (matches!(attempt.step, Step::Install | Step::Watch | Step::Rollback)
                 && !state.keeps_evidence()
                 || matches!((attempt.step, self.job), (Step::Install, Job::Rotation(_))));
-        if is_unexpected || !self.outcome.is_valid_for(attempt.step) {
+        let is_for_grant = matches!(self.outcome, StepOutcome::Unfinished(UnfinishedStep::Grant(_)));
+        if is_unexpected
+            || is_for_grant && matches!(self.job, Job::Rotation(_))
+            || !self.outcome.is_valid_for(attempt.step)
+        {
             let message = format!("that is not an outcome of `{}`", attempt.step.as_str());
             return refuse(Code::OutcomeMismatch, message);
         }

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{FailureClass, Step, StepFailure, StepOutcome};
+use crate::process::grant::GrantObservation;
 use crate::time::Span;
 
 /// Why a step is unfinished. None of these uses up an attempt.
@@ -27,6 +28,8 @@ pub enum UnfinishedStep {
     StoresConfirmed,
     /// The target keeps refusing the new value, so it is installed again. Requires feature level 6.
     Overwritten,
+    /// Requires feature level 6.
+    Grant(Box<GrantObservation>),
 }
 
 /// A key whose secret is discarded. It lets Revolve delete all other keys at a service that refuses to delete the last one.
@@ -48,6 +51,7 @@ impl UnfinishedStep {
             ),
             Self::Placeholder(_) => matches!(step, Step::Retire | Step::Rollback),
             Self::StoresConfirmed => matches!(step, Step::Retire),
+            Self::Grant(observation) => observation.is_valid_for(step),
             Self::Irreversible => matches!(step, Step::Rollback),
             Self::OtherRights { .. } | Self::Overwritten => matches!(step, Step::Verify),
             Self::StoreChanged { .. } | Self::StoreRepaired { .. } => {
@@ -64,6 +68,7 @@ impl UnfinishedStep {
             | Self::Irreversible
             | Self::StoresConfirmed
             | Self::Overwritten
+            | Self::Grant(_)
             | Self::OtherRights { .. }
             | Self::StoreChanged { .. }
             | Self::StoreRepaired { .. } => {
@@ -94,6 +99,7 @@ impl fmt::Display for UnfinishedStep {
             Self::Overwritten => {
  f.write_str("the target refuses the new value, which something else may have replaced, so it is installed again")
 }
+            Self::Grant(observation) => observation.fmt(f),
             Self::StoreChanged { change } => f.write_str(change),
             Self::StoreRepaired { repairs } => write!(f, "repaired {repairs}"),
             Self::Irreversible => {

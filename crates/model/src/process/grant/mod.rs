@@ -1,6 +1,7 @@
 //! Grants and their state machine: temporary logins for break-glass, envelopes and leases.
 
 mod changes;
+mod comparison;
 mod envelope;
 mod lease;
 mod outcomes;
@@ -21,6 +22,9 @@ use crate::{
     time::{Span, Time},
 };
 
+pub use comparison::{
+    AccessBaseline, AccessChange, AccessComparison, GrantHistory, GrantObservation, ValueTest,
+};
 pub(crate) use envelope::format_quorum;
 pub use envelope::{Envelope, EnvelopeKeyHolder, ExpiringKey};
 pub use lease::Lease;
@@ -88,6 +92,8 @@ pub struct Grant {
     /// The first report that the ended login still works. Below feature level 5, only its notes have that.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
     pub still_live: Option<String>,
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub history: Option<Box<GrantHistory>>,
 }
 
 impl Row for Grant {
@@ -148,6 +154,7 @@ impl Grant {
     ) -> Self {
         Self {
             still_live: None,
+            history: None,
             id,
             requester: requester.to_owned(),
             target: target.clone(),

@@ -9,7 +9,9 @@ use crate::{
     name::GrantId,
     outcome::{CommandEffect, CommandOutcome},
     process::{
-        attempt::{Liveness, ProbeResult, RetryState, StepOutcome, commands::truncate_failure},
+        attempt::{
+            Liveness, ProbeResult, RetryState, StepOutcome, UnfinishedStep, commands::truncate_failure,
+        },
         grant::{Grant, GrantEnd, GrantEvent, GrantStage},
     },
     refusal::Code,
@@ -20,6 +22,9 @@ use crate::{
 impl State {
     pub(crate) fn finish_grant_step(&mut self, id: GrantId, outcome: &StepOutcome) -> CommandOutcome {
         let mut grant = self.known_grant(id)?.clone();
+        if let StepOutcome::Unfinished(UnfinishedStep::Grant(observation)) = outcome {
+            return self.record_grant_observation(grant, observation);
+        }
         if let StepOutcome::Prepared { principal, .. } | StepOutcome::Reserved { principal, .. } = outcome
             && !(1..=caps::USERNAME_BYTES).contains(&principal.len())
         {
@@ -70,9 +75,16 @@ impl State {
         }
         if matches!(outcome, StepOutcome::StillLive { .. }) {
             self.add_still_live_note(&mut grant, outcome);
+            // The person may have gone on working.
+            if let Some(history) = &mut grant.history {
+                history.compared_at = None;
+            }
         }
         if let (GrantStage::Remove, StepOutcome::Done { note }) = (stage, outcome) {
             self.add_grant_note(&mut grant, note);
+            if let Some(history) = &mut grant.history {
+                history.baseline = None;
+            }
         }
         if let (GrantStage::ProveRefused, StepOutcome::Done { .. }) = (stage, outcome) {
             self.mark_grant_refused(&mut grant);

@@ -177,7 +177,8 @@ impl State {
                 | UnfinishedStep::StoreChanged { .. }
                 | UnfinishedStep::StoreRepaired { .. }
                 | UnfinishedStep::StoresConfirmed
-                | UnfinishedStep::Overwritten,
+                | UnfinishedStep::Overwritten
+                | UnfinishedStep::Grant(_),
             )
             | StepOutcome::Failed { .. }
             | StepOutcome::Unknown { .. }

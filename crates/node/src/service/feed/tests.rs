@@ -60,6 +60,7 @@ fn node_with(limits: ServiceLimits) -> TestNode {
         network: None,
         profile: None,
         without_approver: None,
+        requires_review: None,
     }
     .into());
     for name in ["first", "second"] {

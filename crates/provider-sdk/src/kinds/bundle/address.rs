@@ -162,6 +162,7 @@ mod tests {
             network: None,
             profile: None,
             without_approver: None,
+            requires_review: None,
         };
         let login = Login::new("app", SecretString::from("new"));
         let keys = [("URL".to_owned(), "{{host}}:{{port}}/{{dbname}}".to_owned())].into();

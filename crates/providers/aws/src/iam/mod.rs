@@ -420,6 +420,7 @@ mod tests {
             network: None,
             profile: None,
             without_approver: None,
+            requires_review: None,
         }
     }
 

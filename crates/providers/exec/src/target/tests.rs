@@ -19,6 +19,7 @@ fn target(params: &[(&str, &str)]) -> Target {
         network: None,
         profile: None,
         without_approver: None,
+        requires_review: None,
     }
 }
 

@@ -27,6 +27,7 @@ fn connect(server: &ScriptedServer, name: &str, edits: Edits<'_>) -> Box<dyn Pro
         network: None,
         profile: None,
         without_approver: None,
+        requires_review: None,
     };
     let access =
         Material::new(["token", "password"].map(|name| (name.into(), format!("{ADMIN_SECRET}\n").into())));

@@ -111,6 +111,7 @@ async fn published() -> (provider_demo::DemoService, Publication) {
         network: None,
         profile: None,
         without_approver: None,
+        requires_review: None,
     };
     let store = model::resource::store::Store {
         name: "vault".parse().unwrap(),

@@ -118,3 +118,41 @@ fn another_role_more_time_or_another_server_widens_the_policy() {
         !widens(old.clone()) && !widens(with_policy(&["reader"], Span::minutes(5))) && !widens(target("db"))
     );
 }
+
+#[test]
+fn a_missing_review_stops_a_request_only_in_an_upgraded_cluster_or_where_the_target_says_so() {
+    for is_upgraded in [true, false] {
+        for requires_review in [None, Some(true), Some(false)] {
+            let mut machine = if is_upgraded { at_level_4() } else { Machine::with_target() };
+            machine.ok(RaiseLevel { to: Level::SIXTH });
+            machine.ok(PutTarget { requires_review, ..lenient_target("db") });
+            let is_blocking = requires_review.unwrap_or(is_upgraded);
+            machine.ok(alone());
+            machine.ok(end());
+            perform(&mut machine, &TEARDOWN);
+            let warning = findings(&machine, Kind::GrantUnreviewed).remove(0);
+            assert_eq!(warning.contains("refuse any further request of alice"), is_blocking, "{warning}");
+            machine.wait(caps::GRANT_REVIEW_DEADLINE);
+            let overdue = |machine: &Machine| {
+                let (selector, extra) = (Default::default(), Default::default());
+                let found =
+                    machine.state.findings_of_kinds([Kind::ReviewOverdue], &selector, machine.now, &extra);
+                found.into_iter().find(|finding| finding.object == "grant/bg-1").unwrap()
+            };
+            let before = overdue(&machine);
+            assert_eq!(before.severity, crate::finding::Severity::Critical);
+            if is_blocking {
+                machine.refused(Code::ReviewMissing, alone());
+                continue;
+            }
+            for _ in 0..=caps::MAX_UNAPPROVED_GRANTS {
+                machine.ok(alone());
+            }
+            let after = overdue(&machine);
+            assert!(
+                after.revision > before.revision && after.text.contains("has requested bg-5"),
+                "{after:?}"
+            );
+        }
+    }
+}

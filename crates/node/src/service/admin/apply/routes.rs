@@ -62,6 +62,7 @@ pub(super) enum Place<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Privilege<'a> {
     BreakGlass(&'a TargetName),
+    ReviewBlock(&'a TargetName),
     OperatorPaths(&'a StoreName),
     /// The teams of the resource with this kind and name.
     Teams(&'static str, &'a str),
@@ -216,6 +217,15 @@ impl<'a> Derivation<'a, '_> {
         if self.state.access_credential(&ManagedSystem::Target(name.clone())).is_none() {
             self.routes.insert(Route::TargetLogin(&target.name), Address::Target(target));
         }
+        // A new target may have the default, which is no change.
+        let requires_review = self.state.requires_review(target);
+        if self
+            .states
+            .iter()
+            .any(|state| state.targets().get(name).is_some_and(|it| it.requires_review.is_some()))
+        {
+            self.add_privilege(Privilege::ReviewBlock(&target.name), Address::Switch(requires_review));
+        }
         if target.without_approver.is_some() {
             self.add_privilege(Privilege::BreakGlass(&target.name), Address::BreakGlass(target));
         }
@@ -318,7 +328,8 @@ impl Route<'_> {
         match *self {
             Self::Values(name, _) => ("credential", name.as_str()),
             Self::Owner(kind, name) | Self::Privilege(Privilege::Teams(kind, name)) => (kind, name),
-            Self::TargetLogin(name) | Self::Privilege(Privilege::BreakGlass(name)) => {
+            Self::TargetLogin(name)
+            | Self::Privilege(Privilege::BreakGlass(name) | Privilege::ReviewBlock(name)) => {
                 ("target", name.as_str())
             }
             Self::StoreLogin(name) | Self::Privilege(Privilege::OperatorPaths(name)) => {
@@ -377,6 +388,7 @@ impl Privilege<'_> {
     const fn effect(self) -> &'static str {
         match self {
             Self::BreakGlass(_) => "would allow more break-glass without an approver",
+            Self::ReviewBlock(_) => "would have another `breakGlassRequiresReview`",
             Self::OperatorPaths(_) => "would offer other paths to operators",
             Self::Teams(..) => "would have other `teams` or `otherOwners`",
             Self::Gate(_) => "would act on behalf of workloads, as a gate",

@@ -262,6 +262,7 @@ async fn only_an_admin_declares_a_gate_and_templates_only_name_gates() {
         network: None,
         profile: None,
         without_approver: None,
+        requires_review: None,
     });
     let apply = async |token, resources| {
         let request = fixture.node.request(token, v1::ApplyRequest { resources, ..Default::default() });

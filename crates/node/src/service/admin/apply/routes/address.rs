@@ -30,6 +30,7 @@ pub(in super::super) enum Address<'a> {
     /// Case does not matter.
     Owner(&'a str),
     // Any change of these counts.
+    Switch(bool),
     Teams(&'a [TeamAccess]),
     Authentication(&'a WorkloadAuthentication, Option<&'a KeySource>),
     ApiAccess(&'a ApiAccess),

@@ -30,7 +30,7 @@ reviewed_fields! {
         harmless: name purpose workload review_by autonomy hours
     }
     // A further break-glass role still needs an approver.
-    Target { routes: name provider params admin network without_approver; harmless: secrets break_glass_roles profile }
+    Target { routes: name provider params admin network without_approver requires_review; harmless: secrets break_glass_roles profile }
     Store { routes: name kind params access; harmless: }
     PutCredential { routes: name identity target strategy stores adopt settings; harmless: workloads shared unrotated }
     CredentialSettings { routes: access_for address; harmless: controls on_leak leak_deadline key_ring issued_by }

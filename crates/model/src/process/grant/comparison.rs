@@ -1,0 +1,285 @@
+//! What a temporary login has left at its target.
+//!
+//! - Before the user is created, a worker records a baseline of what its role can change. A lease whose role can change
+//!   nothing has none.
+//! - Once the user's sessions are closed, a worker compares the target with that baseline.
+//! - A managed password that worked at the start and no longer does is revoked, which closes its sessions and replaces it.
+//! - Whatever gives access to a login that Revolve does not manage is a leftover, and so is a user that cannot be removed.
+//!   Each leftover is a critical finding.
+
+use std::{collections::BTreeSet, fmt};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Grant, GrantEnd, GrantEvent, GrantStage};
+use crate::{
+    State,
+    apply::{SYSTEM_ACTOR_NAME, truncate_str},
+    caps,
+    command::{Command, StampedCommand},
+    feed::event::{CreateRevocation, ReasonCode, RevocationSubject},
+    finding::Kind,
+    level::Level,
+    name::CredentialName,
+    outcome::{CommandEffect, CommandOutcome},
+    process::attempt::Step,
+    resource::credential::{Version, VersionState},
+    time::Time,
+};
+
+/// What the review of a grant needs to know about its target.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GrantHistory {
+    /// It is dropped when the user is removed.
+    pub baseline: Option<AccessBaseline>,
+    /// What the person should know before they use the login.
+    pub warnings: Vec<String>,
+    /// When a session of the login was first seen, and from where.
+    pub first_use: Option<(Time, String)>,
+    pub compared_at: Option<Time>,
+    pub changes: Vec<String>,
+    pub not_compared: Vec<String>,
+    pub leftovers: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessBaseline {
+    /// Digests of the users, memberships and privileges. `None` if they could not be read.
+    pub facts: Option<BTreeSet<u64>>,
+    /// The server's own measure of the present, by which it finds what has changed since.
+    pub marker: Option<u64>,
+    /// The logins whose passwords the role can change.
+    pub logins: BTreeSet<String>,
+    /// Their managed values that were refused before the grant.
+    pub refused: BTreeSet<(CredentialName, u32)>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessComparison {
+    pub changes: Vec<AccessChange>,
+    pub not_compared: Vec<String>,
+    pub tests: Vec<ValueTest>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessChange {
+    pub description: String,
+    /// The logins that gain access by it.
+    pub beneficiaries: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ValueTest {
+    pub version: (CredentialName, u32),
+    pub is_refused: bool,
+}
+
+/// What a worker reports in the middle of a grant's step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GrantObservation {
+    Baseline {
+        baseline: AccessBaseline,
+        warnings: Vec<String>,
+    },
+    Compared(AccessComparison),
+    /// The user is disabled, but cannot be removed. This ends the step.
+    UserKept {
+        reason: String,
+    },
+}
+
+impl GrantObservation {
+    pub(crate) const fn is_valid_for(&self, step: Step) -> bool {
+        match self {
+            Self::Baseline { .. } => matches!(step, Step::Install | Step::Sever),
+            Self::Compared(_) => matches!(step, Step::Sever),
+            Self::UserKept { .. } => matches!(step, Step::Remove),
+        }
+    }
+}
+
+impl fmt::Display for GrantObservation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Baseline { .. } => f.write_str("recorded what the role can change"),
+            Self::Compared(_) => f.write_str("compared the target with its state at the start"),
+            Self::UserKept { reason } => write!(f, "the user stays disabled: {reason}"),
+        }
+    }
+}
+
+impl Grant {
+    pub(crate) fn history_mut(&mut self) -> &mut GrantHistory {
+        self.history.get_or_insert_default()
+    }
+
+    fn was_handed_out(&self) -> bool {
+        let has_failed = matches!(self.ended, Some((GrantEnd::ActivationFailed, _)));
+        self.revealed.is_some() || self.opened_at().is_some() || self.lease.is_some() && !has_failed
+    }
+}
+
+impl State {
+    /// The baseline so far, if the grant's present step has to record one or to compare the target with it.
+    #[must_use]
+    pub fn baseline_for_step(&self, grant: &Grant) -> Option<AccessBaseline> {
+        let level = self.levels.get(&0).filter(|row| row.level >= Level::SIXTH)?;
+        let history = grant.history.as_deref();
+        // An envelope waits for years, so its start says nothing about what its holders have changed.
+        let is_due = match grant.stage.step() {
+            Some(Step::Install) => grant.evidence.is_none() && grant.envelope.is_none(),
+            Some(Step::Sever) => grant.was_handed_out() && history.is_none_or(|it| it.compared_at.is_none()),
+            Some(_) | None => false,
+        };
+        if !is_due || grant.may.is_some() {
+            return None;
+        }
+        let is_empty =
+            grant.stage == GrantStage::Install || grant.envelope.is_none() && grant.requested >= level.since;
+        let unrecorded =
+            || AccessBaseline { facts: is_empty.then(BTreeSet::new), ..AccessBaseline::default() };
+        Some(history.and_then(|it| it.baseline.clone()).unwrap_or_else(unrecorded))
+    }
+
+    /// The versions that may be installed for these logins at the grant's server.
+    #[must_use]
+    pub fn managed_versions(&self, grant: &Grant, logins: &BTreeSet<String>) -> Vec<&Version> {
+        let credentials: BTreeSet<_> =
+            logins.iter().filter_map(|login| self.managing_credential(grant, login)).collect();
+        let versions = credentials.into_iter().flat_map(|name| self.versions_of(name));
+        versions
+            .filter(|it| it.state.is_live() && it.sealed.is_some() && logins.contains(&it.principal))
+            .collect()
+    }
+
+    fn managing_credential(&self, grant: &Grant, login: &str) -> Option<&CredentialName> {
+        let target = self.targets.get(&grant.target)?;
+        let mut targets = std::iter::once(&target.name).chain(self.index.targets_on_same_server(target));
+        targets.find_map(|name| self.index.credential_with_user(name, login))
+    }
+
+    pub(super) fn record_grant_observation(
+        &mut self,
+        mut grant: Grant,
+        observation: &GrantObservation,
+    ) -> CommandOutcome {
+        grant.progress.attempt = None;
+        match observation {
+            GrantObservation::Baseline { baseline, warnings } => {
+                let history = grant.history_mut();
+                history.baseline = Some(baseline.clone());
+                add_lines(&mut history.warnings, warnings);
+            }
+            GrantObservation::Compared(comparison) => self.record_comparison(&mut grant, comparison),
+            GrantObservation::UserKept { reason } => {
+                self.transition_grant(&mut grant, GrantEvent::Done)?;
+                if grant.lease.is_some() {
+                    self.transition_grant(&mut grant, GrantEvent::Reviewed)?;
+                }
+                grant.progress.retry = grant.progress.retry.reset();
+                grant.history_mut().baseline = None;
+                let user = grant.principal.clone().unwrap_or_default();
+                self.record_leftovers(
+                    &mut grant,
+                    &[format!("`{user}` is disabled, but not removed: {reason}")],
+                );
+            }
+        }
+        self.write_grant(grant);
+        Ok(CommandEffect::Changed)
+    }
+
+    fn record_comparison(&mut self, grant: &mut Grant, comparison: &AccessComparison) {
+        let baseline = self.baseline_for_step(grant).unwrap_or_default();
+        let (mut changes, mut leftovers) = (Vec::new(), Vec::new());
+        for (name, number) in self.overwritten_versions(grant, &baseline, &comparison.tests) {
+            let user =
+                self.versions.get(&(name.clone(), number)).map(|it| it.principal.clone()).unwrap_or_default();
+            let is_revoked = baseline.facts.is_some() && self.revoke_overwritten(grant, &name, number);
+            leftovers.push(if is_revoked {
+                format!(
+                    "the password of `{user}` was changed. Revolve has revoked `{name}@{number}`, which closes that user's \
+                     sessions and replaces its password. Restart the applications that read it only once"
+                )
+            } else {
+                format!("the password of `{user}` may have been changed, because `{name}@{number}` is refused: revoke that version")
+            });
+        }
+        for AccessChange { description, beneficiaries } in &comparison.changes {
+            let is_harmless =
+                beneficiaries.iter().all(|login| self.managing_credential(grant, login).is_some());
+            if is_harmless { &mut changes } else { &mut leftovers }.push(description.clone());
+        }
+        let history = grant.history_mut();
+        history.compared_at = Some(self.now());
+        add_lines(&mut history.changes, &changes);
+        add_lines(&mut history.not_compared, &comparison.not_compared);
+        self.record_leftovers(grant, &leftovers);
+    }
+
+    /// The published versions whose user accepts none of Revolve's values. A value that was prepared after the test may
+    /// explain a refusal, so then the user is left to its rotation.
+    fn overwritten_versions(
+        &self,
+        grant: &Grant,
+        baseline: &AccessBaseline,
+        tests: &[ValueTest],
+    ) -> Vec<(CredentialName, u32)> {
+        let key = |version: &Version| (version.credential.clone(), version.number);
+        let is_refused =
+            |version: &Version| tests.iter().any(|test| test.is_refused && test.version == key(version));
+        let versions = self.managed_versions(grant, &baseline.logins);
+        let is_overwritten = |version: &&&Version| {
+            let mut of_user = versions.iter().filter(|other| other.principal == version.principal);
+            version.state != VersionState::Prepared
+                && !baseline.refused.contains(&key(version))
+                && !self.is_being_retired(version)
+                && of_user.all(|other| is_refused(other))
+        };
+        versions.iter().filter(is_overwritten).map(|version| key(version)).collect()
+    }
+
+    /// A version stays live until its retirement is recorded, although the target may already refuse it.
+    fn is_being_retired(&self, version: &Version) -> bool {
+        let rotation =
+            self.credentials.get(&version.credential).and_then(|it| self.rotations.get(&it.rotation?));
+        rotation
+            .is_some_and(|it| it.stage.step() == Some(Step::Retire) && it.retiring.contains(&version.number))
+    }
+
+    fn revoke_overwritten(&mut self, grant: &Grant, name: &CredentialName, number: u32) -> bool {
+        let command = Command::from(CreateRevocation {
+            subject: RevocationSubject::Version(name.clone(), number),
+            code: ReasonCode::KeyCompromise,
+            reason: format!("its password was changed during {}", grant.id),
+            ack_within: self.rotation_policy_of(name).ack_within,
+        });
+        self.apply_follow_up(&StampedCommand { at: self.now(), actor: SYSTEM_ACTOR_NAME.into(), command })
+            .is_ok()
+    }
+
+    fn record_leftovers(&mut self, grant: &mut Grant, found: &[String]) {
+        let (id, target) = (grant.id, grant.target.clone());
+        let identity = grant.lease.as_ref().map(|lease| lease.identity.clone());
+        let leftovers = &mut grant.history_mut().leftovers;
+        let known = leftovers.len();
+        add_lines(leftovers, found);
+        for (index, leftover) in leftovers.iter().enumerate().skip(known) {
+            let (object, text) =
+                (format!("grant/{id}/{}", index + 1), format!("after {id} at `{target}`, {leftover}"));
+            self.record_finding_at(&target, identity.as_ref(), Kind::GrantLeftover, &object, text);
+        }
+    }
+}
+
+/// Adds the lines that are new, up to a limit, and counts the rest.
+fn add_lines(lines: &mut Vec<String>, added: &[String]) {
+    let added = added.iter().map(|line| truncate_str(line, caps::TEXT_BYTES).to_owned());
+    let mut added = Vec::from_iter(added.filter(|line| !lines.contains(line)));
+    let omitted = added.len().saturating_sub(caps::MAX_GRANT_CHANGES);
+    added.truncate(caps::MAX_GRANT_CHANGES);
+    lines.extend(added);
+    if omitted > 0 {
+        lines.push(format!("{omitted} more are not listed: check the target's log"));
+    }
+}

@@ -1,0 +1,43 @@
+//! What the holder of a temporary login can change at a target. A provider reports it before the user is created and after
+//! its sessions are closed, and the workers compare the two reports.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+/// The beneficiary of a fact that always needs a person's decision.
+pub const ANYONE: &str = "*";
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct AccessQuery {
+    pub principal: String,
+    pub role: String,
+    /// Whether to report all users and memberships, and not only those that the role is known to control.
+    pub is_thorough: bool,
+    pub has_ended: bool,
+    /// The marker of the report from the start.
+    pub since: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct AccessReport {
+    pub facts: Vec<AccessFact>,
+    /// The logins whose passwords the role can change.
+    pub logins: BTreeSet<String>,
+    /// The server's own measure of the present. A thorough report always has one.
+    pub marker: Option<u64>,
+    /// What a person should know before they use the login.
+    pub warnings: Vec<String>,
+    /// What the role can do that no comparison would show.
+    pub gaps: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessFact {
+    /// Is equal in both reports if nothing has changed. Only a digest of it is stored. A fact without a key is known to be new.
+    pub key: Option<String>,
+    /// What to say if the fact is new, with the statement that undoes it.
+    pub description: String,
+    /// The logins that gain access by it.
+    pub beneficiaries: Vec<String>,
+}

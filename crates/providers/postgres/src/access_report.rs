@@ -1,0 +1,213 @@
+//! Reports what a temporary member of a role can change: the passwords of the logins that it can become, memberships, and
+//! the objects of those roles with their privileges.
+
+use futures::try_join;
+use postgres_protocol::escape::escape_literal;
+use provider_sdk::{
+    Fault, PreflightIssue, TEMPORARY_PREFIX,
+    access_report::{ANYONE, AccessFact, AccessQuery, AccessReport},
+};
+use tokio_postgres::Row;
+
+use crate::{PostgresProvider, admin_session::AdminSession, catalog::query, topology::SessionSource};
+
+/// The roles that a member of `$1` can become, and the temporary user `$2`.
+const REACH: &str = "WITH reach AS MATERIALIZED (SELECT role.oid, role.rolname::text AS name, role.rolcanlogin, \
+        role.rolname = $2::text AS is_temporary \
+    FROM pg_roles AS role, pg_roles AS lent \
+    WHERE lent.rolname = $1::text AND (pg_has_role(lent.oid, role.oid, 'MEMBER') OR role.rolname = $2::text))";
+/// More databases than this are not searched for the role's objects.
+const MAX_DATABASES: usize = 20;
+const DEFINER_WARNING: &str = "A `SECURITY DEFINER` function that you create keeps running with the role's privileges after the \
+    grant, so someone will have to review it. Run `SET ROLE` first if new tables need the role's default privileges";
+
+/// What the role can do at the whole server.
+struct RolePower {
+    logins: Vec<String>,
+    /// The databases in which the role or the user has objects.
+    databases: Vec<String>,
+    can_read_hashes: bool,
+    /// The next transaction id.
+    marker: i64,
+    gaps: Vec<String>,
+}
+
+/// Says what a member of the role could do that Revolve would not notice.
+pub async fn check_role(client: &AdminSession, role: &str) -> Result<Vec<PreflightIssue>, Fault> {
+    let gaps = read_power(client, role, "", false).await?.gaps.into_iter();
+    let notice =
+        |gap| PreflightIssue::notice(format!("when a grant of `{role}` ends, Revolve cannot check {gap}"));
+    Ok(gaps.map(notice).collect())
+}
+
+impl PostgresProvider {
+    pub async fn read_access_report(&self, request: &AccessQuery) -> Result<AccessReport, Fault> {
+        let topology = self.topology(SessionSource::Cached).await;
+        let primary = topology.primary()?;
+        let client = &*primary.session;
+        let (power, mut facts) = try_join!(
+            read_power(client, &request.role, &request.principal, request.is_thorough),
+            read_server_facts(client, request)
+        )?;
+        let mut gaps = power.gaps;
+        if power.can_read_hashes && !power.logins.is_empty() {
+            facts.extend(read_password_facts(client, &power.logins).await?);
+        }
+        for database in power.databases.iter().take(MAX_DATABASES) {
+            if *database == self.connector.settings().database {
+                facts.extend(read_database_facts(client, request).await?);
+                continue;
+            }
+            match primary.connector.open_admin_session(&self.admin, Some(database)).await {
+                Ok(session) => facts.extend(read_database_facts(&session, request).await?),
+                Err(fault) if fault.class.is_transient() => return Err(fault),
+                Err(fault) => gaps.push(format!("the objects in database `{database}`: {}", fault.message)),
+            }
+        }
+        if power.databases.len() > MAX_DATABASES {
+            gaps.push(format!("the objects in more than {MAX_DATABASES} databases"));
+        }
+        let mut warnings = vec![DEFINER_WARNING.to_owned()];
+        warnings.extend(power.logins.iter().map(|login| {
+            format!("After `SET ROLE {login}`, a change of your password changes that of `{login}`, and locks its applications out")
+        }));
+        let has_marker = request.is_thorough || !power.databases.is_empty();
+        let marker = has_marker.then_some(power.marker.unsigned_abs());
+        Ok(AccessReport { facts, logins: power.logins.into_iter().collect(), marker, warnings, gaps })
+    }
+}
+
+async fn read_power(
+    client: &AdminSession,
+    role: &str,
+    user: &str,
+    is_thorough: bool,
+) -> Result<RolePower, Fault> {
+    let text = format!(
+        "{REACH} SELECT ARRAY(SELECT name FROM reach WHERE rolcanlogin AND NOT is_temporary ORDER BY 1), \
+            ARRAY(SELECT DISTINCT datname::text FROM reach JOIN pg_shdepend ON refclassid = 'pg_authid'::regclass \
+                AND refobjid = reach.oid AND (deptype = 'o' OR $3) JOIN pg_database AS db ON db.oid = dbid ORDER BY 1), \
+            has_table_privilege('pg_authid', 'SELECT'), \
+            txid_snapshot_xmax(txid_current_snapshot()) % 4294967296, \
+            ARRAY(SELECT routine.oid::regprocedure::text FROM pg_proc AS routine JOIN pg_roles AS owner ON owner.oid = proowner \
+                WHERE routine.oid >= 16384 AND prosecdef AND (owner.rolsuper OR owner.rolcreaterole) \
+                    AND prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype) \
+                    AND prosrc ~* '[[:<:]](execute|grant|(create|alter)[[:space:]]+(role|user))[[:>:]]' \
+                    AND EXISTS (SELECT FROM reach WHERE has_function_privilege(reach.oid, routine.oid, 'EXECUTE') \
+                        AND has_schema_privilege(reach.oid, pronamespace, 'USAGE')) ORDER BY 1 LIMIT 3), \
+            EXISTS (SELECT FROM reach WHERE name = 'pg_read_all_data')"
+    );
+    let rows = query(client, &text, &[&role, &user, &is_thorough]).await?;
+    let row = rows.first().ok_or_else(|| Fault::retryable("the server returned no row"))?;
+    let (logins, can_read_hashes, routines): (Vec<String>, bool, Vec<String>) =
+        (row.get(0), row.get(2), row.get(4));
+    let mut gaps = Vec::new();
+    if !can_read_hashes && !logins.is_empty() {
+        let logins = logins.join("`, `");
+        gaps.push(format!(
+            "the password of `{logins}`, which the role can change, unless Revolve manages that login"
+        ));
+    }
+    if !routines.is_empty() {
+        gaps.push(format!(
+            "what was done through `{}`, which runs with an administrator's privileges",
+            routines.join("`, `")
+        ));
+    }
+    if row.get(5) {
+        gaps.push("whether the password hashes were read, which `pg_read_all_data` allows".to_owned());
+    }
+    Ok(RolePower { logins, databases: row.get(1), can_read_hashes, marker: row.get(3), gaps })
+}
+
+/// An md5 hash has no random salt, so its digest must not be stored. The row's version stands in for it.
+async fn read_password_facts(client: &AdminSession, logins: &[String]) -> Result<Vec<AccessFact>, Fault> {
+    const QUERY: &str = "SELECT 'password ' || rolname || CASE WHEN rolpassword LIKE 'md5%' THEN xmin::text \
+            ELSE coalesce(encode(sha256(convert_to(rolpassword, 'UTF8')), 'hex'), '') END, \
+        format('the password of `%s` may have been changed: set a new one, and terminate its sessions', rolname), \
+        ARRAY[rolname::text] FROM pg_authid WHERE rolname = ANY($1)";
+    Ok(query(client, QUERY, &[&logins]).await?.iter().map(to_fact).collect())
+}
+
+/// Logins, memberships, settings of roles and prepared transactions. Other temporary users end by themselves.
+async fn read_server_facts(client: &AdminSession, request: &AccessQuery) -> Result<Vec<AccessFact>, Fault> {
+    let (prefix, anyone) = (escape_literal(TEMPORARY_PREFIX), escape_literal(ANYONE));
+    let text = format!(
+        "{REACH}, lasting AS MATERIALIZED (SELECT * FROM pg_roles WHERE NOT starts_with(rolname, {prefix})) \
+        SELECT concat_ws(' ', 'login', rolname, rolsuper, rolcreaterole, rolreplication, rolbypassrls), \
+            format('the login `%s` is new, or has other attributes: unless that is wanted, run `ALTER ROLE %I NOLOGIN`', rolname, rolname), \
+            ARRAY[rolname::text] FROM lasting WHERE $3 AND rolcanlogin \
+        UNION ALL SELECT concat_ws(' ', 'member', granted.oid, member.oid, admin_option), \
+            format('`%s` has become a member of `%s`: unless that is wanted, run `REVOKE %I FROM %I`', \
+                member.rolname, granted.rolname, granted.rolname, member.rolname), ARRAY[member.rolname::text] \
+            FROM pg_auth_members JOIN lasting AS granted ON granted.oid = roleid JOIN lasting AS member ON member.oid = pg_auth_members.member \
+            WHERE member.rolname <> current_user AND ($3 OR roleid IN \
+                (SELECT roleid FROM pg_auth_members WHERE admin_option AND pg_auth_members.member IN (SELECT oid FROM reach))) \
+        UNION ALL SELECT NULL, format('the temporary user was also made a member of `%s`, so check what it did as that role', rolname), \
+            ARRAY[{anyone}] FROM pg_auth_members JOIN lasting ON lasting.oid = roleid \
+            WHERE member IN (SELECT oid FROM reach WHERE is_temporary) AND roleid NOT IN (SELECT oid FROM reach) \
+        UNION ALL SELECT concat_ws(' ', 'settings', setdatabase, setrole, setconfig), \
+            format('the settings of `%s` were changed: %s', name, (SELECT string_agg(split_part(it, '=', 1), ', ') FROM unnest(setconfig) AS it)), \
+            '{{}}' FROM pg_db_role_setting JOIN reach ON reach.oid = setrole AND NOT is_temporary \
+        UNION ALL SELECT 'prepared ' || transaction, \
+            format('a prepared transaction of `%s` keeps its locks: as a superuser in database `%s`, run `ROLLBACK PREPARED %L` or commit it', \
+                owner, database, gid), ARRAY[{anyone}] FROM pg_prepared_xacts JOIN reach ON name = owner AND NOT is_temporary"
+    );
+    let rows = query(client, &text, &[&request.role, &request.principal, &request.is_thorough]).await?;
+    Ok(rows.iter().map(to_fact).collect())
+}
+
+/// Who has privileges that the role can give, and at the end also the objects that were written since the start.
+async fn read_database_facts(client: &AdminSession, request: &AccessQuery) -> Result<Vec<AccessFact>, Fault> {
+    let (prefix, anyone) = (escape_literal(TEMPORARY_PREFIX), escape_literal(ANYONE));
+    let text = format!(
+        "{REACH}, object(class, oid, owner, acl, version, is_definer) AS ( \
+            SELECT 'pg_class'::regclass, oid, relowner, relacl, xmin, false FROM pg_class \
+                WHERE relkind <> 't' AND relpersistence <> 't' AND relnamespace <> 'pg_toast'::regnamespace \
+            UNION ALL SELECT 'pg_class'::regclass, attrelid, relowner, attacl, attribute.xmin, false FROM pg_attribute AS attribute \
+                JOIN pg_class ON oid = attrelid WHERE attacl IS NOT NULL \
+            UNION ALL SELECT 'pg_proc'::regclass, oid, proowner, CASE WHEN prosecdef THEN proacl END, xmin, prosecdef FROM pg_proc \
+            UNION ALL SELECT 'pg_namespace'::regclass, oid, nspowner, NULL, xmin, false FROM pg_namespace \
+            UNION ALL SELECT 'pg_default_acl'::regclass, oid, defaclrole, CASE WHEN defaclobjtype = 'r' THEN defaclacl END, xmin, false \
+                FROM pg_default_acl \
+            UNION ALL SELECT 'pg_trigger'::regclass, it.oid, relowner, NULL, it.xmin, false FROM pg_trigger AS it \
+                JOIN pg_class ON pg_class.oid = tgrelid WHERE NOT tgisinternal \
+            UNION ALL SELECT 'pg_policy'::regclass, it.oid, relowner, NULL, it.xmin, false FROM pg_policy AS it \
+                JOIN pg_class ON pg_class.oid = polrelid), \
+        described AS (SELECT object.*, reach.oid IS NOT NULL AS is_owned, coalesce(is_temporary, false) AS is_temporary, \
+                coalesce(age(version) BETWEEN 0 AND age($3::bigint::text::xid), false) AS is_written \
+            FROM object LEFT JOIN reach ON reach.oid = owner WHERE object.oid >= 16384), \
+        privilege AS (SELECT grantee, privilege_type, class, oid, is_written OR is_temporary AS is_recent \
+            FROM described, aclexplode(acl) WHERE grantor IN (SELECT oid FROM reach) AND grantee NOT IN (SELECT oid FROM reach) \
+                AND NOT starts_with(grantee::regrole::text, {prefix})), \
+        holder AS (SELECT grantee, array_agg(DISTINCT privilege_type) AS actions, \
+                (array_agg(DISTINCT pg_describe_object(class, oid, 0)) FILTER (WHERE is_recent))[1:5] AS objects \
+            FROM privilege GROUP BY grantee) \
+        SELECT concat_ws(' ', 'privilege', current_database(), grantee, action), \
+            format('`%s` has got privileges in database `%s`%s: revoke them unless they are wanted', \
+                CASE WHEN grantee = 0 THEN 'PUBLIC' ELSE grantee::regrole::text END, current_database(), \
+                ' on ' || array_to_string(objects, ', ')), \
+            CASE WHEN grantee = 0 THEN ARRAY[{anyone}] ELSE ARRAY(SELECT rolname::text FROM pg_roles WHERE rolcanlogin AND NOT rolsuper \
+                AND rolname <> current_user AND NOT starts_with(rolname, {prefix}) AND pg_has_role(oid, grantee, 'MEMBER')) END \
+            FROM holder, unnest(actions) AS action \
+        UNION ALL SELECT NULL, format('%s in database `%s` runs with the privileges of `%s` for everyone who may call it: review it, \
+                and drop it or run `REVOKE EXECUTE ON ROUTINE %s FROM PUBLIC`', pg_describe_object(class, oid, 0), current_database(), \
+                CASE WHEN is_temporary THEN $1::text ELSE owner::regrole::text END, oid::regprocedure), \
+            ARRAY[{anyone}] FROM described WHERE is_definer AND (is_temporary OR is_owned AND is_written) \
+        UNION ALL SELECT NULL, format('%s in database `%s` was %s', pg_describe_object(class, oid, 0), current_database(), \
+                CASE WHEN is_temporary THEN 'created' ELSE 'created or changed' END), \
+            '{{}}' FROM described WHERE NOT is_definer AND (is_temporary OR is_written AND (is_owned OR $4 AND class = 'pg_trigger'::regclass))"
+    );
+    let since = request.since.and_then(|marker| i64::try_from(marker).ok());
+    let rows =
+        query(client, &text, &[&request.role, &request.principal, &since, &request.is_thorough]).await?;
+    Ok(rows.iter().map(to_fact).collect())
+}
+
+fn to_fact(row: &Row) -> AccessFact {
+    AccessFact {
+        key: row.get(0),
+        description: row.get::<_, Option<String>>(1).unwrap_or_default(),
+        beneficiaries: row.get(2),
+    }
+}

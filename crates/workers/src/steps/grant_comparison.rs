@@ -1,0 +1,239 @@
+//! Records what a temporary user's role can change before the user is created, and compares the target with that record
+//! once its sessions are closed. A record that cannot be made never keeps a person from their login.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use model::{
+    caps,
+    process::{
+        attempt::FailureClass,
+        grant::{AccessBaseline, AccessChange, AccessComparison, GrantObservation, ValueTest},
+    },
+};
+use provider_sdk::{
+    Fault, Login, Probe, Provider, TEMPORARY_PREFIX,
+    access_report::{ANYONE, AccessFact, AccessQuery, AccessReport},
+};
+use sha2::{Digest as _, Sha256};
+
+use crate::{
+    deadline::at_most,
+    remote::none_if_unknown,
+    task::{ComparisonContext, GrantContext},
+};
+
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+const USAGE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Another client's prepared transaction, or a membership that Revolve needs for a moment, is gone after this.
+const CONFIRMATION_PAUSE: Duration = Duration::from_secs(1);
+
+/// Returns the baseline, unless it is recorded already.
+pub(super) async fn record_baseline(
+    grant: &GrantContext,
+    login: &Login,
+    provider: &dyn Provider,
+) -> Option<GrantObservation> {
+    let context = grant.comparison.as_ref()?;
+    let recorded = &context.baseline;
+    let is_new = recorded.facts.as_ref().is_none_or(BTreeSet::is_empty)
+        && recorded.marker.is_none()
+        && recorded.logins.is_empty();
+    let (baseline, warnings) = if is_new {
+        match read_report(grant, login, provider, None).await {
+            Ok(Some(report)) => to_baseline(report),
+            Ok(None) => Default::default(),
+            Err(fault) => {
+                tracing::warn!(grant = %grant.id, %fault, "failed to record what the role can change");
+                Default::default()
+            }
+        }
+    } else {
+        let mut baseline = recorded.clone();
+        for (name, version) in &context.values {
+            if matches!(provider.probe(&version.login).await, Probe::Refused(_)) {
+                baseline.refused.insert((name.clone(), version.number));
+            }
+        }
+        (baseline, Vec::new())
+    };
+    (baseline != *recorded).then_some(GrantObservation::Baseline { baseline, warnings })
+}
+
+fn to_baseline(report: AccessReport) -> (AccessBaseline, Vec<String>) {
+    let facts: BTreeSet<u64> =
+        report.facts.iter().filter_map(|fact| fact.key.as_deref().map(digest)).collect();
+    let facts = (facts.len() <= caps::MAX_BASELINE_FACTS).then_some(facts);
+    (
+        AccessBaseline { facts, marker: report.marker, logins: report.logins, refused: BTreeSet::new() },
+        report.warnings,
+    )
+}
+
+/// Returns what has to be recorded before the step ends. A lease that has changed nothing needs no record.
+pub(super) async fn compare(
+    grant: &GrantContext,
+    login: &Login,
+    provider: &dyn Provider,
+    closed_sessions: u64,
+) -> Result<Option<GrantObservation>, Fault> {
+    let Some(context) = &grant.comparison else { return Ok(None) };
+    let baseline = &context.baseline;
+    let mut comparison = AccessComparison::default();
+    if let Some(report) = read_report(grant, login, provider, Some(baseline)).await? {
+        if !report.logins.is_subset(&baseline.logins) {
+            // The next attempt gets their managed values.
+            let baseline = AccessBaseline { logins: &baseline.logins | &report.logins, ..baseline.clone() };
+            return Ok(Some(GrantObservation::Baseline { baseline, warnings: Vec::new() }));
+        }
+        comparison.not_compared.clone_from(&report.gaps);
+        if known_facts(grant, baseline, &report).is_none() {
+            comparison.not_compared.push(
+                "users, memberships and privileges, because they were not recorded at the start".to_owned(),
+            );
+        }
+        let mut changes = list_changes(grant, baseline, report);
+        if changes.iter().any(|change| !change.beneficiaries.is_empty()) {
+            tokio::time::sleep(CONFIRMATION_PAUSE).await;
+            if let Some(again) = read_report(grant, login, provider, Some(baseline)).await? {
+                let lasting = list_changes(grant, baseline, again);
+                changes.retain(|change| lasting.contains(change));
+            }
+        }
+        comparison.changes = changes;
+    } else {
+        comparison.not_compared.push(
+            "users, memberships and privileges, which this target or its worker does not report".to_owned(),
+        );
+    }
+    comparison.tests = test_values(context, provider).await?;
+    if !grant.id.is_lease() {
+        describe_use(&mut comparison, login, provider, closed_sessions).await;
+    }
+    let is_news = !grant.id.is_lease() || comparison != AccessComparison::default();
+    Ok(is_news.then_some(GrantObservation::Compared(comparison)))
+}
+
+/// The result of a comparison that keeps failing.
+pub(super) fn failure(fault: &Fault) -> GrantObservation {
+    let description =
+        format!("Revolve could not check what was changed, so check the target's log: {}", fault.message);
+    let changes = vec![AccessChange { description, beneficiaries: vec![ANYONE.to_owned()] }];
+    GrantObservation::Compared(AccessComparison { changes, ..AccessComparison::default() })
+}
+
+/// Two reports are comparable only if both are the provider's own, or both are lists of logins.
+fn known_facts<'a>(
+    grant: &GrantContext,
+    baseline: &'a AccessBaseline,
+    report: &AccessReport,
+) -> Option<&'a BTreeSet<u64>> {
+    let is_comparable = grant.id.is_lease() || baseline.marker.is_some() == report.marker.is_some();
+    if is_comparable { baseline.facts.as_ref() } else { None }
+}
+
+fn list_changes(grant: &GrantContext, baseline: &AccessBaseline, report: AccessReport) -> Vec<AccessChange> {
+    let known = known_facts(grant, baseline, &report);
+    let is_new = |fact: &AccessFact| {
+        fact.key.as_ref().is_none_or(|key| known.is_some_and(|it| !it.contains(&digest(key))))
+    };
+    let mut seen = BTreeSet::new();
+    let facts = report.facts.into_iter().filter(|fact| is_new(fact) && seen.insert(fact.description.clone()));
+    let mut changes = Vec::from_iter(
+        facts.map(|it| AccessChange { description: it.description, beneficiaries: it.beneficiaries }),
+    );
+    // The bound keeps the log entry small, and must not drop a leftover for a harmless change.
+    changes.sort_by_key(|change| change.beneficiaries.is_empty());
+    changes.truncate(caps::MAX_LIST_ENTRIES);
+    changes
+}
+
+async fn test_values(context: &ComparisonContext, provider: &dyn Provider) -> Result<Vec<ValueTest>, Fault> {
+    let mut tests = Vec::new();
+    for (name, version) in &context.values {
+        let is_refused = match provider.probe(&version.login).await {
+            Probe::Refused(_) => true,
+            Probe::Live | Probe::Admitted(_) | Probe::Untestable(_) => false,
+            Probe::Unknown(fault) => return Err(fault),
+        };
+        tests.push(ValueTest { version: (name.clone(), version.number), is_refused });
+    }
+    Ok(tests)
+}
+
+async fn describe_use(
+    comparison: &mut AccessComparison,
+    login: &Login,
+    provider: &dyn Provider,
+    closed_sessions: u64,
+) {
+    let mut add =
+        |description| comparison.changes.push(AccessChange { description, beneficiaries: Vec::new() });
+    if closed_sessions > 0 {
+        add(format!("sessions that were still open at the end: {closed_sessions}"));
+    }
+    let usage = at_most(USAGE_TIMEOUT, provider.inspector().access_stats(&login.principal)).await;
+    match usage.unwrap_or_else(|| Err(Fault::unreachable("no response in time"))) {
+        Ok(usage) => {
+            let used = usage
+                .used
+                .iter()
+                .map(|(right, count)| format!("{} `{}` ({count})", right.action.as_str(), right.object));
+            if !usage.used.is_empty() {
+                add(format!("the login was used to {}", Vec::from_iter(used).join(", ")));
+            }
+            if !usage.gap.is_empty() {
+                comparison.not_compared.push(format!("the data that it used: {}", usage.gap));
+            }
+        }
+        Err(fault) => comparison.not_compared.push(format!("the data that it used: {}", fault.message)),
+    }
+}
+
+/// `baseline` is set at the end. Returns `None` if there should be a report, but the target or its worker has none.
+async fn read_report(
+    grant: &GrantContext,
+    login: &Login,
+    provider: &dyn Provider,
+    baseline: Option<&AccessBaseline>,
+) -> Result<Option<AccessReport>, Fault> {
+    let query = AccessQuery {
+        principal: login.principal.clone(),
+        role: grant.role.clone(),
+        is_thorough: !grant.id.is_lease(),
+        has_ended: baseline.is_some(),
+        since: baseline.and_then(|it| it.marker),
+    };
+    let read = async {
+        match none_if_unknown(provider.temporary_users().report_access(&query).await.map(Some))? {
+            Some(Some(report)) => Ok(Some(report)),
+            _ if query.is_thorough => report_logins(provider).await,
+            Some(None) => Ok(Some(AccessReport::default())),
+            None => Ok(None),
+        }
+    };
+    at_most(REPORT_TIMEOUT, read).await.unwrap_or_else(|| Err(Fault::unreachable("no response in time")))
+}
+
+/// The report for a kind of target that can only list its users.
+async fn report_logins(provider: &dyn Provider) -> Result<Option<AccessReport>, Fault> {
+    let logins = match provider.inspector().list_logins().await {
+        Err(fault) if matches!(fault.class, FailureClass::Permanent | FailureClass::RejectedByTarget) => {
+            return Ok(None);
+        }
+        logins => logins?,
+    };
+    let facts =
+        logins.into_iter().filter(|name| !name.starts_with(TEMPORARY_PREFIX)).map(|name| AccessFact {
+            description: format!("`{name}` is a new login: remove it unless it is wanted"),
+            key: Some(name.clone()),
+            beneficiaries: vec![name],
+        });
+    let gaps =
+        vec!["passwords, memberships and privileges, which this kind of target does not report".to_owned()];
+    Ok(Some(AccessReport { facts: facts.collect(), gaps, ..AccessReport::default() }))
+}
+
+fn digest(key: &str) -> u64 {
+    let hash = Sha256::digest(key);
+    u64::from_be_bytes(*hash.first_chunk().expect("a digest has 32 bytes"))
+}

@@ -1,0 +1,173 @@
+//! What people do in an incident at PostgreSQL.
+
+use harness::Postgres;
+
+use crate::{
+    adoption::{Adopter, OLD_PASSWORD},
+    incidents::{self, Database, Incident},
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grant_leaves_no_way_in_and_no_outage_or_else_a_finding() {
+    let mut server = Postgres::start().await;
+    let admin = server.admin().await;
+    for statements in [
+        &format!(
+            "CREATE ROLE app LOGIN PASSWORD '{OLD_PASSWORD}'; CREATE ROLE repair IN ROLE app; CREATE ROLE clerk LOGIN; \
+             CREATE ROLE reports ADMIN repair"
+        ),
+        "CREATE DATABASE shop OWNER app",
+        "ALTER SYSTEM SET max_prepared_transactions = 4",
+    ] {
+        admin.batch_execute(statements).await.unwrap();
+    }
+    server.stop().await;
+    server.start_existing().await;
+    let application = server.client("app", OLD_PASSWORD, "shop").await.unwrap();
+    application.batch_execute("CREATE TABLE orders (id serial PRIMARY KEY, total int)").await.unwrap();
+    let (adopter, url) =
+        (Adopter::start(server.password()).await, format!("postgres://app@{}/shop", server.address()));
+    let allow_granting = "GRANT repair TO revolve WITH ADMIN OPTION";
+    incidents::go_through(Database::Postgres(server), &adopter, &url, allow_granting, &list_incidents())
+        .await;
+}
+
+#[expect(clippy::too_many_lines, reason = "a table")]
+fn list_incidents() -> Vec<Incident> {
+    vec![
+        Incident {
+            name: "read and repair rows",
+            statements: "SELECT * FROM orders; UPDATE orders SET total = 2 WHERE id = 1",
+            review: &["it owned nothing"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "change the own password",
+            statements: "ALTER ROLE CURRENT_USER PASSWORD 'chosen'",
+            ..Incident::default()
+        },
+        Incident {
+            name: "copy a table for the application",
+            statements: "CREATE TABLE saved AS SELECT * FROM orders; GRANT SELECT ON saved TO app",
+            application_runs: "SELECT * FROM saved",
+            review: &["table public.saved in database `shop` was created"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "create a view",
+            statements: "CREATE VIEW recent AS SELECT * FROM orders; GRANT SELECT ON recent TO app",
+            application_runs: "SELECT * FROM recent",
+            review: &["view public.recent"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "add an index",
+            statements: "CREATE INDEX by_total ON orders (total)",
+            review: &["index public.by_total"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "add a column as the application",
+            statements: "SET ROLE app; ALTER TABLE orders ADD note text",
+            application_runs: "SELECT note FROM orders",
+            review: &["table public.orders in database `shop` was created or changed"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "add a trigger",
+            statements: "CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'; CREATE TRIGGER stamped BEFORE INSERT ON orders FOR EACH ROW EXECUTE FUNCTION stamp()",
+            review: &["function public.stamp()", "trigger stamped"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "use a definer function as a default",
+            statements: "CREATE FUNCTION code() RETURNS int LANGUAGE sql SECURITY DEFINER AS 'SELECT 7'; ALTER TABLE orders ADD code int DEFAULT code()",
+            leftovers: &["function public.code() in database `shop` runs with the privileges of `repair`"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "set default privileges",
+            statements: "ALTER DEFAULT PRIVILEGES IN SCHEMA public GRANT SELECT ON TABLES TO app",
+            review: &["default privileges"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "rely on those default privileges",
+            statements: "SET ROLE repair; CREATE TABLE later ()",
+            application_runs: "SELECT FROM later",
+            review: &["table public.later"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "change a setting of the application",
+            statements: "SET ROLE app; ALTER ROLE app SET work_mem = '8MB'",
+            review: &["the settings of `app` were changed: work_mem"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "let a colleague read",
+            statements: "GRANT SELECT ON orders TO clerk",
+            leftovers: &["`clerk` has got privileges in database `shop` on table public.orders"],
+            cleanup: &["REVOKE ALL ON orders FROM clerk"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "open a copy to everyone",
+            statements: "CREATE TABLE dump AS SELECT * FROM orders; GRANT SELECT ON dump TO PUBLIC",
+            leftovers: &["`PUBLIC` has got privileges in database `shop` on table public.dump"],
+            cleanup: &["DROP TABLE dump"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "pass a role on",
+            statements: "GRANT reports TO clerk",
+            leftovers: &["REVOKE reports FROM clerk"],
+            cleanup: &["REVOKE reports FROM clerk"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "get a login of their own",
+            statements: "SELECT 1",
+            by_superuser: "CREATE ROLE spare LOGIN PASSWORD 'spare'",
+            leftovers: &["the login `spare` is new"],
+            cleanup: &["DROP ROLE spare"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "get a privilege from a superuser",
+            statements: "CREATE TABLE kept AS SELECT * FROM salaries; GRANT SELECT ON kept TO app",
+            by_superuser: "CREATE TABLE salaries (); GRANT SELECT ON salaries TO {user}",
+            application_runs: "SELECT FROM kept",
+            leftovers: &["DROP OWNED BY {user}` in the database `shop`, and then `DROP ROLE {user}`"],
+            cleanup: &["DROP OWNED BY {user}; DROP ROLE {user}", "SELECT FROM kept"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "leave a prepared transaction",
+            statements: "BEGIN; UPDATE orders SET total = 3 WHERE id = 1; PREPARE TRANSACTION 'fix'",
+            leftovers: &["ROLLBACK PREPARED 'fix'"],
+            cleanup: &["ROLLBACK PREPARED 'fix'", "DROP ROLE {user}"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "leave one as the application",
+            statements: "SET ROLE app; BEGIN; UPDATE orders SET total = 3 WHERE id = 1; PREPARE TRANSACTION 'other'",
+            leftovers: &["ROLLBACK PREPARED 'other'"],
+            cleanup: &["ROLLBACK PREPARED 'other'"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "prepare a change of the own password",
+            statements: "BEGIN; ALTER ROLE CURRENT_USER PASSWORD 'chosen'; PREPARE TRANSACTION 'own'",
+            ..Incident::default()
+        },
+        Incident {
+            name: "change the password of the application",
+            statements: "SET ROLE app; ALTER ROLE CURRENT_USER PASSWORD 'chosen'",
+            disturbs_application: true,
+            closed_login: "app",
+            leftovers: &["the password of `app` was changed. Revolve has revoked"],
+            ..Incident::default()
+        },
+    ]
+}
