@@ -278,7 +278,7 @@ impl<'a> FindingSearch<'a> {
             let (id, target) = (grant.id, &grant.target);
             let text = format!(
                 "{id} has ended, and its login cannot be removed from `{target}`: {}",
-                sanitize_line(&failure.message)
+                super::sanitize_line_up_to(&failure.message, caps::TEXT_BYTES)
             );
             let next_step = format!("revolve target check {target}");
             let finding = Finding::new(Kind::GrantStuck, format!("grant/{id}"), *since, text, next_step);
