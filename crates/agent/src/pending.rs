@@ -23,10 +23,12 @@ pub struct PendingWork {
     pub invalid_versions: BTreeSet<u32>,
     /// The invalid versions that a revocation has ended, as opposed to an ordinary rotation.
     pub revoked_keys: BTreeSet<u32>,
+    /// The keys that the last snapshot lists although they have left the installed ring, as after a restore.
+    pub dropped_keys: BTreeSet<u32>,
     /// The installed version, if it is newer than all in the last snapshot. It was revoked, or a restore has lost it.
     pub unlisted_version: Option<u32>,
-    /// Whether the installed version is invalid only because the last snapshot does not list it, or if it does not
-    /// list the newest key of the installed ring.
+    /// Whether the installed version is invalid only because the last snapshot does not list it, or if the
+    /// snapshot is behind the installed ring.
     pub is_missing_from_snapshot: bool,
     /// Whether the cluster has said, since the last event, that a restore has lost the installed version.
     pub is_lost: bool,
@@ -130,6 +132,10 @@ impl PendingWork {
             self.revoked_keys.extend(ring);
         }
         self.is_missing_from_snapshot |= listed().all(|entry| Some(&entry.version) != ring.iter().max());
+        let live = self.live_versions.iter().flatten().copied();
+        self.dropped_keys =
+            live.filter(|version| Some(version) < ring.iter().max() && !ring.contains(version)).collect();
+        self.is_missing_from_snapshot |= !self.dropped_keys.is_empty();
         self.revoked_keys.retain(|version| listed().all(|entry| entry.version != *version));
         self.revoked_keys.extend(listed().filter(|entry| entry.state == "held").map(|entry| entry.version));
         self.invalid_versions.extend(&self.revoked_keys);

@@ -153,6 +153,8 @@ pub struct ProofContext {
     pub was_installed_again: bool,
     /// Set if applications may have a value that a restore has lost.
     pub replacement_doubt: Option<model::restore::ReplacementDoubt>,
+    /// Whether a candidate from before a restore was refused, so that its user may have a lost value.
+    pub has_discarded_candidate: bool,
     /// Set if the step has to test the version that stays in use.
     pub survivor_doubt: Option<SurvivorDoubt>,
 }

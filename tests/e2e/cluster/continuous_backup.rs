@@ -103,8 +103,8 @@ async fn while_the_archive_is_down_rotations_wait_and_revocations_do_not() {
     site.node.run("revolve cluster snapshot drill --config node-1.toml");
 }
 
-/// Restores an archive that lacks a revocation. The returned agent has the replacement, version 2, in the file `ring`.
-async fn lose_replacement(site: &mut BackedUpNode) -> Child {
+/// Starts an agent that keeps the ring in the file `ring`.
+async fn start_agent(site: &BackedUpNode) -> Child {
     site.node.run(
         "revolve consumer register app --owner web --credential shop
          revolve token issue app --role consumer --consumer app --out app.token
@@ -114,13 +114,41 @@ async fn lose_replacement(site: &mut BackedUpNode) -> Child {
         .node
         .spawn("agent", "env REVOLVE_TOKEN_FILE=app.token revolve agent --config agent.yaml 2>agent.log");
     site.node.run_until_success(&format!("test -s ring && {UP_TO_DATE}")).await;
+    agent
+}
+
+#[tokio::test]
+async fn an_older_key_whose_revocation_the_archive_lacks_is_revoked_again() {
+    let mut site = BackedUpNode::start("tokenLifetime: 1h").await;
+    let _agent = start_agent(&site).await;
+    site.node.run("revolve schedule trigger shop");
+    site.node
+        .run_until_success(&format!("jq -e '.version == 2 and .ring != \"2\"' ring && {UP_TO_DATE}"))
+        .await;
+    site.node.run("mv archive unmounted; revolve revocation create version shop@1 --reason-code key-compromise --reason leaked --yes");
+    site.node.run_until_success("jq -e '.ring == \"2\"' ring").await;
+    site.lose_disk();
+    site.node.run(&format!("mv unmounted archive; {RESTORE}"));
+    site.start_restored().await;
+    site.node.run_until_success("revolve audit list -o json | grep -q 'has dropped version 1'").await;
+    site.confirm();
+    site.node.run_until_success("revolve secret get shop -o json >secret; cat secret; jq -e '.. | .ring? | select(. == \"2\")' secret").await;
+    site.node.run("jq -e '.ring == \"2\"' ring");
+}
+
+/// Restores an archive that lacks a revocation. The returned agent has the replacement, version 2.
+async fn lose_replacement(site: &mut BackedUpNode) -> Child {
+    let agent = start_agent(site).await;
     site.node.run("mv archive unmounted");
     // A key that encrypts data can be revoked only without that setting.
-    site.node.run(&SingleNode::apply(
-        "Credential",
-        "shop",
-        "identity: shop, target: shop, keyRing: {tokenLifetime: 1s}",
-    ));
+    site.node.run(
+        &SingleNode::apply(
+            "Credential",
+            "shop",
+            "identity: shop, target: shop, keyRing: {tokenLifetime: 1s}",
+        )
+        .replace("apply", "apply --accept-loss"),
+    );
     site.revoke().await;
     site.node.run_until_success("jq -e '.version == 2' ring").await;
     site.lose_disk();

@@ -134,7 +134,14 @@ impl<H: ValueSink> FeedFollower<H> {
                 Some((name.clone(), version))
             });
         // A request without an instance records no state.
-        let request = ReportStateRequest { versions: versions.collect(), ..Default::default() };
+        let doubtful = self.credentials.iter().filter(|(_, it)| it.is_missing_from_snapshot);
+        let dropped_keys =
+            doubtful.flat_map(|(name, it)| it.dropped_keys.iter().map(move |key| format!("{name}@{key}")));
+        let request = ReportStateRequest {
+            versions: versions.collect(),
+            dropped_keys: dropped_keys.collect(),
+            ..Default::default()
+        };
         if request.versions.is_empty() || !self.is_named() {
             return;
         }

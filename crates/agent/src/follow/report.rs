@@ -167,6 +167,7 @@ impl<H: ValueSink> FeedFollower<H> {
         };
         let version = |name: &String| Some((name.clone(), self.sink.installed(name)?.version));
         ReportStateRequest {
+            dropped_keys: Vec::new(),
             instance: self.options.instance.clone(),
             sequence: self.reports.last_response.sequence,
             state: state.into(),

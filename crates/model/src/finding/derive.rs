@@ -271,8 +271,13 @@ impl<'a> FindingSearch<'a> {
     fn logins_refused(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.refused_logins().filter_map(move |check| {
             let (owner, name) = (self.selected_owner_of(&check.credential)?, &check.credential);
+            let consequence = if self.state.replacement_doubt(name).is_some() {
+                "and its applications may have a newer one that a restore has lost"
+            } else {
+                "so its applications are locked out"
+            };
             let text = format!(
-                "the current login of `{name}` no longer works, so its applications are locked out: {}",
+                "the current login of `{name}` no longer works, {consequence}: {}",
                 sanitize_line(&check.note)
             );
             let (object, next_step) =

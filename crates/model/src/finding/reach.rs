@@ -41,6 +41,9 @@ impl<'a> FindingSearch<'a> {
             };
             let text = format!("{}{times}", reword(&text));
             let next_step = match self.state.credential_with_lost_replacement(recorded) {
+                Some(name) if self.state.blocking_rotation(name).is_some() => {
+                    format!("revolve rotation get {name}")
+                }
                 Some(name) => format!("revolve rotate {name}"),
                 None => format!("revolve finding close {} --reason REASON", recorded.id),
             };

@@ -103,7 +103,6 @@ impl State {
         }
         let now = self.now();
         let discarded = rotation.to.take();
-        rotation.has_restored_candidate = false;
         self.update_versions(rotation, discarded, |version| {
             (version.state, version.sealed) = (VersionState::Destroyed, None);
             version.revoked.get_or_insert(now);

@@ -1,5 +1,5 @@
-//! A key of a ring that only applications have. The replacement of a revoked key does not wait for the archive, so a
-//! restored cluster learns of it only from an application that holds it.
+//! Changes of a key ring that only applications know. A revocation and its replacement do not wait for the archive, so a
+//! restored cluster learns of them only from an application that holds a newer key, or has dropped an older one.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +10,7 @@ use crate::{
     level::Level,
     name::{ConsumerName, CredentialName},
     outcome::{CommandEffect, CommandOutcome},
+    resource::credential::{Version, VersionState},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,10 +18,12 @@ pub struct ReportLostKey {
     pub consumer: ConsumerName,
     pub credential: CredentialName,
     pub version: u32,
+    /// Whether the application has dropped this older key, instead of holding it.
+    pub is_dropped: bool,
 }
 
 impl ReportLostKey {
-    /// Whether the key can have been issued after the archive's end, and is not known to be lost yet.
+    /// Whether the change can have happened after the archive's end, and is not known yet.
     #[must_use]
     pub fn is_news(&self, state: &State) -> bool {
         let (name, number) = (&self.credential, self.version);
@@ -33,6 +36,15 @@ impl ReportLostKey {
         let Some(last_restored) = state.versions_of(name).rfind(|it| it.created.0 < state.timeline()) else {
             return false;
         };
+        if self.is_dropped {
+            // A key that encrypts data stays, because restored data may need it.
+            let is_signing = ring.is_some_and(|ring| !ring.key_ring_policy().encrypts_data);
+            let is_kept =
+                |it: &Version| it.state == VersionState::Tainted && it.number < last_restored.number;
+            return is_signing
+                && !state.is_held(name, number)
+                && state.versions.get(&(name.clone(), number)).is_some_and(is_kept);
+        }
         match state.versions.get(&(name.clone(), number)) {
             // Its number was reserved, but its value was not archived.
             Some(known) => known == last_restored && known.sealed.is_none() && !known.is_destroyed(),
@@ -49,7 +61,12 @@ impl Apply for ReportLostKey {
     }
 
     fn detail(&self) -> String {
-        format!("consumer {} holds version {}, which a restore has lost", self.consumer, self.version)
+        let Self { consumer, version, .. } = self;
+        if self.is_dropped {
+            format!("consumer {consumer} has dropped version {version}, which a restore has brought back")
+        } else {
+            format!("consumer {consumer} holds version {version}, which a restore has lost")
+        }
     }
 
     /// Treats the key like one that a ledger names and a backup lacks.
@@ -59,7 +76,9 @@ impl Apply for ReportLostKey {
         }
         let name = &self.credential;
         // Any key from before the restore may be the revoked one. Stored data may still need it, so then a person decides.
-        if !state.require_credential(name)?.key_ring_policy().encrypts_data {
+        if self.is_dropped {
+            state.replay_revocation(&(name.clone(), self.version), None);
+        } else if !state.require_credential(name)?.key_ring_policy().encrypts_data {
             let restored = state
                 .versions_of(name)
                 .filter(|it| it.created.0 < state.timeline() && it.number != self.version);

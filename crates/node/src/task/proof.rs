@@ -50,6 +50,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         may_install_again: state.may_install_again(rotation),
         was_installed_again: state.was_installed_again(rotation),
         replacement_doubt: state.replacement_doubt(&credential.name),
+        has_discarded_candidate: rotation.has_restored_candidate && rotation.to.is_none(),
         survivor_doubt: survivor_doubt(state, credential, rotation),
         counts_idle_sessions: must_confirm_idle
             || rotation.watch.is_active && state.is_timed_overlap(rotation),

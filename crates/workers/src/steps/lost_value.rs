@@ -26,21 +26,39 @@ pub(super) async fn choose_user<'a>(
     rotation: &'a RotationContext,
     tools: &dyn StepTools,
 ) -> Result<UserChoice<'a>, Fault> {
-    let Some(doubt) = rotation.proof.replacement_doubt else {
+    let doubt = rotation.proof.replacement_doubt;
+    if doubt.is_none() && !rotation.proof.has_discarded_candidate {
         return Ok(UserChoice::Chosen(next_user(rotation)));
-    };
+    }
     let provider = tools.provider(&task.target, task.access.as_ref())?;
     match (doubt, &rotation.current, &rotation.strategy) {
-        (ReplacementDoubt::Untested, Some(current), _) if is_refused(&current.login, &*provider).await? => {
+        (Some(ReplacementDoubt::Untested), Some(current), _)
+            if is_refused(&current.login, &*provider).await? =>
+        {
             let note = "the restored version is refused, which its next check will record".to_owned();
             let waiting = UnfinishedStep::Waiting { note, retry_after: CHECK_PAUSE };
             Ok(UserChoice::Postponed(StepOutcome::Unfinished(waiting)))
         }
-        (ReplacementDoubt::Lost, _, Strategy::AlternatingUsers { usernames }) => {
+        (Some(ReplacementDoubt::Lost), _, Strategy::AlternatingUsers { usernames }) => {
             find_free_user(rotation, usernames, &*provider).await.map(UserChoice::Chosen)
+        }
+        (_, Some(_), Strategy::AlternatingUsers { .. }) if rotation.proof.has_discarded_candidate => {
+            check_user_is_free(next_user(rotation), &*provider).await.map(UserChoice::Chosen)
         }
         _ => Ok(UserChoice::Chosen(next_user(rotation))),
     }
+}
+
+/// The other user has the current version, so there is no free one if this user can log in.
+async fn check_user_is_free<'a>(user: &'a str, provider: &dyn Provider) -> Result<&'a str, Fault> {
+    let enabled = provider.inspector().enabled_users(&[user.to_owned()].into()).await?;
+    if enabled.is_none_or(|users| users.is_empty()) {
+        return Ok(user);
+    }
+    Err(Fault::permanent(format!(
+        "applications may log in as `{user}` with a password that a restore has lost. `revolve rotation retry` replaces it \
+         without an overlap"
+    )))
 }
 
 /// The user that does not have the lost value.
@@ -63,10 +81,18 @@ async fn find_free_user<'a>(
     Ok(second)
 }
 
-/// Whether neither value of an aborted rotation works, so that the old one may have been revoked and must not be put back.
+/// Whether an aborted rotation has no value to return to. If neither works, the old one may have been revoked.
 pub(super) async fn was_replaced(rotation: &RotationContext, provider: &dyn Provider) -> Result<bool, Fault> {
     if rotation.proof.replacement_doubt.is_none() {
         return Ok(false);
+    }
+    // The candidate has overwritten the lost value, so it is the only one that works.
+    if let (Some(ReplacementDoubt::Lost), Some(candidate)) =
+        (rotation.proof.replacement_doubt, &rotation.candidate)
+        && !rotation.strategy.has_overlap()
+        && !candidate.login.material.is_empty()
+    {
+        return Ok(!is_refused(&candidate.login, provider).await?);
     }
     for version in rotation.candidate.iter().chain(&rotation.current) {
         if version.login.material.is_empty() || !is_refused(&version.login, provider).await? {

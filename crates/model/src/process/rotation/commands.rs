@@ -122,6 +122,7 @@ impl Apply for RetryRotation {
         }
         rotation.progress.retry = rotation.progress.retry.reset();
         rotation.failed_retirements = 0;
+        rotation.has_restored_candidate &= rotation.to.is_some();
         rotation.completed_stages = completed;
         state.add_history_entry(&mut rotation, "asked to go on".to_owned());
         state.enter_rotation_stage(rotation, next);

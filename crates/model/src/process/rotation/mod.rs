@@ -134,7 +134,8 @@ pub struct Rotation {
     /// Whether applications had a value that a restore has lost, instead of `from`, when the candidate was prepared.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub follows_lost_value: bool,
-    /// Whether the candidate is older than a restore, so that the original cluster may have published and revoked it.
+    /// Whether the candidate is older than a restore, so that the original cluster may have published and revoked it. This
+    /// stays set after the candidate is discarded, until another is prepared or a person lets the rotation go on.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub has_restored_candidate: bool,
 }

@@ -303,6 +303,7 @@ impl State {
 
     fn add_candidate(&mut self, rotation: &mut Rotation, principal: &str, sealed: Option<Ciphertext>) {
         rotation.follows_lost_value = self.replaces_lost_value(rotation);
+        rotation.has_restored_candidate = false;
         rotation.to = Some(self.add_version(&rotation.credential, principal, sealed));
     }
 

@@ -75,10 +75,11 @@ pub(super) async fn take_turn(
 
 async fn report_state(
     call: &ApiCall,
-    request: v1::ReportStateRequest,
+    mut request: v1::ReportStateRequest,
 ) -> Result<v1::ReportStateResponse, CallError> {
     let consumer = caller_consumer(&call.caller)?;
     call.record_object("consumer", consumer.as_str());
+    let dropped_keys = std::mem::take(&mut request.dropped_keys);
     let command = parse_report(consumer.clone(), request)?;
     let (key, report) = ((consumer.clone(), command.instance.clone()), command.report);
     let mut state = call.current_state().await?;
@@ -91,11 +92,17 @@ async fn report_state(
     if !response.has_budget {
         return Ok(response);
     }
-    for (credential, version) in &command.versions {
-        let lost_key =
-            ReportLostKey { consumer: consumer.clone(), credential: credential.clone(), version: *version };
-        if lost_key.is_news(&state) {
-            call.propose(lost_key).await?;
+    let keys = command.versions.iter().flat_map(|(name, version)| {
+        let dropped = dropped_keys
+            .iter()
+            .filter_map(|key| key.strip_prefix(name.as_str())?.strip_prefix('@')?.parse().ok());
+        dropped.map(move |number| (name, number, true)).chain([(name, *version, false)])
+    });
+    for (credential, version, is_dropped) in Vec::from_iter(keys) {
+        let report =
+            ReportLostKey { consumer: consumer.clone(), credential: credential.clone(), version, is_dropped };
+        if report.is_news(&state) {
+            call.propose(report).await?;
             state = call.local_state();
         }
     }
