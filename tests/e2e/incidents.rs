@@ -170,6 +170,12 @@ async fn try_incident(adopter: &Adopter, target: &str, application: &Application
         let is_refused = async || database.run_as(incident.closed_login, "chosen", "SELECT 1").await.is_err();
         eventually("the chosen password to be refused", WITHIN, is_refused).await;
     }
+    // Only the person's own disturbance may be undone before the application is checked.
+    let (before_check, after_check) =
+        if incident.disturbs_application { (incident.cleanup, &[][..]) } else { (&[][..], incident.cleanup) };
+    for statements in before_check {
+        database.run_as_superuser(&with_user(statements)).await;
+    }
     if incident.disturbs_application {
         eventually("the application to recover", WITHIN, async || {
             let failures = std::mem::take(&mut *application.failures.lock().unwrap());
@@ -185,7 +191,7 @@ async fn try_incident(adopter: &Adopter, target: &str, application: &Application
     );
     let failures = std::mem::take(&mut *application.failures.lock().unwrap());
     assert!(incident.disturbs_application || failures.is_empty(), "{name}: {failures:?}");
-    for statements in incident.cleanup {
+    for statements in after_check {
         database.run_as_superuser(&with_user(statements)).await;
     }
 }

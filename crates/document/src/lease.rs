@@ -48,6 +48,12 @@ document! {
         /// What it could have used or changed unnoticed
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         not_compared: Vec<String>,
+        /// What was created or changed while it was active, as far as the target reports that
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        changes: Vec<String>,
+        /// What its holder should know about work that would not survive it
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        warnings: Vec<String>,
         failure: Option<String>,
     }
 }
@@ -166,6 +172,8 @@ pub fn to_wire(grant: &Grant) -> Option<v1::Lease> {
         end_reason: grant.ended.as_ref().map(|(end, _)| end_reason(end)).unwrap_or_default(),
         refused_ms: or_zero(grant.proven_refused_at()),
         refused_except_at: crate::evidence::grant_exceptions(grant),
+        changes: grant.history.as_ref().map(|it| it.changes.clone()).unwrap_or_default(),
+        warnings: grant.history.as_ref().map(|it| it.warnings.clone()).unwrap_or_default(),
         leftovers: grant.history.as_ref().map(|it| it.leftovers.clone()).unwrap_or_default(),
         not_compared: grant.history.as_ref().map(|it| it.not_compared.clone()).unwrap_or_default(),
         failure: grant

@@ -137,7 +137,7 @@ codes! {
     NotLeased = "not_leased", "see `revolve template list`; ask the target's owner to declare a template";
     LeaseTooLong = "lease_too_long", "request a `ttl` within the limit, and renew the lease as needed; when declaring a template, lower its `maxTtl`";
     TooManyLeases = "too_many_leases", "end the leases that are no longer needed, or wait until one expires";
-    ReviewOverdue = "review_overdue", "check that the identity is still needed, and run `revolve identity review`";
+    ReviewOverdue = "review_overdue", "its owner has to check that the identity is still needed, and run: revolve identity review";
     IdentityLocked = "identity_locked", "see why with `revolve revocation list`; `revolve identity unlock` lifts the lock";
     IdentityBinding = "identity_binding", "use `--identity` with role `workload`, and with no other role";
     /// The target did not create a login in time.

@@ -15,7 +15,7 @@ pub struct AccessQuery {
     /// Whether to report all users and memberships, and not only those that the role is known to control.
     pub is_thorough: bool,
     pub has_ended: bool,
-    /// The marker of the report from the start.
+    /// The marker of the report from the start, or 0 if that had none because the role had no objects.
     pub since: Option<u64>,
 }
 
@@ -24,6 +24,8 @@ pub struct AccessReport {
     pub facts: Vec<AccessFact>,
     /// The logins whose passwords the role can change.
     pub logins: BTreeSet<String>,
+    /// Whether the facts leave out the passwords of those logins.
+    pub hides_passwords: bool,
     /// The server's own measure of the present. A thorough report always has one.
     pub marker: Option<u64>,
     /// What a person should know before they use the login.
@@ -36,8 +38,10 @@ pub struct AccessReport {
 pub struct AccessFact {
     /// Is equal in both reports if nothing has changed. Only a digest of it is stored. A fact without a key is known to be new.
     pub key: Option<String>,
-    /// What to say if the fact is new, with the statement that undoes it.
+    /// What to say if the fact is new.
     pub description: String,
+    /// What a person can do if it is unwanted.
+    pub advice: String,
     /// The logins that gain access by it.
     pub beneficiaries: Vec<String>,
 }

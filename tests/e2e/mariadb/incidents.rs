@@ -26,6 +26,8 @@ async fn go_through(server: MySql, own_incidents: Vec<Incident>) {
          CREATE TABLE shop.expects_ten (total INT CHECK (total = 10)); \
          CREATE USER app IDENTIFIED BY '{OLD_PASSWORD}'; GRANT SELECT, INSERT, EXECUTE ON shop.* TO app; CREATE USER clerk; \
          CREATE ROLE repair, reports; GRANT ALL ON shop.* TO repair WITH GRANT OPTION; GRANT reports TO repair WITH ADMIN OPTION; \
+         CREATE DATABASE other; CREATE TABLE other.log (id INT); GRANT INSERT ON other.* TO repair; \
+         CREATE TRIGGER other.hidden BEFORE INSERT ON other.log FOR EACH ROW SET NEW.id = 1; \
          CREATE USER root@'%' IDENTIFIED BY 'administrator'; GRANT ALL ON *.* TO root@'%' WITH GRANT OPTION"
     );
     server.run(&setup).await;
@@ -69,13 +71,26 @@ fn shared_incidents() -> Vec<Incident> {
             name: "let a colleague read",
             statements: "GRANT SELECT ON shop.orders TO clerk",
             leftovers: &["SHOW GRANTS FOR `clerk`@`%`"],
-            cleanup: &["REVOKE SELECT ON shop.orders FROM clerk"],
+            cleanup: &["REVOKE SELECT ON shop.orders FROM clerk; GRANT SELECT (id) ON shop.orders TO clerk"],
             ..Incident::default()
         },
         Incident {
             name: "let the application delete",
             statements: "GRANT DELETE ON shop.orders TO app",
-            review: &["the privileges of `app`@`%` on shop.orders have changed"],
+            review: &["`app`@`%` has new privileges on shop.orders"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "let a colleague read a second column",
+            statements: "GRANT SELECT (total) ON shop.orders TO clerk",
+            leftovers: &["`clerk`@`%` has new privileges on shop.orders"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "get a colleague a global privilege",
+            statements: "REVOKE SELECT (total) ON shop.orders FROM clerk",
+            by_superuser: "GRANT PROCESS ON *.* TO clerk",
+            leftovers: &["`clerk`@`%` has new privileges on *.*"],
             ..Incident::default()
         },
         Incident {

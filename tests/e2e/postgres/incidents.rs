@@ -1,6 +1,6 @@
 //! What people do in an incident at PostgreSQL.
 
-use harness::Postgres;
+use harness::{Postgres, stage::SingleNode};
 
 use crate::{
     adoption::{Adopter, OLD_PASSWORD},
@@ -30,6 +30,47 @@ async fn a_grant_leaves_no_way_in_and_no_outage_or_else_a_finding() {
     let allow_granting = "GRANT repair TO revolve WITH ADMIN OPTION";
     incidents::go_through(Database::Postgres(server), &adopter, &url, allow_granting, &list_incidents())
         .await;
+}
+
+#[tokio::test]
+async fn a_lease_is_compared_like_a_grant_and_an_ordinary_one_raises_nothing() {
+    let server = Postgres::start().await;
+    let roles = "CREATE ROLE writer; GRANT CREATE ON SCHEMA public TO writer; \
+        CREATE ROLE revolve LOGIN CREATEROLE PASSWORD 'administrator' IN ROLE pg_signal_backend, pg_read_all_stats";
+    server.admin().await.batch_execute(roles).await.unwrap();
+    let adopter = Adopter::start("administrator").await;
+    let node = &adopter.node;
+    let target = format!(
+        "provider: postgres, params: {{host: 127.0.0.1, port: {}, admin_user: revolve}}, adminPassword: {{file: superuser.password}}",
+        server.port()
+    );
+    node.run(&SingleNode::apply("Target", "pg", &target));
+    node.run(&SingleNode::apply(
+        "Identity",
+        "job",
+        "owner: team, purpose: test, workload: job, environment: test",
+    ));
+    node.run(&SingleNode::apply(
+        "LeaseTemplate",
+        "writer",
+        "target: pg, role: writer, maxTtl: 1h, identities: [job]",
+    ));
+    node.run("revolve token issue job --role workload --identity job --out job.token");
+    node.run("revolve token issue ops --role operator --out ops.token");
+    let with_block = SingleNode::apply("Target", "pg", &format!("{target}, breakGlassRequiresReview: true"));
+    node.assert_refused(&format!("REVOLVE_TOKEN_FILE=ops.token {with_block}"), "`breakGlassRequiresReview`");
+    let definer =
+        "SET ROLE writer; CREATE FUNCTION back() RETURNS int LANGUAGE sql SECURITY DEFINER AS 'SELECT 1'";
+    for (number, statements, leftovers) in [(1, definer, 1), (2, "CREATE TABLE migrated ()", 0)] {
+        node.run(&format!("revolve --token-file job.token lease issue --target pg --role writer --task t{number} -o json >lease"));
+        let [user, password] = ["username", "password"]
+            .map(|field| node.run(&format!("jq -j '[.. | .{field}? // empty][0]' lease")));
+        server.client(&user, &password, "postgres").await.unwrap().batch_execute(statements).await.unwrap();
+        node.run("revolve --token-file job.token lease end $(grep -om1 'lease-[0-9]*' lease)");
+        let ended = "revolve lease get $(grep -om1 'lease-[0-9]*' lease) -o json >ended; jq -e '.state == \"ended\"' ended";
+        node.run_until_success(ended).await;
+        node.run(&format!("cat ended; jq -e '(.leftovers | length) == {leftovers} and (.changes | length) == 1 - {leftovers}' ended"));
+    }
 }
 
 #[expect(clippy::too_many_lines, reason = "a table")]
@@ -107,15 +148,39 @@ fn list_incidents() -> Vec<Incident> {
         Incident {
             name: "let a colleague read",
             statements: "GRANT SELECT ON orders TO clerk",
-            leftovers: &["`clerk` has got privileges in database `shop` on table public.orders"],
-            cleanup: &["REVOKE ALL ON orders FROM clerk"],
+            leftovers: &["`clerk` has new or changed privileges in database `shop` on table public.orders"],
+            cleanup: &["REVOKE ALL ON orders FROM clerk; GRANT SELECT ON saved TO clerk"],
             ..Incident::default()
         },
         Incident {
             name: "open a copy to everyone",
             statements: "CREATE TABLE dump AS SELECT * FROM orders; GRANT SELECT ON dump TO PUBLIC",
-            leftovers: &["`PUBLIC` has got privileges in database `shop` on table public.dump"],
+            leftovers: &["`PUBLIC` has new or changed privileges in database `shop` on table public.dump"],
             cleanup: &["DROP TABLE dump"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "let a colleague read a second table",
+            statements: "GRANT SELECT ON orders TO clerk",
+            leftovers: &["`clerk` has new or changed privileges in database `shop` on table public.orders"],
+            cleanup: &["REVOKE ALL ON orders FROM clerk"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "open the schema and the database",
+            statements: "GRANT CREATE ON SCHEMA public TO clerk; GRANT CREATE ON DATABASE shop TO clerk",
+            leftovers: &[
+                "`clerk` has new or changed privileges in database `shop` on database shop, schema public",
+            ],
+            ..Incident::default()
+        },
+        Incident {
+            name: "have the application disabled",
+            statements: "SELECT 1",
+            by_superuser: "ALTER ROLE app NOLOGIN",
+            disturbs_application: true,
+            review: &["the password of `app`, because that login is disabled"],
+            cleanup: &["ALTER ROLE app LOGIN"],
             ..Incident::default()
         },
         Incident {

@@ -28,16 +28,19 @@ async fn role_privileges(
     privileges::effective_privileges(session, dialect, vec![(role.to_owned(), host.to_owned())]).await
 }
 
-/// Says what a member of the role could do that Revolve would not notice.
+/// Says what a member of the role could do that Revolve would not notice, or that would break an application.
 pub async fn check_role(
     session: &mut MySqlSession,
     dialect: Dialect,
     role: &str,
-) -> Result<Option<PreflightIssue>, Fault> {
-    let gap = describe_gap(&role_privileges(session, dialect, role).await?);
-    Ok(gap.map(|gap| {
-        PreflightIssue::notice(format!("when a grant of `{role}` ends, Revolve cannot check {gap}"))
-    }))
+) -> Result<Vec<PreflightIssue>, Fault> {
+    let granted = role_privileges(session, dialect, role).await?;
+    let gap = describe_gap(&granted)
+        .map(|gap| format!("when a grant or lease of `{role}` ends, Revolve cannot check {gap}"));
+    let can_define = granted.iter().any(|it| DEFINING_PRIVILEGES.contains(&it.verb.as_str()));
+    let warning =
+        can_define.then(|| format!("for the temporary users of `{role}`: {}", definer_warning(dialect)));
+    Ok(gap.into_iter().chain(warning).map(PreflightIssue::notice).collect())
 }
 
 fn describe_gap(granted: &BTreeSet<DataPrivilege>) -> Option<String> {
@@ -119,15 +122,15 @@ async fn read_memberships(session: &mut MySqlSession, dialect: Dialect) -> Resul
 fn membership_fact((role, member, host, is_admin): Membership, query: &AccessQuery) -> Option<AccessFact> {
     let quoted = quote_identifier(&role);
     if member == query.principal && role != query.role {
-        let description = format!(
-            "the temporary user was also made a member of {quoted}, so check what it did as that role"
-        );
-        return Some(AccessFact { key: None, description, beneficiaries: vec![ANYONE.to_owned()] });
+        let description = format!("the temporary user was also made a member of {quoted}");
+        let advice = "check what it did as that role".to_owned();
+        return Some(AccessFact { key: None, description, advice, beneficiaries: vec![ANYONE.to_owned()] });
     }
     let account = quote_grantee(&member, &host);
     (!member.starts_with(TEMPORARY_PREFIX)).then(|| AccessFact {
         key: Some(format!("member {quoted} {account} {is_admin}")),
-        description: format!("{account} has become a member of {quoted}. Unless that is wanted, run: REVOKE {quoted} FROM {account}"),
+        description: format!("{account} has become a member of {quoted}"),
+        advice: format!("unless that is wanted, run REVOKE {quoted} FROM {account}"),
         beneficiaries: vec![member],
     })
 }
@@ -137,36 +140,55 @@ fn quote_grantee(name: &str, host: &str) -> String {
     if host.is_empty() { quote_identifier(name) } else { quote_account(name, host) }
 }
 
-/// The accounts, and their privileges on databases and objects.
+/// The accounts, and their privileges.
 async fn read_account_facts(session: &mut MySqlSession) -> Result<Vec<AccessFact>, Fault> {
-    // The server gives the creator of a routine privileges on it, and takes them back when the routine is recreated.
-    const PRIVILEGES: [&str; 3] = [
-        "SELECT User, Host, Db, '*', db.* FROM mysql.db AS db",
-        "SELECT User, Host, Db, Table_name, Table_priv, Column_priv FROM mysql.tables_priv",
-        "SELECT User, Host, Db, Routine_name, Proc_priv FROM mysql.procs_priv WHERE CONCAT(User, '@', Host) <> CURRENT_USER()",
-    ];
-    let accounts: Vec<(String, String)> =
-        session.query("SELECT User, Host FROM mysql.user WHERE Host <> ''").await.map_err(read_fault)?;
-    let mut facts = Vec::from_iter(accounts.into_iter().map(|(user, host)| {
-        let account = quote_account(&user, &host);
-        let description =
-            format!("{account} is a new account. Unless it is wanted, run: DROP USER {account}");
-        AccessFact { key: Some(account), description, beneficiaries: vec![user] }
-    }));
-    for query in PRIVILEGES {
-        let rows: Vec<Row> = session.query(query).await.map_err(read_fault)?;
-        facts.extend(rows.into_iter().map(|row| {
-            let text = |index: usize| row.get_opt::<String, _>(index).and_then(Result::ok).unwrap_or_default();
-            let (user, grantee) = (text(0), quote_grantee(&text(0), &text(1)));
-            let description = format!(
-                "the privileges of {grantee} on {}.{} have changed. To check them, run: SHOW GRANTS FOR {grantee}",
-                text(2),
-                text(3)
+    // The server gives the creator of a routine privileges on it, so those of the administrative user are left out.
+    const NARROW: &str = "SELECT User, Host, Db, Table_name, '', CAST(Table_priv AS CHAR) FROM mysql.tables_priv \
+        UNION ALL SELECT User, Host, Db, Table_name, Column_name, CAST(Column_priv AS CHAR) FROM mysql.columns_priv \
+        UNION ALL SELECT User, Host, Db, Routine_name, '', CAST(Proc_priv AS CHAR) FROM mysql.procs_priv \
+            WHERE CONCAT(User, '@', Host) <> CURRENT_USER()";
+    let (mut facts, mut granted) = (Vec::new(), Vec::new());
+    for table in ["user", "db"] {
+        let rows: Vec<Row> =
+            session.query(&format!("SELECT * FROM mysql.{table}")).await.map_err(read_fault)?;
+        for row in rows {
+            let text =
+                |column: &str| row.get_opt::<String, _>(column).and_then(Result::ok).unwrap_or_default();
+            let (user, host) = (text("User"), text("Host"));
+            granted.extend(
+                privileges::privileges_from_row(&row).into_iter().map(|it| (user.clone(), host.clone(), it)),
             );
-            let key = Vec::from_iter((0..row.len()).map(text)).join("\n");
-            AccessFact { key: Some(key), description, beneficiaries: vec![user] }
-        }));
+            if table == "user" && !host.is_empty() {
+                let account = quote_account(&user, &host);
+                let (description, advice) = (
+                    format!("{account} is a new account"),
+                    format!("unless it is wanted, run DROP USER {account}"),
+                );
+                facts.push(AccessFact { key: Some(account), description, advice, beneficiaries: vec![user] });
+            }
+        }
     }
+    let rows: Vec<(String, String, String, String, String, String)> =
+        session.query(NARROW).await.map_err(read_fault)?;
+    for (user, host, database, table, column, verbs) in rows {
+        let verbs = verbs.split(',').filter(|verb| !verb.is_empty());
+        granted.extend(
+            verbs.map(|verb| {
+                (user.clone(), host.clone(), DataPrivilege::new(&database, &table, &column, verb))
+            }),
+        );
+    }
+    facts.extend(granted.into_iter().map(|(user, host, privilege)| {
+        let grantee = quote_grantee(&user, &host);
+        let [database, table] =
+            [&privilege.database, &privilege.table].map(|name| if name.is_empty() { "*" } else { name });
+        AccessFact {
+            key: Some(format!("{grantee} {database} {table} {} {}", privilege.column, privilege.verb)),
+            description: format!("{grantee} has new privileges on {database}.{table}"),
+            advice: format!("check them with SHOW GRANTS FOR {grantee}"),
+            beneficiaries: vec![user],
+        }
+    }));
     facts.retain(|fact| !fact.beneficiaries.iter().any(|user| user.starts_with(TEMPORARY_PREFIX)));
     Ok(facts)
 }
@@ -175,10 +197,10 @@ async fn read_account_facts(session: &mut MySqlSession) -> Result<Vec<AccessFact
 async fn read_prepared_transactions(session: &mut MySqlSession) -> Result<Vec<AccessFact>, Fault> {
     const QUERY: &str = "SELECT CAST(trx_id AS CHAR) FROM information_schema.INNODB_TRX WHERE trx_mysql_thread_id = 0 AND trx_rows_modified > 0 AND trx_state <> 'ROLLING BACK'";
     let ids: Vec<String> = session.query(QUERY).await.map_err(read_fault)?;
-    let description = "a prepared transaction keeps its locks: find it with `XA RECOVER`, and run `XA ROLLBACK` or `XA COMMIT`";
     let facts = ids.into_iter().map(|id| AccessFact {
         key: Some(format!("prepared {id}")),
-        description: description.to_owned(),
+        description: "a prepared transaction keeps its locks".to_owned(),
+        advice: "find it with `XA RECOVER`, and run `XA ROLLBACK` or `XA COMMIT`".to_owned(),
         beneficiaries: vec![ANYONE.to_owned()],
     });
     Ok(facts.collect())
@@ -210,10 +232,16 @@ async fn read_object_facts(
             && !["VIEW", "TRIGGER"].contains(&object.kind.as_str());
         facts.push(if keeps_privileges {
             let (role, kind, name) = (&query.role, &object.kind, object.quoted_name());
-            let description = format!("{object} runs with the privileges of `{role}`. Review it, and unless it is wanted, run: DROP {kind} {name}");
-            AccessFact { key, description, beneficiaries: vec![ANYONE.to_owned()] }
+            let description = format!("{object} runs with the privileges of `{role}`");
+            let advice = format!("review it, and unless it is wanted, run DROP {kind} {name}");
+            AccessFact { key, description, advice, beneficiaries: vec![ANYONE.to_owned()] }
         } else {
-            AccessFact { key, description: format!("{object} was {verb}"), beneficiaries: Vec::new() }
+            AccessFact {
+                key,
+                description: format!("{object} was {verb}"),
+                advice: String::new(),
+                beneficiaries: Vec::new(),
+            }
         });
     }
     if let Some(since) = query.since.filter(|_| query.is_thorough) {
@@ -221,6 +249,7 @@ async fn read_object_facts(
         facts.extend(tables.into_iter().map(|table| AccessFact {
             key: None,
             description: format!("table {table} was created or changed"),
+            advice: String::new(),
             beneficiaries: Vec::new(),
         }));
     }

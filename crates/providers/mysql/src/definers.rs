@@ -14,6 +14,7 @@ pub struct DefinedObject {
     pub kind: String,
     pub database: String,
     pub name: String,
+    /// Empty if the server hides it, as for a trigger on a table whose triggers the role may not change.
     pub definer: String,
     pub runs_as_definer: bool,
     /// When it was last written, in seconds since the epoch. The server does not record that for a view.
@@ -51,7 +52,8 @@ pub async fn activate_role(session: &mut MySqlSession, role: &str) -> Result<boo
 
 /// Lists the visible objects of these definers, or of all if there are none. Triggers come in the order in which they run.
 pub async fn list(session: &mut MySqlSession, definers: &[String]) -> Result<Vec<DefinedObject>, Fault> {
-    const QUERY: &str = "SELECT kind, place, name, definer, security = 'DEFINER', FLOOR(UNIX_TIMESTAMP(written)) FROM ( \
+    const QUERY: &str = "SELECT kind, place, name, COALESCE(definer, ''), security <=> 'DEFINER', \
+         FLOOR(UNIX_TIMESTAMP(written)) FROM ( \
             SELECT 'VIEW' AS kind, TABLE_SCHEMA AS place, TABLE_NAME AS name, DEFINER AS definer, SECURITY_TYPE AS security, \
                 NULL AS written, 1 AS turn FROM information_schema.VIEWS \
             UNION ALL SELECT ROUTINE_TYPE, ROUTINE_SCHEMA, ROUTINE_NAME, DEFINER, SECURITY_TYPE, LAST_ALTERED, 0 FROM information_schema.ROUTINES \

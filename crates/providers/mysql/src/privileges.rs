@@ -143,7 +143,7 @@ pub async fn mandatory_roles(session: &mut MySqlSession) -> Result<Vec<AccountId
 }
 
 /// A row of `mysql.user` or `mysql.db` has a column for each privilege, such as `Select_priv`.
-fn privileges_from_row(row: &Row) -> Vec<DataPrivilege> {
+pub fn privileges_from_row(row: &Row) -> Vec<DataPrivilege> {
     let text = |column: &str| row.get_opt::<String, _>(column).and_then(Result::ok).unwrap_or_default();
     let database = text("Db");
     let privileges = row.columns_ref().iter().filter_map(|column| {

@@ -12,7 +12,8 @@ use tokio_postgres::Row;
 use crate::{PostgresProvider, admin_session::AdminSession, catalog::query, topology::SessionSource};
 
 /// The roles that a member of `$1` can become, and the temporary user `$2`.
-const REACH: &str = "WITH reach AS MATERIALIZED (SELECT role.oid, role.rolname::text AS name, role.rolcanlogin, \
+const REACH: &str = "WITH reach AS MATERIALIZED (SELECT role.oid, role.rolname::text AS name, \
+        role.rolcanlogin AND coalesce(role.rolvaliduntil > now(), true) AS can_log_in, \
         role.rolname = $2::text AS is_temporary \
     FROM pg_roles AS role, pg_roles AS lent \
     WHERE lent.rolname = $1::text AND (pg_has_role(lent.oid, role.oid, 'MEMBER') OR role.rolname = $2::text))";
@@ -34,10 +35,17 @@ struct RolePower {
 
 /// Says what a member of the role could do that Revolve would not notice.
 pub async fn check_role(client: &AdminSession, role: &str) -> Result<Vec<PreflightIssue>, Fault> {
-    let gaps = read_power(client, role, "", false).await?.gaps.into_iter();
-    let notice =
-        |gap| PreflightIssue::notice(format!("when a grant of `{role}` ends, Revolve cannot check {gap}"));
-    Ok(gaps.map(notice).collect())
+    let mut power = read_power(client, role, "", false).await?;
+    if !power.can_read_hashes && !power.logins.is_empty() {
+        let logins = power.logins.join("`, `");
+        power.gaps.push(format!(
+            "the password of `{logins}`, which the role can change, unless Revolve manages that login"
+        ));
+    }
+    let notice = |gap| {
+        PreflightIssue::notice(format!("when a grant or lease of `{role}` ends, Revolve cannot check {gap}"))
+    };
+    Ok(power.gaps.into_iter().map(notice).collect())
 }
 
 impl PostgresProvider {
@@ -73,7 +81,14 @@ impl PostgresProvider {
         }));
         let has_marker = request.is_thorough || !power.databases.is_empty();
         let marker = has_marker.then_some(power.marker.unsigned_abs());
-        Ok(AccessReport { facts, logins: power.logins.into_iter().collect(), marker, warnings, gaps })
+        Ok(AccessReport {
+            facts,
+            hides_passwords: !power.can_read_hashes,
+            logins: power.logins.into_iter().collect(),
+            marker,
+            warnings,
+            gaps,
+        })
     }
 }
 
@@ -84,9 +99,10 @@ async fn read_power(
     is_thorough: bool,
 ) -> Result<RolePower, Fault> {
     let text = format!(
-        "{REACH} SELECT ARRAY(SELECT name FROM reach WHERE rolcanlogin AND NOT is_temporary ORDER BY 1), \
+        "{REACH} SELECT ARRAY(SELECT name FROM reach WHERE can_log_in AND NOT is_temporary ORDER BY 1), \
             ARRAY(SELECT DISTINCT datname::text FROM reach JOIN pg_shdepend ON refclassid = 'pg_authid'::regclass \
-                AND refobjid = reach.oid AND (deptype = 'o' OR $3) JOIN pg_database AS db ON db.oid = dbid ORDER BY 1), \
+                AND refobjid = reach.oid AND (deptype = 'o' OR $3) \
+                JOIN pg_database AS db ON db.oid = dbid OR classid = 'pg_database'::regclass AND db.oid = objid ORDER BY 1), \
             has_table_privilege('pg_authid', 'SELECT'), \
             txid_snapshot_xmax(txid_current_snapshot()) % 4294967296, \
             ARRAY(SELECT routine.oid::regprocedure::text FROM pg_proc AS routine JOIN pg_roles AS owner ON owner.oid = proowner \
@@ -102,12 +118,6 @@ async fn read_power(
     let (logins, can_read_hashes, routines): (Vec<String>, bool, Vec<String>) =
         (row.get(0), row.get(2), row.get(4));
     let mut gaps = Vec::new();
-    if !can_read_hashes && !logins.is_empty() {
-        let logins = logins.join("`, `");
-        gaps.push(format!(
-            "the password of `{logins}`, which the role can change, unless Revolve manages that login"
-        ));
-    }
     if !routines.is_empty() {
         gaps.push(format!(
             "what was done through `{}`, which runs with an administrator's privileges",
@@ -124,7 +134,7 @@ async fn read_power(
 async fn read_password_facts(client: &AdminSession, logins: &[String]) -> Result<Vec<AccessFact>, Fault> {
     const QUERY: &str = "SELECT 'password ' || rolname || CASE WHEN rolpassword LIKE 'md5%' THEN xmin::text \
             ELSE coalesce(encode(sha256(convert_to(rolpassword, 'UTF8')), 'hex'), '') END, \
-        format('the password of `%s` may have been changed: set a new one, and terminate its sessions', rolname), \
+        format('the password of `%s` may have been changed', rolname), 'set a new one, and terminate its sessions', \
         ARRAY[rolname::text] FROM pg_authid WHERE rolname = ANY($1)";
     Ok(query(client, QUERY, &[&logins]).await?.iter().map(to_fact).collect())
 }
@@ -135,68 +145,81 @@ async fn read_server_facts(client: &AdminSession, request: &AccessQuery) -> Resu
     let text = format!(
         "{REACH}, lasting AS MATERIALIZED (SELECT * FROM pg_roles WHERE NOT starts_with(rolname, {prefix})) \
         SELECT concat_ws(' ', 'login', rolname, rolsuper, rolcreaterole, rolreplication, rolbypassrls), \
-            format('the login `%s` is new, or has other attributes: unless that is wanted, run `ALTER ROLE %I NOLOGIN`', rolname, rolname), \
+            format('the login `%s` is new, or has other attributes', rolname), \
+            format('unless that is wanted, run `ALTER ROLE %I NOLOGIN`', rolname), \
             ARRAY[rolname::text] FROM lasting WHERE $3 AND rolcanlogin \
         UNION ALL SELECT concat_ws(' ', 'member', granted.oid, member.oid, admin_option), \
-            format('`%s` has become a member of `%s`: unless that is wanted, run `REVOKE %I FROM %I`', \
-                member.rolname, granted.rolname, granted.rolname, member.rolname), ARRAY[member.rolname::text] \
+            format('`%s` has become a member of `%s`', member.rolname, granted.rolname), \
+            format('unless that is wanted, run `REVOKE %I FROM %I`', granted.rolname, member.rolname), ARRAY[member.rolname::text] \
             FROM pg_auth_members JOIN lasting AS granted ON granted.oid = roleid JOIN lasting AS member ON member.oid = pg_auth_members.member \
             WHERE member.rolname <> current_user AND ($3 OR roleid IN \
                 (SELECT roleid FROM pg_auth_members WHERE admin_option AND pg_auth_members.member IN (SELECT oid FROM reach))) \
-        UNION ALL SELECT NULL, format('the temporary user was also made a member of `%s`, so check what it did as that role', rolname), \
+        UNION ALL SELECT NULL, format('the temporary user was also made a member of `%s`', rolname), 'check what it did as that role', \
             ARRAY[{anyone}] FROM pg_auth_members JOIN lasting ON lasting.oid = roleid \
             WHERE member IN (SELECT oid FROM reach WHERE is_temporary) AND roleid NOT IN (SELECT oid FROM reach) \
         UNION ALL SELECT concat_ws(' ', 'settings', setdatabase, setrole, setconfig), \
             format('the settings of `%s` were changed: %s', name, (SELECT string_agg(split_part(it, '=', 1), ', ') FROM unnest(setconfig) AS it)), \
-            '{{}}' FROM pg_db_role_setting JOIN reach ON reach.oid = setrole AND NOT is_temporary \
+            '', '{{}}' FROM pg_db_role_setting JOIN reach ON reach.oid = setrole AND NOT is_temporary \
         UNION ALL SELECT 'prepared ' || transaction, \
-            format('a prepared transaction of `%s` keeps its locks: as a superuser in database `%s`, run `ROLLBACK PREPARED %L` or commit it', \
-                owner, database, gid), ARRAY[{anyone}] FROM pg_prepared_xacts JOIN reach ON name = owner AND NOT is_temporary"
+            format('a prepared transaction of `%s` keeps its locks', owner), \
+            format('as a superuser in database `%s`, run `ROLLBACK PREPARED %L` or commit it', database, gid), \
+            ARRAY[{anyone}] FROM pg_prepared_xacts JOIN reach ON name = owner AND NOT is_temporary"
     );
     let rows = query(client, &text, &[&request.role, &request.principal, &request.is_thorough]).await?;
     Ok(rows.iter().map(to_fact).collect())
 }
 
-/// Who has privileges that the role can give, and at the end also the objects that were written since the start.
+/// Who has privileges that the role can give, apart from those that its default privileges give anyway, and at the end also the objects that were written since the start.
 async fn read_database_facts(client: &AdminSession, request: &AccessQuery) -> Result<Vec<AccessFact>, Fault> {
     let (prefix, anyone) = (escape_literal(TEMPORARY_PREFIX), escape_literal(ANYONE));
     let text = format!(
-        "{REACH}, object(class, oid, owner, acl, version, is_definer) AS ( \
-            SELECT 'pg_class'::regclass, oid, relowner, relacl, xmin, false FROM pg_class \
+        "{REACH}, object(class, oid, part, owner, acl, version, is_definer) AS ( \
+            SELECT 'pg_class'::regclass, oid, 0, relowner, relacl, xmin, false FROM pg_class \
                 WHERE relkind <> 't' AND relpersistence <> 't' AND relnamespace <> 'pg_toast'::regnamespace \
-            UNION ALL SELECT 'pg_class'::regclass, attrelid, relowner, attacl, attribute.xmin, false FROM pg_attribute AS attribute \
+            UNION ALL SELECT 'pg_class'::regclass, attrelid, attnum, relowner, attacl, attribute.xmin, false FROM pg_attribute AS attribute \
                 JOIN pg_class ON oid = attrelid WHERE attacl IS NOT NULL \
-            UNION ALL SELECT 'pg_proc'::regclass, oid, proowner, CASE WHEN prosecdef THEN proacl END, xmin, prosecdef FROM pg_proc \
-            UNION ALL SELECT 'pg_namespace'::regclass, oid, nspowner, NULL, xmin, false FROM pg_namespace \
-            UNION ALL SELECT 'pg_default_acl'::regclass, oid, defaclrole, CASE WHEN defaclobjtype = 'r' THEN defaclacl END, xmin, false \
+            UNION ALL SELECT 'pg_proc'::regclass, oid, 0, proowner, NULL, xmin, prosecdef FROM pg_proc \
+            UNION ALL SELECT 'pg_namespace'::regclass, oid, 0, nspowner, nspacl, xmin, false FROM pg_namespace \
+            UNION ALL SELECT 'pg_database'::regclass, oid, 0, datdba, coalesce(datacl, acldefault('d', datdba)), xmin, false \
+                FROM pg_database WHERE datname = current_database() \
+            UNION ALL SELECT 'pg_default_acl'::regclass, oid, 0, defaclrole, CASE WHEN defaclobjtype = 'r' THEN defaclacl END, xmin, false \
                 FROM pg_default_acl \
-            UNION ALL SELECT 'pg_trigger'::regclass, it.oid, relowner, NULL, it.xmin, false FROM pg_trigger AS it \
+            UNION ALL SELECT 'pg_trigger'::regclass, it.oid, 0, relowner, NULL, it.xmin, false FROM pg_trigger AS it \
                 JOIN pg_class ON pg_class.oid = tgrelid WHERE NOT tgisinternal \
-            UNION ALL SELECT 'pg_policy'::regclass, it.oid, relowner, NULL, it.xmin, false FROM pg_policy AS it \
+            UNION ALL SELECT 'pg_policy'::regclass, it.oid, 0, relowner, NULL, it.xmin, false FROM pg_policy AS it \
                 JOIN pg_class ON pg_class.oid = polrelid), \
         described AS (SELECT object.*, reach.oid IS NOT NULL AS is_owned, coalesce(is_temporary, false) AS is_temporary, \
-                coalesce(age(version) BETWEEN 0 AND age($3::bigint::text::xid), false) AS is_written \
-            FROM object LEFT JOIN reach ON reach.oid = owner WHERE object.oid >= 16384), \
-        privilege AS (SELECT grantee, privilege_type, class, oid, is_written OR is_temporary AS is_recent \
-            FROM described, aclexplode(acl) WHERE grantor IN (SELECT oid FROM reach) AND grantee NOT IN (SELECT oid FROM reach) \
-                AND NOT starts_with(grantee::regrole::text, {prefix})), \
-        holder AS (SELECT grantee, array_agg(DISTINCT privilege_type) AS actions, \
-                (array_agg(DISTINCT pg_describe_object(class, oid, 0)) FILTER (WHERE is_recent))[1:5] AS objects \
+                coalesce($3::bigint = 0 AND reach.oid IS NOT NULL OR $3 > 0 AND age(version) BETWEEN 0 AND age($3::bigint::text::xid), false) AS is_written \
+            FROM object LEFT JOIN reach ON reach.oid = owner \
+            WHERE object.oid >= 16384 OR acl IS NOT NULL AND class <> 'pg_class'::regclass), \
+        person AS MATERIALIZED (SELECT oid, rolname::text FROM pg_roles \
+            WHERE rolcanlogin AND NOT rolsuper AND rolname <> current_user AND NOT starts_with(rolname, {prefix})), \
+        privilege AS (SELECT grantee, class, oid, part, string_agg(DISTINCT privilege_type, ' ') AS actions, \
+                bool_or(is_written OR is_temporary) AS is_recent \
+            FROM described, aclexplode(acl) AS item WHERE grantor IN (SELECT oid FROM reach) AND grantee NOT IN (SELECT oid FROM reach) \
+                AND NOT starts_with(grantee::regrole::text, {prefix}) \
+                AND NOT (class = 'pg_class'::regclass AND EXISTS (SELECT FROM pg_default_acl, aclexplode(defaclacl) AS usual \
+                    WHERE defaclrole = owner AND (usual.grantee, usual.privilege_type) = (item.grantee, item.privilege_type))) \
+            GROUP BY 1, 2, 3, 4), \
+        holder AS MATERIALIZED (SELECT grantee, \
+                (array_agg(DISTINCT pg_describe_object(class, oid, part)) FILTER (WHERE is_recent))[1:5] AS objects, \
+                CASE WHEN grantee = 0 THEN ARRAY[{anyone}] \
+                    ELSE ARRAY(SELECT rolname FROM person WHERE pg_has_role(person.oid, grantee, 'MEMBER')) END AS logins \
             FROM privilege GROUP BY grantee) \
-        SELECT concat_ws(' ', 'privilege', current_database(), grantee, action), \
-            format('`%s` has got privileges in database `%s`%s: revoke them unless they are wanted', \
+        SELECT concat_ws(' ', 'privilege', current_database(), grantee, class, oid, part, actions), \
+            format('`%s` has new or changed privileges in database `%s`%s', \
                 CASE WHEN grantee = 0 THEN 'PUBLIC' ELSE grantee::regrole::text END, current_database(), \
                 ' on ' || array_to_string(objects, ', ')), \
-            CASE WHEN grantee = 0 THEN ARRAY[{anyone}] ELSE ARRAY(SELECT rolname::text FROM pg_roles WHERE rolcanlogin AND NOT rolsuper \
-                AND rolname <> current_user AND NOT starts_with(rolname, {prefix}) AND pg_has_role(oid, grantee, 'MEMBER')) END \
-            FROM holder, unnest(actions) AS action \
-        UNION ALL SELECT NULL, format('%s in database `%s` runs with the privileges of `%s` for everyone who may call it: review it, \
-                and drop it or run `REVOKE EXECUTE ON ROUTINE %s FROM PUBLIC`', pg_describe_object(class, oid, 0), current_database(), \
-                CASE WHEN is_temporary THEN $1::text ELSE owner::regrole::text END, oid::regprocedure), \
-            ARRAY[{anyone}] FROM described WHERE is_definer AND (is_temporary OR is_owned AND is_written) \
+            'revoke them unless they are wanted', logins FROM privilege JOIN holder USING (grantee) \
+        UNION ALL SELECT NULL, format('%s in database `%s` runs with the privileges of `%s`', pg_describe_object(class, oid, 0), \
+                current_database(), CASE WHEN is_temporary THEN $1::text ELSE owner::regrole::text END), \
+            format('review it, and unless it is wanted, drop it or revoke `EXECUTE ON ROUTINE %s` from its callers', oid::regprocedure), \
+            CASE WHEN has_function_privilege('public', oid, 'EXECUTE') THEN ARRAY[{anyone}] ELSE ARRAY(SELECT rolname FROM person \
+                WHERE has_function_privilege(person.oid, described.oid, 'EXECUTE') AND NOT pg_has_role(person.oid, owner, 'MEMBER')) END \
+            FROM described WHERE is_definer AND (is_temporary OR is_owned AND is_written) \
         UNION ALL SELECT NULL, format('%s in database `%s` was %s', pg_describe_object(class, oid, 0), current_database(), \
                 CASE WHEN is_temporary THEN 'created' ELSE 'created or changed' END), \
-            '{{}}' FROM described WHERE NOT is_definer AND (is_temporary OR is_written AND (is_owned OR $4 AND class = 'pg_trigger'::regclass))"
+            '', '{{}}' FROM described WHERE NOT is_definer AND (is_temporary OR is_written AND (is_owned OR $4 AND class = 'pg_trigger'::regclass))"
     );
     let since = request.since.and_then(|marker| i64::try_from(marker).ok());
     let rows =
@@ -208,6 +231,7 @@ fn to_fact(row: &Row) -> AccessFact {
     AccessFact {
         key: row.get(0),
         description: row.get::<_, Option<String>>(1).unwrap_or_default(),
-        beneficiaries: row.get(2),
+        advice: row.get(2),
+        beneficiaries: row.get(3),
     }
 }

@@ -1,8 +1,9 @@
 //! Records what a temporary user's role can change before the user is created, and compares the target with that record
 //! once its sessions are closed. A record that cannot be made never keeps a person from their login.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, panic::AssertUnwindSafe, time::Duration};
 
+use futures::FutureExt as _;
 use model::{
     caps,
     process::{
@@ -86,6 +87,7 @@ pub(super) async fn compare(
             return Ok(Some(GrantObservation::Baseline { baseline, warnings: Vec::new() }));
         }
         comparison.not_compared.clone_from(&report.gaps);
+        test_passwords(&mut comparison, context, &report, provider).await;
         if known_facts(grant, baseline, &report).is_none() {
             comparison.not_compared.push(
                 "users, memberships and privileges, because they were not recorded at the start".to_owned(),
@@ -99,13 +101,12 @@ pub(super) async fn compare(
                 changes.retain(|change| lasting.contains(change));
             }
         }
-        comparison.changes = changes;
+        comparison.changes.extend(changes);
     } else {
         comparison.not_compared.push(
             "users, memberships and privileges, which this target or its worker does not report".to_owned(),
         );
     }
-    comparison.tests = test_values(context, provider).await?;
     if !grant.id.is_lease() {
         describe_use(&mut comparison, login, provider, closed_sessions).await;
     }
@@ -115,9 +116,11 @@ pub(super) async fn compare(
 
 /// The result of a comparison that keeps failing.
 pub(super) fn failure(fault: &Fault) -> GrantObservation {
-    let description =
-        format!("Revolve could not check what was changed, so check the target's log: {}", fault.message);
-    let changes = vec![AccessChange { description, beneficiaries: vec![ANYONE.to_owned()] }];
+    let changes = vec![AccessChange {
+        description: format!("Revolve could not check what was changed ({})", fault.message),
+        advice: "check the target's log".to_owned(),
+        beneficiaries: vec![ANYONE.to_owned()],
+    }];
     GrantObservation::Compared(AccessComparison { changes, ..AccessComparison::default() })
 }
 
@@ -138,26 +141,58 @@ fn list_changes(grant: &GrantContext, baseline: &AccessBaseline, report: AccessR
     };
     let mut seen = BTreeSet::new();
     let facts = report.facts.into_iter().filter(|fact| is_new(fact) && seen.insert(fact.description.clone()));
-    let mut changes = Vec::from_iter(
-        facts.map(|it| AccessChange { description: it.description, beneficiaries: it.beneficiaries }),
-    );
+    let mut changes = Vec::from_iter(facts.map(|it| AccessChange {
+        description: it.description,
+        advice: it.advice,
+        beneficiaries: it.beneficiaries,
+    }));
     // The bound keeps the log entry small, and must not drop a leftover for a harmless change.
     changes.sort_by_key(|change| change.beneficiaries.is_empty());
     changes.truncate(caps::MAX_LIST_ENTRIES);
     changes
 }
 
-async fn test_values(context: &ComparisonContext, provider: &dyn Provider) -> Result<Vec<ValueTest>, Fault> {
-    let mut tests = Vec::new();
-    for (name, version) in &context.values {
-        let is_refused = match provider.probe(&version.login).await {
-            Probe::Refused(_) => true,
-            Probe::Live | Probe::Admitted(_) | Probe::Untestable(_) => false,
-            Probe::Unknown(fault) => return Err(fault),
-        };
-        tests.push(ValueTest { version: (name.clone(), version.number), is_refused });
+/// A login that someone has disabled refuses every password, so it is not tested, and stays disabled.
+async fn test_passwords(
+    comparison: &mut AccessComparison,
+    context: &ComparisonContext,
+    report: &AccessReport,
+    provider: &dyn Provider,
+) {
+    for login in &context.baseline.logins {
+        let values =
+            Vec::from_iter(context.values.iter().filter(|(_, version)| version.login.principal == *login));
+        if values.is_empty() && report.hides_passwords {
+            comparison.not_compared.push(format!(
+                "the password of `{login}`, which the role can change and Revolve cannot read"
+            ));
+        } else if !values.is_empty() && !report.logins.contains(login) {
+            comparison
+                .not_compared
+                .push(format!("the password of `{login}`, because that login is disabled"));
+            continue;
+        }
+        for (name, version) in values {
+            let mut probe = provider.probe(&version.login).await;
+            if matches!(probe, Probe::Unknown(_)) {
+                probe = provider.probe(&version.login).await;
+            }
+            match probe {
+                Probe::Unknown(fault) => comparison.changes.push(AccessChange {
+                    description: format!(
+                        "Revolve could not test whether the password of `{login}` was changed ({})",
+                        fault.message
+                    ),
+                    advice: format!("run `revolve credential check {name}`"),
+                    beneficiaries: vec![ANYONE.to_owned()],
+                }),
+                probe => comparison.tests.push(ValueTest {
+                    version: (name.clone(), version.number),
+                    is_refused: matches!(probe, Probe::Refused(_)),
+                }),
+            }
+        }
     }
-    Ok(tests)
 }
 
 async fn describe_use(
@@ -166,8 +201,13 @@ async fn describe_use(
     provider: &dyn Provider,
     closed_sessions: u64,
 ) {
-    let mut add =
-        |description| comparison.changes.push(AccessChange { description, beneficiaries: Vec::new() });
+    let mut add = |description| {
+        comparison.changes.push(AccessChange {
+            description,
+            advice: String::new(),
+            beneficiaries: Vec::new(),
+        })
+    };
     if closed_sessions > 0 {
         add(format!("sessions that were still open at the end: {closed_sessions}"));
     }
@@ -201,7 +241,7 @@ async fn read_report(
         role: grant.role.clone(),
         is_thorough: !grant.id.is_lease(),
         has_ended: baseline.is_some(),
-        since: baseline.and_then(|it| it.marker),
+        since: baseline.and_then(|it| it.marker.or_else(|| it.facts.is_some().then_some(0))),
     };
     let read = async {
         match none_if_unknown(provider.temporary_users().report_access(&query).await.map(Some))? {
@@ -211,6 +251,10 @@ async fn read_report(
             None => Ok(None),
         }
     };
+    // A driver may panic at a row that it does not expect, which must neither withhold a login nor keep one alive.
+    let read = AssertUnwindSafe(read)
+        .catch_unwind()
+        .map(|result| result.unwrap_or_else(|_| Err(Fault::permanent("internal error"))));
     at_most(REPORT_TIMEOUT, read).await.unwrap_or_else(|| Err(Fault::unreachable("no response in time")))
 }
 
@@ -224,7 +268,8 @@ async fn report_logins(provider: &dyn Provider) -> Result<Option<AccessReport>, 
     };
     let facts =
         logins.into_iter().filter(|name| !name.starts_with(TEMPORARY_PREFIX)).map(|name| AccessFact {
-            description: format!("`{name}` is a new login: remove it unless it is wanted"),
+            description: format!("`{name}` is a new login"),
+            advice: "remove it unless it is wanted".to_owned(),
             key: Some(name.clone()),
             beneficiaries: vec![name],
         });

@@ -297,3 +297,24 @@ fn workload_tokens_need_an_identity_and_are_pruned_after_expiry() {
         [&of_a_person, &format!("{EXCHANGED_TOKEN_PREFIX}2"), &format!("{EXCHANGED_TOKEN_PREFIX}3"), "kept"]
     );
 }
+
+#[test]
+fn an_overdue_review_is_critical_once_it_stops_leases() {
+    use crate::finding::{Kind, Severity};
+    let mut machine = Machine::with_target();
+    machine.ok(crate::command::RaiseLevel { to: crate::level::Level::SIXTH });
+    let name = template().identities.into_iter().next().unwrap();
+    let identity = super::machine::identity(name.as_str());
+    machine.ok(crate::command::PutIdentity { review_by: machine.now.plus(Span::days(1)), ..identity });
+    machine.wait(Span::days(2));
+    let overdue = |machine: &Machine| {
+        machine
+            .state
+            .findings_of_kinds([Kind::ReviewOverdue], &Default::default(), machine.now, &Default::default())
+            .remove(0)
+    };
+    assert_eq!(overdue(&machine).severity, Severity::Warning);
+    machine.ok(template());
+    assert_eq!(overdue(&machine).severity, Severity::Critical);
+    assert!(overdue(&machine).next_step.starts_with(&format!("revolve identity review {name} ")));
+}

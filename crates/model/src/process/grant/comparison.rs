@@ -18,7 +18,7 @@ use crate::{
     caps,
     command::{Command, StampedCommand},
     feed::event::{CreateRevocation, ReasonCode, RevocationSubject},
-    finding::Kind,
+    finding::{Kind, RecordedFinding},
     level::Level,
     name::CredentialName,
     outcome::{CommandEffect, CommandOutcome},
@@ -64,6 +64,7 @@ pub struct AccessComparison {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessChange {
     pub description: String,
+    pub advice: String,
     /// The logins that gain access by it.
     pub beneficiaries: Vec<String>,
 }
@@ -205,10 +206,14 @@ impl State {
                 format!("the password of `{user}` may have been changed, because `{name}@{number}` is refused: revoke that version")
             });
         }
-        for AccessChange { description, beneficiaries } in &comparison.changes {
-            let is_harmless =
-                beneficiaries.iter().all(|login| self.managing_credential(grant, login).is_some());
-            if is_harmless { &mut changes } else { &mut leftovers }.push(description.clone());
+        for AccessChange { description, advice, beneficiaries } in &comparison.changes {
+            if beneficiaries.is_empty() {
+                changes.push(description.clone());
+            } else if beneficiaries.iter().all(|login| self.managing_credential(grant, login).is_some()) {
+                changes.push(format!("{description}; this concerns only logins that Revolve manages"));
+            } else {
+                leftovers.push(format!("{description}: {advice}"));
+            }
         }
         let history = grant.history_mut();
         history.compared_at = Some(self.now());
@@ -265,6 +270,15 @@ impl State {
         let known = leftovers.len();
         add_lines(leftovers, found);
         for (index, leftover) in leftovers.iter().enumerate().skip(known) {
+            // Every lease that was active at the time sees the same change.
+            let is_same = |it: &RecordedFinding| {
+                it.kind == Kind::GrantLeftover
+                    && it.target.as_ref() == Some(&target)
+                    && it.text.ends_with(leftover.as_str())
+            };
+            if id.is_lease() && self.findings.values().any(is_same) {
+                continue;
+            }
             let (object, text) =
                 (format!("grant/{id}/{}", index + 1), format!("after {id} at `{target}`, {leftover}"));
             self.record_finding_at(&target, identity.as_ref(), Kind::GrantLeftover, &object, text);

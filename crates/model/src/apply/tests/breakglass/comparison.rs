@@ -62,6 +62,7 @@ fn only_access_for_an_unmanaged_login_and_a_kept_user_are_leftovers() {
     let managed = machine.version(1).principal;
     let change = |description: &str, users: &[&str]| AccessChange {
         description: description.to_owned(),
+        advice: "undo it".to_owned(),
         beneficiaries: users.iter().map(|user| (*user).to_owned()).collect(),
     };
     let changes =
@@ -75,7 +76,7 @@ fn only_access_for_an_unmanaged_login_and_a_kept_user_are_leftovers() {
     observe(&mut machine, Step::Remove, GrantObservation::UserKept { reason: "drop it".into() });
     assert_eq!(stage(&machine), GrantStage::AwaitingReview);
     let history = grant(&machine).history.unwrap();
-    assert_eq!(history.changes, ["table", "own"]);
-    assert_eq!(history.leftovers, ["other", "`bg_1_x` is disabled, but not removed: drop it"]);
+    assert_eq!(history.changes, ["table", "own; this concerns only logins that Revolve manages"]);
+    assert_eq!(history.leftovers, ["other: undo it", "`bg_1_x` is disabled, but not removed: drop it"]);
     assert_eq!(findings(&machine, Kind::GrantLeftover).len(), 2);
 }
