@@ -8,7 +8,7 @@ rights:
   - "`ssm:GetParameter`, `ssm:PutParameter` and `ssm:DeleteParameter` on the parameters."
   - With `kms_key_id`, also `kms:Decrypt`, `kms:Encrypt` and `kms:GenerateDataKey` on the key.
 notes:
-  - This store needs an access key. It does not use the role of the host or pod.
+  - This store needs an access key. It does not use the role of the host or pod, but one key can assume a role in each account.
   - An existing parameter keeps its KMS key and its advanced tier. Without `ssm:DescribeParameters`, set `kms_key_id` and `tier` for that.
   - The check before a rotation sends a write that is meant to fail, which appears in CloudTrail. It does not prove access to the KMS key.
   - The service has no conditional write. A change that another client makes between Revolve's read and its write is lost.
@@ -19,6 +19,9 @@ params:
   kms_key_id: {help: "The id, alias or ARN of the KMS key. The default is the parameter's present key, or the account's `aws/ssm` key.", optional: true}
   tier: {help: "The tier. `Standard` holds 4 KB, and the others 8 KB.", choices: [Standard, Advanced, Intelligent-Tiering], default: Standard}
   url: {help: The endpoint of Systems Manager., default: "https://ssm.{{ params.region }}.amazonaws.com"}
+  role_arn: {help: "A role to assume, as for another account. Only an admin may set it.", pattern: "arn:[a-z-]+:iam::[0-9]{12}:role/\\S+", optional: true}
+  external_id: {help: The external id that the role's trust policy requires., optional: true}
+  sts_url: {help: "Overrides the region's endpoint of STS, where the role is assumed.", optional: true}
 access:
   access_key_id: {help: The id of an access key.}
   secret_access_key: {help: The secret of the access key.}
@@ -32,6 +35,9 @@ auth:
     accessKeyId: "{{ access.access_key_id }}"
     secretAccessKey: "{{ access.secret_access_key }}"
     sessionToken: "{{ access.session_token }}"
+    roleArn: "{{ params.role_arn }}"
+    externalId: "{{ params.external_id }}"
+    stsUrl: "{{ params.sts_url }}"
 errors:
   - {when: "body.__type in ['UnrecognizedClientException', 'InvalidSignatureException', 'ExpiredTokenException']", class: wrong-credential}
   - {when: body.__type == 'ThrottlingException', class: rate-limited}

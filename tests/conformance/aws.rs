@@ -1,5 +1,5 @@
 //! Access keys of IAM users, tested against moto with signature and policy checks enabled. Moto accepts a new key and rejects a
-//! deleted one immediately, whereas AWS takes a few seconds for both.
+//! deleted one immediately. `e2e::aws::accounts` adds the delays of AWS.
 
 use std::sync::Arc;
 
@@ -132,7 +132,12 @@ fn material(id: &str, secret: &str) -> Material {
 fn test_target(moto: &Moto) -> TestTarget<'static> {
     TestTarget {
         kind: "aws-iam",
-        params: [("region", "us-east-1".to_owned()), ("endpoint_url", moto.endpoint())].into(),
+        params: [
+            ("region", "us-east-1".to_owned()),
+            ("endpoint_url", moto.endpoint()),
+            ("propagation_delay", "1s".to_owned()),
+        ]
+        .into(),
         password: None,
         strategy: Strategy::Overlapping { username: "deploy".into() },
         role: None,

@@ -1,5 +1,6 @@
-//! AWS Secrets Manager as a store, against the moto emulator.
+//! AWS as a store and as a target, against the moto emulator.
 
+mod accounts;
 mod no_leaks;
 mod on_time;
 mod secrets_manager;

@@ -18,7 +18,7 @@ const REGION: &str = "us-east-1";
 /// By default moto does not check signatures.
 const ACCESS_KEY: &str = "testing";
 const CLIENT_SCRIPT: &str = include_str!("ask_aws.py");
-/// The permissions that docs/guides/aws-iam.md requires.
+/// The permissions that the guides require for access keys and break-glass.
 const PERMISSIONS: [&str; 8] = [
     "iam:*AccessKey*",
     "iam:GetGroup",
@@ -46,11 +46,21 @@ impl Moto {
     ///
     /// If moto is missing or does not start.
     pub async fn start() -> Self {
+        Self::run_script(&[SERVER_SCRIPT]).await
+    }
+
+    /// Starts a server with two accounts, the policies of the guides in `guides`, and the delays of AWS. `strict_aws.py`
+    /// describes its files.
+    pub async fn start_strict(guides: &str) -> Self {
+        Self::run_script(&[include_str!("strict_aws.py"), guides]).await
+    }
+
+    async fn run_script(script: &[&str]) -> Self {
         let folder =
             tempfile::Builder::new().prefix("revolve-moto-").tempdir().expect("a temporary directory");
         let port = port::free();
         let mut command = Command::new(surroundings::moto_python());
-        command.args(["-c", SERVER_SCRIPT, "-H", "127.0.0.1", "-p", &port.to_string()]);
+        command.arg("-c").args(script).args(["-H", "127.0.0.1", "-p", &port.to_string()]);
         command.current_dir(folder.path());
         let mut server = Child::spawn("moto", folder.path(), command);
         eventually("moto to respond", START_TIMEOUT, async || {

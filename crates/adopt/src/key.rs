@@ -1,4 +1,4 @@
-//! Takes over a key at a service that a recipe describes. Only the cluster contacts the service: a dry run of
+//! Takes over an API key or an access key. Only the cluster contacts the service: a dry run of
 //! [`KeyAdoption::resources`] tests the key and finds its id.
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use model::{
 use provider_sdk::{
     UsernameChange, is_builtin_kind,
     params::ParamError,
-    target::{StrategyError, TargetKind, find_target_kind},
+    target::{KeyVariables, StrategyError, TargetKind, find_target_kind},
 };
 use secrecy::{ExposeSecret as _, SecretString};
 
@@ -56,7 +56,7 @@ pub struct KeyAdoption {
     pub resources: Vec<v1::Resource>,
     /// What the user must know about the coming rotations.
     pub schedule_note: String,
-    /// The application with all of its logins. It gets this key in `API_KEY`.
+    /// The application with all of its logins. It gets this key in `API_KEY`, unless the kind has its own variables.
     pub application: AdoptedApplication,
 }
 
@@ -74,8 +74,11 @@ impl KeyAdoption {
             kind.key_rules(&target).username_change(kind.capabilities(&target).origin, accounts.len());
         let has_two_users = change == Some(UsernameChange::AlternatingUsers);
         let changes_username = change.is_some();
-        let mut env = vec!["API_KEY=password".to_owned()];
-        env.extend(changes_username.then(|| "API_USER=username".to_owned()));
+        let own_variables = kind.key_variables();
+        let KeyVariables { id, secret, field } =
+            own_variables.unwrap_or(KeyVariables { id: "API_USER", secret: "API_KEY", field: "password" });
+        let mut env = vec![format!("{secret}={field}")];
+        env.extend(changes_username.then(|| format!("{id}=username")));
         let record = LoginRecord { credential: name.clone(), env, file: None };
         let application = AdoptedApplication::with_login(joined, record);
         let is_new = matches!(request.target, KeyTarget::New { .. });
@@ -116,9 +119,12 @@ impl KeyAdoption {
              key from Revolve, first apply the schedule at the end of the YAML."
                 .to_owned()
         };
+        let id_note = format!(
+            "Each rotation also changes the user name or key id, so the application must read `{id}` too."
+        );
         let notes = [
             Some(schedule.as_str()),
-            changes_username.then_some("Each rotation also changes the user name or key id, so the application must read `API_USER` too."),
+            changes_username.then_some(id_note.as_str()),
             has_two_users.then_some("The first rotation overwrites the password of the other account."),
         ];
         let schedule_note = Vec::from_iter(notes.into_iter().flatten()).join(" ");
@@ -133,10 +139,10 @@ impl KeyAdoption {
     }
 }
 
-/// Finds a target recipe. The error does not quote an unknown name, which may be a key in the wrong place.
+/// Finds a kind whose keys can be adopted. The error does not quote an unknown name, which may be a key in the wrong place.
 pub fn find_recipe(name: &str) -> Result<&'static dyn TargetKind, AdoptError> {
     let advice = match find_target_kind(name) {
-        Ok(kind) if !is_builtin_kind(name) => return Ok(kind),
+        Ok(kind) if !is_builtin_kind(name) || kind.key_variables().is_some() => return Ok(kind),
         Ok(kind) if kind.adoptable().is_some() => format!("write `{name}://USER@HOST`"),
         Ok(_) => format!("declare a `{name}` target in YAML, as its guide shows"),
         Err(ParamError::UnknownKind { advice, .. }) => advice,

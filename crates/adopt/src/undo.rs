@@ -8,7 +8,7 @@ use model::resource::target::Target;
 use provider_sdk::{
     Fault, Login,
     adoption::{Adoptable, ServerTeardown, TeardownRequest},
-    target::find_target_kind,
+    target::{KeyVariables, find_target_kind},
 };
 
 use crate::{AdoptError, AdoptedApplication, to_target};
@@ -108,6 +108,11 @@ impl UndoPlan {
             keeps_admin: reason_to_keep.is_some(),
             unused_databases,
         })
+    }
+
+    #[must_use]
+    pub fn key_variables(&self) -> Option<KeyVariables> {
+        find_target_kind(&self.target.provider).ok()?.key_variables()
     }
 
     /// The usual superuser of the server. `None` if the undo runs no statements there.

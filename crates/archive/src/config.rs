@@ -19,6 +19,9 @@ pub struct HistoryConfig {
     /// The URL of S3-compatible storage other than AWS.
     pub s3_endpoint: Option<String>,
     pub s3_region: Option<String>,
+    /// A role to assume, as for a bucket in another account.
+    pub s3_role_arn: Option<String>,
+    pub s3_external_id: Option<String>,
     /// How far back the continuous backup reaches. 0 turns it off.
     pub backup_days: Option<f64>,
     /// Whether old segments are deleted without being archived.
@@ -35,6 +38,8 @@ impl Default for HistoryConfig {
             archive: None,
             s3_endpoint: None,
             s3_region: None,
+            s3_role_arn: None,
+            s3_external_id: None,
             backup_days: None,
             discard: false,
             keep_days: 90.0,
@@ -53,6 +58,20 @@ pub struct HistoryConfigError {
 }
 
 impl HistoryConfig {
+    pub(crate) fn role(&self) -> Result<Option<aws_auth::AwsRole>, HistoryConfigError> {
+        let region = self.s3_region.clone().or_else(|| std::env::var("AWS_REGION").ok());
+        let region = region.as_deref().unwrap_or("us-east-1");
+        aws_auth::AwsRole::new(self.s3_role_arn.as_deref(), self.s3_external_id.as_deref(), region, None)
+            .map_err(|error| {
+                let setting = if error.name == "external_id" {
+                    "history.s3_external_id"
+                } else {
+                    "history.s3_role_arn"
+                };
+                HistoryConfigError { setting, reason: error.reason }
+            })
+    }
+
     /// Returns the first problem that parsing cannot find.
     pub fn check(&self) -> Result<(), HistoryConfigError> {
         let require = |is_valid: bool, setting, reason| {
@@ -79,12 +98,15 @@ impl HistoryConfig {
         let reason =
             "old segments are either archived or discarded: remove this setting or `history.archive`";
         require(!(self.discard && self.archive.is_some()), "history.discard", reason)?;
-        for (setting, value) in
-            [("history.s3_endpoint", &self.s3_endpoint), ("history.s3_region", &self.s3_region)]
-        {
+        for (setting, value) in [
+            ("history.s3_endpoint", &self.s3_endpoint),
+            ("history.s3_region", &self.s3_region),
+            ("history.s3_role_arn", &self.s3_role_arn),
+        ] {
             let reason = "it needs a `history.archive` that starts with `s3://`";
             require(value.is_none() || self.bucket_and_prefix().is_some(), setting, reason)?;
         }
+        self.role()?;
         let is_endpoint = |text: &str| {
             Url::parse(text).is_ok_and(|url| {
                 matches!(url.scheme(), "http" | "https")

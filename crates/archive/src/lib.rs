@@ -6,6 +6,7 @@ mod config;
 mod credentials_file;
 mod cursor;
 mod retention;
+mod role;
 mod s3;
 mod store;
 #[cfg(test)]

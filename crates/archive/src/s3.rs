@@ -16,7 +16,7 @@ use object_store::{
 };
 use provider_sdk::http::OutboundHttpClient;
 
-use crate::{HistoryConfig, credentials_file::CredentialsFile};
+use crate::{HistoryConfig, credentials_file::CredentialsFile, role::RoleCredentials};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// A restore sends thousands of requests, and must get past a service that throttles some of them.
@@ -42,7 +42,7 @@ impl S3Bucket {
             !env::var("AWS_EC2_METADATA_DISABLED").is_ok_and(|value| value.eq_ignore_ascii_case("true"));
         let mut builder = AmazonS3Builder::from_env()
             .with_bucket_name(bucket)
-            .with_http_connector(NodeHttp { http, allows_metadata })
+            .with_http_connector(NodeHttp { http: http.clone(), allows_metadata })
             .with_retry(RetryConfig { max_retries: MAX_RETRIES, ..RetryConfig::default() });
         // A bucket with Object Lock refuses an upload without a checksum. AWS's SDKs have the same way to turn it off.
         if !env::var("AWS_REQUEST_CHECKSUM_CALCULATION")
@@ -58,6 +58,10 @@ impl S3Bucket {
         }
         if let Some(region) = &config.s3_region {
             builder = builder.with_region(region);
+        }
+        if let Some(role) = config.role().map_err(io::Error::other)? {
+            let source = Arc::clone(builder.clone().build()?.credentials());
+            builder = builder.with_credentials(Arc::new(RoleCredentials { role, source, http }));
         }
         Ok(Self { client: builder.build()?, prefix: prefix.to_owned() })
     }

@@ -7,6 +7,9 @@ use serde::{Serialize, Serializer, ser::SerializeStruct as _};
 
 use crate::url_error::UrlError;
 
+/// The parameter that names a cloud role to assume. It decides which account is reached, so only an admin may set it.
+pub const ROLE_PARAM: &str = "role_arn";
+
 /// Substrings that suggest that a parameter holds a secret.
 const SECRET_NAME_PARTS: [&str; 13] = [
     "password",

@@ -169,6 +169,10 @@ impl Store for PlacementStore {
         self.store.cache_time(path).await
     }
 
+    async fn confirm_replicas(&self, path: &str) -> Result<(), Fault> {
+        self.store.confirm_replicas(path).await
+    }
+
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
         self.store.read(path).await
     }

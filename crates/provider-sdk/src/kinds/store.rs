@@ -145,6 +145,11 @@ pub trait Store: Send + Sync {
         Ok(None)
     }
 
+    /// Fails unless every copy that the store keeps for readers elsewhere has the current value.
+    async fn confirm_replicas(&self, _path: &str) -> Result<(), Fault> {
+        Ok(())
+    }
+
     /// Reads the current value. Returns `None` if the store does not support reading.
     async fn read(&self, _path: &str) -> Result<Option<StoredSecret>, Fault> {
         Ok(None)

@@ -97,6 +97,15 @@ pub fn check_own_login(target: &Target, strategy: &Strategy, has_value: bool) ->
     kind.check_own_login(strategy)
 }
 
+/// The environment variables with the id and the secret of a key.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyVariables {
+    pub id: &'static str,
+    pub secret: &'static str,
+    /// The name of the secret in a value.
+    pub field: &'static str,
+}
+
 /// A kind of target, such as PostgreSQL.
 pub trait TargetKind: Send + Sync {
     fn description(&self) -> &'static KindDescription;
@@ -130,6 +139,11 @@ pub trait TargetKind: Send + Sync {
 
     fn key_rules(&self, _: &Target) -> KeyRules {
         KeyRules::default()
+    }
+
+    /// How applications hold a key, if this is a built-in kind whose keys `revolve adopt` takes over.
+    fn key_variables(&self) -> Option<KeyVariables> {
+        None
     }
 
     fn rights_comparison(&self) -> RightsComparison {

@@ -10,8 +10,8 @@ pub(crate) const IAM: KindDocs = KindDocs {
         "further actions for break-glass and usage: see `revolve help aws-iam`",
     ],
     notes: &[
-        "A key that Revolve has not issued blocks rotation, and cannot be adopted.",
-        "AWS reports the use of a key with a delay.",
+        "A key that Revolve has neither issued nor adopted blocks rotation.",
+        "AWS reports the use of a key late, so an overlap lasts at least `last_use_delay`.",
     ],
     tested: Some(Tested::mock("moto 5.2, not AWS itself")),
 };

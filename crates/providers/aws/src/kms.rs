@@ -1,6 +1,7 @@
 //! Wraps the root key with a symmetric key in AWS KMS.
 
 use async_trait::async_trait;
+use aws_auth::{SignedRequest, classify_error_code, regional_endpoint};
 use provider_sdk::{
     Fault,
     http::{ParsedResponse, check_url, one_line_excerpt},
@@ -12,8 +13,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::client::{
-    AwsSettings, CONNECT_TIMEOUT, ENDPOINT_URL, OPERATION_TIMEOUT, REGION, SignedRequest,
-    classify_error_code, load_credentials,
+    AwsSettings, CONNECT_TIMEOUT, ENDPOINT_URL, EXTERNAL_ID, OPERATION_TIMEOUT, REGION, ROLE_ARN, STS_URL,
+    load_credentials,
 };
 
 /// The name in the encryption context under which key policies and CloudTrail see the root key's id.
@@ -26,6 +27,9 @@ static DESCRIPTION: KindDescription = KindDescription {
         Param::required("key_id", ParamType::Text, "id, ARN or alias of the key, such as `alias/revolve`"),
         REGION,
         ENDPOINT_URL,
+        ROLE_ARN,
+        EXTERNAL_ID,
+        STS_URL,
         CONNECT_TIMEOUT,
         OPERATION_TIMEOUT,
     ],
@@ -87,7 +91,7 @@ async fn call(request: WrapRequest<'_>, operation: &str, mut body: Value) -> Res
     let headers = [("content-type", "application/x-amz-json-1.1"), ("x-amz-target", target.as_str())];
     let request =
         SignedRequest { service: "kms", region: settings.region(), url: &url, headers: &headers, body };
-    let response = request.send(&settings.http_client()?, &settings, credentials).await?;
+    let response = request.send(&settings.http_client()?, settings.operation_timeout, credentials).await?;
     if response.status.is_success() {
         return Ok(response);
     }
@@ -99,10 +103,7 @@ async fn call(request: WrapRequest<'_>, operation: &str, mut body: Value) -> Res
 }
 
 fn endpoint(region: &str, configured: Option<&str>) -> Result<String, Fault> {
-    let Some(url) = configured else {
-        let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
-        return Ok(format!("https://kms.{region}.amazonaws.com{suffix}/"));
-    };
+    let Some(url) = configured else { return Ok(regional_endpoint("kms", region)) };
     check_url(url)
         .map_err(|error| Fault::permanent(format!("the endpoint of AWS KMS is refused: {error}")))?;
     Ok(format!("{}/", url.trim_end_matches('/')))

@@ -8,10 +8,12 @@ mod list;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::HashMap, fmt::Write as _};
+use std::{collections::HashMap, fmt::Write as _, time::Duration};
 
 use async_trait::async_trait;
-use aws_sdk_secretsmanager::{Client, config, operation::describe_secret::DescribeSecretOutput};
+use aws_sdk_secretsmanager::{
+    Client, config, operation::describe_secret::DescribeSecretOutput, types::StatusType,
+};
 use provider_sdk::{
     Fault, KindDocs, NodeSettings,
     bundle::Bundle,
@@ -30,13 +32,24 @@ use crate::{
 static DESCRIPTION: KindDescription = KindDescription {
     name: "aws-secrets-manager",
     about: "AWS Secrets Manager, by its staging labels",
-    params: &[client::REGION, client::ENDPOINT_URL, client::CONNECT_TIMEOUT, client::OPERATION_TIMEOUT],
+    params: &[
+        client::REGION,
+        client::ENDPOINT_URL,
+        client::ROLE_ARN,
+        client::EXTERNAL_ID,
+        client::STS_URL,
+        client::CONNECT_TIMEOUT,
+        client::OPERATION_TIMEOUT,
+    ],
     access: client::ACCESS,
     is_open: false,
 };
 
 /// The shortest rotation period that stays within AWS's quota. AWS keeps versions for a day, and allows about 100.
 const MIN_ROTATION_PERIOD: Span = Span::minutes(15);
+
+const REPLICATION_POLLS: u32 = 10;
+const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct AwsSecretsManager;
 
@@ -77,14 +90,16 @@ impl StoreKind for AwsSecretsManager {
         }
     }
 
-    /// The account behind explicit credentials is unknown, but an ARN names it.
+    /// The account behind explicit credentials is unknown, but the ARN of the secret or the role names it.
     fn secret_location(&self, store: &DeclaredStore, path: &str) -> Option<String> {
         if is_arn(path) {
             return Some(path.to_owned());
         }
-        let uses_ambient_credentials = store.access.is_none();
-        uses_ambient_credentials
-            .then(|| format!("{:?} {path}", [store.params.get("region"), store.params.get("endpoint_url")]))
+        let place = [store.params.get("region"), store.params.get("endpoint_url")];
+        match store.params.get(client::ROLE_ARN.name).and_then(|arn| arn.split(':').nth(4)) {
+            Some(account) => Some(format!("{place:?} {account} {path}")),
+            None => store.access.is_none().then(|| format!("{place:?} {path}")),
+        }
     }
 
     /// An ARN ends with the name and six random characters.
@@ -166,6 +181,19 @@ impl SecretsManager {
         self.describe(path)
             .await?
             .ok_or_else(|| Fault::retryable("the secret does not exist, or is not visible yet"))
+    }
+
+    /// Users report that a replication gets stuck if a label moves while it is in progress. A replica that has failed
+    /// must not keep the value from the others, so it only delays the end of the old one.
+    async fn await_replication(&self, path: &str) -> Result<VersionLabels, Fault> {
+        for _ in 0..REPLICATION_POLLS {
+            let stages = self.describe_existing(path).await?;
+            if !stages.is_replicating {
+                return Ok(stages);
+            }
+            tokio::time::sleep(REPLICATION_POLL_INTERVAL).await;
+        }
+        Err(Fault::retryable("AWS is still replicating the secret to other regions"))
     }
 
     /// Like `describe`, but fails if the secret can be neither written nor created.
@@ -272,6 +300,11 @@ impl Store for SecretsManager {
         self.describe(path).await.map(|_| true)
     }
 
+    async fn confirm_replicas(&self, path: &str) -> Result<(), Fault> {
+        let behind = self.describe_existing(path).await?.replicas_behind;
+        if behind.is_empty() { Ok(()) } else { Err(Fault::retryable(behind.join("; "))) }
+    }
+
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
         let stages = self.describe(path).await?;
         self.read_current(path, stages.as_ref()).await.map(Some)
@@ -294,7 +327,7 @@ impl Store for SecretsManager {
         }
         self.move_label(path, CURRENT, Some(&stored.revision), Some(&token)).await?;
         // A version that an earlier repair wrote is not pending, and AWS refuses to remove a label that it lacks.
-        let stages = self.describe_existing(path).await?;
+        let stages = self.await_replication(path).await?;
         if stages.version_with(PENDING)? == Some(token.as_str()) {
             self.move_label(path, PENDING, Some(&token), None).await?;
         }
@@ -323,6 +356,9 @@ impl Store for SecretsManager {
             self.move_label(path, CURRENT, current, Some(&token)).await?;
         }
         if stages.version_with(PENDING)? == Some(token.as_str()) {
+            if stages.is_replicated {
+                self.await_replication(path).await?;
+            }
             self.move_label(path, PENDING, Some(&token), None).await?;
         }
         let stages = self.describe_existing(path).await?;
@@ -382,6 +418,10 @@ impl Store for SecretsManager {
 struct VersionLabels {
     by_version: HashMap<String, Vec<String>>,
     write_conflict: Option<String>,
+    is_replicated: bool,
+    is_replicating: bool,
+    /// Describes each replica that may lack the current version.
+    replicas_behind: Vec<String>,
 }
 
 impl VersionLabels {
@@ -389,7 +429,18 @@ impl VersionLabels {
         if described.deleted_date.is_some() {
             return Err(Fault::rejected("the secret is scheduled for deletion: restore it (RestoreSecret)"));
         }
+        let replicas = described.replication_status();
+        let behind =
+            replicas.iter().filter(|replica| replica.status() != Some(&StatusType::InSync)).map(|replica| {
+                let status = replica.status().map_or("unknown", StatusType::as_str);
+                let (region, message) =
+                    (replica.region().unwrap_or_default(), replica.status_message().unwrap_or("no message"));
+                format!("its replica in `{region}` is not in sync ({status}: {message})")
+            });
         Ok(Self {
+            is_replicated: !replicas.is_empty(),
+            is_replicating: replicas.iter().any(|replica| replica.status() == Some(&StatusType::InProgress)),
+            replicas_behind: behind.collect(),
             write_conflict: find_write_conflict(
                 described.arn(),
                 described.primary_region(),

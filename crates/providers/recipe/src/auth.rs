@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use aws_credential_types::Credentials;
+use aws_auth::{AwsRole, Credentials};
 use aws_sigv4::{
     http_request::{
         PayloadChecksumKind, PercentEncodingMode, SignableBody, SignableRequest, SigningSettings, sign,
@@ -11,7 +11,7 @@ use aws_sigv4::{
 };
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use http_auth::{PasswordClient, PasswordParams};
-use provider_sdk::{Fault, FaultCause, http::ParsedResponse};
+use provider_sdk::{Fault, FaultCause, http::ParsedResponse, params::ParamError};
 use secrecy::{ExposeSecret as _, SecretString};
 use types::observation::FailureClass;
 
@@ -21,7 +21,7 @@ use crate::{
     run::{Run, StepRef},
     schema::{Auth, SigV4, Verb},
     scope::Stop,
-    template::{Expression, PLAIN},
+    template::{Expression, PLAIN, Template},
     yaml::{Located, Pairs},
 };
 
@@ -167,21 +167,32 @@ impl Run<'_> {
         }
         self.render_headers(&mut request, &auth.headers)?;
         if let Some(sigv4) = &auth.sigv4 {
-            self.sign_for_aws(&mut request, sigv4)?;
+            self.sign_for_aws(&mut request, sigv4).await?;
         }
         self.scope.variables = before;
         self.exchange(step, &request, digest, purpose).await
     }
 
-    fn sign_for_aws(&mut self, request: &mut Request, sigv4: &SigV4) -> Result<(), Stop> {
+    async fn sign_for_aws(&mut self, request: &mut Request, sigv4: &SigV4) -> Result<(), Stop> {
         let (scope, line) = (&mut self.scope, sigv4.region.line);
-        let session_token =
-            sigv4.session_token.as_ref().map(|token| scope.render_member(token)).transpose()?;
-        let session_token = session_token.into_iter().flatten().find(|token| !token.is_empty());
+        let mut optional = |template: &Option<Template>| -> Result<Option<String>, Stop> {
+            let texts = template.as_ref().map(|template| scope.render_member(template)).transpose()?;
+            Ok(texts.into_iter().flatten().find(|text| !text.is_empty()))
+        };
+        let (session_token, arn) = (optional(&sigv4.session_token)?, optional(&sigv4.role_arn)?);
+        let (external_id, sts_url) = (optional(&sigv4.external_id)?, optional(&sigv4.sts_url)?);
         let (key_id, secret) =
             (scope.render(&PLAIN, &sigv4.access_key_id)?, scope.render(&PLAIN, &sigv4.secret_access_key)?);
-        let identity = Credentials::new(key_id, secret, session_token, None, "recipe").into();
         let (region, service) = (scope.render(&PLAIN, &sigv4.region)?, scope.render(&PLAIN, &sigv4.service)?);
+        let mut credentials = Credentials::new(key_id, secret, session_token, None, "recipe");
+        let role = AwsRole::new(arn.as_deref(), external_id.as_deref(), &region, sts_url.as_deref());
+        if let Some(role) =
+            role.map_err(|error| Fault::permanent(ParamError::invalid(error.name, error.reason)))?
+        {
+            credentials = role.assume(&self.connection.http, credentials).await?;
+            scope.hide(credentials.session_token().unwrap_or_default());
+        }
+        let identity = credentials.into();
         let mut settings = SigningSettings::default();
         if service == "s3" {
             settings.payload_checksum_kind = PayloadChecksumKind::XAmzSha256;

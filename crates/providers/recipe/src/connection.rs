@@ -1,4 +1,4 @@
-//! The HTTP client of one target or store. Every request passes through [`Connection::transmit`]. Tokens and rate
+//! The HTTP client of one target or store. Every request of its recipe passes through [`Connection::transmit`]. Tokens and rate
 //! limits are kept for the process, because each step builds a new provider.
 
 use std::{
@@ -45,7 +45,7 @@ pub struct Connection {
     pub recipe: &'static Recipe,
     pub settings: Settings,
     pub access: Material,
-    http: OutboundHttpClient,
+    pub http: OutboundHttpClient,
     identity: Identity,
 }
 

@@ -305,14 +305,13 @@ impl Auth {
     pub fn templates(&self) -> impl Iterator<Item = &Template> {
         let logins =
             self.basic.iter().chain(&self.digest).flat_map(|login| [&login.username, &login.password]);
-        let sigv4 = self.sigv4.iter().flat_map(|aws| {
-            aws.session_token.iter().chain([
-                &aws.region,
-                &aws.service,
-                &aws.access_key_id,
-                &aws.secret_access_key,
-            ])
-        });
+        let sigv4 =
+            self.sigv4.iter().flat_map(|aws| {
+                [&aws.session_token, &aws.role_arn, &aws.external_id, &aws.sts_url]
+                    .into_iter()
+                    .flatten()
+                    .chain([&aws.region, &aws.service, &aws.access_key_id, &aws.secret_access_key])
+            });
         self.bearer.iter().chain(self.headers.values()).chain(logins).chain(sigv4)
     }
 }
@@ -332,6 +331,9 @@ pub struct SigV4 {
     pub access_key_id: Template,
     pub secret_access_key: Template,
     pub session_token: Option<Template>,
+    pub role_arn: Option<Template>,
+    pub external_id: Option<Template>,
+    pub sts_url: Option<Template>,
 }
 
 #[derive(Deserialize)]

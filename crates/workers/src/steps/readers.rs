@@ -56,10 +56,14 @@ pub(super) async fn confirm_stores(
     let mut checks = Vec::new();
     for placement in &published.stores {
         checks.push(at_most(STORE_TIMEOUT, async move {
-            match &rotation.ring {
-                Some(ring) => key_ring::confirm_store(published, &ring.keys, placement, tools, mode).await,
-                None => confirm_store(published, placement, tools, mode).await,
+            let status = match &rotation.ring {
+                Some(ring) => key_ring::confirm_store(published, &ring.keys, placement, tools, mode).await?,
+                None => confirm_store(published, placement, tools, mode).await?,
+            };
+            if matches!(status, StoreStatus::InSync) {
+                tools.store(placement).await?.confirm_replicas(&placement.path).await?;
             }
+            Ok(status)
         }));
     }
     let statuses = join_all(checks).await;

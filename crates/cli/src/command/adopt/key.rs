@@ -1,4 +1,4 @@
-//! `revolve adopt KIND`: takes over a key at a service that a recipe describes.
+//! `revolve adopt KIND`: takes over an API key or an access key.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -62,7 +62,9 @@ pub async fn run(app: &App, args: &AdoptArgs) -> CommandResult {
     super::print_readers(app, &changes);
     apply_resources(app, &client, vec![adoption.resources]).await?;
     let exit = save_files(app, &client, &args.dir, &result, &adoption.application).await?;
-    app.output.print_note("\nThe key has not changed. Restart the application like this, with its own variable for `API_KEY`:\n");
+    let variable = if kind.key_variables().is_some() { "" } else { ", with its own variable for `API_KEY`" };
+    app.output
+        .print_note(&format!("\nThe key has not changed. Restart the application like this{variable}:\n"));
     app.output.print_text(&result, &format!("  {}\n", result.command))?;
     application::print_command_notes(app, &adoption.application);
     app.output.print_note(&format!(
@@ -133,8 +135,10 @@ fn complete_target(
         }
     }
     // If all secrets are optional, they are alternatives, and the first is the usual one.
+    // A built-in kind falls back to the node's own credentials instead.
+    let has_alternatives = !kind.needs_access() && !provider_sdk::is_builtin_kind(kind.name);
     let usual =
-        kind.access.first().filter(|_| access.is_empty() && !kind.needs_access() && can_prompt(&app.output));
+        kind.access.first().filter(|_| access.is_empty() && has_alternatives && can_prompt(&app.output));
     for secret @ &Param { name, help, .. } in kind.access.iter().filter(is_required).chain(usual) {
         if access.contains_key(name) {
             continue;

@@ -207,6 +207,13 @@ impl<'a> UndoRun<'a> {
     async fn read_login(&self) -> Result<Login, CommandError> {
         let secret =
             self.client.get_secret(v1::GetSecretRequest { credential: self.args.name.clone() }).await?;
+        // The id of a key has changed with each rotation, so the file has both.
+        if let Some(variables) = self.plan.key_variables()
+            && let Some(key) = secret.secrets.get(variables.field)
+        {
+            let lines = format!("{}={}\n{}={key}", variables.id, secret.username, variables.secret);
+            return Ok(Login::new(secret.username, SecretString::from(lines)));
+        }
         if secret.password.is_empty() || secret.secrets.keys().any(|field| field != "password") {
             let name = &self.args.name;
             return Err(CommandError::refused(
@@ -378,7 +385,7 @@ impl<'a> UndoRun<'a> {
             })?;
         }
         if is_read_from_revolve {
-            self.explain_next_start();
+            self.explain_next_start(&login);
             if !self.args.yes && can_prompt(&self.app.output) {
                 questions::ask(self.app, "Press Enter to remove the rest: ")?;
             }
@@ -386,16 +393,21 @@ impl<'a> UndoRun<'a> {
         Ok(login)
     }
 
-    fn explain_next_start(&self) {
+    fn explain_next_start(&self, login: &Login) {
         let (output, user, file) =
-            (&self.app.output, escape_line(&self.plan.user), self.password_file.display());
+            (&self.app.output, escape_line(&login.principal), self.password_file.display());
+        let login = if self.plan.key_variables().is_some() {
+            "the key id and its secret".to_owned()
+        } else {
+            format!("the user `{user}` and the password")
+        };
         let settings = if self.variables.is_empty() {
             String::new()
         } else {
             format!(" ({})", self.variables.join(", "))
         };
         output.print_note(&format!(
-            "\nPut the user `{user}` and the password from `{file}` into the application's own settings{}.",
+            "\nPut {login} from `{file}` into the application's own settings{}.",
             escape_line(&settings)
         ));
         if let Some(remaining) = &self.remaining {

@@ -1,14 +1,16 @@
 //! Parameters, credentials and client configuration that the AWS kinds share.
 
+mod credentials;
 mod error;
-mod signed;
 mod transport;
 
 use std::time::Duration;
 
+use aws_auth::AwsRole;
 use aws_config::{BehaviorVersion, Region, SdkConfig, retry::RetryConfig, timeout::TimeoutConfig};
 use aws_sdk_secretsmanager::config::{Credentials, SharedCredentialsProvider};
-pub use error::{classify_error, classify_error_code, has_error_code};
+pub use credentials::load_credentials;
+pub use error::{classify_error, has_error_code};
 use provider_sdk::{
     Fault, Material,
     http::{OutboundHttpClient, check_url},
@@ -16,13 +18,24 @@ use provider_sdk::{
 };
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
-pub use signed::{SignedRequest, load_credentials};
 
 pub const REGION: Param = Param::required("region", ParamType::Text, "AWS region, such as `eu-west-1`");
 pub const ENDPOINT_URL: Param = Param::optional(
     "endpoint_url",
     ParamType::Text,
     "overrides the region's endpoint; `http` only for a loopback host",
+);
+pub const ROLE_ARN: Param = Param::optional(
+    provider_sdk::params::ROLE_PARAM,
+    ParamType::Text,
+    "role to assume, as for another account; only an admin may set it",
+);
+pub const EXTERNAL_ID: Param =
+    Param::optional("external_id", ParamType::Text, "the external id that the role's trust policy requires");
+pub const STS_URL: Param = Param::optional(
+    "sts_url",
+    ParamType::Text,
+    "overrides the region's endpoint of STS, where the role is assumed",
 );
 pub const CONNECT_TIMEOUT: Param =
     Param::default("connect_timeout", ParamType::Duration, "5s", "connection timeout");
@@ -47,15 +60,20 @@ const SESSION_TOKEN: &str = "session_token";
 pub struct AwsSettings {
     region: String,
     endpoint_url: Option<String>,
+    role: Option<AwsRole>,
+    sts_url: Option<String>,
     connect_timeout: Duration,
-    operation_timeout: Duration,
+    pub operation_timeout: Duration,
 }
 
 impl AwsSettings {
     pub fn read(params: Params<'_>) -> Result<Self, ParamError> {
         let endpoint_url = params.text("endpoint_url")?;
-        if let Some(url) = endpoint_url {
-            check_url(url).map_err(|reason| ParamError::invalid("endpoint_url", reason))?;
+        for name in ["endpoint_url", "sts_url"] {
+            params
+                .text(name)?
+                .map_or(Ok(()), check_url)
+                .map_err(|reason| ParamError::invalid(name, reason))?;
         }
         let region = params.required("region")?;
         if !region.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-') {
@@ -64,7 +82,15 @@ impl AwsSettings {
                 format!("`{region}` is not a region such as `eu-west-1`"),
             ));
         }
+        let role = AwsRole::new(
+            params.text(ROLE_ARN.name)?,
+            params.text("external_id")?,
+            region,
+            params.text("sts_url")?,
+        );
         Ok(Self {
+            role: role.map_err(|error| ParamError::invalid(error.name, error.reason))?,
+            sts_url: params.text("sts_url")?.map(str::to_owned),
             region: region.to_owned(),
             endpoint_url: endpoint_url.map(str::to_owned),
             connect_timeout: params.duration("connect_timeout")?,
@@ -77,6 +103,11 @@ impl AwsSettings {
         self.endpoint_url.as_deref()
     }
 
+    /// Where access keys are tested, unless that is the region's endpoint.
+    pub fn key_test_url(&self) -> Option<String> {
+        self.sts_url.clone().or_else(|| self.endpoint_url.clone()).or_else(aws_auth::ambient_sts_url)
+    }
+
     pub fn region(&self) -> &str {
         &self.region
     }
@@ -86,10 +117,20 @@ impl AwsSettings {
         transport::proxied_client(self.connect_timeout)
     }
 
+    /// Like [`Self::sdk_config_without_role`], and then assumes the role.
+    pub async fn sdk_config(&self, access: Option<AwsCredentials>) -> SdkConfig {
+        let config = self.sdk_config_without_role(access).await;
+        let Some((role, source)) = self.role.clone().zip(config.credentials_provider()) else {
+            return config;
+        };
+        let provider = credentials::RoleCredentials { role, source, http: self.http_client() };
+        config.into_builder().credentials_provider(SharedCredentialsProvider::new(provider)).build()
+    }
+
     /// Uses the given credentials, or else ambient ones: environment, profile, container or instance role. Each client
     /// sets its own endpoint, because the environment may name one per service. Retries are off: the model counts
     /// attempts.
-    pub async fn sdk_config(&self, access: Option<AwsCredentials>) -> SdkConfig {
+    pub async fn sdk_config_without_role(&self, access: Option<AwsCredentials>) -> SdkConfig {
         let region = Region::new(self.region.clone());
         let client = transport::custom_http_client(self.connect_timeout, self.operation_timeout);
         let mut builder = match access {

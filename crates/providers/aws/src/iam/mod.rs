@@ -6,7 +6,7 @@ mod endpoint;
 mod last_access;
 mod query;
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use async_trait::async_trait;
 use aws_sdk_sts::{
@@ -18,11 +18,12 @@ use provider_sdk::{
     KeyIssuer, KeyRules, KindDocs, Login, LoginActivity, Material, NodeSettings, PreflightIssue, Probe,
     Provider, Requirements, RetireRequest, RightsComparison, TargetAddress, TemporaryUser, TemporaryUsers,
     ValueOrigin, Verification,
-    params::{KindDescription, ParamError, Params},
+    key_ring::InvalidValueError,
+    params::{KindDescription, Param, ParamError, ParamType, Params},
     provider,
-    target::{AccountNameError, StrategyError, TargetKind, invalid_target_fault},
+    target::{AccountNameError, KeyVariables, StrategyError, TargetKind, invalid_target_fault},
 };
-use secrecy::SecretString;
+use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 use tokio::sync::OnceCell;
 use types::{
@@ -42,7 +43,27 @@ use crate::{
 static DESCRIPTION: KindDescription = KindDescription {
     name: "aws-iam",
     about: "access keys of AWS IAM users",
-    params: &[client::REGION, client::ENDPOINT_URL, client::CONNECT_TIMEOUT, client::OPERATION_TIMEOUT],
+    params: &[
+        client::REGION,
+        client::ENDPOINT_URL,
+        client::ROLE_ARN,
+        client::EXTERNAL_ID,
+        client::STS_URL,
+        client::CONNECT_TIMEOUT,
+        client::OPERATION_TIMEOUT,
+        Param::default(
+            "propagation_delay",
+            ParamType::Duration,
+            "1m",
+            "the longest time until a new key works and a deleted one is refused",
+        ),
+        Param::default(
+            "last_use_delay",
+            ParamType::Text,
+            "20m",
+            "the longest time until AWS reports a use of a key; at most `4h`",
+        ),
+    ],
     access: client::ACCESS,
     is_open: false,
 };
@@ -51,6 +72,8 @@ static DESCRIPTION: KindDescription = KindDescription {
 const MAX_KEYS_PER_USER: usize = 2;
 /// AWS only records the first use of a key within this interval (IAM User Guide, credential reports).
 const LAST_USED_GRANULARITY: Span = Span::minutes(15);
+const SECRET_CHARS: usize = 40;
+const MAX_LAST_USE_DELAY: Duration = Duration::from_secs(4 * 3_600);
 /// STS error codes for a key that is not accepted.
 const INVALID_KEY_CODES: [&str; 2] = ["InvalidClientTokenId", "SignatureDoesNotMatch"];
 /// Message prefixes of a `SignatureDoesNotMatch` that is caused by clock skew and says nothing about the key.
@@ -73,6 +96,7 @@ impl TargetKind for AwsIam {
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {
         parse_settings(target)?;
+        parse_delays(target)?;
         match target.break_glass_roles.iter().find(|group| !is_iam_name(group)) {
             None => Ok(()),
             Some(group) => {
@@ -98,8 +122,34 @@ impl TargetKind for AwsIam {
         Capabilities { origin: ValueOrigin::Issued, distinguishes_sessions: true, expires_users: true }
     }
 
-    fn key_rules(&self, _: &Target) -> KeyRules {
-        KeyRules { has_id_as_username: true, ..KeyRules::default() }
+    fn key_rules(&self, target: &Target) -> KeyRules {
+        KeyRules {
+            has_id_as_username: true,
+            max_keys: Some(MAX_KEYS_PER_USER),
+            ..parse_delays(target).unwrap_or_default()
+        }
+    }
+
+    fn key_variables(&self) -> Option<KeyVariables> {
+        Some(KeyVariables {
+            id: "AWS_ACCESS_KEY_ID",
+            secret: "AWS_SECRET_ACCESS_KEY",
+            field: SECRET_ACCESS_KEY,
+        })
+    }
+
+    /// Finds the secret in any of the files in which AWS's console and tools save a key. Its id is looked up at IAM.
+    fn import_value(&self, _: &Target, text: &SecretString) -> Result<Material, InvalidValueError> {
+        let words = text.expose_secret().split(|c: char| !c.is_ascii_alphanumeric() && !"/+".contains(c));
+        match Vec::from_iter(words.filter(|word| word.len() == SECRET_CHARS).collect::<BTreeSet<_>>())[..] {
+            [secret] => Ok(Material::new([(SECRET_ACCESS_KEY.to_owned(), secret.into())])),
+            [] => Err(InvalidValueError::new(format!(
+                "it has no secret access key, which has {SECRET_CHARS} characters"
+            ))),
+            _ => {
+                Err(InvalidValueError::new("it has several secret access keys: give only that of this user"))
+            }
+        }
     }
 
     fn address(&self, _: &Target) -> Result<TargetAddress, ParamError> {
@@ -119,7 +169,8 @@ impl TargetKind for AwsIam {
     ) -> Result<Box<dyn Provider>, Fault> {
         let settings = parse_settings(target).map_err(|error| invalid_target_fault(target, &error))?;
         let access = AwsCredentials::from_material(&access)?;
-        Ok(Box::new(IamProvider { settings, access, client: OnceCell::new() }))
+        let last_use_granularity = LAST_USED_GRANULARITY.min(self.key_rules(target).last_use_delay);
+        Ok(Box::new(IamProvider { last_use_granularity, settings, access, client: OnceCell::new() }))
     }
 }
 
@@ -133,7 +184,26 @@ fn parse_settings(target: &Target) -> Result<AwsSettings, ParamError> {
     AwsSettings::read(Params::read(&target.params, &DESCRIPTION)?)
 }
 
+fn parse_delays(target: &Target) -> Result<KeyRules, ParamError> {
+    let params = Params::read(&target.params, &DESCRIPTION)?;
+    let to_span = |delay: Duration| Span(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
+    let propagation = to_span(params.duration("propagation_delay")?);
+    let last_use = humantime::parse_duration(params.required("last_use_delay")?)
+        .ok()
+        .filter(|it| *it <= MAX_LAST_USE_DELAY);
+    let last_use =
+        last_use.ok_or_else(|| ParamError::invalid("last_use_delay", "write a duration of at most `4h`"))?;
+    Ok(KeyRules {
+        usable_after: propagation,
+        refused_after: propagation,
+        last_use_delay: to_span(last_use),
+        ..KeyRules::default()
+    })
+}
+
 struct IamProvider {
+    /// A use within this time after the recorded one may go unrecorded.
+    last_use_granularity: Span,
     settings: AwsSettings,
     access: Option<AwsCredentials>,
     /// Created on first use, because that fetches the credentials of a role.
@@ -173,11 +243,11 @@ impl IamProvider {
     /// Tests credentials with STS `GetCallerIdentity`, which needs no permissions.
     async fn get_caller_identity(
         &self,
-        access: Option<AwsCredentials>,
+        config: aws_config::SdkConfig,
     ) -> Result<(), SdkError<GetCallerIdentityError>> {
-        let mut builder = sts_config::Builder::from(&self.settings.sdk_config(access).await);
-        if let Some(url) = self.settings.endpoint_url() {
-            builder.set_endpoint_url(Some(url.to_owned()));
+        let mut builder = sts_config::Builder::from(&config);
+        if let Some(url) = self.settings.key_test_url() {
+            builder.set_endpoint_url(Some(url));
         }
         StsClient::from_conf(builder.build()).get_caller_identity().send().await.map(drop)
     }
@@ -213,7 +283,7 @@ impl Provider for IamProvider {
         let mut issues = Vec::new();
         let users = requirements.strategy.map(Strategy::usernames).unwrap_or_default();
         if users.is_empty() {
-            self.get_caller_identity(self.access.clone())
+            self.get_caller_identity(self.settings.sdk_config(self.access.clone()).await)
                 .await
                 .map_err(|error| client::classify_error(&error))?;
         }
@@ -239,7 +309,7 @@ impl Provider for IamProvider {
             return self.probe_login_profile(login).await;
         }
         let key = AwsCredentials::new(&login.principal, login.material.get(SECRET_ACCESS_KEY));
-        let result = self.get_caller_identity(Some(key)).await;
+        let result = self.get_caller_identity(self.settings.sdk_config_without_role(Some(key)).await).await;
         let Err(error) = result else { return Probe::Live };
         let fault = client::classify_error(&error);
         let message = error.as_service_error().and_then(|error| error.meta().message()).unwrap_or_default();
@@ -384,7 +454,7 @@ impl Inspector for IamProvider {
                 "{} in {}, last at {last_used_at}",
                 last_use.service_name, last_use.region
             ))
-        } else if last_used_at.plus(LAST_USED_GRANULARITY) > since {
+        } else if last_used_at.plus(self.last_use_granularity) > since {
             LoginActivity::Unsupported
         } else {
             LoginActivity::Idle

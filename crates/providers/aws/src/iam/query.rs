@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use aws_auth::{SignedRequest, encode_form, parse_xml_error, parse_xml_result};
 use aws_config::SdkConfig;
 use aws_sdk_secretsmanager::config::Credentials;
 use provider_sdk::{
@@ -12,7 +13,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use tokio::sync::Mutex;
 
 use super::endpoint::IamEndpoint;
-use crate::client::{AwsCredentials, AwsSettings, SignedRequest, classify_error_code, load_credentials};
+use crate::client::{AwsCredentials, AwsSettings, load_credentials};
 
 const API_VERSION: &str = "2010-05-08";
 /// IAM's error code for a user, key or other entity that does not exist.
@@ -46,14 +47,7 @@ pub(super) struct XmlList<T> {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct ErrorResponse {
-    error: ErrorDetails,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
 pub(super) struct ErrorDetails {
-    code: Option<String>,
     pub message: Option<String>,
 }
 
@@ -81,21 +75,12 @@ impl IamClient {
         action: &str,
         fields: Fields<'_>,
     ) -> Result<T, IamError> {
-        let response = self.send(action, fields).await?;
-        // The deserializer reads the first element, and its error could quote a secret.
-        let text = std::str::from_utf8(&response.body).unwrap_or_default();
-        let result = text.find(&format!("<{action}Result")).map(|start| &text[start..]);
-        result.and_then(|result| quick_xml::de::from_str(result).ok()).ok_or_else(|| {
-            Fault { effect: Effect::Unknown, ..Fault::retryable("failed to parse the response from AWS") }
-                .into()
-        })
+        Ok(parse_xml_result(&self.send(action, fields).await?, action)?)
     }
 
     async fn send(&self, action: &str, fields: Fields<'_>) -> Result<ParsedResponse, IamError> {
         let form = [&[("Action", action), ("Version", API_VERSION)], fields].concat();
-        let body = serde_urlencoded::to_string(form).expect("pairs of text always encode");
-        // Escape as RFC 3986 and AWS's own clients do, because a server may encode the form again to check the signature.
-        let body = body.replace('+', "%20").replace('*', "%2A").replace("%7E", "~");
+        let body = encode_form(&form);
         let request = SignedRequest {
             service: "iam",
             region: self.endpoint.region,
@@ -104,7 +89,8 @@ impl IamClient {
             body,
         };
         let http = self.http.as_ref().map_err(Fault::clone)?;
-        let response = request.send(http, &self.settings, self.current_credentials().await?).await;
+        let response =
+            request.send(http, self.settings.operation_timeout, self.current_credentials().await?).await;
         // IAM was reached if only the response is lost.
         let response = response.map_err(|fault| match fault.effect == Effect::Unknown {
             true => Fault { effect: Effect::Unknown, ..Fault::retryable(fault.message) },
@@ -113,10 +99,7 @@ impl IamClient {
         if response.status.is_success() {
             return Ok(response);
         }
-        let parsed = quick_xml::de::from_str::<ErrorResponse>(&String::from_utf8_lossy(&response.body));
-        let (code, message) = parsed.map_or((None, None), |it| (it.error.code, it.error.message));
-        let fault =
-            classify_error_code(code.as_deref(), message.as_deref(), response.status.is_server_error());
+        let (code, fault) = parse_xml_error(&response);
         Err(IamError { code, fault })
     }
 

@@ -22,7 +22,7 @@ use model::{
         provenance::OPERATOR_PATHS_LABEL,
     },
 };
-use provider_sdk::{store, target};
+use provider_sdk::{params::ROLE_PARAM, store, target};
 
 use super::{
     PlannedChange, SuppliedSecret,
@@ -115,6 +115,7 @@ impl<'a> Operator<'a> {
         (is_proven || state.target_operator(name) == Some(&self.principal))
             && !is_rotated
             && !uses_ambient_credentials(Address::Target(target))
+            && !assumes_role(Address::Target(target))
     }
 
     fn controls_store(&self, state: &State, name: &StoreName) -> bool {
@@ -123,6 +124,7 @@ impl<'a> Operator<'a> {
             && self.planned_on.stores().get(name).is_some_and(|compared| compared.access == store.access);
         (is_proven || state.store_operator(name) == Some(&self.principal))
             && !uses_ambient_credentials(Address::Store(store))
+            && !assumes_role(Address::Store(store))
     }
 
     fn has_proof(&self, kind: Kind, name: &str) -> bool {
@@ -136,6 +138,7 @@ enum Reason {
     /// Supplying the current secret of this resource would do too.
     Unproven(&'static str, String),
     AmbientCredentials,
+    AssumedRole,
     PathNotOffered,
     Reserved,
     OwnToken,
@@ -152,6 +155,9 @@ impl Reason {
             }
             Self::AmbientCredentials => {
                 format!("{kind} `{name}` would use the node's own credentials or programs: {advice}")
+            }
+            Self::AssumedRole => {
+                format!("{kind} `{name}` would assume the role in its `{ROLE_PARAM}`: {advice}")
             }
             Self::PathNotOffered => format!(
                 "{route}, which no admin has provided for that: {advice}, or apply the store with this path in its \
@@ -221,6 +227,7 @@ impl Step<'_> {
         ends_access_for: bool,
     ) -> Result<(), Reason> {
         let (kind, name) = route.object();
+        require(!assumes_role(address), Reason::AssumedRole)?;
         require(!uses_ambient_credentials(address), Reason::AmbientCredentials)?;
         require(!self.before.reservations().contains(&format!("{kind}/{name}")), Reason::Reserved)?;
         require(!ends_access_for, Reason::AdminOnly)
@@ -314,6 +321,11 @@ impl Step<'_> {
 pub(super) fn can_test_values(state: &State, credential: &Credential) -> bool {
     let profile = state.targets().get(&credential.target).map(|target| target.profile());
     profile.is_some_and(|profile| !profile.has_key_ring && !profile.is_manual)
+}
+
+fn assumes_role(address: Address<'_>) -> bool {
+    matches!(address, Address::Target(target) if target.params.contains_key(ROLE_PARAM))
+        || matches!(address, Address::Store(store) if store.params.contains_key(ROLE_PARAM))
 }
 
 fn uses_ambient_credentials(address: Address<'_>) -> bool {

@@ -1,23 +1,18 @@
 //! Requests that are signed without a service's SDK. The SDKs of IAM and KMS take minutes to compile, for a few calls.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use aws_config::SdkConfig;
-use aws_sdk_secretsmanager::{
-    config::{Credentials, ProvideCredentials as _},
-    error::DisplayErrorContext,
-};
+use aws_credential_types::Credentials;
 use aws_sigv4::{
     http_request::{SignableBody, SignableRequest, SigningSettings, sign},
     sign::v4,
 };
 use provider_sdk::{
-    Fault,
-    http::{OutboundHttpClient, ParsedResponse, one_line_excerpt},
+    Effect, Fault,
+    http::{OutboundHttpClient, ParsedResponse},
 };
 use reqwest::Method;
-
-use super::AwsSettings;
+use serde::de::DeserializeOwned;
 
 /// A `POST` request to a service of AWS.
 pub struct SignedRequest<'a> {
@@ -29,11 +24,11 @@ pub struct SignedRequest<'a> {
 }
 
 impl SignedRequest<'_> {
-    /// Returns the response, whatever its status. `http` is the client of [`AwsSettings::http_client`].
+    /// Returns the response, whatever its status.
     pub async fn send(
         self,
         http: &OutboundHttpClient,
-        settings: &AwsSettings,
+        timeout: Duration,
         credentials: Credentials,
     ) -> Result<ParsedResponse, Fault> {
         let unsigned = || Fault::permanent("failed to sign the request to AWS");
@@ -51,7 +46,7 @@ impl SignedRequest<'_> {
         let signed = signable.and_then(|signable| sign(signable, &signing.into())).map_err(|_| unsigned())?;
         let (signature, _) = signed.into_parts();
 
-        let mut builder = http.request(Method::POST, self.url).timeout(settings.operation_timeout);
+        let mut builder = http.request(Method::POST, self.url).timeout(timeout);
         for (name, value) in self.headers.iter().copied().chain(signature.headers()) {
             builder = builder.header(name, value);
         }
@@ -59,12 +54,26 @@ impl SignedRequest<'_> {
     }
 }
 
-/// A failure counts as temporary, because an instance's role may not be available yet at boot.
-pub async fn load_credentials(settings: &AwsSettings, config: &SdkConfig) -> Result<Credentials, Fault> {
-    let missing = |cause: String| Fault::unreachable(format!("found no AWS credentials: {cause}"));
-    let provider = config.credentials_provider().ok_or_else(|| missing("there is no provider".to_owned()))?;
-    let credentials = tokio::time::timeout(settings.operation_timeout, provider.provide_credentials()).await;
-    let credentials =
-        credentials.map_err(|_| missing("their provider did not respond in time".to_owned()))?;
-    credentials.map_err(|error| missing(one_line_excerpt(&DisplayErrorContext(error).to_string())))
+#[must_use]
+pub fn regional_endpoint(service: &str, region: &str) -> String {
+    let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
+    format!("https://{service}.{region}.amazonaws.com{suffix}/")
+}
+
+/// Escapes as RFC 3986 and AWS's own clients do, because a server may encode the form again to check the signature.
+#[must_use]
+pub fn encode_form(fields: &[(&str, &str)]) -> String {
+    let form = serde_urlencoded::to_string(fields).unwrap_or_default();
+    form.replace('+', "%20").replace('*', "%2A").replace("%7E", "~")
+}
+
+/// Reads the result of an action of IAM or STS.
+pub fn parse_xml_result<T: DeserializeOwned>(response: &ParsedResponse, action: &str) -> Result<T, Fault> {
+    // The deserializer reads the first element, and its error could quote a secret.
+    let text = std::str::from_utf8(&response.body).unwrap_or_default();
+    let result = text.find(&format!("<{action}Result")).map(|start| &text[start..]);
+    result.and_then(|result| quick_xml::de::from_str(result).ok()).ok_or_else(|| Fault {
+        effect: Effect::Unknown,
+        ..Fault::retryable("failed to parse the response from AWS")
+    })
 }
