@@ -39,10 +39,10 @@ jobs:
 
   # This job restores no cache, so that the published files depend only on the tagged source.
   package:
-    name: Build the packages
+    name: Build the packages for x86-64 and arm64
     needs: version
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 240
     container:
       # The binary must run with the glibc of Debian 12.
       image: rust:1.95-bookworm
@@ -75,7 +75,7 @@ jobs:
           if-no-files-found: error
           retention-days: 7
 
-  # This is the only job that may write to the repository, and it runs none of the repository's code.
+  # This is the only job that may write to the repository or sign, and it runs none of the repository's code.
   draft:
     name: Create the draft release
     needs: [test, package]
@@ -83,6 +83,7 @@ jobs:
     timeout-minutes: 15
     permissions:
       contents: write
+      id-token: write
     steps:
       - uses: actions/download-artifact@v7
         with:
@@ -94,6 +95,13 @@ jobs:
       - name: Verify the checksums
         working-directory: packages
         run: sha256sum --check SHA256SUMS
+      - uses: sigstore/cosign-installer@v4.0.0
+      - name: Sign the checksums, the SBOM and the images
+        working-directory: packages
+        run: |
+          for file in SHA256SUMS *.cdx.json *-image*.tar; do
+            cosign sign-blob --yes --bundle "$file.sigstore.json" "$file"
+          done
       - name: Attach the packages to a draft
         env:
           GH_TOKEN: ${{ github.token }}

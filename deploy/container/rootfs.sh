@@ -10,11 +10,19 @@ mkdir -p "$root/usr/bin" "$root/etc/ssl/certs" "$root/etc/revolve" "$root/var/li
 cp "$program" "$root/usr/bin/revolve"
 chmod 0755 "$root/usr/bin/revolve"
 
-# `libc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x…)`, and the loader: `/lib64/ld-linux-x86-64.so.2 (0x…)`.
-ldd "$program" | sed -n 's/^\t\(.* => \)\{0,1\}\(\/[^ ]*\) (.*$/\2/p' | while read -r library; do
-    mkdir -p "$root$(dirname "$library")"
-    cp -L "$library" "$root$library"
-done
+if [ "$(uname -m)" != aarch64 ] && [ "$(od -An -j18 -N1 -tu1 "$program" | tr -d ' ')" = 183 ]; then
+    # A program that was cross-compiled for arm64 gets the libraries of Debian's cross compiler.
+    install -D -t "$root/lib" /usr/aarch64-linux-gnu/lib/ld-linux-aarch64.so.1
+    aarch64-linux-gnu-objdump --private-headers "$program" | sed -n 's/^ *NEEDED *//p' | while read -r library; do
+        install -D -t "$root/lib/aarch64-linux-gnu" "/usr/aarch64-linux-gnu/lib/$library"
+    done
+else
+    # `libc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x…)`, and the loader: `/lib64/ld-linux-x86-64.so.2 (0x…)`.
+    ldd "$program" | sed -n 's/^\t\(.* => \)\{0,1\}\(\/[^ ]*\) (.*$/\2/p' | while read -r library; do
+        mkdir -p "$root$(dirname "$library")"
+        cp -L "$library" "$root$library"
+    done
+fi
 
 install -D -m 0644 "$(dirname "$0")/../../LICENSE" "$root/usr/share/doc/revolve/copyright"
 cp -L /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs/ca-certificates.crt"

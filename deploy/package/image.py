@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from release import DEPLOY, Release, run, write
+from release import AMD64, DEPLOY, Release, run, write
 
 
 def pack(release: Release) -> None:
@@ -20,9 +20,11 @@ def pack(release: Release) -> None:
         "source": release.addresses.repository,
     }
     options = [f"--label=org.opencontainers.image.{key}={value}" for key, value in labels.items() if value]
+    options.append(f"--platform=linux/{release.architecture.debian}")
     build(podman, release.program, work, [f"--tag={name}", f"--timestamp={release.committed_at}", *options])
     # Not compressed: the podman of Debian 12 cannot load it with gzip.
-    archive = release.out / f"revolve-{release.version}-image.tar"
+    suffix = "" if release.architecture == AMD64 else f"-{release.architecture.debian}"
+    archive = release.out / f"revolve-{release.version}-image{suffix}.tar"
     run(*podman, "save", "--output", archive, name)
     # Some of its files belong to the user of the image, and only podman may remove those.
     run(*podman, "rmi", name)

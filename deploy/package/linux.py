@@ -8,7 +8,7 @@ from pathlib import Path
 from release import DEPLOY, ROOT, SUMMARY, PackError, Release, run, write
 
 BOOKWORM_GLIBC = (2, 36)
-LIBRARIES = {"libc.so.6", "libm.so.6", "libgcc_s.so.1", "ld-linux-x86-64.so.2"}
+LIBRARIES = {"libc.so.6", "libm.so.6", "libgcc_s.so.1"}
 COMPLETIONS = {
     "bash": "bash-completion/completions/revolve",
     "fish": "fish/vendor_completions.d/revolve.fish",
@@ -18,7 +18,7 @@ COMPLETIONS = {
 
 def lay_out(release: Release, deploy: Path) -> Path:
     """Return a folder with what belongs under /usr."""
-    files = release.work / f"revolve-{release.version}-x86_64-linux"
+    files = release.work / _folder_name(release)
     write(files / "bin/revolve", release.program.read_bytes(), 0o755)
     for unit in [*deploy.glob("systemd/*.service"), *deploy.glob("systemd/*.timer")]:
         write(files / "lib/systemd/system" / unit.name, unit.read_text())
@@ -36,6 +36,13 @@ def lay_out(release: Release, deploy: Path) -> Path:
     return files
 
 
+def lay_out_like(release: Release, native: Path) -> Path:
+    """Return a copy of the files in `native` with the program of another architecture, which cannot run here."""
+    files = shutil.copytree(native, release.work / _folder_name(release))
+    write(files / "bin/revolve", release.program.read_bytes(), 0o755)
+    return files
+
+
 def tar(release: Release, files: Path) -> None:
     """Make the archive."""
     release.archive(files)
@@ -50,10 +57,10 @@ def deb(release: Release, files: Path) -> None:
     fields = {
         "Package": "revolve",
         "Version": f"{release.version}-{release.revision}",
-        "Architecture": "amd64",
+        "Architecture": release.architecture.debian,
         "Maintainer": release.addresses.maintainer,
         "Installed-Size": run("du", "-sk", "--apparent-size", root).split()[0],
-        "Depends": f"libc6 (>= {_glibc(release.program)}), libgcc-s1, ca-certificates, systemd | systemd-sysusers",
+        "Depends": f"libc6 (>= {_glibc(release)}), libgcc-s1, ca-certificates, systemd | systemd-sysusers",
         "Section": "admin",
         "Priority": "optional",
         "Homepage": release.addresses.repository,
@@ -63,7 +70,7 @@ def deb(release: Release, files: Path) -> None:
     for name in ("postinst", "prerm", "postrm"):
         write(root / "DEBIAN" / name, (DEPLOY / "package/debian" / name).read_text(), 0o755)
     compression = ["-Zzstd", "-z1"] if release.quick else ["-Zxz"]
-    package = release.out / f"revolve_{release.version}_amd64.deb"
+    package = release.out / f"revolve_{release.version}_{release.architecture.debian}.deb"
     run("dpkg-deb", "--root-owner-group", *compression, "--build", root, package)
 
 
@@ -81,19 +88,24 @@ def rpm(release: Release, files: Path) -> None:
         "revolve_summary": SUMMARY,
         "revolve_url": release.addresses.repository,
         "revolve_maintainer": release.addresses.maintainer,
-        "revolve_glibc": _glibc(release.program),
+        "revolve_glibc": _glibc(release),
         "revolve_files": files,
     }
     defined = [f"--define={name} {value}" for name, value in macros.items() if value]
     run("rpmbuild", "-bb", *defined, DEPLOY / "package/revolve.spec")
 
 
-def _glibc(program: Path) -> str:
-    """Return the oldest glibc that runs `program`, and refuse a program that Debian 12 does not run."""
-    headers = run("objdump", "--private-headers", program)
-    if "elf64-x86-64" not in headers:
-        raise PackError("the program is not for x86-64")
-    if others := set(re.findall(r"NEEDED\s+(\S+)", headers)) - LIBRARIES:
+def _folder_name(release: Release) -> str:
+    return f"revolve-{release.version}-{release.architecture.gnu}-linux"
+
+
+def _glibc(release: Release) -> str:
+    """Return the oldest glibc that runs the program, and refuse a program that Debian 12 does not run."""
+    architecture = release.architecture
+    headers = run(architecture.tool("objdump"), "--private-headers", release.program)
+    if architecture.elf not in headers:
+        raise PackError(f"the program is not for {architecture.debian}")
+    if others := set(re.findall(r"NEEDED\s+(\S+)", headers)) - LIBRARIES - {architecture.loader}:
         raise PackError(f"the program needs libraries that the packages do not name: {sorted(others)}")
     major, minor = max((int(major), int(minor)) for major, minor in re.findall(r"GLIBC_(\d+)\.(\d+)", headers))
     if (major, minor) > BOOKWORM_GLIBC:

@@ -32,6 +32,24 @@ class Addresses:
 
 
 @dataclass(frozen=True)
+class Architecture:
+    """A processor, under the names that the formats have for it."""
+
+    debian: str
+    gnu: str
+    elf: str
+    loader: str
+
+    def tool(self, name: str) -> str:
+        """Return the program of binutils for this processor."""
+        return f"{self.gnu}-linux-gnu-{name}"
+
+
+AMD64 = Architecture("amd64", "x86_64", "elf64-x86-64", "ld-linux-x86-64.so.2")
+ARM64 = Architecture("arm64", "aarch64", "elf64-littleaarch64", "ld-linux-aarch64.so.1")
+
+
+@dataclass(frozen=True)
 class Release:
     """A program, and the folders in which it is packed."""
 
@@ -43,6 +61,7 @@ class Release:
     quick: bool
     work: Path
     out: Path
+    architecture: Architecture = AMD64
 
     @property
     def revision(self) -> str:

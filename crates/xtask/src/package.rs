@@ -11,7 +11,7 @@ use clap::Args;
 use crate::cargo::{clean_command, run_checked, test_env_dir, workspace_root};
 use crate::release;
 use crate::steps::exit_code;
-use crate::tools::catalog::{PACKAGE_VENV, PACKAGING};
+use crate::tools::catalog::{ARM64_COMPILER, PACKAGE_VENV, PACKAGING};
 use crate::tools::{self, CachedInstall};
 
 /// The packages that the test host has in addition to a minimal Debian 12.
@@ -23,6 +23,9 @@ pub struct PackageArgs {
     /// Package this binary with fast compression, instead of a release build.
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
+    /// With `--program`, also package this binary for arm64.
+    #[arg(long, value_name = "PATH", requires = "program")]
+    arm64: Option<PathBuf>,
     /// A new or empty directory [default: target/dist/VERSION, which is replaced]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -64,6 +67,10 @@ fn build_packages(package: &PackageArgs) -> Result<()> {
     let variables = tools::install(PACKAGING)?;
     let mut pack = script_command("pack.py")?;
     pack.envs(variables);
+    if package.program.is_none() || package.arm64.is_some() {
+        tools::install(ARM64_COMPILER)?;
+        pack.arg("--arm64").arg(package.arm64.clone().map_or_else(|| release::build_arm64(true), Ok)?);
+    }
     match &package.program {
         Some(program) => pack.arg("--quick").arg(program),
         None => pack.arg(release::build()?),

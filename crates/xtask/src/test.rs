@@ -27,7 +27,7 @@ use self::part::RunPart;
 use self::passed::PassedJobs;
 use self::report::TestReport;
 use self::runner::{JobRunner, TestJob};
-use self::suites::{PACKAGES, QUICK, SLIM, SUITES, Suite};
+use self::suites::{ARM64, PACKAGES, QUICK, SLIM, SUITES, Suite};
 use crate::cargo::{test_env_dir, workspace_root};
 use crate::tools::{self, InstallPlan, catalog};
 use crate::{package, verify};
@@ -210,6 +210,9 @@ fn prepare(suite: &'static Suite, thorough: bool) -> Result<PreparedSuite> {
     let mut variables = tools::prepare(&suite.tools())?;
     if suite.name == PACKAGES {
         variables.insert("REVOLVE_TEST_MACHINE", package::prepare_test_host()?.into());
+    }
+    if suite.name == ARM64 {
+        variables.insert("REVOLVE_TEST_ARM64", crate::release::build_arm64(false)?.into());
     }
     // Python packages are installed without bytecode. If the host forbids writing it, every process compiles them again.
     variables.insert("PYTHONDONTWRITEBYTECODE", "".into());

@@ -136,10 +136,14 @@ pub const SUITES: &[Suite] = &[
           tools::OTHER_DIRECTORIES, tools::NEWEST_PGBOUNCER],
         "Replicas, clusters, Active Directory, 389 Directory Server, and PostgreSQL 13, 17 and 18"),
     Suite::new("test-tools", E2E, &[tools::POSTGRES, tools::MOTO, tools::PYTHON], "The test harness and the simulated disk"),
+    Suite::new(ARM64, &[],
+        &[tools::ARM64_COMPILER, tools::QEMU, tools::COSIGN, tools::IPROUTE, tools::LINUX_PACKAGING, &[Tool::Root("keep the tests off the network")]],
+        "The slim build for arm64 and its packages under QEMU, and the signing of a release").with_scripts(&["tests/arm64/test.sh"]),
     Suite::new(PACKAGES, &[], &[tools::PACKAGING, tools::CONTAINERS, tools::XZ, &[Tool::Releases]],
         "The .deb, the image and the Compose file, installed and run in containers").with_scripts(&["tests/packages/test.sh"]),
 ];
 
+pub const ARM64: &str = "arm64";
 pub const PACKAGES: &str = "packages";
 
 impl Suite {

@@ -405,6 +405,19 @@ pub const PACKAGING: Tools = &[
     MAVEN,
     GO,
 ];
+/// What builds the archive, the .deb and the image.
+pub const LINUX_PACKAGING: Tools =
+    &[PACKAGING[0], PACKAGING[1], program("podman", "podman"), program("runc", "runc")];
+pub const ARM64_COMPILER: Tools = &[
+    program("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu"),
+    program("/usr/aarch64-linux-gnu/include/stdio.h", "libc6-dev-arm64-cross"),
+];
+pub const QEMU: Tools = &[program("qemu-aarch64", "qemu-user")];
+pub const COSIGN: Tools = &[Tool::Conda(
+    "REVOLVE_TEST_COSIGN",
+    &[CondaEnvironment { name: "cosign", package: "cosign=3.0" }],
+    "bin/cosign",
+)];
 /// The tools that run containers on their own network.
 pub const CONTAINERS: Tools = &[
     program("debootstrap", "debootstrap"),
