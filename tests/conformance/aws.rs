@@ -62,9 +62,9 @@ async fn iam_reports_problems_with_their_fixes_and_key_usage() {
     assert!(
         matches!(usage(Time(used.0 - 60_000)).await, LoginActivity::Active(by) if by.contains("sts in us-east-1"))
     );
-    assert_eq!(
-        usage(used.plus(Span::minutes(5))).await,
-        LoginActivity::Unsupported,
+    let soon_after = usage(used.plus(Span::minutes(5))).await;
+    assert!(
+        matches!(soon_after, LoginActivity::Active(_)),
         "IAM reports only the first of several uses in quick succession"
     );
     assert_eq!(usage(used.plus(Span::minutes(30))).await, LoginActivity::Idle);

@@ -125,6 +125,9 @@ impl KeyAdoption {
         let notes = [
             Some(schedule.as_str()),
             changes_username.then_some(id_note.as_str()),
+            (kind.key_rules(&target).last_use_delay.0 > 0).then_some(
+                "If a job that runs rarely also has this key, first set the schedule's `overlapMin` to more than its interval.",
+            ),
             has_two_users.then_some("The first rotation overwrites the password of the other account."),
         ];
         let schedule_note = Vec::from_iter(notes.into_iter().flatten()).join(" ");

@@ -72,7 +72,8 @@ struct ErrorDetails {
 pub fn parse_xml_error(response: &ParsedResponse) -> (Option<String>, Fault) {
     let parsed = quick_xml::de::from_str::<ErrorResponse>(&String::from_utf8_lossy(&response.body));
     let (code, message) = parsed.map_or((None, None), |it| (it.error.code, it.error.message));
-    let fault = classify_error_code(code.as_deref(), message.as_deref(), response.status.is_server_error());
+    let message = message.unwrap_or_else(|| format!("the response has the status {}", response.status));
+    let fault = classify_error_code(code.as_deref(), Some(&message), response.status.is_server_error());
     (code, fault)
 }
 

@@ -145,7 +145,7 @@ impl AwsRole {
                     Ok(last)
                 }
                 Some(_) | None => Err(Fault { effect: Effect::None, ..fault }
-                    .with_context(&format!("failed to assume `{}`", self.arn))),
+                    .with_context(&format!("failed to assume `{}` at STS", self.arn))),
             },
         }
     }

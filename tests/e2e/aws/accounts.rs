@@ -114,6 +114,10 @@ async fn an_access_key_is_adopted_rotated_twice_and_given_back_without_a_failed_
     let command =
         node.run(&format!("{adopt} -o json >adopted 2>log || {{ cat log; false; }}; jq -r .command adopted"));
     node.run("sed -i '/kind: Schedule/,/^---/s/^spec:/spec:\\n  policy: {overlapQuiet: 1s, ackWithin: 5s}/' deploy.yaml; revolve apply -f deploy.yaml");
+    node.assert_refused(
+        "revolve exec --credential deploy --env AWS_SECRET_ACCESS_KEY=secret_access_key -- true",
+        "AWS_ACCESS_KEY_ID=username",
+    );
     // A copy of the application that Revolve does not know still uses the first key.
     let unknown = node.spawn("unknown", &accounts.as_user("deploy", &Accounts::reader("key")));
     let command = command
@@ -189,6 +193,7 @@ async fn a_replicated_secret_is_adopted_rotated_twice_and_given_back_without_a_f
             "revolve rotation get rot-2 | grep -q 'replica in `eu-west-1` is not in sync'",
         )
         .await;
+        node.assert_refused("revolve credential check prod-shop", "replica in `eu-west-1` is not in sync");
         log_in().await;
         fs::remove_file(failure).unwrap();
         accounts.await_settled("rot-2").await;

@@ -89,6 +89,7 @@ pub async fn run(flags: &GlobalFlags, args: ExecArgs) -> Result<ExitCode, Comman
             "set `--check` to the path of a program, without arguments",
         ));
     }
+    check_key_id_is_passed(&args.env)?;
     let (mut flags, identity) = (flags.clone(), args.lease_options.identity.clone());
     if let (Some(proof), None) = (&args.proof, &args.task) {
         flags.sign_in_as_consumer(proof, identity, args.consumer.clone());
@@ -99,6 +100,21 @@ pub async fn run(flags: &GlobalFlags, args: ExecArgs) -> Result<ExitCode, Comman
     let settings = Settings::resolve(&flags)?;
     let app = App { output: Output::new(settings.format, app::now()), settings };
     app.with_renewal(run_program(&app, args, on_rotation)).await
+}
+
+/// AWS's clients would pair each new secret with the id that the program has inherited.
+fn check_key_id_is_passed(mappings: &[EnvMapping]) -> Result<(), CommandError> {
+    let source_of =
+        |variable: &str| mappings.iter().find(|it| it.variable == variable).map(|it| it.source.as_str());
+    let prefix =
+        source_of("AWS_SECRET_ACCESS_KEY").and_then(|source| source.strip_suffix("secret_access_key"));
+    match prefix {
+        Some(prefix) if source_of("AWS_ACCESS_KEY_ID").is_none() => Err(CommandError::usage(
+            "each rotation of an access key also changes its id",
+            format!("add `--env AWS_ACCESS_KEY_ID={prefix}username`"),
+        )),
+        Some(_) | None => Ok(()),
+    }
 }
 
 async fn run_program(app: &App, args: ExecArgs, on_rotation: OnRotation) -> Result<ExitCode, CommandError> {

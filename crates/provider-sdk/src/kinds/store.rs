@@ -145,7 +145,8 @@ pub trait Store: Send + Sync {
         Ok(None)
     }
 
-    /// Fails unless every copy that the store keeps for readers elsewhere has the current value.
+    /// Fails unless every copy that the store keeps for readers elsewhere has the current value. The fault is transient
+    /// while a copy is being made.
     async fn confirm_replicas(&self, _path: &str) -> Result<(), Fault> {
         Ok(())
     }

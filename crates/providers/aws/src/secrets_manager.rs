@@ -301,8 +301,11 @@ impl Store for SecretsManager {
     }
 
     async fn confirm_replicas(&self, path: &str) -> Result<(), Fault> {
-        let behind = self.describe_existing(path).await?.replicas_behind;
-        if behind.is_empty() { Ok(()) } else { Err(Fault::retryable(behind.join("; "))) }
+        let Some(stages) = self.describe(path).await?.filter(|it| !it.replicas_behind.is_empty()) else {
+            return Ok(());
+        };
+        let message = stages.replicas_behind.join("; ");
+        Err(if stages.is_replicating { Fault::retryable(message) } else { Fault::rejected(message) })
     }
 
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {

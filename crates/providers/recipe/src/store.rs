@@ -130,6 +130,11 @@ impl RecipeStore {
         if !self.holds_bundle {
             let (bundle, is_key) =
                 (bundle.keeping_address_of(None)?, bundle.templates.contains_key(entry.path));
+            if !is_key && bundle.login.password().is_empty() && !bundle.login.material.is_empty() {
+                return Err(Fault::rejected(
+                    "`format: value` holds a password, and this credential has none: use `format: bundle`",
+                ));
+            }
             return Ok(
                 if is_key { bundle.extra_keys.get(entry.path) } else { bundle.login.password() }.into()
             );

@@ -199,7 +199,14 @@ async fn check_store(
     if let Some(message) = describe_unwritten_copy(published, &bundle, &text) {
         return Ok(StoreStatus::Problem(missing_issue(message)));
     }
-    repair_drift(published, placement, tools, store.as_ref(), &stored, repair_mode).await
+    let status = repair_drift(published, placement, tools, store.as_ref(), &stored, repair_mode).await?;
+    if matches!(status, StoreStatus::InSync) {
+        match store.confirm_replicas(path).await {
+            Err(fault) if fault.class.is_transient() => notices.push(fault.message),
+            result => result?,
+        }
+    }
+    Ok(status)
 }
 
 /// Makes sure that the readers of a store get the published version, before its former logins are ended.

@@ -455,7 +455,9 @@ impl Inspector for IamProvider {
                 last_use.service_name, last_use.region
             ))
         } else if last_used_at.plus(self.last_use_granularity) > since {
-            LoginActivity::Unsupported
+            LoginActivity::Active(format!(
+                "last recorded at {last_used_at}, and AWS does not record the uses that follow soon after"
+            ))
         } else {
             LoginActivity::Idle
         })
@@ -478,6 +480,13 @@ mod tests {
     use types::target::SecretPolicy;
 
     use super::*;
+
+    #[test]
+    fn the_account_of_the_role_identifies_the_server() {
+        let key = |role: &str| target(&[("role_arn", &format!("arn:aws:iam::{role}"))], &[]).server_key();
+        assert_eq!(key("222222222222:role/a"), key("222222222222:role/b"));
+        assert_ne!(key("222222222222:role/a"), key("333333333333:role/a"));
+    }
 
     pub fn target(params: &[(&str, &str)], roles: &[&str]) -> Target {
         Target {
