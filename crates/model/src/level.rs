@@ -31,6 +31,12 @@ impl Row for FeatureLevel {
 }
 
 impl State {
+    /// Whether a missing review refuses a break-glass request at a target that does not decide this itself.
+    pub(crate) fn requires_reviews_by_default(&self) -> bool {
+        let is_always_required = (Level::THIRD..Level::SIXTH).contains(&self.level());
+        is_always_required || self.levels.get(&0).is_some_and(|row| row.requires_reviews)
+    }
+
     /// The feature level that all members of the cluster support.
     #[must_use]
     pub fn level(&self) -> Level {

@@ -136,7 +136,7 @@ impl Apply for ReviewIdentity {
         let identity = state.require_identity(&self.name)?.clone();
         let ReviewAnswers { may, when, ends, owner, used } = &self.answers;
         for (field, answer) in
-            [("permissions", may), ("usage", when), ("expiry", ends), ("owner", owner), ("last-used", used)]
+            [("may", may), ("when", when), ("ends", ends), ("owner", owner), ("used", used)]
         {
             check::required_text(field, answer, Code::ReviewIncomplete)?;
         }

@@ -78,13 +78,15 @@ impl State {
         let interrupted = Vec::from_iter(open.filter(|it| self.has_unpublished_candidate(it)).cloned());
         for mut rotation in interrupted {
             let completed = rotation.completed_stages;
+            if completed.contains(RotationStage::Rollback) {
+                continue;
+            }
             rotation.has_restored_candidate = true;
-            rotation.completed_stages = match rotation.order.next_stage(completed) {
-                _ if completed.contains(RotationStage::Rollback) => continue,
-                RotationStage::Publish => completed.without(RotationStage::Verify),
-                _ if !completed.contains(RotationStage::Install) => completed.with(RotationStage::Uncertain),
-                _ => completed,
-            };
+            if rotation.order.next_stage(completed) == RotationStage::Publish {
+                rotation.completed_stages = completed.without(RotationStage::Verify);
+            } else if !completed.contains(RotationStage::Install) {
+                rotation.completed_stages = completed.with(RotationStage::Uncertain);
+            }
             if matches!(rotation.stage, RotationStage::Install | RotationStage::Publish) {
                 rotation.progress.cancel_attempt();
                 rotation.stage = rotation.order.next_stage(rotation.completed_stages);

@@ -177,19 +177,20 @@ async fn test_passwords(
             if matches!(probe, Probe::Unknown(_)) {
                 probe = provider.probe(&version.login).await;
             }
-            match probe {
-                Probe::Unknown(fault) => comparison.changes.push(AccessChange {
+            if let Probe::Unknown(fault) = probe {
+                comparison.changes.push(AccessChange {
                     description: format!(
                         "Revolve could not test whether the password of `{login}` was changed ({})",
                         fault.message
                     ),
                     advice: format!("run `revolve credential check {name}`"),
                     beneficiaries: vec![ANYONE.to_owned()],
-                }),
-                probe => comparison.tests.push(ValueTest {
+                });
+            } else {
+                comparison.tests.push(ValueTest {
                     version: (name.clone(), version.number),
                     is_refused: matches!(probe, Probe::Refused(_)),
-                }),
+                });
             }
         }
     }

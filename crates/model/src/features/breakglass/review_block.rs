@@ -6,7 +6,6 @@ use crate::{
     State,
     apply::{join_with_spaces, refuse},
     caps,
-    level::Level,
     name::GrantId,
     process::grant::{Grant, GrantStage},
     refusal::{Code, Refusal},
@@ -22,11 +21,6 @@ impl Grant {
 }
 
 impl State {
-    pub(crate) fn requires_reviews_by_default(&self) -> bool {
-        let is_always_required = (Level::THIRD..Level::SIXTH).contains(&self.level());
-        is_always_required || self.levels.get(&0).is_some_and(|row| row.requires_reviews)
-    }
-
     #[must_use]
     pub fn requires_review(&self, target: &Target) -> bool {
         target.requires_review.unwrap_or_else(|| self.requires_reviews_by_default())

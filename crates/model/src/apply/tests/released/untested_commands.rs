@@ -27,7 +27,7 @@ pub fn history() -> Vec<StampedCommand> {
         break_glass_roles: Vec::new(),
         network: None,
         profile: None,
-        without_approver: None, requires_review: None,
+        without_approver: None,
     };
     let conditional = |request| {
         let basis = AuthorizationBasis { request, declarations: State::default().declarations_digest() };
