@@ -5,7 +5,7 @@ import os
 import subprocess
 import tarfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -41,26 +41,34 @@ def arm64(packages: Path, tmp_path_factory: pytest.TempPathFactory) -> list[str]
 
 @contextmanager
 def demo(program: Sequence[str], data: Path) -> Iterator[list[str]]:
-    """Run the demo's node until the block ends, and yield the options with which a command reaches it."""
+    """Run the demo's node without its schedule until the block ends, and yield the options that reach it."""
     options = ["--addr", "http://127.0.0.1:7800", "--token-file", str(data / "admin.token"), "--request-timeout", "1m"]
+    is_new = not data.exists()
     with subprocess.Popen([*program, "dev", "--data", data], stdout=subprocess.DEVNULL) as node:
         try:
-            deadline = time.monotonic() + TIMEOUT_S
-            while not serves(options):
-                assert node.poll() is None
-                assert time.monotonic() < deadline
-                time.sleep(0.5)
+            wait_until(node, lambda: has_rotated_by_itself(options))
+            if is_new:
+                run(*NATIVE, *options, "schedule", "pause", "demo", "--reason", "the test rotates by hand")
+            list_open = ["rotation", "list", "--credential", "demo", "--open", "-o", "name"]
+            wait_until(node, lambda: not run(*NATIVE, *options, *list_open).strip())
             yield options
         finally:
             node.terminate()
 
 
-def serves(options: Sequence[str]) -> bool:
+def wait_until(node: subprocess.Popen[bytes], condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert node.poll() is None
+        assert time.monotonic() < deadline
+        time.sleep(0.5)
+
+
+def has_rotated_by_itself(options: Sequence[str]) -> bool:
     try:
-        run(*NATIVE, *options, "secret", "get", "demo")
+        return read_secret(NATIVE, options)["version"] != 1
     except PackError:
         return False
-    return True
 
 
 def rotate(program: Sequence[str], options: Sequence[str]) -> dict[str, object]:
@@ -91,7 +99,7 @@ def test_the_demo_rotates_and_exec_passes_the_new_password(arm64: list[str], tmp
         before, after = read_secret(arm64, options), rotate(arm64, options)
         assert after["password"] != before["password"]
         passed = run(*arm64, *options, "exec", "--credential", "demo", "--", "/usr/bin/printenv", "DEMO_PASSWORD")
-        assert passed.strip() in (after["password"], read_secret(arm64, options)["password"])
+        assert passed.strip() == after["password"]
 
 
 def test_each_architecture_opens_the_data_of_the_other(arm64: list[str], tmp_path: Path) -> None:
@@ -100,8 +108,5 @@ def test_each_architecture_opens_the_data_of_the_other(arm64: list[str], tmp_pat
         with demo(program, tmp_path / "data") as options:
             if written:
                 assert read_secret(program, options) == written
-                run(*program, *options, "schedule", "resume", "demo")
-            rotate(program, options)
-            run(*program, *options, "schedule", "pause", "demo", "--reason", "the value has to stay")
-            written = read_secret(program, options)
+            written = rotate(program, options)
             run(*program, *options, "audit", "verify")

@@ -170,6 +170,12 @@ async fn try_incident(adopter: &Adopter, target: &str, application: &Application
         let is_refused = async || database.run_as(incident.closed_login, "chosen", "SELECT 1").await.is_err();
         eventually("the chosen password to be refused", WITHIN, is_refused).await;
     }
+    check_application(application, incident, user).await;
+}
+
+async fn check_application(application: &Application, incident: &Incident, user: &str) {
+    let (database, name) = (&application.database, incident.name);
+    let with_user = |text: &str| text.replace("{user}", user);
     // Only the person's own disturbance may be undone before the application is checked.
     let (before_check, after_check) =
         if incident.disturbs_application { (incident.cleanup, &[][..]) } else { (&[][..], incident.cleanup) };

@@ -253,6 +253,25 @@ async fn the_other_clients_assume_their_roles_and_only_an_admin_chooses_one() {
         );
         node.run(&with_key(kind, name, spec));
     }
+    declare_key_with_stores(&accounts);
+    for _ in 0..2 {
+        accounts.rotate("app").await;
+    }
+    node.run(
+        "revolve breakglass request --target console --role database-admins --ttl 5m --ticket INC-1 --reason test
+         revolve --token-file bob.token breakglass approve bg-1; revolve breakglass reveal bg-1; revolve breakglass end bg-1 --reason done --yes",
+    );
+    node.run_until_success("revolve breakglass get bg-1 >state; cat state; grep -q awaiting-review state")
+        .await;
+    accounts.assert_policies_fit(&["RootKey", "Parameters", "Secrets"], &["secretsmanager:ListSecrets"]);
+
+    let wrong = format!("revolve key generate root --to other.key {}", wrap.replace("shop-7f3a", "wrong"));
+    node.assert_refused(&accounts.as_user("node", &wrong), "check the role's trust policy and external id");
+}
+
+/// Declares the credential `app`: an access key that is written to the stores `parameters` and `secrets`.
+fn declare_key_with_stores(accounts: &Accounts) {
+    let node = &accounts.node;
     let delays = "propagation_delay: 8s, last_use_delay: 1s";
     node.run(&SingleNode::apply(
         "Target",
@@ -281,17 +300,4 @@ async fn the_other_clients_assume_their_roles_and_only_an_admin_chooses_one() {
         "app",
         "credential: app, timing: {every: 30d}, policy: {overlapMax: 1s}",
     ));
-    for _ in 0..2 {
-        accounts.rotate("app").await;
-    }
-    node.run(
-        "revolve breakglass request --target console --role database-admins --ttl 5m --ticket INC-1 --reason test
-         revolve --token-file bob.token breakglass approve bg-1; revolve breakglass reveal bg-1; revolve breakglass end bg-1 --reason done --yes",
-    );
-    node.run_until_success("revolve breakglass get bg-1 >state; cat state; grep -q awaiting-review state")
-        .await;
-    accounts.assert_policies_fit(&["RootKey", "Parameters", "Secrets"], &["secretsmanager:ListSecrets"]);
-
-    let wrong = format!("revolve key generate root --to other.key {}", wrap.replace("shop-7f3a", "wrong"));
-    node.assert_refused(&accounts.as_user("node", &wrong), "check the role's trust policy and external id");
 }

@@ -38,6 +38,7 @@ async fn go_through(server: MySql, own_incidents: Vec<Incident>) {
     incidents::go_through(Database::MySql(server), &adopter, &url, allow_granting, &incidents).await;
 }
 
+#[expect(clippy::too_many_lines, reason = "a table")]
 fn shared_incidents() -> Vec<Incident> {
     vec![
         Incident {
