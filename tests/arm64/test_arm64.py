@@ -78,7 +78,10 @@ def rotate(program: Sequence[str], options: Sequence[str]) -> dict[str, object]:
 
 
 def read_secret(program: Sequence[str], options: Sequence[str]) -> dict[str, object]:
-    return dict(json.loads(run(*program, *options, "secret", "get", "demo", "-o", "json")))
+    secret = dict(json.loads(run(*program, *options, "secret", "get", "demo", "-o", "json")))
+    # The demo's service gets another port at each start.
+    del secret["connection"]
+    return secret
 
 
 def test_the_archive_and_the_deb_have_the_program_for_arm64(packages: Path, arm64: list[str], tmp_path: Path) -> None:

@@ -649,6 +649,11 @@ spec:
                 required:
                 - secretKeyRef
                 type: object
+              breakGlassRequiresReview:
+                description: |-
+                  Refuses a break-glass request of a person whose earlier grants lack a review; only an admin may change this. It is
+                  on by default in a cluster that was upgraded from 0.5.0 or earlier
+                type: boolean
               breakGlassRoles:
                 description: Roles that break-glass grants may request
                 items:
@@ -1928,6 +1933,7 @@ spec:
                   - access-refused
                   - server-unreachable
                   - teams-unreviewed
+                  - grant-leftover
                   type: string
                 type: array
               kind:
