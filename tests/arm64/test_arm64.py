@@ -12,7 +12,7 @@ from pathlib import Path
 import linux
 import pack
 import pytest
-from release import DEPLOY, Addresses, PackError, Release, run
+from release import DEPLOY, Addresses, Release, run
 
 NATIVE = [os.environ["REVOLVE_TEST_NATIVE"]]
 TIMEOUT_S = 300
@@ -43,10 +43,11 @@ def arm64(packages: Path, tmp_path_factory: pytest.TempPathFactory) -> list[str]
 def demo(program: Sequence[str], data: Path) -> Iterator[list[str]]:
     """Run the demo's node without its schedule until the block ends, and yield the options that reach it."""
     options = ["--addr", "http://127.0.0.1:7800", "--token-file", str(data / "admin.token"), "--request-timeout", "1m"]
-    is_new = not data.exists()
-    with subprocess.Popen([*program, "dev", "--data", data], stdout=subprocess.DEVNULL) as node:
+    is_new, output = not data.exists(), data.with_suffix(".out")
+    with output.open("w") as stdout, subprocess.Popen([*program, "dev", "--data", data], stdout=stdout) as node:
         try:
-            wait_until(node, lambda: has_rotated_by_itself(options))
+            # The demo rotates once at each start, and then says how to reach it.
+            wait_until(node, lambda: "export REVOLVE_ADDR" in output.read_text())
             if is_new:
                 run(*NATIVE, *options, "schedule", "pause", "demo", "--reason", "the test rotates by hand")
             list_open = ["rotation", "list", "--credential", "demo", "--open", "-o", "name"]
@@ -64,13 +65,6 @@ def wait_until(node: subprocess.Popen[bytes], condition: Callable[[], bool]) -> 
         time.sleep(0.5)
 
 
-def has_rotated_by_itself(options: Sequence[str]) -> bool:
-    try:
-        return read_secret(NATIVE, options)["version"] != 1
-    except PackError:
-        return False
-
-
 def rotate(program: Sequence[str], options: Sequence[str]) -> dict[str, object]:
     """Rotate the demo's credential, and return its new value."""
     run(*program, *options, "rotate", "demo")
@@ -78,10 +72,7 @@ def rotate(program: Sequence[str], options: Sequence[str]) -> dict[str, object]:
 
 
 def read_secret(program: Sequence[str], options: Sequence[str]) -> dict[str, object]:
-    secret = dict(json.loads(run(*program, *options, "secret", "get", "demo", "-o", "json")))
-    # The demo's service gets another port at each start.
-    del secret["connection"]
-    return secret
+    return dict(json.loads(run(*program, *options, "secret", "get", "demo", "-o", "json")))
 
 
 def test_the_archive_and_the_deb_have_the_program_for_arm64(packages: Path, arm64: list[str], tmp_path: Path) -> None:
@@ -106,10 +97,13 @@ def test_the_demo_rotates_and_exec_passes_the_new_password(arm64: list[str], tmp
 
 
 def test_each_architecture_opens_the_data_of_the_other(arm64: list[str], tmp_path: Path) -> None:
-    written = None
+    written: list[object] = []
     for program in (NATIVE, arm64, NATIVE):
+        # At its start, the demo decrypts the value that the last program wrote, and logs in with it.
         with demo(program, tmp_path / "data") as options:
-            if written:
-                assert read_secret(program, options) == written
-            written = rotate(program, options)
+            rotate(program, options)
+            listed = json.loads(run(*program, *options, "rotation", "list", "--credential", "demo", "-o", "json"))
+            assert len(listed) >= len(written) + 2
+            assert listed[len(listed) - len(written) :] == written
+            written = listed
             run(*program, *options, "audit", "verify")
