@@ -15,8 +15,9 @@ use crate::{PostgresProvider, admin_session::AdminSession, catalog::query, topol
 const REACH: &str = "WITH reach AS MATERIALIZED (SELECT role.oid, role.rolname::text AS name, \
         role.rolcanlogin AND coalesce(role.rolvaliduntil > now(), true) AS can_log_in, \
         role.rolname = $2::text AS is_temporary \
-    FROM pg_roles AS role, pg_roles AS lent \
-    WHERE lent.rolname = $1::text AND (pg_has_role(lent.oid, role.oid, 'MEMBER') OR role.rolname = $2::text))";
+    FROM pg_roles AS role, pg_roles AS granted \
+    WHERE granted.rolname = $1::text \
+        AND (pg_has_role(granted.oid, role.oid, 'MEMBER') OR role.rolname = $2::text))";
 /// More databases than this are not searched for the role's objects.
 const MAX_DATABASES: usize = 20;
 const DEFINER_WARNING: &str = "A `SECURITY DEFINER` function that you create keeps running with the role's privileges after the \
