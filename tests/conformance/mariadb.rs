@@ -156,7 +156,10 @@ async fn missing_privileges_are_reported_with_the_grants_that_fix_them() {
         server.run(statement).await;
     }
     assert_eq!(fixes.len(), 4, "{fixes:#?}");
-    assert_eq!(provider.check(requirements).await.unwrap(), []);
+    let remaining = provider.check(requirements).await.unwrap();
+    let [notice] = &remaining[..] else { panic!("{remaining:#?}") };
+    assert_eq!(notice.severity, IssueSeverity::Notice);
+    assert!(notice.message.contains("DEFINER = CURRENT_ROLE"), "{notice:?}");
 }
 
 #[tokio::test]
