@@ -117,6 +117,11 @@ async fn new_connections_wait_out_a_single_user_rotation() {
     env.wait_for_stage(&env.trigger("single").await, "settled").await;
     application(&gate).await.batch_execute(READ).await.unwrap();
 
+    // The end of the rotation closes all sessions of the only user, so a consumer that never switches keeps it from ending.
+    env.apply(
+        "apiVersion: revolve/v1\nkind: Consumer\nmetadata: {name: slow}\n\
+         spec: {owner: team-platform, required: true, subscription: {credentials: [single]}}\n",
+    );
     // The gap lasts until the gate learns of the new version.
     network.hold_replies();
     let rotation = env.trigger("single").await;
@@ -128,6 +133,7 @@ async fn new_connections_wait_out_a_single_user_rotation() {
         network.pass();
     });
     delayed.batch_execute(READ).await.unwrap();
+    env.run("consumer delete slow --yes");
     env.wait_for_stage(&rotation, "settled").await;
 }
 
