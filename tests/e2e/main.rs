@@ -6,6 +6,7 @@
 
 mod adoption;
 mod aws;
+mod break_in;
 mod certificates;
 mod cluster;
 mod dashboard;

@@ -1,5 +1,6 @@
 //! `revolve adopt` at MariaDB and MySQL.
 
+mod break_in;
 mod incidents;
 
 use harness::{MySql, eventually, stage::WITHIN};

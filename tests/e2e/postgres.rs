@@ -3,6 +3,7 @@
 mod abort;
 mod adopt;
 mod break_glass;
+mod break_in;
 mod crash;
 mod declared_tasks;
 mod drain;

@@ -4,6 +4,7 @@
 
 mod answer;
 pub mod bad_disk;
+pub mod break_in;
 pub mod canary;
 pub mod certificates;
 pub mod chaos;

@@ -34,6 +34,8 @@ pub struct Postgres {
     password: String,
     account: Option<User>,
     bin_dir: PathBuf,
+    /// Whether it syncs its writes and logs little, as in production.
+    is_durable: bool,
 }
 
 impl Postgres {
@@ -59,7 +61,8 @@ impl Postgres {
         let account = server_account();
         let password = Alphanumeric.sample_string(&mut rand::rng(), 24);
         let address = port::loopback(port::free());
-        let mut postgres = Self { server: None, folder: folder(), address, password, account, bin_dir };
+        let mut postgres =
+            Self { server: None, folder: folder(), address, password, account, bin_dir, is_durable: false };
         match shared {
             Some(shared) => postgres.copy_shared_data(&shared),
             None => postgres.run_initdb(),
@@ -82,6 +85,18 @@ impl Postgres {
             admin.batch_execute(statement).await.expect("PostgreSQL comes with the extension");
         }
         self.stop().await;
+        self.start_existing().await;
+        self
+    }
+
+    /// Restarts the server with its default settings for syncing and logging.
+    ///
+    /// # Panics
+    ///
+    /// Same as [`Postgres::start`].
+    pub async fn durable(mut self) -> Self {
+        self.stop().await;
+        self.is_durable = true;
         self.start_existing().await;
         self
     }
@@ -134,8 +149,15 @@ impl Postgres {
     ) -> Self {
         let (superuser_password, account, bin_dir) =
             (self.password.clone(), self.account.clone(), self.bin_dir.clone());
-        let mut standby =
-            Self { server: None, folder: folder(), address, password: superuser_password, account, bin_dir };
+        let mut standby = Self {
+            server: None,
+            folder: folder(),
+            address,
+            password: superuser_password,
+            account,
+            bin_dir,
+            is_durable: false,
+        };
         standby.chown_to_server(standby.folder.path());
         let mut command = standby.program("pg_basebackup");
         command.env("PGPASSWORD", password).arg("-D").arg(standby.data());
@@ -158,15 +180,16 @@ impl Postgres {
         let mut command = self.program("postgres");
         command.arg("-D").arg(self.data()).args(["-p", &self.port().to_string()]);
         command.args(["-c", &format!("listen_addresses={}", self.address.ip())]);
-        for setting in [
-            "unix_socket_directories=",
+        command.args(["-c", "unix_socket_directories="]);
+        let for_tests = [
             "fsync=off",
             "full_page_writes=off",
             "log_connections=on",
             "log_disconnections=on",
             "log_statement=all",
-        ] {
-            command.args(["-c", setting]);
+        ];
+        if !self.is_durable {
+            command.args(for_tests.into_iter().flat_map(|setting| ["-c", setting]));
         }
         let mut server = Child::spawn("postgres", self.folder.path(), command);
         eventually("PostgreSQL to accept a login", START_TIMEOUT, async || {

@@ -291,6 +291,27 @@ impl Connection {
     /// The error from the server or the network.
     pub async fn read(&mut self, command: &str) -> Result<String, String> {
         let first = self.send_command(command).await.map_err(|error| error.to_string())?;
+        self.read_bulk(first).await
+    }
+
+    /// Runs a command that returns an array of bulk strings.
+    ///
+    /// # Errors
+    ///
+    /// The error from the server or the network.
+    pub async fn list(&mut self, command: &str) -> Result<Vec<String>, String> {
+        let first = self.send_command(command).await.map_err(|error| error.to_string())?;
+        let count: usize = first.trim_end().strip_prefix('*').and_then(|it| it.parse().ok()).ok_or(first)?;
+        let mut items = Vec::new();
+        for _ in 0..count {
+            let mut header = String::new();
+            self.0.read_line(&mut header).await.map_err(|error| error.to_string())?;
+            items.push(self.read_bulk(header).await?.trim_end().to_owned());
+        }
+        Ok(items)
+    }
+
+    async fn read_bulk(&mut self, first: String) -> Result<String, String> {
         let length: usize = first.trim_end().strip_prefix('$').and_then(|it| it.parse().ok()).ok_or(first)?;
         let mut text = vec![0; length + "\r\n".len()];
         let result = timeout(RESPONSE_TIMEOUT, self.0.read_exact(&mut text))

@@ -1,5 +1,7 @@
 //! Documents of revocations, with consumers' receipts and evidence from targets.
 
+use std::collections::BTreeSet;
+
 use model::{
     State,
     command::CreateRevocation,
@@ -9,6 +11,7 @@ use model::{
     process::{
         attempt::{self, PlaceStatus},
         grant::{Grant, GrantStage},
+        rotation::RotationOrder,
     },
     resource::{
         consumer::Consumer,
@@ -94,6 +97,12 @@ document! {
         subject: String,
         #[schemars(extend("enum" = names!(VersionState, GrantStage; UNVERIFIED)))]
         state: String,
+        /// Whether the target was made to refuse the login
+        ended: bool = (is_ended),
+        /// Set if a new version takes its place
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schemars(extend("enum" = names!(ReplacementState)))]
+        replacement: Option<String>,
         /// When a test login was refused
         refused: Timestamp = refused_ms,
         /// The places that could not be closed or tested, if all others have refused the login
@@ -119,6 +128,19 @@ string_enum! {
         Overdue = "overdue",
         Waiting = "waiting",
     }
+}
+
+string_enum! {
+    /// How far the replacement of a revoked version is.
+    enum ReplacementState {
+        Pending = "pending",
+        Published = "published",
+    }
+}
+
+/// Earlier releases report only the proof.
+const fn is_ended(wire: &v1::Evidence) -> bool {
+    wire.ended || wire.refused_ms > 0
 }
 
 fn receipt_state(wire: &v1::ReceiptStanding) -> &'static str {
@@ -173,6 +195,22 @@ impl Evidence {
 }
 
 impl RevocationStatus {
+    /// Says how many of the logins are ended, proven and replaced, if there are several.
+    #[must_use]
+    pub fn describe_progress(&self) -> Option<String> {
+        let count =
+            |is_counted: fn(&Evidence) -> bool| self.evidence.iter().filter(|it| is_counted(it)).count();
+        let (total, ended, proven) =
+            (self.evidence.len(), count(|it| it.ended), count(|it| it.refused.0 > 0));
+        let mut text = format!("{ended} of {total} logins ended, {proven} proven");
+        if count(|it| it.replacement.is_some()) > 0 {
+            let replaced =
+                count(|it| it.replacement.as_deref() == Some(ReplacementState::Published.as_str()));
+            text = format!("{text}, {replaced} replaced");
+        }
+        (total > 1 && self.revocation.reason_code != "hold").then_some(text)
+    }
+
     /// Returns whether a test login was refused for everything that the revocation covers.
     #[must_use]
     pub fn is_refused(&self) -> bool {
@@ -304,12 +342,9 @@ pub fn evidence(state: &State, revocation: &event::Revocation) -> Vec<v1::Eviden
 
 fn target_evidence(state: &State, revocation: &event::Revocation) -> Vec<v1::Evidence> {
     let events = revocation.revisions.iter().filter_map(|revision| state.events().get(revision));
-    let mut subjects: Vec<&EventSubject> = Vec::new();
-    for event in events {
-        if !subjects.contains(&&event.about) {
-            subjects.push(&event.about);
-        }
-    }
+    let mut seen = BTreeSet::new();
+    let subjects: Vec<&EventSubject> =
+        events.map(|event| &event.about).filter(|subject| seen.insert(*subject)).collect();
     if subjects.is_empty() {
         return subject_evidence(state, &revocation.subject);
     }
@@ -332,7 +367,19 @@ fn version_evidence(state: &State, row: &Version) -> v1::Evidence {
         places: named_places(row),
         trusted_by: state.verifiers_trusting(row).map(|consumer| consumer.name.to_string()).collect(),
         tests: tests::of_version(state, row),
+        ended: row.state == VersionState::Destroyed
+            || row.evidence.as_ref().is_some_and(|it| it.retired.is_some()),
+        replacement: replacement_state(state, row).map(|it| it.as_str().to_owned()).unwrap_or_default(),
     }
+}
+
+fn replacement_state(state: &State, revoked: &Version) -> Option<ReplacementState> {
+    let credential = state.credentials().get(&revoked.credential)?;
+    if credential.current.is_some_and(|current| current > revoked.number) {
+        return Some(ReplacementState::Published);
+    }
+    let rotation = state.rotations().get(&credential.rotation?)?;
+    (rotation.order == RotationOrder::RevokeFirst).then_some(ReplacementState::Pending)
 }
 
 /// The results at the places of a target that has several.
@@ -355,6 +402,7 @@ impl FromRow<&PasswordEvidence<'_>> for v1::Evidence {
             places: vec![v1::AtPlace { place, found, note: evidence.note.to_owned() }],
             trusted_by: Vec::new(),
             tests: vec![tests::of_gate_password(evidence)],
+            ..Self::default()
         }
     }
 }
@@ -378,6 +426,8 @@ impl FromRow<&Grant> for v1::Evidence {
             places: Vec::new(),
             trusted_by: Vec::new(),
             tests: tests::of_grant(row),
+            ended: row.ended.is_some() && row.stage > GrantStage::Retire,
+            replacement: String::new(),
         }
     }
 }

@@ -174,6 +174,7 @@ crate::features::hooks::commands_with_features! {
     21 "attempt.finish" FinishAttempt in process::attempt;
     750 "attempt.prepare" RecordPrepared in process::attempt;
     751 "attempt.finish" FinishSteps in process::attempt;
+    850 "attempt.batch" RecordAttempts in process::attempt;
     800 "consumer.instance" ConnectInstance in feed::rollout::commands;
     801 "consumer.instance" ConfirmConnections in feed::rollout::commands;
     802 "consumer.turn" ReportInstanceState in feed::rollout::commands;

@@ -44,6 +44,8 @@ impl StateLoader {
         if self.has_replaced || self.state.is_observing() {
             self.state.rebuild_derived();
         }
+        // The target of a rotation is in another part too.
+        self.state.rebuild_untried_endings();
         self.state.finish_loading_audit();
         self.state
     }

@@ -54,6 +54,8 @@ pub enum Mutation {
     TimeFreesCapacity,
     /// An instance of another program counts as a replacement.
     AnyInstanceReplaces,
+    /// Other steps begin at a server although an ending is due there.
+    EndingWaits,
 }
 
 /// Whether `bug` is active. Always false in this build.

@@ -35,4 +35,8 @@ pub enum CommandEffect {
     Admitted(NodeId),
     /// The incident of a leaked secret, which may have existed already.
     Reported(LeakId),
+    /// For each part of a batch, the fencing number of the attempt that it has begun, if any.
+    BegunEach {
+        fences: Vec<Option<u64>>,
+    },
 }

@@ -114,8 +114,10 @@ macro_rules! tables {
             pub(crate) open: OrdSet<Job>,
             /// Derived: jobs whose next step has not begun, ordered by its earliest start time.
             pub(crate) waiting: OrdSet<(Time, Job)>,
-            /// Derived: the waiting jobs that are urgent, because they disable a login that must stop working.
-            pub(crate) urgent_jobs: OrdSet<(Time, Job)>,
+            /// Derived: the waiting jobs whose next step ends a revoked value.
+            pub(crate) waiting_endings: OrdSet<(Time, Job)>,
+            /// Derived: those of them that wait for their first attempt, by target and by the time since they are due.
+            pub(crate) untried_endings: OrdSet<(crate::name::TargetName, Time, Job)>,
             /// Derived: jobs with an attempt in flight.
             pub(crate) begun: OrdSet<Job>,
             /// Derived: open rotations whose new version was announced for consumers to acknowledge.

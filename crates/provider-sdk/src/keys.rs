@@ -29,6 +29,8 @@ pub struct KeyRules {
     pub replaces_in_place: bool,
     /// A user has one password, so retiring its earlier one changes nothing at the target.
     pub has_one_password: bool,
+    /// The provider implements [`crate::AccountControl::retire_many`] and [`crate::AccountControl::sever_many`].
+    pub ends_many_at_once: bool,
     /// Issuing a value authenticates with the current one.
     pub rotates_itself: bool,
     /// Consumers get the id of each new key as their user name.

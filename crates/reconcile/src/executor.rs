@@ -15,7 +15,7 @@ use model::{
     level::Level,
     name::CredentialName,
     process::{
-        attempt::{Liveness, StepOutcome},
+        attempt::{Liveness, StepOutcome, UnfinishedStep},
         grant::Grant,
     },
     resource::{
@@ -78,6 +78,33 @@ impl StepExecutor for NodeExecutor {
     fn max_concurrent_steps(&self, target: &Target) -> usize {
         provider_sdk::target::find_target_kind(&target.provider)
             .map_or(1, |kind| kind.max_concurrent_steps(target))
+    }
+
+    fn ends_many_at_once(&self, target: &Target) -> bool {
+        self.tools.key_rules(target).ends_many_at_once
+    }
+
+    fn end_together<'a>(
+        &'a self,
+        state: &'a State,
+        steps: &'a [(WorkItem, u64)],
+        timeout: Duration,
+    ) -> BoxFuture<'a, Vec<StepOutcome>> {
+        Box::pin(async move {
+            // A step that is left out gets an attempt of its own, which reports why its task cannot be built.
+            let mut outcomes = vec![StepOutcome::Unfinished(UnfinishedStep::LeftOut); steps.len()];
+            let tasks = steps.iter().enumerate().filter_map(|(index, (work, _))| {
+                if former_servers::is_only_for_former_servers(state, work) {
+                    return None;
+                }
+                Some((index, task::build_task(state, &*self.keys, work).ok()?))
+            });
+            let (indexes, tasks): (Vec<usize>, Vec<_>) = tasks.unzip();
+            tracing::debug!(logins = tasks.len(), "ending logins together");
+            let ended = workers::steps::end_together(tasks, Arc::clone(&self.tools), timeout).await;
+            indexes.into_iter().zip(ended).for_each(|(index, outcome)| outcomes[index] = outcome);
+            outcomes
+        })
     }
 
     fn new_data_key(&self, state: &State, reason: String) -> Option<AddDataKey> {

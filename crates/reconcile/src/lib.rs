@@ -24,7 +24,7 @@ use std::{sync::Arc, time::Duration};
 
 use cluster::RaftProgress;
 pub use executor::NodeExecutor;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use model::{
     State, WorkItem,
     audit::AuditRecord,
@@ -77,6 +77,22 @@ pub trait StepExecutor: Send + Sync + 'static {
     /// The maximum number of concurrent steps that this node may perform at the target.
     fn max_concurrent_steps(&self, _target: &Target) -> usize {
         usize::MAX
+    }
+
+    /// Whether [`Self::end_together`] is worth calling for the target.
+    fn ends_many_at_once(&self, _target: &Target) -> bool {
+        false
+    }
+
+    /// Performs the same ending for many jobs at one target, and returns their outcomes in order. Each step comes with the
+    /// fencing number of its intent.
+    fn end_together<'a>(
+        &'a self,
+        state: &'a State,
+        steps: &'a [(WorkItem, u64)],
+        timeout: Duration,
+    ) -> BoxFuture<'a, Vec<StepOutcome>> {
+        Box::pin(join_all(steps.iter().map(|(work, fence)| self.perform(state, work, *fence, timeout))))
     }
 
     /// Generates the next data key. Returns `None` if this node cannot wrap it.

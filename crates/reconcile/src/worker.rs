@@ -1,105 +1,133 @@
-//! Performs the pending steps that are assigned to this node. `Begin` is committed before the target is touched.
-//! `Finish` is committed afterwards, with the fencing number that `Begin` returned. From feature level 4 on, `Finish`
-//! also begins the job's next step if that is ready. From level 5 on, a step that calls no other system needs no
-//! `Begin`: see [`RecordPrepared`] and [`FinishSteps`].
+//! Decides which of the pending steps of this node start, and when.
+//!
+//! Endings of revoked values come first, and have slots of their own. Where the target can, they run in batches. Other steps
+//! share `concurrent_steps` slots, within each target's limit. A few more slots are reserved for revocations and grants.
+
+mod attempts;
+mod backlog;
+mod batch;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
+use futures::{StreamExt as _, stream};
 use model::{
-    State, WorkItem, caps,
-    command::{BeginAttempt, Command, FinishAttempt, FinishSteps, RecordPrepared},
-    features::usage::UsageMeasurement,
+    State, WorkItem,
+    command::FinishAttempt,
     level::Level,
-    mutations::{Mutation, is_mutated},
     name::TargetName,
-    outcome::{CommandEffect, CommandOutcome},
-    process::attempt::{Attempt, FailureClass, Job, Step, StepFailure, StepOutcome},
+    process::attempt::{Attempt, Job, Step, StepOutcome},
     resource::target::Target,
-    restore::ArchiveWait,
-    time::{Span, Time},
+    time::Time,
 };
-use node::consensus::ConsensusError;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Notify;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::{MIN_PAUSE, ReconcileContext, runtime};
+use crate::ReconcileContext;
+use attempts::{commit_outcome, run_attempts};
+use backlog::Backlog;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Extra slots beyond all limits, reserved for revocations and for ending grants.
+/// Extra slots beyond all limits, for urgent steps.
 const RESERVED_SLOTS: usize = 4;
-/// With no more waiting jobs than this, the worker reacts to each change without the usual pause, because the caller of a
-/// lease waits for it.
-const FEW_WAITING_JOBS: usize = 32;
-/// Pause before a failed proposal is retried.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// How long an urgent step lets an archive that works catch up.
-const ARCHIVE_PATIENCE: Duration = Duration::from_secs(1);
-
-type RunningJobs = BTreeMap<Job, Option<TargetName>>;
+/// How many endings, or batches of them, run at one target at most. A slow server cannot take more slots than that.
+const ENDINGS_PER_TARGET: usize = 8;
+/// With all slots for endings taken, a target that has none still gets one, up to this multiple of the slots.
+const ENDING_OVERDRAFT: usize = 16;
+/// How many logins are ended together at most.
+const MAX_BATCH_LOGINS: usize = 500;
 
 struct StepWorker {
     context: ReconcileContext,
-    /// The jobs running in this process, with their targets, so that no job is started twice.
-    running_jobs: Mutex<RunningJobs>,
-    slots: Arc<Semaphore>,
-    /// For urgent steps, when all slots are taken or the target has no free one.
-    reserved_slots: Arc<Semaphore>,
+    running: Mutex<RunningSteps>,
     slot_freed: Notify,
     shutdown: CancellationToken,
 }
 
-/// The slot and the `running_jobs` entry of a running step. Both are released on drop, even after a panic.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Slot {
+    Ordinary(Option<TargetName>),
+    Reserved,
+    Ending(Option<TargetName>),
+}
+
+#[derive(Default)]
+struct RunningSteps {
+    /// The jobs running in this process, so that no job is started twice.
+    jobs: BTreeSet<Job>,
+    /// How many of each slot are taken.
+    slots: BTreeMap<Slot, usize>,
+    /// The endings that a batch has left out. They run alone until they are done.
+    left_out: BTreeSet<Job>,
+}
+
+impl RunningSteps {
+    fn count(&self, slot: &Slot) -> usize {
+        self.slots.get(slot).copied().unwrap_or_default()
+    }
+
+    fn total(&self, is_counted: impl Fn(&Slot) -> bool) -> usize {
+        self.slots.iter().filter(|(slot, _)| is_counted(slot)).map(|(_, count)| count).sum()
+    }
+}
+
+/// The slot and the jobs of a running step or batch. They are released on drop, even after a panic.
 struct StepGuard {
     worker: Arc<StepWorker>,
-    job: Job,
-    slot: Option<OwnedSemaphorePermit>,
+    jobs: Vec<Job>,
+    slot: Slot,
 }
 
 impl StepGuard {
     /// Whether the job may go on with its next step in this slot.
-    fn may_continue(&self, state: &State) -> bool {
-        state.level() >= Level::FOURTH && !self.worker.shutdown.is_cancelled()
+    fn may_continue(&self, state: &State, job: Job) -> bool {
+        let step = state.step_of(job);
+        let has_priority = match self.slot {
+            Slot::Ending(_) => step == Some(Step::Retire),
+            // What follows an install may be all that keeps an application from being locked out.
+            Slot::Ordinary(_) | Slot::Reserved => {
+                matches!(step, Some(Step::Install | Step::Probe | Step::Verify))
+                    || state.head_start_of_endings(self.worker.context.runtime.now()).is_none()
+            }
+        };
+        has_priority && state.level() >= Level::FOURTH && !self.worker.shutdown.is_cancelled()
     }
-}
-
-fn steps_at(running_jobs: &RunningJobs, target: &Target) -> usize {
-    running_jobs.values().flatten().filter(|name| **name == target.name).count()
 }
 
 impl Drop for StepGuard {
     fn drop(&mut self) {
-        self.worker.lock_running_jobs().remove(&self.job);
-        // Release the slot first, because the woken loop looks for a free one immediately.
-        drop(self.slot.take());
+        let mut running = self.worker.lock_running();
+        for job in &self.jobs {
+            running.jobs.remove(job);
+        }
+        match running.count(&self.slot) {
+            0 | 1 => running.slots.remove(&self.slot),
+            count => running.slots.insert(self.slot.clone(), count - 1),
+        };
+        drop(running);
         self.worker.slot_freed.notify_one();
     }
 }
 
 /// Runs until `shutdown`, then waits for the running steps to finish.
 pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
-    let slots = Arc::new(Semaphore::new(context.concurrent_steps));
-    let reserved_slots = Arc::new(Semaphore::new(RESERVED_SLOTS));
     let worker = Arc::new(StepWorker {
         context,
-        running_jobs: Mutex::default(),
-        slots,
-        reserved_slots,
+        running: Mutex::default(),
         slot_freed: Notify::new(),
         shutdown: shutdown.clone(),
     });
     let mut changes = worker.context.consensus.watch();
-    let steps = TaskTracker::new();
+    let (steps, mut backlog) = (TaskTracker::new(), Backlog::default());
     loop {
         changes.borrow_and_update();
-        let max_wait = worker.run_once(&steps).await;
-        let is_busy = worker.context.consensus.local().waiting_job_count() > FEW_WAITING_JOBS;
+        let max_wait = worker.run_once(&steps, &mut backlog).await;
         let awake = tokio::select! {
             biased;
-            awake = worker.context.wait_for_next_change(&mut changes, is_busy.then_some(MIN_PAUSE), max_wait, &shutdown) => awake,
+            awake = worker.context.wait_for_next_change(&mut changes, backlog.pause(), max_wait, &shutdown) => awake,
             () = worker.slot_freed.notified() => !shutdown.is_cancelled(),
         };
         if !awake {
@@ -112,68 +140,140 @@ pub async fn run(context: ReconcileContext, shutdown: CancellationToken) {
 
 impl StepWorker {
     /// Starts the pending steps, and returns how long to wait before checking again.
-    async fn run_once(self: &Arc<Self>, steps: &TaskTracker) -> Duration {
-        let ReconcileContext { node, consensus, executor, runtime, .. } = &self.context;
+    async fn run_once(self: &Arc<Self>, steps: &TaskTracker, backlog: &mut Backlog) -> Duration {
+        let ReconcileContext { node, consensus, runtime, .. } = &self.context;
         let (state, now) = (consensus.local(), runtime.now());
+        self.start_endings(steps, &state, now);
         if !self.orphaned_attempts(&state).is_empty() {
             self.abandon_orphans().await;
         }
-        // Finding a limit parses the target's parameters, and hundreds of steps may wait for one target.
-        let mut limits = BTreeMap::new();
-        for work in state.ready_work(*node, now) {
-            let running_jobs = self.lock_running_jobs();
-            if running_jobs.contains_key(&work.job) || state.awaits_gate_calls(work.job, now) {
-                continue;
+        let kept_for = backlog.refresh(&state, *node, now, runtime.uptime());
+        let paused_until = state.head_start_of_endings(now);
+        let ready = |job: Job| {
+            if paused_until.is_some() && state.yields_to_endings(job) || state.is_ending(job) {
+                return None;
             }
-            let target = state.target_of_job(work.job);
-            if let Some(target) = target {
-                let limit =
-                    *limits.entry(&target.name).or_insert_with(|| executor.max_concurrent_steps(target));
-                if steps_at(&running_jobs, target) >= limit {
-                    continue;
-                }
-            }
-            let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else { break };
-            self.start_step(steps, running_jobs, work, target.map(|target| target.name.clone()), slot);
-        }
+            state.ready_work_of(job, *node, now)
+        };
+        self.start_ordinary_steps(steps, &state, backlog, |job| {
+            if state.awaits_gate_calls(job, now) { None } else { ready(job) }
+        });
         // A revocation or the end of a grant must not wait for rotations, nor for measurements.
-        for work in state.urgent_work(*node, now) {
-            if self.lock_running_jobs().contains_key(&work.job) || state.lease_to_measure(work.job).is_some()
-            {
-                continue;
+        for job in &backlog.urgent {
+            if self.lock_running().count(&Slot::Reserved) >= RESERVED_SLOTS {
+                break;
             }
-            let Ok(slot) = Arc::clone(&self.reserved_slots).try_acquire_owned() else { break };
-            self.start_step(steps, self.lock_running_jobs(), work, None, slot);
+            if !self.is_running(*job)
+                && state.lease_to_measure(*job).is_none()
+                && let Some(work) = ready(*job)
+            {
+                self.start(steps, vec![work], Slot::Reserved);
+            }
         }
-        let max_wait =
-            state.next_work_at(now).map_or(POLL_INTERVAL, |at| runtime.time_until(at).min(POLL_INTERVAL));
-        max_wait.max(Duration::from_millis(1))
+        let next_times = state.next_work_at(now).into_iter().chain(paused_until);
+        let waits = next_times.map(|at| runtime.time_until(at)).chain(kept_for);
+        waits.fold(POLL_INTERVAL, Duration::min).max(Duration::from_millis(1))
     }
 
-    fn start_step(
+    fn start_endings(self: &Arc<Self>, steps: &TaskTracker, state: &State, now: Time) {
+        let mut by_target = BTreeMap::<Option<&TargetName>, (Option<&Target>, Vec<WorkItem>)>::new();
+        for work in state.ready_endings(self.context.node, now).filter(|work| !self.is_running(work.job)) {
+            let target = state.target_of_job(work.job);
+            by_target.entry(target.map(|it| &it.name)).or_insert((target, Vec::new())).1.push(work);
+        }
+        if by_target.is_empty() {
+            return;
+        }
+        self.lock_running().left_out.retain(|job| state.is_ending(*job));
+        for (name, (target, endings)) in by_target {
+            let slot = Slot::Ending(name.cloned());
+            let limit =
+                target.map_or(1, |it| self.context.executor.max_concurrent_steps(it)).min(ENDINGS_PER_TARGET);
+            let may_batch = state.level() >= Level::SIXTH
+                && target.is_some_and(|target| self.context.executor.ends_many_at_once(target));
+            for group in self.group_endings(endings, may_batch) {
+                if !self.has_slot_for_ending(&slot, limit) {
+                    break;
+                }
+                self.start(steps, group, slot.clone());
+            }
+        }
+    }
+
+    /// Divides the endings at one target into groups that start together, the most pressing first.
+    fn group_endings(&self, mut endings: Vec<WorkItem>, may_batch: bool) -> Vec<Vec<WorkItem>> {
+        endings.sort_by_key(|work| (work.failures > 0, work.step));
+        let running = self.lock_running();
+        let (together, alone): (Vec<_>, Vec<_>) =
+            endings.into_iter().partition(|work| may_batch && !running.left_out.contains(&work.job));
+        let same_step = together.chunk_by(|first, second| first.step == second.step);
+        let batches = same_step.flat_map(|steps| steps.chunks(MAX_BATCH_LOGINS)).map(<[WorkItem]>::to_vec);
+        batches.chain(alone.into_iter().map(|work| vec![work])).collect()
+    }
+
+    fn has_slot_for_ending(&self, slot: &Slot, limit: usize) -> bool {
+        let running = self.lock_running();
+        let (here, everywhere) = (running.count(slot), running.total(|it| matches!(it, Slot::Ending(_))));
+        let overdraft = if here == 0 { ENDING_OVERDRAFT } else { 1 };
+        // Endings that hang must not block the next one, even where the target allows a single step.
+        here < limit.max(RESERVED_SLOTS)
+            && everywhere < self.context.concurrent_steps.max(RESERVED_SLOTS) * overdraft
+    }
+
+    fn start_ordinary_steps(
         self: &Arc<Self>,
         steps: &TaskTracker,
-        mut running_jobs: MutexGuard<'_, RunningJobs>,
-        work: WorkItem,
-        target: Option<TargetName>,
-        slot: OwnedSemaphorePermit,
+        state: &State,
+        backlog: &Backlog,
+        ready: impl Fn(Job) -> Option<WorkItem>,
     ) {
-        running_jobs.insert(work.job, target);
-        drop(running_jobs);
-        let guard = StepGuard { worker: Arc::clone(self), job: work.job, slot: Some(slot) };
+        let taken = self.lock_running().total(|slot| matches!(slot, Slot::Ordinary(_)));
+        let mut free = self.context.concurrent_steps.saturating_sub(taken);
+        // Finding a limit parses the target's parameters, and hundreds of steps may wait for one target.
+        let mut free_at = BTreeMap::new();
+        for (job, name) in &backlog.jobs {
+            if free == 0 {
+                break;
+            }
+            let free_here = free_at.entry(name).or_insert_with(|| {
+                let target = name.as_ref().and_then(|name| state.targets().get(name));
+                let limit = target.map_or(usize::MAX, |it| self.context.executor.max_concurrent_steps(it));
+                limit.saturating_sub(self.lock_running().count(&Slot::Ordinary(name.clone())))
+            });
+            if *free_here > 0
+                && !self.is_running(*job)
+                && let Some(work) = ready(*job)
+            {
+                self.start(steps, vec![work], Slot::Ordinary(name.clone()));
+                (free, *free_here) = (free - 1, *free_here - 1);
+            }
+        }
+    }
+
+    /// Starts one step, or a batch of endings, in a free slot.
+    fn start(self: &Arc<Self>, steps: &TaskTracker, work: Vec<WorkItem>, slot: Slot) {
+        let jobs: Vec<Job> = work.iter().map(|work| work.job).collect();
+        let mut running = self.lock_running();
+        running.jobs.extend(&jobs);
+        *running.slots.entry(slot.clone()).or_default() += 1;
+        drop(running);
+        let guard = StepGuard { worker: Arc::clone(self), jobs, slot };
         self.context.runtime.spawn(Box::pin(steps.track_future(async move {
-            run_attempts(&guard, &work).await;
+            match &work[..] {
+                [only] => run_attempts(&guard, only).await,
+                _ => Box::pin(batch::run_batch(&guard, work)).await,
+            }
         })));
     }
 
     /// Returns this node's attempts that this process is not running: they started before a restart, or the response to
     /// `Begin` was lost.
     fn orphaned_attempts(&self, state: &State) -> Vec<(Job, Attempt)> {
-        let running_jobs = self.lock_running_jobs();
+        let running = self.lock_running();
         state
             .attempts_of(self.context.node)
             .into_iter()
-            .filter(|(job, _)| !running_jobs.contains_key(job))
+            .filter(|(job, _)| !running.jobs.contains(job))
             .collect()
     }
 
@@ -181,250 +281,24 @@ impl StepWorker {
     /// hold an attempt that has just finished.
     async fn abandon_orphans(&self) {
         let Ok(state) = self.context.consensus.read().await else { return };
-        for (job, attempt) in self.orphaned_attempts(&state) {
-            let message = "no node is running the attempt any more".to_owned();
-            let outcome = StepOutcome::Unknown { message };
+        let finish = |(job, attempt): (Job, Attempt)| async move {
+            let outcome =
+                StepOutcome::Unknown { message: "no node is running the attempt any more".to_owned() };
             let finish = FinishAttempt { job, fence: attempt.fence, outcome, begin_next_on: None };
             commit_outcome(&self.context, (job, attempt.fence), finish.into(), attempt.deadline).await;
-        }
-    }
-
-    fn lock_running_jobs(&self) -> MutexGuard<'_, RunningJobs> {
-        self.running_jobs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Performs a step, and those of its job that are ready right after it. Each timeout starts before the step's intent is
-/// proposed, so it expires before the model's timeout, which starts at the commit.
-async fn run_attempts(guard: &StepGuard, first: &WorkItem) {
-    let (context, job) = (&guard.worker.context, first.job);
-    let command = match generate_value(guard, first).await {
-        Some(prepared) => prepared.into(),
-        None => {
-            let measured = measure_before_removal(context, first).await;
-            BeginAttempt { job, step: first.step, node: context.node, measured }.into()
-        }
-    };
-    let mut proposed_at = context.runtime.uptime();
-    if is_mutated(Mutation::EffectBeforeIntent)
-        && let Ok(state) = context.consensus.read().await
-    {
-        drop(context.executor.perform(&state, first, 0, runtime::to_duration(first.timeout)).await);
-    }
-    let mut begun = commit_intent(context, first, command).await;
-    while let Some(fence) = begun {
-        let deadline = context.runtime.now().plus(first.timeout).plus(caps::ATTEMPT_GRACE);
-        let outcome = tokio::select! {
-            biased;
-            outcome = execute_step(context, job, fence, proposed_at) => outcome,
-            true = is_watch_cancelled(context, job, fence) => return,
         };
-        let begin_next_on = guard.may_continue(&context.consensus.local()).then_some(context.node);
-        proposed_at = context.runtime.uptime();
-        let command = add_internal_steps(context, FinishAttempt { job, fence, outcome, begin_next_on }).await;
-        begun = commit_outcome(context, (job, fence), command, deadline).await;
+        // A whole batch of endings may be among them.
+        let orphans = stream::iter(self.orphaned_attempts(&state));
+        orphans.for_each_concurrent(self.context.concurrent_steps, finish).await;
     }
-}
 
-/// Returns true once the attempt is cancelled, if its step is `watch`. That step takes seconds, for which a revocation must
-/// not wait.
-async fn is_watch_cancelled(context: &ReconcileContext, job: Job, fence: u64) -> bool {
-    let mut changes = context.consensus.watch();
-    let step = || context.consensus.local().begun_work(job, fence).map(|work| work.step);
-    while step() == Some(Step::Watch) && changes.changed().await.is_ok() {
-        if step().is_none() {
-            return true;
-        }
+    fn is_running(&self, job: Job) -> bool {
+        self.lock_running().jobs.contains(&job)
     }
-    false
-}
 
-/// Performs the internal steps that would follow `first` on a copy of the state, and returns the command that records all.
-async fn add_internal_steps(context: &ReconcileContext, first: FinishAttempt) -> Command {
-    let (local, FinishAttempt { job, fence, .. }) = (context.consensus.local(), &first);
-    let finished = local.begun_work(*job, *fence).map(|work| work.step);
-    let may_precede_one =
-        matches!((job, finished), (Job::Rotation(_), Some(Step::Verify | Step::Publish | Step::Watch)));
-    if !may_precede_one || local.level() < Level::FIFTH {
-        return first.into();
+    fn lock_running(&self) -> MutexGuard<'_, RunningSteps> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    let (mut state, mut finish, mut internal) = (State::clone(&local), first.clone(), Vec::new());
-    let (now, actor) = (context.runtime.now(), context.actor().into());
-    while let Ok(CommandEffect::Begun { fence }) = state.simulate(now, &actor, &finish.into())
-        && state.is_attempt_archived(fence)
-        && let Some(work) = state.begun_work(*job, fence)
-        && let Some(outcome @ StepOutcome::Done { .. }) =
-            context.executor.perform_if_internal(&state, &work).await
-    {
-        internal.push((work.step, outcome.clone()));
-        finish = FinishAttempt { job: *job, fence, outcome, begin_next_on: first.begin_next_on };
-    }
-    if internal.is_empty() {
-        return first.into();
-    }
-    FinishSteps { basis: local.job_digest(*job), first, internal }.into()
-}
-
-/// Performs `work` before anything is committed, if it only generates a value.
-async fn generate_value(guard: &StepGuard, work: &WorkItem) -> Option<RecordPrepared> {
-    let (context, job) = (&guard.worker.context, work.job);
-    let state = context.consensus.local();
-    if work.step != Step::Prepare || state.level() < Level::FIFTH {
-        return None;
-    }
-    let StepOutcome::Prepared { principal, sealed } =
-        context.executor.perform_if_internal(&state, work).await?
-    else {
-        return None;
-    };
-    let (version, begins_next) = (state.version_to_prepare(job), guard.may_continue(&state));
-    Some(RecordPrepared { job, node: context.node, version, principal, sealed, begins_next })
-}
-
-/// Measures the activity of a lease's login if `work` is its first removal. This is read-only, so it needs no intent.
-async fn measure_before_removal(
-    context: &ReconcileContext,
-    work: &WorkItem,
-) -> Option<Box<UsageMeasurement>> {
-    if work.step != Step::Remove {
-        return None;
-    }
-    let state = context.consensus.local();
-    let lease = state.lease_to_measure(work.job)?;
-    Some(Box::new(context.executor.measure_lease(&state, lease).await))
-}
-
-/// Commits the intent and returns its fencing number. Returns `None` if another node has started the step, or it is no
-/// longer pending.
-async fn commit_intent(context: &ReconcileContext, work: &WorkItem, command: Command) -> Option<u64> {
-    match context.consensus.propose(context.actor().into(), command).await {
-        Ok(Ok(CommandEffect::Begun { fence })) => Some(fence),
-        Ok(Ok(_)) => None,
-        Ok(Err(refusal)) => {
-            tracing::debug!(job = %work.job, step = work.step.as_str(), %refusal, "step not started");
-            catch_up(context).await;
-            None
-        }
-        Err(error) => {
-            tracing::debug!(job = %work.job, step = work.step.as_str(), %error, "step not started");
-            None
-        }
-    }
-}
-
-/// Waits until the local state reflects why a proposal was refused, so that a lagging node does not keep repeating it.
-async fn catch_up(context: &ReconcileContext) {
-    if let Err(error) = context.consensus.read().await {
-        tracing::debug!(%error, "this node is behind");
-    }
-    context.runtime.sleep(RETRY_PAUSE).await;
-}
-
-/// Performs the step against a state that includes its intent, which was proposed at the uptime `proposed_at`.
-async fn execute_step(
-    context: &ReconcileContext,
-    job: Job,
-    fence: u64,
-    proposed_at: Duration,
-) -> StepOutcome {
-    let mut state = context.consensus.local();
-    // A node has applied its own proposals, unless it lags behind the leader.
-    if state.begun_work(job, fence).is_none() {
-        state = match context.consensus.read().await {
-            Ok(state) => state,
-            Err(error) => return failed_outcome(FailureClass::Retryable, error.to_string()),
-        };
-    }
-    if !state.is_attempt_archived(fence) {
-        state = match wait_for_archive(context, job, fence).await {
-            Ok(state) => state,
-            Err(reason) => return failed_outcome(FailureClass::Unreachable, reason),
-        };
-    }
-    let Some(work) = state.begun_work(job, fence) else {
-        return failed_outcome(FailureClass::Retryable, "it was cancelled before it started".to_owned());
-    };
-    let remaining =
-        (proposed_at + runtime::to_duration(work.timeout)).saturating_sub(context.runtime.uptime());
-    if remaining.is_zero() {
-        return failed_outcome(
-            FailureClass::Retryable,
-            "no time was left when the intent was committed".to_owned(),
-        );
-    }
-    context.executor.perform(&state, &work, fence, remaining).await.downgrade_to(state.level())
-}
-
-/// Waits as long as the step needs its intent to be in the continuous backup, and returns the state after that.
-async fn wait_for_archive(context: &ReconcileContext, job: Job, fence: u64) -> Result<Arc<State>, String> {
-    let (mut changes, started) = (context.consensus.watch(), context.runtime.uptime());
-    loop {
-        changes.borrow_and_update();
-        let state = context.consensus.local();
-        let Some(work) = state.begun_work(job, fence).filter(|_| !state.is_attempt_archived(fence)) else {
-            return Ok(state);
-        };
-        if let Some(problem) = state.archive_problem_blocking(job, work.step) {
-            return Err(format!("waiting for the continuous backup: {problem}"));
-        }
-        let (wait, half_timeout) =
-            (state.archive_wait(job, work.step), runtime::to_duration(work.timeout) / 2);
-        let limit = match wait {
-            ArchiveWait::Never => Duration::ZERO,
-            ArchiveWait::Briefly => ARCHIVE_PATIENCE.min(half_timeout),
-            ArchiveWait::UntilArchived => half_timeout,
-        };
-        let remaining = (started + limit).saturating_sub(context.runtime.uptime());
-        if remaining.is_zero() && wait == ArchiveWait::UntilArchived {
-            return Err("waiting for the continuous backup, which is behind".to_owned());
-        } else if remaining.is_zero() {
-            return Ok(state);
-        }
-        tokio::select! {
-            biased;
-            changed = changes.changed() => changed.map_err(|_| "this node is shutting down".to_owned())?,
-            () = context.runtime.sleep(remaining) => {}
-        }
-    }
-}
-
-/// Repeats the proposal until it is committed or refused. A second commit is refused as stale. Returns the fencing number
-/// of the next step, if that has begun.
-async fn commit_outcome(
-    context: &ReconcileContext,
-    (job, fence): (Job, u64),
-    command: Command,
-    deadline: Time,
-) -> Option<u64> {
-    loop {
-        match context.consensus.propose(context.actor().into(), command.clone()).await {
-            Ok(outcome) => {
-                log_outcome(job, fence, &outcome);
-                let Ok(CommandEffect::Begun { fence }) = outcome else { return None };
-                return Some(fence);
-            }
-            Err(ConsensusError::Stopped) => return None,
-            Err(error) if context.runtime.now() > deadline => {
-                tracing::warn!(%job, fence, %error, "failed to commit the outcome in time; a probe will determine it");
-                return None;
-            }
-            Err(error) => tracing::debug!(%job, fence, %error, "failed to commit the outcome; retrying"),
-        }
-        context.runtime.sleep(RETRY_PAUSE).await;
-    }
-}
-
-fn log_outcome(job: Job, fence: u64, outcome: &CommandOutcome) {
-    match outcome {
-        Ok(_) => tracing::debug!(%job, fence, "attempt finished"),
-        Err(refusal) => {
-            tracing::info!(%job, fence, code = refusal.code.as_str(), %refusal, "outcome refused")
-        }
-    }
-}
-
-fn failed_outcome(class: FailureClass, message: String) -> StepOutcome {
-    StepOutcome::Failed { failure: StepFailure { class, message }, retry_after: Span::seconds(1) }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use model::{
     cluster::key::RootKeyId,
     command::{AddDataKey, Command},
     process::attempt::StepOutcome,
+    resource::target::Target,
 };
 use node::task;
 use reconcile::StepExecutor;
@@ -43,6 +44,11 @@ impl StepExecutor for SimExecutor {
         }
         let (root, reason) = (RootKeyId([1; 8]), "the cluster is formed".to_owned());
         vec![AddDataKey { id: 1, wrapped: vec![1; 8], root, reason }.into()]
+    }
+
+    /// The logins of a batch are ended with one request each, but share their log entries.
+    fn ends_many_at_once(&self, _: &Target) -> bool {
+        true
     }
 
     fn perform_if_internal<'a>(

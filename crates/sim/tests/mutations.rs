@@ -40,6 +40,7 @@ caught! {
     a_revoked_version_that_is_promoted_is_caught: RevokedPromoted breaks RevokedStayDead from 25;
     a_grant_that_outlives_its_end_is_caught: GrantOutlives breaks GrantsEnd from 1;
     an_effect_before_its_intent_is_caught: EffectBeforeIntent breaks IntentBeforeEffect from 0;
+    a_step_that_goes_ahead_of_an_ending_is_caught: EndingWaits breaks EndingsComeFirst from 0;
     a_key_that_signs_before_verifiers_have_it_is_caught: KeyUndistributed breaks VerifiersHaveSigningKey from 2_000_000_000;
     a_key_that_is_dropped_before_its_tokens_expire_is_caught: TokenLifetimeSkipped breaks TokensStayValid from 2_000_000_001;
     a_renewal_that_waits_for_a_dead_consumer_is_caught: RenewalWaits breaks ValuesAreRenewed from 3_000_000_000;

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 
 use clap::{Subcommand, ValueEnum, builder::PossibleValuesParser};
 use document::{Revocation, RevocationResult, RevocationStatus, Span};
-use model::feed::event::ReasonCode;
+use model::{caps, feed::event::ReasonCode};
 use revolve_client::{
     Client,
     v1::{
-        CreateRevocationRequest, GetRevocationRequest, LiftRevocationRequest, RevocationSubject,
-        RevokeCredentialsRequest, VersionRef, revocation_subject::Subject,
+        CreateRevocationRequest, CreateRevocationResponse, GetRevocationRequest, LiftRevocationRequest,
+        RevocationSubject, RevokeCredentialsRequest, VersionRef, revocation_subject::Subject,
     },
 };
 
@@ -150,7 +150,7 @@ async fn create_revocation(app: &App, args: CreateRevocationArgs) -> CommandResu
     let is_hold = reason_code == ReasonCode::Hold.as_str();
     let ack_within_ms = ack_within.unwrap_or_default().0;
     let is_withdrawal = !is_hold && !reason_code.parse().is_ok_and(ReasonCode::needs_replacement);
-    let (response, subjects) = if let (Some(kind), Some(name)) = (kind, name) {
+    let (responses, subjects) = if let (Some(kind), Some(name)) = (kind, name) {
         let subject = parse_subject(kind, &name)?;
         dependents::print_dependents(app, &client, yes, |credential| is_revoked_by(&subject, credential))
             .await;
@@ -159,7 +159,7 @@ async fn create_revocation(app: &App, args: CreateRevocationArgs) -> CommandResu
         let noun = kind.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
         confirm(&app.output, yes, &format!("revoking {noun} `{name}`"), &name)?;
         let request = CreateRevocationRequest { subject, reason_code, reason, ack_within_ms };
-        (client.create_revocation(request).await?, subjects)
+        (vec![client.create_revocation(request).await?], subjects)
     } else {
         let credentials = confirm_selected_credentials(
             app,
@@ -170,7 +170,7 @@ async fn create_revocation(app: &App, args: CreateRevocationArgs) -> CommandResu
         .await?;
         let subjects: Vec<_> = credentials.iter().cloned().map(Subject::Credential).collect();
         let request = RevokeCredentialsRequest { credentials, reason_code, reason, ack_within_ms };
-        (client.revoke_credentials(request).await?, subjects)
+        (revoke_in_parts(app, &client, request).await?, subjects)
     };
     if is_withdrawal && !matches!(subjects.as_slice(), [Subject::Grant(_)]) {
         schedules::note_schedules(app, &client, |it| {
@@ -178,25 +178,47 @@ async fn create_revocation(app: &App, args: CreateRevocationArgs) -> CommandResu
         })
         .await;
     }
-    let result = RevocationResult { id: response.id, revisions: response.revisions };
-    if is_hold {
-        let advice = holds::explain_hold(&result.id);
-        app.output.print_note(&format!("A hold does not disable the secret at its target. {advice}"));
-    }
-    match wait {
-        None => {
-            app.output.print_summary(&result)?;
+    let mut exit = ExitKind::Done;
+    for CreateRevocationResponse { id, revisions } in responses {
+        if is_hold {
+            let advice = holds::explain_hold(&id);
+            app.output.print_note(&format!("A hold does not disable the secret at its target. {advice}"));
+        }
+        let Some(condition) = wait else {
+            app.output.print_summary(&RevocationResult { id: id.clone(), revisions })?;
             app.output.print_note(&format!(
-                "committed; see who has acted on it with `revolve revocation status {}`",
-                result.id
+                "committed; see who has acted on it with `revolve revocation status {id}`"
             ));
-            Ok(ExitKind::Done)
-        }
-        Some(condition) => {
-            app.output.print_note(&format!("{} is committed", result.id));
-            wait_and_print_status(app, &client, &result.id, condition, timeout).await
+            continue;
+        };
+        app.output.print_note(&format!("{id} is committed"));
+        if wait_and_print_status(app, &client, &id, condition, timeout).await? != ExitKind::Done {
+            exit = ExitKind::Attention;
         }
     }
+    Ok(exit)
+}
+
+/// Creates several revocations if one cannot list all credentials. A part that is refused does not stop the others.
+async fn revoke_in_parts(
+    app: &App,
+    client: &Client,
+    mut request: RevokeCredentialsRequest,
+) -> Result<Vec<CreateRevocationResponse>, CommandError> {
+    let (mut responses, mut failure) = (Vec::new(), None);
+    for names in std::mem::take(&mut request.credentials).chunks(caps::MAX_LIST_ENTRIES) {
+        let part = RevokeCredentialsRequest { credentials: names.to_vec(), ..request.clone() };
+        match client.revoke_credentials(part).await {
+            Ok(response) => responses.push(response),
+            Err(error) => failure = failure.or(Some(error)),
+        }
+    }
+    let Some(error) = failure else { return Ok(responses) };
+    for response in responses {
+        app.output
+            .print_note(&format!("{} is committed, but covers only some of the credentials", response.id));
+    }
+    Err(error.into())
 }
 
 async fn confirm_selected_credentials(

@@ -99,7 +99,8 @@ impl TextView for RevocationStatus {
         if !self.evidence.is_empty() {
             text.push('\n');
         }
-        text + &render_tests(output, &Vec::from_iter(self.tests().cloned()))
+        text += &render_tests(output, &Vec::from_iter(self.tests().cloned()));
+        text + &self.describe_progress().map(|progress| format!("\n{progress}\n")).unwrap_or_default()
     }
 }
 
@@ -114,21 +115,38 @@ pub fn summarize_unproven(status: &RevocationStatus) -> String {
         places if places.is_empty() => evidence.subject.clone(),
         places => format!("{} at {}", evidence.subject, escape_line(&places)),
     });
-    let unproven: Vec<String> = unproven.collect();
-    format!("{}: waiting for proof that the target refuses {}", status.revocation.id, unproven.join(", "))
+    format!(
+        "{}waiting for proof that the target refuses {}",
+        progress_prefix(status),
+        name_some(unproven.collect())
+    )
+}
+
+/// Starts a status line with the revocation's id, and its progress if it covers several logins.
+fn progress_prefix(status: &RevocationStatus) -> String {
+    let progress = status.describe_progress().map(|progress| format!("{progress}; "));
+    format!("{}: {}", status.revocation.id, progress.unwrap_or_default())
+}
+
+/// Keeps a status line short, also when a thousand logins are revoked.
+fn name_some(mut items: Vec<String>) -> String {
+    const MAX_NAMED: usize = 5;
+    let others = items.len().saturating_sub(MAX_NAMED);
+    items.truncate(MAX_NAMED);
+    if others == 0 { items.join(", ") } else { format!("{} and {others} more", items.join(", ")) }
 }
 
 /// Summarizes in one line the required consumers that have not acknowledged yet.
 pub fn summarize_acknowledgements(status: &RevocationStatus) -> String {
-    let id = &status.revocation.id;
+    let prefix = progress_prefix(status);
     let is_outstanding = |receipt: &&Receipt| receipt.required && !matches!(receipt.state, "ok" | "waived");
     let describe =
         |receipt: &Receipt| format!("{} (event {}: {})", receipt.consumer, receipt.revision, receipt.state);
     let outstanding: Vec<_> = status.receipts.iter().filter(is_outstanding).map(describe).collect();
     if outstanding.is_empty() {
-        return format!("{id}: all required consumers have answered");
+        return format!("{prefix}all required consumers have answered");
     }
-    format!("{id}: waiting for {}", outstanding.join(", "))
+    format!("{prefix}waiting for {}", name_some(outstanding))
 }
 
 impl TableRow for Receipt {

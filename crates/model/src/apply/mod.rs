@@ -80,6 +80,9 @@ pub(crate) fn apply(state: &mut State, stamped: &StampedCommand) -> CommandOutco
     if let Command::FinishSteps(steps) = &stamped.command {
         return steps.apply_each(state, stamped);
     }
+    if let Command::RecordAttempts(batch) = &stamped.command {
+        return Ok(batch.apply_each(state, stamped));
+    }
     state.counters.now = state.counters.now.max(stamped.at);
     let outcome = match &stamped.actor.idempotency_key {
         Some(key) => state.apply_idempotent(stamped, key),
@@ -301,9 +304,10 @@ pub(crate) fn join_with_spaces<T: std::fmt::Display>(items: impl Iterator<Item =
 
 fn describe_effect(effect: &CommandEffect) -> String {
     match effect {
-        CommandEffect::Changed | CommandEffect::Unchanged | CommandEffect::Acknowledged { .. } => {
-            String::new()
-        }
+        CommandEffect::Changed
+        | CommandEffect::Unchanged
+        | CommandEffect::Acknowledged { .. }
+        | CommandEffect::BegunEach { .. } => String::new(),
         CommandEffect::Started(id) => id.to_string(),
         CommandEffect::Begun { fence } => format!("attempt {fence}"),
         CommandEffect::Revoked { id, revisions } => {

@@ -7,21 +7,23 @@ use crate::{
     State,
     mutations::{Mutation, is_mutated},
     name::{GrantId, RotationId},
-    outcome::CommandOutcome,
+    outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::target::Target,
     state::Timer,
     time::{Span, Time},
 };
-use attempt::{Attempt, RetryState, Step, StepOutcome};
+use attempt::{Attempt, RetryState, Step, StepOutcome, UnfinishedStep};
 
 pub mod attempt;
 pub mod consumer_job;
+mod ending;
 pub mod grant;
 pub mod rotation;
 mod work;
 
 pub use attempt::commands::{BeginAttempt, FinishAttempt};
+pub use ending::WorkPriority;
 pub use rotation::inherited::INHERITED_VERSION;
 pub use work::WorkItem;
 
@@ -41,6 +43,8 @@ impl std::fmt::Display for Job {
 }
 
 impl Job {
+    /// Sorts before every other job.
+    const FIRST: Self = Self::Rotation(RotationId(0));
     /// Sorts after every other job.
     pub(crate) const LAST: Self = Self::Grant(GrantId(u64::MAX));
 
@@ -86,6 +90,12 @@ pub(crate) trait JobProcess {
     fn is_finished(&self) -> bool;
     /// Whether a revoked or temporary login stays valid until this job finishes.
     fn is_urgent(&self) -> bool;
+    /// If the current step ends a revoked value, since when it is due.
+    fn ending_since(&self) -> Option<Time>;
+    /// Whether no attempt of the current step has failed.
+    fn is_first_attempt(&self) -> bool {
+        self.progress().retry.count == 0
+    }
     /// The next timed change, not counting attempt deadlines.
     fn next_change_at(&self, is_observing: bool) -> Option<Time>;
 }
@@ -112,6 +122,10 @@ impl State {
     }
 
     fn finish_step(&mut self, job: Job, outcome: &StepOutcome) -> CommandOutcome {
+        if *outcome == StepOutcome::Unfinished(UnfinishedStep::LeftOut) {
+            self.update_progress(job, |progress| progress.attempt = None);
+            return Ok(CommandEffect::Changed);
+        }
         match job {
             Job::Rotation(id) => self.finish_rotation_step(id, outcome),
             Job::Grant(id) => self.finish_grant_with_places(id, outcome),

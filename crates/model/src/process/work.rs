@@ -32,38 +32,67 @@ pub struct WorkItem {
     pub timeout: Span,
 }
 
+/// What the work indexes need to know about a job's current step.
+enum PendingStep {
+    Waiting { ready_at: Time, is_ending: bool },
+    Begun,
+}
+
+impl PendingStep {
+    fn of(process: &dyn JobProcess) -> Option<Self> {
+        process.step()?;
+        let StepProgress { attempt, retry } = process.progress();
+        Some(match attempt {
+            Some(_) => Self::Begun,
+            None => Self::Waiting { ready_at: retry.not_before, is_ending: process.ending_since().is_some() },
+        })
+    }
+}
+
 impl State {
     /// The steps assigned to `node` that are ready at `now`, longest waiting first. The iterator is lazy.
     pub fn ready_work(&self, node: NodeId, now: Time) -> impl Iterator<Item = WorkItem> {
         self.ready_work_in(&self.waiting, node, now)
     }
 
-    /// The subset of [`State::ready_work`] that revocations and grants wait for.
-    pub fn urgent_work(&self, node: NodeId, now: Time) -> impl Iterator<Item = WorkItem> {
-        self.ready_work_in(&self.urgent_jobs, node, now)
+    /// Whether a revocation or a grant waits for the job.
+    #[must_use]
+    pub fn is_urgent_job(&self, job: Job) -> bool {
+        self.job_process(job).is_some_and(JobProcess::is_urgent)
     }
 
-    fn ready_work_in<'a>(
+    pub(super) fn ready_work_in<'a>(
         &'a self,
         waiting: &'a OrdSet<(Time, Job)>,
         node: NodeId,
         now: Time,
     ) -> impl Iterator<Item = WorkItem> + 'a {
-        waiting.range(..=(now, Job::LAST)).filter_map(move |(_, job)| self.assigned_work(*job, node))
+        waiting.range(..=(now, Job::LAST)).filter_map(move |(_, job)| self.ready_work_of(*job, node, now))
     }
 
-    /// The job's next step, if it is assigned to `node` and nothing but its start time can hold it back.
+    /// The job's entry in [`State::ready_work`], if it has one.
+    #[must_use]
+    pub fn ready_work_of(&self, job: Job, node: NodeId, now: Time) -> Option<WorkItem> {
+        let work = self.assigned_work(job, node)?;
+        (self.step_ready_at(job)? <= now && !self.waits_for_ending(job, now)).then_some(work)
+    }
+
+    /// The job's next step, if it is assigned to `node` and nothing but its start time or an ending can hold it back.
     pub(super) fn assigned_work(&self, job: Job, node: NodeId) -> Option<WorkItem> {
-        let work = self.work_item(job)?;
         let reachable = self.nodes.values().filter(|node| node.reachable).map(|node| node.id);
-        let is_assigned = node::assign_node(job, work.failures, reachable) == Some(node)
-            && (!self.is_observing() || work.step.is_check_only() && !self.is_rehearsal())
+        let assigned = node::assign_node(job, self.job_process(job)?.progress().retry.count, reachable);
+        if assigned == Some(node) { self.unblocked_work(job) } else { None }
+    }
+
+    pub(super) fn unblocked_work(&self, job: Job) -> Option<WorkItem> {
+        let work = self.work_item(job)?;
+        let may_begin = (!self.is_observing() || work.step.is_check_only() && !self.is_rehearsal())
             && !(work.step.has_side_effects() && self.is_blocked_by_other_rotation(job))
             && !(work.step.has_side_effects() && self.is_awaiting_key_recovery(job))
             && !self.awaits_test_of_successor(job, work.step)
             && self.archive_problem_blocking(job, work.step).is_none()
             && self.pending_manual_step(job).is_none();
-        is_assigned.then_some(work)
+        may_begin.then_some(work)
     }
 
     /// The step that the attempt with this fencing number performs. `None` unless that attempt is in flight.
@@ -73,16 +102,22 @@ impl State {
         self.work_item(job).filter(|work| attempt.fence == fence && attempt.step == work.step)
     }
 
+    /// The job's current step, whether it has begun or not.
+    #[must_use]
+    pub fn step_of(&self, job: Job) -> Option<Step> {
+        self.job_process(job)?.step()
+    }
+
     fn work_item(&self, job: Job) -> Option<WorkItem> {
         let process = self.job_process(job)?;
         let (step, failures) = (process.step()?, process.progress().retry.count);
         Some(WorkItem { job, step, failures, timeout: process.step_timeout() })
     }
 
-    /// The number of jobs whose next step has not begun, which [`State::ready_work`] may have to look at.
+    /// The number of jobs that [`State::ready_work`] has to look at.
     #[must_use]
-    pub fn waiting_job_count(&self) -> usize {
-        self.waiting.len()
+    pub fn due_job_count(&self, now: Time) -> usize {
+        self.waiting.range(..=(now, Job::LAST)).count()
     }
 
     /// Collects [`State::ready_work`].
@@ -133,7 +168,10 @@ impl State {
     pub(crate) fn remove_from_work_index(&mut self, job: Job) {
         if let Some(at) = self.step_ready_at(job) {
             self.waiting.remove(&(at, job));
-            self.urgent_jobs.remove(&(at, job));
+            self.waiting_endings.remove(&(at, job));
+        }
+        if let Some(entry) = self.untried_ending(job) {
+            self.untried_endings.remove(&entry);
         }
         self.begun.remove(&job);
         if let Job::Rotation(id) = job {
@@ -143,10 +181,8 @@ impl State {
 
     /// Adds a job to the work indexes. Must be called after the job has changed.
     pub(crate) fn add_to_work_index(&mut self, job: Job) {
-        let (ready_at, process) = (self.step_ready_at(job), self.job_process(job));
-        let has_step = process.and_then(JobProcess::step).is_some();
-        let is_urgent = process.is_some_and(JobProcess::is_urgent);
-        self.index_work(job, ready_at, has_step, is_urgent);
+        self.index_work(job, self.job_process(job).and_then(PendingStep::of));
+        self.untried_endings.extend(self.untried_ending(job));
         self.announced.extend(self.announced_rotation(job));
     }
 
@@ -160,19 +196,23 @@ impl State {
         (has_announced && !rotation.stage.is_terminal()).then_some(id)
     }
 
-    fn index_work(&mut self, job: Job, ready_at: Option<Time>, has_step: bool, is_urgent: bool) {
-        if let Some(at) = ready_at {
-            self.waiting.insert((at, job));
-            if is_urgent {
-                self.urgent_jobs.insert((at, job));
+    fn index_work(&mut self, job: Job, step: Option<PendingStep>) {
+        match step {
+            Some(PendingStep::Waiting { ready_at, is_ending }) => {
+                self.waiting.insert((ready_at, job));
+                if is_ending {
+                    self.waiting_endings.insert((ready_at, job));
+                }
             }
-        } else if has_step {
-            self.begun.insert(job);
+            Some(PendingStep::Begun) => {
+                self.begun.insert(job);
+            }
+            None => {}
         }
     }
 
     /// The earliest time at which the job's next step may begin. `None` if it is in flight or there is no step.
-    fn step_ready_at(&self, job: Job) -> Option<Time> {
+    pub(super) fn step_ready_at(&self, job: Job) -> Option<Time> {
         let process = self.job_process(job).filter(|process| process.step().is_some())?;
         let StepProgress { attempt, retry } = process.progress();
         attempt.is_none().then_some(retry.not_before)
@@ -183,10 +223,11 @@ impl State {
         self.counters = self.meta.get(&0).cloned().unwrap_or_default();
         self.index = SecondaryIndex::default();
         (self.timers, self.open) = (OrdSet::new(), OrdSet::new());
-        (self.waiting, self.urgent_jobs, self.begun) = (OrdSet::new(), OrdSet::new(), OrdSet::new());
+        (self.waiting, self.waiting_endings, self.begun) = (OrdSet::new(), OrdSet::new(), OrdSet::new());
         self.announced = OrdSet::new();
         let rows = self.clone();
         self.extend_derived(&rows);
+        self.rebuild_untried_endings();
     }
 
     /// Adds the derived state for the rows of `part`. None of these rows may have been added before.
@@ -229,10 +270,7 @@ impl State {
                 && part.is_job_open(job)
             {
                 self.open.insert(job);
-                let process = part.job_process(job);
-                let has_step = process.and_then(JobProcess::step).is_some();
-                let is_urgent = process.is_some_and(JobProcess::is_urgent);
-                self.index_work(job, part.step_ready_at(job), has_step, is_urgent);
+                self.index_work(job, part.job_process(job).and_then(PendingStep::of));
                 self.announced.extend(part.announced_rotation(job));
             }
         }
@@ -275,7 +313,8 @@ impl State {
         assert_eq!(self.timers, rebuilt.timers, "timers do not match the tables");
         assert_eq!(self.open, rebuilt.open, "open jobs do not match the tables");
         assert_eq!(self.waiting, rebuilt.waiting, "waiting jobs do not match the tables");
-        assert_eq!(self.urgent_jobs, rebuilt.urgent_jobs, "urgent jobs do not match the tables");
+        assert_eq!(self.waiting_endings, rebuilt.waiting_endings, "endings do not match the tables");
+        assert_eq!(self.untried_endings, rebuilt.untried_endings, "untried endings do not match the tables");
         assert_eq!(self.begun, rebuilt.begun, "jobs in flight do not match the tables");
         assert_eq!(
             self.announced, rebuilt.announced,

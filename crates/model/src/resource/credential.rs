@@ -241,14 +241,18 @@ impl Apply for PutCredential {
                 .versions
                 .put((self.name.clone(), adopt.version), adopted_version(self, adopt, state.counters.now));
         }
+        let has_moved = old.is_some_and(|old| old.target != self.target);
         if let Some(old) = old {
             state.index.remove_credential(old);
-            if old.target != self.target {
-                state.forget_ended_logins(&self.name);
-            }
+        }
+        if has_moved {
+            state.forget_ended_logins(&self.name);
         }
         state.index.add_credential(&credential);
         let effect = put_if_changed(&mut state.credentials, self.name.clone(), credential);
+        if has_moved {
+            state.rebuild_untried_endings();
+        }
         hooks::announce(state, CoreEvent::CredentialWritten(self));
         // A consumer whose selector starts to match gets a snapshot instead.
         state.announce_adoption(self);

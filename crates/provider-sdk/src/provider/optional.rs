@@ -1,7 +1,7 @@
 //! The operations that only some targets have. A provider implements the traits that apply to it, and returns itself
 //! from the matching method of [`Provider`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use types::{
@@ -168,6 +168,18 @@ pub trait Inspector: Send + Sync {
 pub trait AccountControl: Send + Sync {
     /// Revokes every password of a user, although none is known. `stand_in` has the user's name and a random password.
     async fn close_user(&self, stand_in: &Login) -> Result<String, Fault>;
+
+    /// Does what [`Provider::retire`] does without a survivor, for many logins at once. Returns a note for each user that is
+    /// done. A user that causes any trouble is left out, so that it delays no other, and is then retired on its own.
+    async fn retire_many(&self, _logins: &[Login]) -> Result<BTreeMap<String, String>, Fault> {
+        Ok(BTreeMap::new())
+    }
+
+    /// Does what [`Provider::sever`] does without a survivor, for many users at once. Returns the number of closed sessions
+    /// for each user that is done at every place, and leaves the others out.
+    async fn sever_many(&self, _users: &BTreeSet<String>) -> Result<BTreeMap<String, u64>, Fault> {
+        Ok(BTreeMap::new())
+    }
 
     /// Logs in successfully after deliberate failures, to reset the target's lockout counter.
     async fn clear_failures(&self, _survivor: &Login) {}

@@ -1,5 +1,7 @@
 //! Reads accounts from the server. A user name has one account for each host or host pattern that it may connect from.
 
+use std::collections::BTreeMap;
+
 use mysql_async::Error;
 use provider_sdk::Fault;
 use serde::Deserialize;
@@ -170,26 +172,40 @@ pub async fn read_accounts(
     dialect: Dialect,
     name: &str,
 ) -> Result<Vec<MySqlAccount>, Fault> {
+    Ok(read_accounts_of(session, dialect, &[name]).await?.into_values().next().unwrap_or_default())
+}
+
+/// Returns the accounts of each of these users that exists.
+pub async fn read_accounts_of(
+    session: &mut MySqlSession,
+    dialect: Dialect,
+    names: &[&str],
+) -> Result<BTreeMap<String, Vec<MySqlAccount>>, Fault> {
     // MariaDB roles have no host.
-    const MARIADB: &str =
-        "SELECT Host, Priv FROM mysql.global_priv WHERE User = ? AND Host <> '' ORDER BY Host";
-    const MYSQL: &str = "SELECT Host, account_locked = 'Y', ssl_type, password_lifetime, plugin, authentication_string, \
+    const MARIADB: &str = "SELECT User, Host, Priv FROM mysql.global_priv WHERE Host <> '' AND";
+    const MYSQL: &str = "SELECT User, Host, account_locked = 'Y', ssl_type, password_lifetime, plugin, authentication_string, \
         User_attributes->>'$.additional_password', User_attributes->>'$.metadata.revolve' IS NOT NULL, \
         CAST(User_attributes->>'$.Password_locking.failed_login_attempts' AS UNSIGNED) \
-        FROM mysql.user WHERE User = ? ORDER BY Host";
+        FROM mysql.user WHERE";
+    let select = if dialect == Dialect::MariaDb { MARIADB } else { MYSQL };
+    let query = format!("{select} User IN ({}) ORDER BY Host", vec!["?"; names.len()].join(", "));
     let read_fault = |error: Error| errors::classify_read_error(&error);
+    let mut accounts = BTreeMap::<String, Vec<MySqlAccount>>::new();
     match dialect {
         Dialect::MariaDb => {
-            let rows: Vec<(String, String)> =
-                session.query_with_params(MARIADB, (name,)).await.map_err(read_fault)?;
-            rows.into_iter().map(|(host, text)| parse_global_priv(host, &text)).collect()
+            let rows: Vec<(String, String, String)> =
+                session.query_with_params(&query, names.to_vec()).await.map_err(read_fault)?;
+            for (name, host, text) in rows {
+                accounts.entry(name).or_default().push(parse_global_priv(host, &text)?);
+            }
         }
         Dialect::MySql => {
             let rows: Vec<MySqlUserRow> =
-                session.query_with_params(MYSQL, (name,)).await.map_err(read_fault)?;
-            Ok(rows.into_iter().map(MySqlAccount::from).collect())
+                session.query_with_params(&query, names.to_vec()).await.map_err(read_fault)?;
+            rows.into_iter().for_each(|row| accounts.entry(row.0.clone()).or_default().push(row.into()));
         }
     }
+    Ok(accounts)
 }
 
 /// Splits accounts into the one for the declared host and the others.
@@ -201,14 +217,15 @@ pub fn split_declared(
     (index.map(|index| accounts.remove(index)), accounts)
 }
 
-/// A row of `mysql.user`: host, locked flag, TLS requirement, password lifetime, plugin, hash, previous password's
+/// A row of `mysql.user`: user, host, locked flag, TLS requirement, password lifetime, plugin, hash, previous password's
 /// hash, whether Revolve retired it, and the failed login limit.
 type MySqlUserRow =
-    (String, bool, String, Option<i64>, String, Option<String>, Option<String>, bool, Option<u64>);
+    (String, String, bool, String, Option<i64>, String, Option<String>, Option<String>, bool, Option<u64>);
 
 impl From<MySqlUserRow> for MySqlAccount {
     fn from(
         (
+            _,
             host,
             is_locked,
             tls,

@@ -28,38 +28,34 @@ pub const SAMPLE_DURATION: Duration = Duration::from_secs(1);
 /// How many sessions there are from each address.
 pub type SessionsByAddress = BTreeMap<String, usize>;
 
-/// Terminates the sessions of a user that were opened before `session`, and returns once none is left.
+/// Terminates the sessions of users that were opened before `session`. Once none is left, returns the user of each.
 ///
 /// A session that used an old password began before the password was retired, and so before this call: none is missed.
 /// Clients that reconnect with a new password are spared.
-pub async fn terminate_sessions(session: &mut MySqlSession, username: &str) -> Result<u64, Fault> {
-    const OPEN: &str = "SELECT ID, USER FROM information_schema.PROCESSLIST \
-        WHERE ID < CONNECTION_ID() AND USER IN (?, ?)";
+pub async fn terminate_sessions(session: &mut MySqlSession, names: &[&str]) -> Result<Vec<String>, Fault> {
+    const OPEN: &str = "SELECT ID, USER FROM information_schema.PROCESSLIST WHERE ID < CONNECTION_ID()";
     require_visible_sessions(session).await?;
-    let mut terminated = BTreeSet::<u64>::new();
+    let mut terminated = BTreeMap::<u64, String>::new();
     let mut empty_polls = 0;
     while empty_polls < REQUIRED_EMPTY_POLLS {
-        let open: Vec<(u64, String)> = session
-            .query_with_params(OPEN, (username, UNAUTHENTICATED_USER))
-            .await
-            .map_err(|error| errors::classify_read_error(&error))?;
-        // The server's comparison ignores case, but user names are case-sensitive.
+        let open: Vec<(u64, String)> =
+            session.query(OPEN).await.map_err(|error| errors::classify_read_error(&error))?;
         let mut has_sessions = false;
         for (id, user) in open {
-            if user == username {
-                kill_session(session, id).await?;
-                terminated.insert(id);
-                has_sessions = true;
-            }
             // It may have read its password before that was retired, so wait until it has authenticated.
             has_sessions |= user == UNAUTHENTICATED_USER;
+            if names.contains(&user.as_str()) {
+                kill_session(session, id).await?;
+                terminated.insert(id, user);
+                has_sessions = true;
+            }
         }
         empty_polls = if has_sessions { 0 } else { empty_polls + 1 };
         if empty_polls < REQUIRED_EMPTY_POLLS {
             sleep(POLL_INTERVAL).await;
         }
     }
-    Ok(u64::try_from(terminated.len()).unwrap_or(u64::MAX))
+    Ok(terminated.into_values().collect())
 }
 
 async fn kill_session(session: &mut MySqlSession, id: u64) -> Result<(), Fault> {

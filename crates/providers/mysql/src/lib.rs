@@ -9,6 +9,7 @@ mod accounts;
 mod activity;
 mod adoption;
 mod auth_method;
+mod bulk_ending;
 mod definers;
 mod docs;
 mod errors;
@@ -95,6 +96,10 @@ impl TargetKind for MySql {
 
     fn may_lock_out_admin(&self) -> bool {
         true
+    }
+
+    fn key_rules(&self, _: &Target) -> provider_sdk::KeyRules {
+        provider_sdk::KeyRules { ends_many_at_once: true, ..Default::default() }
     }
 
     fn can_list_sessions(&self) -> bool {
@@ -475,16 +480,6 @@ impl TemporaryUsers for MySqlProvider {
 
     async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault> {
         self.user_manager().await?.remove_temporary(principal, role).await
-    }
-}
-
-#[async_trait]
-impl AccountControl for MySqlProvider {
-    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
-        let closed =
-            provider_sdk::provider::close_user(self, stand_in, stand_in.principal == self.admin.principal)
-                .await?;
-        self.user_manager().await?.check_no_other_account(&stand_in.principal).await.map(|()| closed)
     }
 }
 

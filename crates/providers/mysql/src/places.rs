@@ -358,14 +358,19 @@ impl MySqlProvider {
         let (server, mut session) = self.connect_to_writer().await?;
         let dialect = accounts::read_server_info(&mut session).await?.dialect;
         let members = members::discover(&mut session, dialect, self.connector.settings()).await;
-        let terminated = activity::terminate_sessions(&mut session, username).await;
-        Ok((server, members?, terminated.map_err(|fault| fault.with_context(&server.to_string()))?))
+        let terminated = activity::terminate_sessions(&mut session, &[username]).await;
+        Ok((
+            server,
+            members?,
+            terminated.map_err(|fault| fault.with_context(&server.to_string()))?.len() as u64,
+        ))
     }
 
     async fn terminate_sessions_at(&self, server: &Endpoint, username: &str) -> Result<u64, Fault> {
         let mut session = self.connector.open_admin_session(server, &self.admin).await?;
-        activity::terminate_sessions(&mut session, username)
+        activity::terminate_sessions(&mut session, &[username])
             .await
+            .map(|closed| closed.len() as u64)
             .map_err(|fault| fault.with_context(&server.to_string()))
     }
 

@@ -131,7 +131,10 @@ impl UserManager<'_> {
         for account in declared.iter().chain(others.iter().filter(accepts_login)) {
             notes.push(match survivor {
                 Some(survivor) => self.remove_password(account, login, survivor).await?,
-                None => self.lock_account(account, login).await?,
+                None => {
+                    self.lock_accounts(&[(login, account)]).await?;
+                    format!("{} is locked", quote_account(name, &account.host))
+                }
             });
         }
         if declared.is_none() {
@@ -189,38 +192,48 @@ impl UserManager<'_> {
         }
     }
 
-    /// Locks an account and removes its passwords, so unlocking it does not bring them back. Marks the account as
-    /// retired by Revolve, so that it gets the next password.
-    async fn lock_account(&mut self, account: &MySqlAccount, login: &Login) -> Result<String, Fault> {
-        let name = &login.principal;
-        let user = quote_account(name, &account.host);
-        let retired_clause = match (self.server_info.dialect, account.methods.first()) {
+    /// Locks accounts and removes their passwords, so unlocking them does not bring those back. Marks the accounts as
+    /// retired by Revolve, so that they get the next password.
+    pub async fn lock_accounts(&mut self, accounts: &[(&Login, &MySqlAccount)]) -> Result<(), Fault> {
+        let Some((first_login, _)) = accounts.first() else { return Ok(()) };
+        let list = |clause: &dyn Fn(&Login, &MySqlAccount) -> String| {
+            let each = accounts.iter().map(|(login, account)| {
+                format!("{} {}", quote_account(&login.principal, &account.host), clause(login, account))
+            });
+            format!("ALTER USER IF EXISTS {}", Vec::from_iter(each).join(", "))
+        };
+        let lock = format!("{} ACCOUNT LOCK", list(&|login, account| self.retired_clause(login, account)));
+        let discard = list(&|_, _| "DISCARD OLD PASSWORD".to_owned());
+        let mark = format!("{}ATTRIBUTE '{{\"revolve\": \"ended\"}}'", list(&|_, _| String::new()));
+        self.alter_user(Zeroizing::new(lock), first_login).await?;
+        if self.server_info.dialect == Dialect::MariaDb {
+            return Ok(());
+        }
+        self.execute(&discard).await?;
+        match self.session.execute(&mark).await {
+            // MySQL before 8.0.21 has no attributes.
+            Err(error) if errors::server_code(&error) != Some(errors::SYNTAX_ERROR) => {
+                Err(errors::classify_write_error(&error))
+            }
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// The clause that replaces an account's passwords with a hash that nothing matches.
+    fn retired_clause(&self, login: &Login, account: &MySqlAccount) -> String {
+        match (self.server_info.dialect, account.methods.first()) {
             (Dialect::MariaDb, _) if self.server_info.accepts_hashes() => {
                 identified_via_clause(&[AuthMethod::retired(account.plugin())]).as_str().to_owned()
             }
             // MySQL refuses a malformed hash for this plugin.
             (Dialect::MySql, Some(method)) if method.plugin == NATIVE => identified_with_hash_clause(
-                &AuthMethod::from_password(NATIVE, crate::random_login(name).password()),
+                &AuthMethod::from_password(NATIVE, crate::random_login(&login.principal).password()),
             ),
             (Dialect::MySql, Some(method)) if method.is_known() => {
                 identified_with_hash_clause(&AuthMethod::retired(&method.plugin))
             }
             (Dialect::MariaDb | Dialect::MySql, _) => String::new(),
-        };
-        let statement = format!("ALTER USER IF EXISTS {user} {retired_clause} ACCOUNT LOCK");
-        self.alter_user(Zeroizing::new(statement), login).await?;
-        if self.server_info.dialect == Dialect::MySql {
-            self.execute(&format!("ALTER USER IF EXISTS {user} DISCARD OLD PASSWORD")).await?;
-            let mark = format!("ALTER USER IF EXISTS {user} ATTRIBUTE '{{\"revolve\": \"ended\"}}'");
-            match self.session.execute(&mark).await {
-                // MySQL before 8.0.21 has no attributes.
-                Err(error) if errors::server_code(&error) != Some(errors::SYNTAX_ERROR) => {
-                    return Err(errors::classify_write_error(&error));
-                }
-                Ok(()) | Err(_) => {}
-            }
         }
-        Ok(format!("{user} is locked"))
     }
 
     /// Creates a temporary user, or updates an existing one to the same state. The user is granted the role, which is

@@ -9,6 +9,7 @@ mod access_report;
 mod access_stats;
 mod admin_session;
 mod adoption;
+mod bulk_ending;
 mod catalog;
 mod checks;
 mod counters;
@@ -110,7 +111,7 @@ impl TargetKind for Postgres {
     }
 
     fn key_rules(&self, _: &Target) -> KeyRules {
-        KeyRules { has_one_password: true, ..KeyRules::default() }
+        KeyRules { has_one_password: true, ends_many_at_once: true, ..KeyRules::default() }
     }
 
     fn can_list_sessions(&self) -> bool {
@@ -396,13 +397,6 @@ impl TemporaryUsers for PostgresProvider {
 
     async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault> {
         self.remove_temporary(principal, role).await
-    }
-}
-
-#[async_trait]
-impl AccountControl for PostgresProvider {
-    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
-        provider_sdk::provider::close_user(self, stand_in, stand_in.principal == self.admin.principal).await
     }
 }
 

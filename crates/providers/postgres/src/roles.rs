@@ -1,7 +1,7 @@
 //! Changes PostgreSQL roles and terminates their sessions.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     num::NonZeroU32,
     time::{Duration, Instant},
 };
@@ -10,7 +10,8 @@ use postgres_protocol::{
     escape::{escape_identifier, escape_literal},
     password::md5,
 };
-use provider_sdk::{Fault, Login};
+use provider_sdk::{Fault, Login, TEMPORARY_PREFIX};
+use tokio_postgres::Row;
 use types::time::Time;
 use zeroize::Zeroizing;
 
@@ -56,7 +57,7 @@ pub async fn set_password(
         client.query_opt(EXPIRY, &[name]).await.map_err(|error| errors::classify_read_error(&error))?;
     let too_early = |expiry: i64| expiry < i64::try_from(needed_until.0).unwrap_or(i64::MAX);
     let expiry: Option<i64> = expiry.map(|row| row.get(0));
-    // See `disabling_clause`.
+    // See `DisablingChange`.
     let never_expired = expiry == Some(0);
     let is_extended = !never_expired && expiry.is_some_and(too_early);
     let valid_until_clause = if never_expired {
@@ -93,38 +94,68 @@ pub fn classify_password_error(error: &tokio_postgres::Error, login: &Login, for
 
 /// How to keep a role from logging in. The server starts subscriptions and scheduled jobs only for a role with `LOGIN`, so
 /// such a role gets an expiry in 1970 instead: the first day if its password did not expire, and otherwise the second.
-/// The jobs themselves are hidden from other roles, so a running scheduler is enough.
-async fn disabling_clause(client: &AdminSession, username: &str) -> Result<&'static str, Fault> {
-    const QUERY: &str = "SELECT coalesce(isfinite(rolvaliduntil) AND rolvaliduntil > 'epoch', false) FROM pg_roles WHERE rolname = $1 \
-        AND (EXISTS (SELECT subowner FROM pg_subscription WHERE subowner = pg_roles.oid) OR EXISTS (SELECT FROM pg_stat_activity \
-            WHERE application_name IN ('pg_cron scheduler', 'TimescaleDB Background Worker Launcher')))";
-    if username.starts_with(provider_sdk::TEMPORARY_PREFIX) {
-        return Ok("NOLOGIN");
+#[derive(Clone, Copy, Debug)]
+pub enum DisablingChange {
+    NoLogin,
+    Expire { had_expiry: bool },
+}
+
+impl DisablingChange {
+    pub fn statement(self, name: &str) -> String {
+        let clause = match self {
+            Self::NoLogin => "NOLOGIN",
+            Self::Expire { had_expiry: false } => "VALID UNTIL '1970-01-01 00:00+00'",
+            Self::Expire { had_expiry: true } => "VALID UNTIL '1970-01-02 00:00+00'",
+        };
+        format!("ALTER ROLE {} {clause} PASSWORD NULL", escape_identifier(name))
     }
-    let row =
-        client.query_opt(QUERY, &[&username]).await.map_err(|error| errors::classify_read_error(&error))?;
-    Ok(match row.map(|row| row.get(0)) {
-        None => "NOLOGIN",
-        Some(false) => "VALID UNTIL '1970-01-01 00:00+00'",
-        Some(true) => "VALID UNTIL '1970-01-02 00:00+00'",
-    })
+
+    pub fn describe(self, name: &str) -> String {
+        match self {
+            Self::NoLogin => format!("`{name}` has no password and may not log in"),
+            Self::Expire { .. } => {
+                format!(
+                    "`{name}` has no password, and keeps LOGIN because background work may run as that role"
+                )
+            }
+        }
+    }
+}
+
+/// Returns the change for each of the roles that exists. Scheduled jobs are hidden from other roles, so a running scheduler
+/// is enough to keep `LOGIN`.
+pub async fn read_disabling_changes(
+    client: &AdminSession,
+    names: &[&str],
+) -> Result<BTreeMap<String, DisablingChange>, Fault> {
+    const QUERY: &str = "SELECT rolname::text, coalesce(isfinite(rolvaliduntil) AND rolvaliduntil > 'epoch', false), \
+            oid IN (SELECT subowner FROM pg_subscription) OR EXISTS (SELECT FROM pg_stat_activity \
+                WHERE application_name IN ('pg_cron scheduler', 'TimescaleDB Background Worker Launcher')) \
+        FROM pg_roles WHERE rolname = ANY($1)";
+    let rows = client.query(QUERY, &[&names]).await.map_err(|error| errors::classify_read_error(&error))?;
+    let to_change = |row: Row| {
+        let (name, had_expiry, has_background_work): (String, bool, bool) =
+            (row.get(0), row.get(1), row.get(2));
+        let keeps_login = has_background_work && !name.starts_with(TEMPORARY_PREFIX);
+        (name, if keeps_login { DisablingChange::Expire { had_expiry } } else { DisablingChange::NoLogin })
+    };
+    Ok(rows.into_iter().map(to_change).collect())
 }
 
 /// Removes a role's password and its right to log in. Terminates any session whose open transaction blocks that, so no
 /// client can delay it. A renamed temporary role gets its name back, so that the later steps find it.
 pub async fn retire(primary: &PrimaryServer, login: &Login) -> Result<String, Fault> {
     let (client, username) = (&*primary.session, login.principal.as_str());
-    let (role, clause) = (quote_role(username)?, disabling_clause(client, username).await?);
+    let (role, mut change) = (quote_role(username)?, DisablingChange::NoLogin);
+    if !username.starts_with(TEMPORARY_PREFIX) {
+        change = read_disabling_changes(client, &[username]).await?.remove(username).unwrap_or(change);
+    }
     let timeout = LOCK_TIMEOUT.as_millis();
     // While a commit waits for a synchronous standby that is down, the password still works. Standbys are tested later.
     let setup = format!("SET LOCAL lock_timeout = {timeout}; SET LOCAL synchronous_commit = local");
-    let disable = format!("ALTER ROLE {role} {clause} PASSWORD NULL");
+    let disable = change.statement(username);
     let mut statement = format!("{setup}; {disable}");
-    let mut result = if clause == "NOLOGIN" {
-        format!("`{username}` has no password and may not log in")
-    } else {
-        format!("`{username}` has no password, and keeps LOGIN because background work may run as that role")
-    };
+    let mut result = change.describe(username);
     let mut terminated = 0;
     for _ in 0..MAX_LOCK_ATTEMPTS {
         match client.batch_execute(&statement).await {
@@ -180,11 +211,11 @@ async fn terminate_lock_holders(client: &AdminSession, username: &str) -> Result
     Ok(terminated)
 }
 
-/// Terminates the sessions of a role that were opened before this call, and returns once none is left.
+/// Terminates the sessions of roles that were opened before this call. Once none is left, returns the role of each.
 ///
 /// A session that used an old password began before the password changed, and so before this call. It is missed only if
 /// its login takes longer than [`LOGIN_PATIENCE`]. The cutoff spares clients that reconnect with a new password.
-pub async fn terminate_sessions(client: &AdminSession, username: &str) -> Result<u64, Fault> {
+pub async fn terminate_sessions(client: &AdminSession, names: &[&str]) -> Result<Vec<String>, Fault> {
     // A session is listed with its role only after its password was checked. Until then, it is in a transaction, and
     // before version 18 it is not listed at all. `backend_type` needs `pg_read_all_stats`.
     const LOGGING_IN: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint, \
@@ -192,8 +223,8 @@ pub async fn terminate_sessions(client: &AdminSession, username: &str) -> Result
             (SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid IS NOT NULL OR coalesce( \
                 backend_type NOT IN ('client backend', 'walsender'), current_setting('server_version_num')::int < 180000)))";
     // A session whose start time is hidden from the admin user may be an old one. A subscription's worker has used no password.
-    const TERMINATE: &str = "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity \
-        WHERE usename = $1 AND pid <> pg_backend_pid() \
+    const TERMINATE: &str = "SELECT pid, usename::text, pg_terminate_backend(pid) FROM pg_stat_activity \
+        WHERE usename = ANY($1) AND pid <> pg_backend_pid() \
             AND pid NOT IN (SELECT pid FROM pg_stat_subscription WHERE pid IS NOT NULL) AND (backend_start IS NULL \
             OR backend_start < timestamptz 'epoch' + $2::bigint * interval '1 microsecond')";
 
@@ -204,20 +235,20 @@ pub async fn terminate_sessions(client: &AdminSession, username: &str) -> Result
     };
     let (cutoff_micros, mut logging_in) = read_logging_in().await?;
     let (started, mut pause) = (Instant::now(), POLL_INTERVALS.0);
-    let mut terminated = BTreeSet::<i32>::new();
+    let mut terminated = BTreeMap::<i32, String>::new();
     loop {
         let is_listed = logging_in.is_empty() || started.elapsed() >= LOGIN_PATIENCE;
         let rows = client
-            .query(TERMINATE, &[&username, &cutoff_micros])
+            .query(TERMINATE, &[&names, &cutoff_micros])
             .await
             .map_err(|error| errors::classify_write_error(&error))?;
         if rows.is_empty() && is_listed {
             if !logging_in.is_empty() {
-                tracing::warn!(role = username, pids = ?logging_in, "unfinished logins of unknown roles were left open");
+                tracing::warn!(roles = names.len(), pids = ?logging_in, "unfinished logins of unknown roles were left open");
             }
             break;
         }
-        terminated.extend(rows.iter().map(|row| row.get::<_, i32>(0)));
+        terminated.extend(rows.iter().map(|row| (row.get::<_, i32>(0), row.get::<_, String>(1))));
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(POLL_INTERVALS.1);
         if !logging_in.is_empty() {
@@ -225,7 +256,7 @@ pub async fn terminate_sessions(client: &AdminSession, username: &str) -> Result
             logging_in.retain(|pid| now.contains(pid));
         }
     }
-    Ok(u64::try_from(terminated.len()).unwrap_or(u64::MAX))
+    Ok(terminated.into_values().collect())
 }
 
 pub fn quote_role(name: &str) -> Result<String, Fault> {

@@ -138,9 +138,9 @@ impl PostgresProvider {
             |place: &str| places.is_none_or(|places| places.iter().any(|selected| selected == place));
         let pooler = self.connector.settings().consumer_endpoint().to_string();
         let is_pooler_selected = is_selected(&pooler);
-        let results =
-            self.run_at_servers(is_selected, |client| async move {
-                roles::terminate_sessions(&client, name).await
+        let results = self
+            .run_at_servers(is_selected, |client| async move {
+                roles::terminate_sessions(&client, &[name]).await.map(|closed| closed.len() as u64)
             })
             .await;
         let pooled = if is_pooler_selected { self.close_pooled_clients(request).await } else { Ok(0) };

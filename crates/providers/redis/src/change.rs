@@ -88,6 +88,21 @@ pub async fn retire_login(server: &RedisServer, request: &RetireRequest<'_>) -> 
     saved
 }
 
+pub fn describe_disabled(name: &str) -> String {
+    format!("`{name}` is off and has no password")
+}
+
+/// Summarizes the results of [`retire_login`] at each server.
+pub fn summarize_retirement(results: Vec<Result<bool, Fault>>, description: &str) -> Result<String, Fault> {
+    let is_unsaved = results.iter().any(|result| matches!(result, Ok(false)));
+    let results = ChangeResults::from_results(results.into_iter().map(|result| result.map(drop)));
+    let mut note = results.summarize(description)?;
+    if is_unsaved {
+        note.push_str("; that was not saved at servers without an ACL file, so a restart undoes it");
+    }
+    Ok(note)
+}
+
 async fn save_retirement(
     session: &RedisSession,
     name: &str,

@@ -78,6 +78,10 @@ impl TargetKind for Redis {
         Some(self)
     }
 
+    fn key_rules(&self, _: &Target) -> provider_sdk::KeyRules {
+        provider_sdk::KeyRules { ends_many_at_once: true, ..Default::default() }
+    }
+
     fn can_list_sessions(&self) -> bool {
         true
     }

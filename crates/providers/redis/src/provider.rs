@@ -1,5 +1,6 @@
 //! The operations of the provider, each of which runs at all servers of a target.
 
+mod bulk_ending;
 mod places;
 
 use std::collections::BTreeSet;
@@ -271,17 +272,11 @@ impl Provider for RedisProvider {
         let results =
             Self::run_at_each(&self.discover_servers().await, |server| change::retire_login(server, request))
                 .await;
-        let is_unsaved = results.iter().any(|result| matches!(result, Ok(false)));
         let description = match request.survivor.is_some_and(|survivor| survivor.principal == *name) {
             true => format!("`{name}` no longer has the old password"),
-            false => format!("`{name}` is off and has no password"),
+            false => change::describe_disabled(name),
         };
-        let mut note = ChangeResults::from_results(results.into_iter().map(|result| result.map(drop)))
-            .summarize(&description)?;
-        if is_unsaved {
-            note.push_str("; that was not saved at servers without an ACL file, so a restart undoes it");
-        }
-        Ok(note)
+        change::summarize_retirement(results, &description)
     }
 
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
@@ -372,13 +367,6 @@ impl TemporaryUsers for RedisProvider {
             }
         }
         Ok(format!("`{name}` is removed"))
-    }
-}
-
-#[async_trait]
-impl AccountControl for RedisProvider {
-    async fn close_user(&self, stand_in: &Login) -> Result<String, Fault> {
-        provider_sdk::provider::close_user(self, stand_in, stand_in.principal == self.admin.principal).await
     }
 }
 

@@ -5,19 +5,22 @@ use futures::future::BoxFuture;
 use model::{
     Actor,
     command::{
-        AnnounceNode, PutCredential, PutIdentity, PutSchedule, PutTarget, ReportReachable, TriggerSchedule,
+        AnnounceNode, Command, PutCredential, PutIdentity, PutSchedule, PutTarget, ReportReachable,
+        TriggerSchedule,
     },
     name::NodeId,
+    outcome::CommandOutcome,
     refusal::{Code, Refusal},
     resource::{
         credential::Strategy,
         schedule::{MisfirePolicy, RotationPolicy},
         target::SecretPolicy,
     },
+    time::Span,
     timing::Timing,
 };
 use node::{
-    consensus::{ClusterView, Consensus},
+    consensus::{ClusterView, Consensus, ConsensusError},
     testing::FakeCluster,
 };
 use tokio::sync::watch;

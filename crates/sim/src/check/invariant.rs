@@ -79,6 +79,8 @@ invariants! {
     StartsWhenAllowed = "starts-when-allowed";
     /// A revocation waits for no window, freeze or job.
     RevocationsNeverWait = "revocations-never-wait";
+    /// No replacement or routine step begins at a server while a revoked value there waits for the first attempt to end it.
+    EndingsComeFirst = "endings-come-first";
     /// Only a revocation or a rollback ends the login of a running job; with a single user, the end of `jobWait` too.
     JobsKeepLogins = "jobs-keep-logins";
     /// The audit chain verifies.

@@ -4,6 +4,7 @@
 mod applications;
 mod backup;
 mod end;
+mod endings;
 mod invariant;
 mod key_rings;
 mod members;

@@ -78,7 +78,17 @@ fn advance(history: &mut CheckerHistory, trace: &Trace, entry: &CommittedEntry) 
     ensure(entry.index == history.next_index, Invariant::SameEntries, || {
         format!("entry {} came after {}", entry.index, history.next_index)
     })?;
+    // The digests show that a batch has the same effect on the nodes as its parts have here.
+    let mut commands = Vec::new();
     for stamped in &entry.commands {
+        if let Command::RecordAttempts(batch) = &stamped.command {
+            history.count_situation("endings-in-a-batch");
+            commands.extend(batch.parts(stamped));
+        } else {
+            commands.push(stamped.clone());
+        }
+    }
+    for stamped in &commands {
         let before = history.reference.clone();
         let outcome = history.reference.apply(stamped);
         // Only the nodes need the record of touched rows.

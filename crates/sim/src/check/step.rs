@@ -12,7 +12,9 @@ use model::{
     resource::credential::{Version, VersionState},
 };
 
-use super::{CheckerHistory, Invariant, InvariantResult, applications, ensure, key_rings, violated, waiting};
+use super::{
+    CheckerHistory, Invariant, InvariantResult, applications, endings, ensure, key_rings, violated, waiting,
+};
 use crate::secrets::login;
 
 pub(super) fn check(
@@ -113,6 +115,7 @@ fn check_attempts(
         let last = history.intents.last_key_value().map_or(0, |(last, _)| *last);
         ensure(new.fence > last, Invariant::FencesGrow, || format!("{} after {last}", new.fence))?;
         history.intents.insert(new.fence, (job, new.step));
+        endings::check_begun(history, after, job, new.step)?;
     }
     Ok(())
 }

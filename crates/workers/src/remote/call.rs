@@ -12,12 +12,11 @@ const UNKNOWN_CALL: &str = "the worker does not understand the call: run the sam
 
 /// Treats a query that a worker is too old for as one that its target cannot answer.
 pub(crate) fn none_if_unknown<T>(result: Result<Option<T>, Fault>) -> Result<Option<T>, Fault> {
-    result.or_else(|fault| {
-        let is_unknown = fault
-            .cause
-            .map_or_else(|| fault.message.contains(UNKNOWN_CALL), |cause| cause == FaultCause::UnknownCall);
-        if is_unknown { Ok(None) } else { Err(fault) }
-    })
+    result.or_else(|fault| if is_unknown_call(&fault) { Ok(None) } else { Err(fault) })
+}
+
+pub(crate) fn is_unknown_call(fault: &Fault) -> bool {
+    fault.cause.map_or_else(|| fault.message.contains(UNKNOWN_CALL), |cause| cause == FaultCause::UnknownCall)
 }
 
 #[derive(Serialize, Deserialize)]

@@ -20,7 +20,7 @@ use std::{fmt, time::Duration};
 
 use async_trait::async_trait;
 pub use call::handle_call;
-pub(crate) use call::none_if_unknown;
+pub(crate) use call::{is_unknown_call, none_if_unknown};
 use model::name::NetworkName;
 pub use networks::WorkerRegistry;
 pub use provider::RemoteTools;

@@ -1,7 +1,7 @@
 //! The table of remote calls. One line gives a provider method its message, and generates the node's side and the worker's side.
 //! The names and shapes of the messages are those that released workers understand.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use model::{
@@ -26,8 +26,8 @@ use super::{
     call::write,
     provider::RemoteProvider,
     wire::{
-        Argument as _, FromView, Plain, Response, SentInstall, SentIssue, SentLogin, SentRequirements,
-        SentRetire, SentTemporary,
+        Argument as _, FromView, Plain, Response, SentInstall, SentIssue, SentLogin, SentLogins,
+        SentRequirements, SentRetire, SentTemporary,
     },
 };
 
@@ -149,6 +149,8 @@ operations! {
 
     impl AccountControl via Provider::accounts => {
         Changes close_user: CloseUser(placeholder: &Login as SentLogin) -> Result<String, Fault>;
+        Changes retire_many: RetireMany(logins: &[Login] as SentLogins) -> Result<BTreeMap<String, String>, Fault>;
+        Changes sever_many: SeverMany(users: &BTreeSet<String> as Plain<BTreeSet<String>>) -> Result<BTreeMap<String, u64>, Fault>;
         Reads clear_failures: ClearFailures(survivor: &Login as SentLogin) -> ();
     }
 
@@ -182,7 +184,7 @@ mod tests {
     use super::Operation;
     use crate::remote::wire::{SentIssuedKey, SentLogin};
 
-    /// The messages of release 0.3, one of each shape.
+    /// One message of each shape. All but those for many logins are from release 0.3.
     #[test]
     fn released_messages_keep_their_format_and_list_their_secrets() {
         let login = json!({ "principal": "app", "material": { "password": "p" } });
@@ -200,6 +202,8 @@ mod tests {
             (json!({ "Issue": { "account": "a", "key": "k" } }), true, 0),
             (json!({ "Issued": { "account": "a" } }), false, 0),
             (json!({ "Retire": retire }), true, 2),
+            (json!({ "RetireMany": [login, login, login] }), true, 3),
+            (json!({ "SeverMany": ["a", "b"] }), true, 0),
             (json!({ "SeverAt": { "ending": retire, "places": ["db:1"] } }), true, 2),
             (
                 json!({ "InstallTemporary": { "login": login, "role": "r", "may": null, "valid_until": 7 } }),

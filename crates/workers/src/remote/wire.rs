@@ -1,7 +1,7 @@
 //! The JSON forms of the arguments and results of remote calls. Nodes and workers are upgraded separately, so a field must keep its
 //! name, and a new field needs a default.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     features::usage::ObservedUsage,
@@ -10,7 +10,7 @@ use model::{
 };
 use provider_sdk::{
     ClosedSessions, Fault, InstallRequest, IssueRequest, IssuedKey, KeyRights, Login, LoginActivity,
-    Material, Probe, Requirements, RetireRequest, RightsByName, TemporaryUser, Verification,
+    Material, Probe, Requirements, RetireRequest, TemporaryUser, Verification,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -66,6 +66,10 @@ pub(super) struct SentMaterial(#[serde(with = "exposed")] pub(super) Material);
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct SentLogin(#[serde(with = "LoginFields")] Login);
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(from = "Vec<SentLogin>", into = "Vec<SentLogin>")]
+pub(super) struct SentLogins(Vec<Login>);
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Login")]
@@ -189,6 +193,36 @@ impl Argument for SentLogin {
 
     fn secrets(&self) -> Vec<&Material> {
         vec![&self.0.material]
+    }
+}
+
+impl From<&[Login]> for SentLogins {
+    fn from(logins: &[Login]) -> Self {
+        Self(logins.to_vec())
+    }
+}
+
+impl From<Vec<SentLogin>> for SentLogins {
+    fn from(logins: Vec<SentLogin>) -> Self {
+        Self(logins.into_iter().map(|login| login.0).collect())
+    }
+}
+
+impl From<SentLogins> for Vec<SentLogin> {
+    fn from(logins: SentLogins) -> Self {
+        logins.0.into_iter().map(SentLogin).collect()
+    }
+}
+
+impl Argument for SentLogins {
+    type View<'a> = &'a [Login];
+
+    fn view(&self) -> &[Login] {
+        &self.0
+    }
+
+    fn secrets(&self) -> Vec<&Material> {
+        self.0.iter().map(|login| &login.material).collect()
     }
 }
 
@@ -342,12 +376,12 @@ impl PlainResult for () {}
 impl PlainResult for bool {}
 impl PlainResult for String {}
 impl PlainResult for ClosedSessions {}
-impl PlainResult for RightsByName {}
 impl PlainResult for ObservedUsage {}
 impl PlainResult for LoginActivity {}
 impl PlainResult for Verification {}
 impl<T: Serialize + DeserializeOwned> PlainResult for Option<T> {}
 impl<T: Serialize + DeserializeOwned> PlainResult for Vec<T> {}
+impl<T: Serialize + DeserializeOwned> PlainResult for BTreeMap<String, T> {}
 impl<T: Serialize + DeserializeOwned + Ord> PlainResult for BTreeSet<T> {}
 
 impl<T: PlainResult> Response for Result<T, Fault> {

@@ -3,6 +3,7 @@
 //!
 //! A *place* is a server, account or consumer address where a login works. To *sever* a login is to close its sessions.
 
+mod bulk_ending;
 mod certificate;
 mod check;
 mod former_server;
@@ -37,6 +38,7 @@ mod watch;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+pub use bulk_ending::end_together;
 pub use check::{
     check, list_logins, list_user_databases, probe_login, read_access_expiry, read_store_access_expiry,
     survey_target, try_login,

@@ -37,8 +37,26 @@ pub(super) const NO_CONTROL: &str = "this test has not accepted any value here";
 
 pub(super) type PlaceProbes = Vec<(String, Probe)>;
 
-/// Tests the versions just before they are retired, if their refusal may get no other control, or if they are not
-/// known to have started working.
+/// Whether a version has to be tested just before it is retired, because its refusal may get no other control, or because
+/// it is not known to have started working.
+pub(super) fn needs_last_test(
+    task: &StepTask,
+    rotation: &RotationContext,
+    tools: &dyn StepTools,
+    version: u32,
+) -> bool {
+    let (known, rules) = (rotation.proof.evidence_of(version), tools.key_rules(&task.target));
+    if !rotation.proof.keeps_evidence || task.failures > 0 || known.retired.is_some() {
+        return false;
+    }
+    let (was_accepted, gets_successor) = (!known.accepted.is_empty(), rotation.proof.expects_replacement);
+    // A database's refusal is unambiguous and its replacement takes a moment, so either control will do there.
+    let has_control =
+        if rules.ends_many_at_once { was_accepted || gets_successor } else { was_accepted && gets_successor };
+    rotation.survivor.is_none() && !has_control || may_come_to_life(rotation, version, rules)
+}
+
+/// Runs the tests of [`needs_last_test`].
 pub(super) async fn last_acceptances(
     task: &StepTask,
     rotation: &RotationContext,
@@ -46,17 +64,7 @@ pub(super) async fn last_acceptances(
     provider: &dyn Provider,
 ) -> Vec<VersionObservation> {
     let mut accepted = Vec::new();
-    if !rotation.proof.keeps_evidence || task.failures > 0 {
-        return accepted;
-    }
-    for version in &rotation.retiring {
-        let known = rotation.proof.evidence_of(version.number);
-        let has_control =
-            rotation.survivor.is_some() || rotation.proof.expects_replacement && !known.accepted.is_empty();
-        let is_unseen = may_come_to_life(rotation, version.number, tools.key_rules(&task.target));
-        if known.retired.is_some() || has_control && !is_unseen {
-            continue;
-        }
+    for version in rotation.retiring.iter().filter(|it| needs_last_test(task, rotation, tools, it.number)) {
         let probes = deadline::at_most(LAST_TEST_TIMEOUT, provider.probe_everywhere(&version.login))
             .await
             .unwrap_or_default();

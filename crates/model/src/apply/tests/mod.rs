@@ -18,6 +18,7 @@ mod declared_task;
 mod delivery;
 mod departure;
 mod directory;
+mod ending;
 mod envelope;
 mod evidence;
 mod expiry;

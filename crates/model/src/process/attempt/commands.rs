@@ -75,6 +75,9 @@ impl Apply for BeginAttempt {
             let message = format!("another rotation of the same credential is at work beside {job}");
             return refuse(Code::AttemptInFlight, message);
         }
+        if state.level() >= Level::SIXTH && state.waits_for_ending(job, state.now()) {
+            return refuse(Code::NotYet, format!("{job} waits until revoked logins at its server are ended"));
+        }
         let deadline = state.now().plus(process.step_timeout()).plus(caps::ATTEMPT_GRACE);
         if state.defer_if_untouched(job) || state.begin_delivery_check(job) {
             return Ok(CommandEffect::Changed);
@@ -109,6 +112,7 @@ impl Apply for FinishAttempt {
                 | UnfinishedStep::StoreRepaired { .. }
                 | UnfinishedStep::StoresConfirmed
                 | UnfinishedStep::Overwritten
+                | UnfinishedStep::LeftOut
                 | UnfinishedStep::Grant(_),
             ) => Level::SIXTH,
             StepOutcome::Unfinished(_) => Level::FOURTH,

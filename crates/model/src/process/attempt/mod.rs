@@ -1,5 +1,6 @@
 //! Steps, attempts, retries and outcomes, shared by rotations and grants.
 
+mod batch;
 pub(super) mod commands;
 mod internal;
 mod measurement;
@@ -20,6 +21,7 @@ use crate::{
 };
 
 pub use super::{BeginAttempt, FinishAttempt, Job, StepProgress};
+pub use batch::RecordAttempts;
 pub use internal::FinishSteps;
 pub use measurement::UsageMeasurement;
 pub use place::{PlaceObservation, PlaceStatus, VersionObservation};

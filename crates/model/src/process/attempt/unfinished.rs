@@ -30,6 +30,8 @@ pub enum UnfinishedStep {
     Overwritten,
     /// Requires feature level 6.
     Grant(Box<GrantObservation>),
+    /// The login could not be ended together with others, so it gets an attempt of its own. Requires feature level 6.
+    LeftOut,
 }
 
 /// A key whose secret is discarded. It lets Revolve delete all other keys at a service that refuses to delete the last one.
@@ -51,6 +53,7 @@ impl UnfinishedStep {
             ),
             Self::Placeholder(_) => matches!(step, Step::Retire | Step::Rollback),
             Self::StoresConfirmed => matches!(step, Step::Retire),
+            Self::LeftOut => matches!(step, Step::Retire | Step::Sever),
             Self::Grant(observation) => observation.is_valid_for(step),
             Self::Irreversible => matches!(step, Step::Rollback),
             Self::OtherRights { .. } | Self::Overwritten => matches!(step, Step::Verify),
@@ -69,6 +72,7 @@ impl UnfinishedStep {
             | Self::StoresConfirmed
             | Self::Overwritten
             | Self::Grant(_)
+            | Self::LeftOut
             | Self::OtherRights { .. }
             | Self::StoreChanged { .. }
             | Self::StoreRepaired { .. } => {
@@ -96,6 +100,7 @@ impl fmt::Display for UnfinishedStep {
                 write!(f, "warning: the new value has other rights than expected: {difference}")
             }
             Self::StoresConfirmed => f.write_str("the stores hold the current version"),
+            Self::LeftOut => f.write_str("left for an attempt of its own"),
             Self::Overwritten => {
  f.write_str("the target refuses the new value, which something else may have replaced, so it is installed again")
 }

@@ -131,6 +131,11 @@ impl JobProcess for Grant {
         true
     }
 
+    fn ending_since(&self) -> Option<Time> {
+        let Some((GrantEnd::Revoked, at)) = self.ended else { return None };
+        matches!(self.stage, GrantStage::Retire | GrantStage::Sever).then_some(at)
+    }
+
     fn next_change_at(&self, is_observing: bool) -> Option<Time> {
         // No grant starts before a restore is confirmed.
         self.stage_expires_at().filter(|_| !is_observing || self.stage != GrantStage::Scheduled)

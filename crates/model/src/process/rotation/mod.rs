@@ -192,6 +192,16 @@ impl JobProcess for Rotation {
         matches!(self.cause, RotationCause::Revoked | RotationCause::Leak)
     }
 
+    fn ending_since(&self) -> Option<Time> {
+        let is_ending = self.order != RotationOrder::OverlapFirst
+            && matches!(self.stage, RotationStage::Retire | RotationStage::Sever);
+        is_ending.then(|| self.stage_entered_at())
+    }
+
+    fn is_first_attempt(&self) -> bool {
+        self.progress.retry.count == 0 && self.failed_retirements == 0
+    }
+
     fn next_change_at(&self, is_observing: bool) -> Option<Time> {
         let deadline = if self.is_past_deadline() { None } else { self.drain_until };
         let overlap = self.held_until.into_iter().chain(deadline).min();

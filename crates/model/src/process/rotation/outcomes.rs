@@ -178,6 +178,7 @@ impl State {
                 | UnfinishedStep::StoreRepaired { .. }
                 | UnfinishedStep::StoresConfirmed
                 | UnfinishedStep::Overwritten
+                | UnfinishedStep::LeftOut
                 | UnfinishedStep::Grant(_),
             )
             | StepOutcome::Failed { .. }

@@ -86,6 +86,7 @@ pub(super) async fn lift_revocation(
         }
         other @ (CommandEffect::Started(_)
         | CommandEffect::Begun { .. }
+        | CommandEffect::BegunEach { .. }
         | CommandEffect::Requested(_)
         | CommandEffect::Admitted(_)
         | CommandEffect::Reported(_)

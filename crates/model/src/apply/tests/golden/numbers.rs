@@ -199,5 +199,6 @@ fn timings_and_effects_keep_their_numbers() {
         CommandEffect::Acknowledged { refused: vec![(0, Refusal::new(Code::TextRequired, "x"))] },
         CommandEffect::Admitted(NodeId(1)),
         CommandEffect::Reported(crate::name::LeakId(1)),
+        CommandEffect::BegunEach { fences: vec![Some(1), None] },
     ]);
 }

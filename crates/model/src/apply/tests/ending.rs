@@ -1,0 +1,164 @@
+//! Revoked values are ended before other work begins at their server, and many of them share their log entries.
+
+use super::{
+    Machine,
+    lease::done,
+    machine::{adopt, alternating, begin, consumer, credential, failed, revoke, schedule, single, target},
+    name,
+};
+use crate::{
+    command::{
+        AnnounceNode, Command, FinishAttempt, PutCredential, PutTarget, RaiseLevel, RecordAttempts,
+        RecordSecretRead, ReportReachable, TriggerSchedule,
+    },
+    feed::event::{ReasonCode, RevocationSubject},
+    level::Level,
+    name::NodeId,
+    outcome::CommandEffect,
+    process::{
+        WorkPriority,
+        attempt::{FailureClass, Job, Step, StepOutcome, UnfinishedStep},
+    },
+    refusal::Code,
+    resource::credential::Strategy,
+    time::Span,
+};
+
+const NODE: NodeId = NodeId(1);
+
+/// Declares `first` and `second` beside `orders-db`, and `elsewhere` at another server.
+fn estate(strategy: Strategy, level: Level) -> Machine {
+    let mut machine = Machine::with_credential(strategy);
+    machine.ok(RaiseLevel { to: level });
+    machine.ok(AnnounceNode { id: NODE, client_address: "a:1".into(), version: "1".into() });
+    machine.ok(ReportReachable { nodes: [NODE].into() });
+    machine.ok(PutTarget { params: [("host".to_owned(), "far".to_owned())].into(), ..target("far") });
+    for user in ["first", "second", "elsewhere"] {
+        let strategy = Strategy::SingleUser { username: user.to_owned() };
+        let put = PutCredential { adopt: Some(adopt(&strategy)), ..credential(user, strategy) };
+        machine.ok(if user == "elsewhere" { PutCredential { target: name("far"), ..put } } else { put });
+    }
+    machine
+}
+
+fn leak(machine: &mut Machine, credential: &str) -> Job {
+    machine.ok(revoke(RevocationSubject::Credential(name(credential)), ReasonCode::KeyCompromise));
+    job_of(machine, credential)
+}
+
+fn job_of(machine: &Machine, credential: &str) -> Job {
+    Job::Rotation(machine.state.credentials().get(&name(credential)).unwrap().rotation.unwrap())
+}
+
+fn ready(machine: &Machine) -> Vec<Job> {
+    machine.state.ready_work(NODE, machine.state.now()).map(|work| work.job).collect()
+}
+
+#[test]
+fn other_steps_at_the_server_wait_until_every_ending_has_begun() {
+    let mut machine = estate(single(), Level::NEWEST);
+    let routine = Job::Rotation(machine.trigger());
+    machine.ok(schedule("far", "elsewhere"));
+    machine.ok(TriggerSchedule { name: name("far") });
+    let (far, first, second) =
+        (job_of(&machine, "elsewhere"), leak(&mut machine, "first"), leak(&mut machine, "second"));
+    assert_eq!(ready(&machine), [far, first, second]);
+    machine.refused(Code::NotYet, begin(routine, Step::Prepare));
+
+    machine.attempt(first, Step::Retire, done());
+    machine.attempt(first, Step::Sever, done());
+    machine.refused(Code::NotYet, begin(first, Step::ProveRefused));
+    // An ending that hangs, or has failed, holds up nothing.
+    let fence = machine.begin(second, Step::Retire);
+    assert_eq!(ready(&machine), [routine, far, first]);
+    machine.finish(second, fence, failed(FailureClass::Retryable, Span(0)));
+    assert_eq!(ready(&machine), [routine, far, first, second]);
+}
+
+#[test]
+fn an_ending_that_no_node_begins_holds_up_its_server_for_a_minute() {
+    let mut machine = estate(single(), Level::NEWEST);
+    let routine = Job::Rotation(machine.trigger());
+    leak(&mut machine, "first");
+    machine.wait(Span::seconds(59));
+    machine.refused(Code::NotYet, begin(routine, Step::Prepare));
+    machine.wait(Span::seconds(2));
+    machine.begin(routine, Step::Prepare);
+}
+
+#[test]
+fn below_level_6_only_the_workers_keep_that_order() {
+    let mut machine = estate(single(), Level::FIFTH);
+    let (routine, first) = (Job::Rotation(machine.trigger()), leak(&mut machine, "first"));
+    assert_eq!(ready(&machine), [first]);
+    machine.begin(routine, Step::Prepare);
+}
+
+#[test]
+fn only_a_change_that_has_locked_an_application_out_is_finished_first() {
+    for (strategy, is_locked_out) in [(single(), true), (alternating(), false)] {
+        let mut machine = estate(strategy, Level::NEWEST);
+        let id = machine.trigger();
+        machine.perform(id, &[Step::Prepare, Step::Install]);
+        leak(&mut machine, "first");
+        assert_eq!(machine.send("node-1", begin(Job::Rotation(id), Step::Verify)).is_ok(), is_locked_out);
+        assert_eq!(machine.state.work_priority(Job::Rotation(id)) == WorkPriority::LockedOut, is_locked_out);
+    }
+}
+
+#[test]
+fn a_revocation_turns_a_routine_rotation_into_an_ending_also_after_a_move() {
+    let mut machine = estate(single(), Level::NEWEST);
+    let routine = Job::Rotation(machine.trigger());
+    assert_eq!(machine.state.work_priority(routine), WorkPriority::Routine);
+    assert_eq!(leak(&mut machine, "orders-db"), routine);
+    machine.ok(target("same-server"));
+    machine.ok(PutCredential {
+        target: name("same-server"),
+        adopt: None,
+        ..credential("orders-db", single())
+    });
+    machine.state.assert_derived();
+    assert_eq!(machine.state.ready_endings(NODE, machine.state.now()).count(), 1);
+    assert_eq!(machine.state.work_priority(routine), WorkPriority::Replacement);
+}
+
+#[test]
+fn a_refused_or_left_out_part_of_a_batch_does_not_affect_the_others() {
+    let mut machine = estate(single(), Level::NEWEST);
+    let [first, second] = ["first", "second"].map(|user| leak(&mut machine, user));
+    let begun = vec![begin(first, Step::Retire), begin(first, Step::Retire), begin(second, Step::Retire)];
+    let batch = Command::from(RecordAttempts { begun, finished: Vec::new() });
+    assert_eq!(batch.level(), Level::SIXTH);
+    let outcome = machine.state.clone().apply(&crate::command::StampedCommand {
+        at: machine.state.now(),
+        actor: "node-1".into(),
+        command: batch,
+    });
+    assert_eq!(outcome, Ok(CommandEffect::BegunEach { fences: vec![Some(1), None, Some(2)] }));
+
+    let fences = [first, second].map(|job| machine.begin(job, Step::Retire));
+    let now = machine.state.now();
+    assert_eq!(machine.state.head_start_of_endings(now), Some(now.plus(Span::seconds(1))));
+    assert_eq!(machine.state.head_start_of_endings(now.plus(Span::seconds(1))), None);
+    let finish = |job, fence, outcome| FinishAttempt { job, fence, outcome, begin_next_on: None };
+    machine.ok(finish(first, fences[0], StepOutcome::Unfinished(UnfinishedStep::LeftOut)));
+    machine.ok(finish(second, fences[1], done()));
+    let steps = machine
+        .state
+        .ready_endings(NODE, machine.state.now())
+        .map(|work| (work.job, work.step, work.failures));
+    assert_eq!(steps.collect::<Vec<_>>(), [(first, Step::Retire, 0), (second, Step::Sever, 0)]);
+}
+
+#[test]
+fn a_credential_that_an_application_has_read_is_replaced_first() {
+    let mut machine = estate(single(), Level::NEWEST);
+    machine.ok(consumer("api", true));
+    let (credential, reader) = (name("second"), Some(name("api")));
+    machine.ok(RecordSecretRead { credential, version: 1, reader, address: "10.0.0.1".into() });
+    let jobs = ["first", "second"].map(|user| leak(&mut machine, user));
+    let priorities = jobs.map(|job| machine.state.work_priority(job));
+    assert_eq!(priorities, [WorkPriority::Replacement, WorkPriority::AwaitedReplacement]);
+    assert!(priorities[1] < priorities[0]);
+}

@@ -1,0 +1,60 @@
+//! The ready steps of a node other than endings, in the order in which they should start.
+
+use std::time::Duration;
+
+use model::{
+    State,
+    name::{NodeId, TargetName},
+    process::attempt::Job,
+    time::Time,
+};
+
+/// With no more due jobs than this, the list is read at every change, because the caller of a lease waits for it.
+const FEW_DUE_JOBS: usize = 32;
+/// A longer list is kept for this long for each due job, so that reading it takes a constant share of the time.
+const REUSE_PER_JOB: Duration = Duration::from_micros(50);
+/// Likewise, how long changes that follow each other are collected for one pass.
+const PAUSE_PER_JOB: Duration = Duration::from_micros(1);
+
+#[derive(Default)]
+pub(super) struct Backlog {
+    /// Each job with its target. A job may have stopped being ready since.
+    pub(super) jobs: Vec<(Job, Option<TargetName>)>,
+    /// Those of `jobs` that revocations and grants wait for. Grants come first, because a caller waits for them.
+    pub(super) urgent: Vec<Job>,
+    /// How many jobs were due in the whole cluster, if more than a few.
+    crowd: Option<u32>,
+    /// The uptime at which the lists were read.
+    read_at: Duration,
+}
+
+impl Backlog {
+    /// Reads the lists again if they are stale. If they are kept, returns for how long.
+    pub(super) fn refresh(
+        &mut self,
+        state: &State,
+        node: NodeId,
+        now: Time,
+        uptime: Duration,
+    ) -> Option<Duration> {
+        let stale_at = self.read_at + REUSE_PER_JOB * self.crowd.unwrap_or_default();
+        if uptime < stale_at {
+            return Some(stale_at.saturating_sub(uptime));
+        }
+        let mut ready: Vec<Job> = state.ready_work(node, now).map(|work| work.job).collect();
+        ready.retain(|job| !state.is_ending(*job));
+        ready.sort_by_cached_key(|job| state.work_priority(*job));
+        self.urgent = ready.iter().copied().filter(|job| state.is_urgent_job(*job)).collect();
+        self.urgent.sort_by_key(|job| matches!(job, Job::Rotation(_)));
+        self.jobs =
+            ready.into_iter().map(|job| (job, state.target_of_job(job).map(|it| it.name.clone()))).collect();
+        let due = state.due_job_count(now);
+        self.crowd = (due > FEW_DUE_JOBS).then(|| u32::try_from(due).unwrap_or(u32::MAX));
+        self.read_at = uptime;
+        None
+    }
+
+    pub(super) fn pause(&self) -> Option<Duration> {
+        self.crowd.map(|jobs| PAUSE_PER_JOB * jobs)
+    }
+}
