@@ -13,7 +13,7 @@ use provider_sdk::Login;
 use revolve_client::{Client, v1};
 
 /// The password of the admin user `revolve` at every target.
-pub const ADMIN: &str = "the-administrator";
+pub const ADMIN: &str = harness::break_in::ADMIN_PASSWORD;
 /// How long a benchmark waits for work to finish.
 pub const TIMEOUT: Duration = Duration::from_secs(900);
 const YEAR_MS: u64 = 365 * 24 * 3_600_000;
@@ -83,13 +83,18 @@ pub async fn rotate_all(client: &Client, count: usize) -> Duration {
         client.trigger_schedule(v1::TriggerScheduleRequest { name: format!("app-{index}") }).await.unwrap();
     };
     stream::iter(0..count).for_each_concurrent(32, trigger).await;
+    wait_for_rotations(client).await;
+    started.elapsed()
+}
+
+/// Waits until no rotation is open.
+pub async fn wait_for_rotations(client: &Client) {
     sample_until("every rotation to finish", TIMEOUT, async || {
         let request = v1::ListRotationsRequest { open_only: true, limit: 1, ..Default::default() };
         let open = client.list_rotations(request).await.map_err(|error| error.to_string())?.rotations;
         if open.is_empty() { Ok(()) } else { Err(format!("{open:?}")) }
     })
     .await;
-    started.elapsed()
 }
 
 /// Issues a lease of `readonly` for the task `task-INDEX`, and ends it.

@@ -9,8 +9,9 @@ use clap::Subcommand;
 use crate::cargo::{cargo, run_checked, target_dir, workspace_root};
 use crate::steps::exit_code;
 use crate::tools;
-use crate::tools::catalog::{OPENBAO, PGBOUNCER, POSTGRES, Tools, program};
+use crate::tools::catalog::{MARIADB, OPENBAO, PGBOUNCER, POSTGRES, REDIS, Tools, program};
 
+const WRK: Tools = &[program("wrk", "wrk")];
 const NATS: Tools = &[program("nats-server", "nats-server")];
 /// etcd, and the tools that build its client. Debian ships the `google.protobuf` definitions separately from protoc.
 const ETCD: Tools = &[
@@ -27,6 +28,13 @@ pub enum BenchCommand {
     #[command(disable_help_flag = true)]
     Raft {
         /// Passed to the benchmark, such as `--quick` or `--only write,failover`; `--help` lists them all.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<String>,
+    },
+    /// Revoke 1,000 logins at once, and time how long the last one works, compared with a plain loop and OpenBao.
+    #[command(disable_help_flag = true)]
+    BreakIn {
+        /// Passed to the benchmark, such as `--only postgres,redis` or `--rounds 1`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
@@ -108,6 +116,9 @@ pub fn run(bench: &BenchCommand, profile: &str) -> ExitCode {
         |name, needs: &[Tools], args: &[String]| run_cluster_bench(profile, name, needs, args);
     match bench {
         BenchCommand::Raft { args } => exit_code(run_raft_bench(profile, args)),
+        BenchCommand::BreakIn { args } => {
+            exit_code(run_cluster_bench("break-in", &[POSTGRES, MARIADB, REDIS, OPENBAO], args))
+        }
         BenchCommand::Rotate { args } => exit_code(run_cluster_bench("rotate", &[POSTGRES], args)),
         BenchCommand::Feed { args } => exit_code(run_cluster_bench("feed", &[NATS], args)),
         BenchCommand::Gate { args } => exit_code(run_cluster_bench("gate", &[POSTGRES, PGBOUNCER], args)),
@@ -116,7 +127,9 @@ pub fn run(bench: &BenchCommand, profile: &str) -> ExitCode {
         BenchCommand::Backup { args } => exit_code(run_cluster_bench("backup", &[], args)),
         BenchCommand::Webhooks { args } => exit_code(run_cluster_bench("webhooks", &[], args)),
         BenchCommand::Lease { args } => exit_code(run_cluster_bench("lease", &[POSTGRES], args)),
-        BenchCommand::Openbao { args } => exit_code(run_cluster_bench("openbao", &[POSTGRES, OPENBAO], args)),
+        BenchCommand::Openbao { args } => {
+            exit_code(run_cluster_bench("openbao", &[POSTGRES, OPENBAO, WRK], args))
+        }
         BenchCommand::Cost { update } => exit_code(run_cost_check(*update)),
     }
 }

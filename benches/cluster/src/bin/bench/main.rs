@@ -4,6 +4,7 @@
 
 mod age;
 mod backup;
+mod break_in;
 mod feed;
 mod gate;
 mod lease;
@@ -20,6 +21,7 @@ use clap::Parser;
 enum Benchmark {
     Age(age::AgeOptions),
     Backup(backup::BackupOptions),
+    BreakIn(break_in::BreakInOptions),
     Feed(feed::FeedOptions),
     Gate(gate::GateOptions),
     Lease(lease::LeaseOptions),
@@ -33,6 +35,7 @@ fn main() -> ExitCode {
     match Benchmark::parse() {
         Benchmark::Age(options) => return age::run(options),
         Benchmark::Backup(options) => backup::run(options),
+        Benchmark::BreakIn(options) => break_in::run(options),
         Benchmark::Feed(options) => feed::run(options),
         Benchmark::Gate(options) => gate::run(options),
         Benchmark::Lease(options) => lease::run(options),

@@ -1,7 +1,7 @@
 //! `cargo xtask bench openbao`: compares three Revolve nodes with three OpenBao nodes. Both clusters run throughout, manage
 //! the same PostgreSQL server, and are called in turn at their leader, over HTTP.
 
-mod peer;
+pub mod peer;
 mod revolve;
 
 use std::time::{Duration, Instant};
@@ -25,19 +25,19 @@ pub struct OpenbaoOptions {
     /// Number of leases and of rotations in each round
     #[arg(long, default_value_t = 100)]
     count: usize,
-    /// Number of reads in each round
-    #[arg(long, default_value_t = 20_000)]
-    reads: usize,
+    /// Seconds of reads in each round
+    #[arg(long, default_value_t = 4)]
+    seconds: u32,
     /// Number of rounds, of which the median is shown
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
     rounds: u8,
 }
 
 /// The operations that are compared.
-trait SecretManager {
+pub trait SecretManager {
     fn pids(&self) -> Vec<u32>;
-    /// Reads the current login of the first role.
-    async fn read(&self);
+    /// The API and the path at which the current login of the first role is read.
+    fn login_location(&self) -> (&JsonApi, &'static str);
     /// Returns the id of a new lease.
     async fn issue_lease(&self) -> String;
     /// Returns once the logins are removed.
@@ -70,8 +70,9 @@ pub async fn run(options: OpenbaoOptions) {
 
 async fn measure_round(manager: &impl SecretManager, options: &OpenbaoOptions) -> Figures {
     let (count, pids) = (options.count, manager.pids());
-    let reads = stream::iter(0..options.reads).for_each_concurrent(READERS, |_| manager.read());
-    let ((), read) = measure(&pids, options.reads, reads).await;
+    let (reads, all) = measure(&pids, 1, run_reads(manager, options.seconds)).await;
+    let read =
+        OperationCost { seconds: f64::from(options.seconds) / reads, cpu_seconds: all.cpu_seconds / reads };
     let leases = stream::iter(0..count).map(|_| manager.issue_lease()).buffer_unordered(CALLERS).collect();
     let (ids, issue) = measure(&pids, count, leases).await;
     let ((), end) = measure(&pids, count, manager.end_leases(ids)).await;
@@ -98,6 +99,25 @@ async fn measure_round(manager: &impl SecretManager, options: &OpenbaoOptions) -
     ]
 }
 
+/// Reads with `wrk`, which takes less of the shared processors than this program would. Returns the number of reads.
+async fn run_reads(manager: &impl SecretManager, seconds: u32) -> f64 {
+    let (api, path) = manager.login_location();
+    assert!(api.get(path).await.unwrap().to_string().contains("\"password\""));
+    let mut wrk = tokio::process::Command::new("wrk");
+    wrk.args([
+        "-t1",
+        &format!("-c{READERS}"),
+        &format!("-d{seconds}s"),
+        "-H",
+        &format!("Authorization: Bearer {}", api.token),
+    ]);
+    let output = wrk.arg(format!("http://{}/v1/{path}", api.address)).output().await.unwrap();
+    let report = String::from_utf8(output.stdout).unwrap();
+    assert!(!report.contains("Non-2xx") && !report.contains("Socket errors"), "{report}");
+    let count = report.lines().find_map(|line| line.trim().split_once(" requests in ")?.0.parse().ok());
+    count.unwrap_or_else(|| panic!("wrk has reported no requests: {report}"))
+}
+
 /// The share of one operation in a measurement.
 struct OperationCost {
     seconds: f64,
@@ -113,7 +133,7 @@ async fn measure<T>(pids: &[u32], count: usize, work: impl Future<Output = T>) -
 }
 
 /// The JSON API of one node. Both products accept a bearer token.
-struct JsonApi {
+pub struct JsonApi {
     http: reqwest::Client,
     address: String,
     token: String,

@@ -128,8 +128,8 @@ impl SecretManager for OpenbaoCluster {
         self.nodes.iter().map(Child::pid).collect()
     }
 
-    async fn read(&self) {
-        assert!(self.api.get("database/static-creds/app-0").await.unwrap()["data"]["password"].is_string());
+    fn login_location(&self) -> (&JsonApi, &'static str) {
+        (&self.api, "database/static-creds/app-0")
     }
 
     async fn issue_lease(&self) -> String {

@@ -35,8 +35,8 @@ impl SecretManager for RevolveCluster {
         self.cluster.pids()
     }
 
-    async fn read(&self) {
-        assert!(self.api.get("credentials/app-0/secret").await.unwrap()["password"].is_string());
+    fn login_location(&self) -> (&JsonApi, &'static str) {
+        (&self.api, "credentials/app-0/secret")
     }
 
     async fn issue_lease(&self) -> String {
