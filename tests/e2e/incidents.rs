@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use harness::{MySql, Postgres, eventually, stage::WITHIN};
+use harness::{
+    MySql, Postgres, eventually,
+    stage::{SingleNode, WITHIN},
+};
 use serde_json::Value;
 
 use crate::adoption::Adopter;
@@ -117,6 +120,22 @@ pub async fn go_through(
     }
     traffic.abort();
     assert!(traffic.await.unwrap_err().is_cancelled());
+    check_that_a_lease_warns(node, target);
+}
+
+fn check_that_a_lease_warns(node: &SingleNode, target: &str) {
+    let identity = "owner: team, purpose: test, workload: job, environment: test";
+    node.run(&SingleNode::apply("Identity", "migration", identity));
+    let template = format!("target: {target}, role: repair, maxTtl: 1h, identities: [migration]");
+    node.run(&SingleNode::apply("LeaseTemplate", "repair", &template));
+    node.run("revolve token issue migration --role workload --identity migration --out migration.token");
+    for command in [
+        format!("lease issue --target {target} --role repair --task first"),
+        format!("exec --lease {target}/repair --task second --env DB_USER=username -- true"),
+    ] {
+        let notes = node.run(&format!("revolve --token-file migration.token {command} 2>&1 >/dev/null"));
+        assert!(notes.contains(" you create") || notes.contains("CURRENT_ROLE"), "{command}: {notes}");
+    }
 }
 
 async fn try_incident(adopter: &Adopter, target: &str, application: &Application, incident: &Incident) {

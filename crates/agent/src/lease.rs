@@ -33,7 +33,7 @@ pub enum Logins {
 }
 
 /// Runs the program with the logins and returns its exit code. Renews their leases while it runs, and ends them
-/// afterwards. `warn` receives a message for each lease that could not be ended.
+/// afterwards. `warn` receives the warnings of each lease, and a message if it could not be ended.
 pub async fn run(
     connect: impl AsyncFn() -> Result<Client, AgentError>,
     logins: Logins,
@@ -45,6 +45,7 @@ pub async fn run(
         Logins::One(request) => (request.ttl_ms, vec![connect().await?.issue_lease(request).await?]),
         Logins::Step(request) => (0, connect().await?.enter_step(request).await?.logins),
     };
+    issued.iter().flat_map(|lease| &lease.warnings).for_each(|warning| warn(&format!("warning: {warning}")));
     let result = match build_environment(&issued, mappings) {
         Ok(variables) => {
             let (sender, requests) = mpsc::channel(1);

@@ -107,6 +107,9 @@ pub async fn run(app: &App, verb: LeaseCommand) -> CommandResult {
     match verb {
         LeaseCommand::Issue(IssueLeaseArgs { target, role, task, options }) => {
             let issued = client.issue_lease(options.into_request(target, role, task)).await?;
+            for warning in &issued.warnings {
+                app.output.print_note(&format!("warning: {warning}"));
+            }
             app.output.print_note("this login is shown once, now; it ends by itself");
             app.output.print_view(&LeaseIssued::from(issued))?;
         }

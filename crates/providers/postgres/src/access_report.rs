@@ -76,11 +76,12 @@ impl PostgresProvider {
         if power.databases.len() > MAX_DATABASES {
             gaps.push(format!("the objects in more than {MAX_DATABASES} databases"));
         }
-        let mut warnings = vec![DEFINER_WARNING.to_owned()];
+        let has_marker = request.is_thorough || !power.databases.is_empty();
+        // A lease whose role owns nothing is not one that creates functions, and every job would print the warning.
+        let mut warnings = Vec::from_iter(has_marker.then(|| DEFINER_WARNING.to_owned()));
         warnings.extend(power.logins.iter().map(|login| {
             format!("After `SET ROLE {login}`, a change of your password changes that of `{login}`, and locks its applications out")
         }));
-        let has_marker = request.is_thorough || !power.databases.is_empty();
         let marker = has_marker.then_some(power.marker.unsigned_abs());
         Ok(AccessReport {
             facts,
