@@ -318,6 +318,7 @@ fn a_bulk_revocation_spares_an_encryption_key_and_replaces_it_for_new_data() {
     assert_eq!(machine.state.credentials().get(&name("other")).unwrap().current, None);
     assert!(finding_texts(&machine, &[Kind::EndOutstanding]).contains("did not revoke `orders-db`"));
 
+    machine.run(machine.state.blocking_rotation(&name("other")).unwrap());
     let id = machine.credential().rotation.unwrap();
     machine.run(id);
     assert_eq!(ring(&machine), [3, 2, 1]);

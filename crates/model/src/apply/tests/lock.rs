@@ -2,7 +2,7 @@
 
 use super::{
     Machine,
-    lease::{create_login, issue, issue_lease, lease, machine, template},
+    lease::{create_login, done, issue, issue_lease, lease, machine, template},
     machine::{START, identity, revoke, schedule},
     name,
 };
@@ -15,7 +15,10 @@ use crate::{
     feed::event::{ReasonCode, RevocationSubject},
     name::IdentityName,
     outcome::CommandEffect,
-    process::rotation::RotationStage,
+    process::{
+        attempt::{Job, Step},
+        rotation::RotationStage,
+    },
     refusal::Code,
     resource::{
         activity::{ReviewAnswers, RiskLevel},
@@ -45,6 +48,9 @@ fn a_lock_ends_leases_and_logins_at_once_and_unlocking_gives_new_ones() {
     assert_eq!(machine.state.audit_head().sequence, records + 1, "the lock writes one audit record");
     assert!(lease(&machine, id).ended.is_some());
     assert_eq!(machine.version_state(1), VersionState::Revoked);
+    for step in [Step::Retire, Step::Sever] {
+        machine.attempt(Job::Grant(id), step, done());
+    }
     let rotation_id = machine.credential().rotation.unwrap();
     machine.run(rotation_id);
     assert_eq!((machine.stage(rotation_id), machine.credential().current), (RotationStage::Settled, None));
