@@ -1,8 +1,6 @@
-//! Servers with many logins, for the tests and the benchmark of a break-in. Whether a leaked password still works is read from
-//! the server's own list of users.
+//! Servers with many logins, for the tests and the benchmark of a break-in. Whether a leaked password still works is asked at
+//! the server.
 #![expect(clippy::missing_panics_doc, reason = "every method panics if its server refuses a statement")]
-
-use std::collections::BTreeSet;
 
 use revolve_client::v1;
 
@@ -18,8 +16,8 @@ const ACCEPTED: &str = "the server accepts it";
 pub enum LoginServer {
     Postgres(Postgres, tokio_postgres::Client),
     MySql(MySql, mysql::Client),
-    /// With the lines of `ACL LIST` that have leaked.
-    Redis(Redis, redis::Connection, BTreeSet<String>),
+    /// With the commands that try the leaked logins. Listing the users would keep the server busy.
+    Redis(Redis, redis::Connection, Vec<String>),
 }
 
 impl LoginServer {
@@ -51,7 +49,7 @@ impl LoginServer {
             .command(&format!("ACL SETUSER revolve on >{ADMIN_PASSWORD} ~* &* +@all"))
             .await
             .expect(ACCEPTED);
-        Self::Redis(server, session, BTreeSet::new())
+        Self::Redis(server, session, Vec::new())
     }
 
     #[must_use]
@@ -135,7 +133,7 @@ impl LoginServer {
         }
     }
 
-    /// Takes the current passwords of these users as the leaked ones.
+    /// Takes the current passwords of these users as the leaked ones. At Redis, they must still be the first ones.
     pub async fn leak(&mut self, users: &[String]) {
         let names = join(users, |user| format!("'{user}'"));
         let statements = match self {
@@ -147,10 +145,8 @@ impl LoginServer {
                 "TRUNCATE judge.leaked; \
                  INSERT INTO judge.leaked SELECT User, authentication_string FROM mysql.user WHERE User IN ({names})"
             ),
-            Self::Redis(_, session, leaked) => {
-                let lines = session.list("ACL LIST").await.expect(ACCEPTED).into_iter();
-                let is_listed = |line: &String| users.iter().any(|user| line.split(' ').nth(1) == Some(user));
-                *leaked = lines.filter(is_listed).collect();
+            Self::Redis(_, _, logins) => {
+                *logins = users.iter().map(|user| format!("AUTH {user} {FIRST_PASSWORD}")).collect();
                 return;
             }
         };
@@ -170,13 +166,10 @@ impl LoginServer {
                     (SELECT name, secret FROM judge.leaked)";
                 session.query(QUERY).await.expect(ACCEPTED).parse().expect("a count is a number")
             }
-            Self::Redis(_, session, leaked) => session
-                .list("ACL LIST")
-                .await
-                .expect(ACCEPTED)
-                .iter()
-                .filter(|line| leaked.contains(*line))
-                .count(),
+            Self::Redis(server, _, logins) => {
+                let mut session = server.open("default", "superuser").await.expect(ACCEPTED);
+                session.count_successes(logins).await.expect(ACCEPTED)
+            }
         }
     }
 }

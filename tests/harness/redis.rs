@@ -291,27 +291,6 @@ impl Connection {
     /// The error from the server or the network.
     pub async fn read(&mut self, command: &str) -> Result<String, String> {
         let first = self.send_command(command).await.map_err(|error| error.to_string())?;
-        self.read_bulk(first).await
-    }
-
-    /// Runs a command that returns an array of bulk strings.
-    ///
-    /// # Errors
-    ///
-    /// The error from the server or the network.
-    pub async fn list(&mut self, command: &str) -> Result<Vec<String>, String> {
-        let first = self.send_command(command).await.map_err(|error| error.to_string())?;
-        let count: usize = first.trim_end().strip_prefix('*').and_then(|it| it.parse().ok()).ok_or(first)?;
-        let mut items = Vec::new();
-        for _ in 0..count {
-            let mut header = String::new();
-            self.0.read_line(&mut header).await.map_err(|error| error.to_string())?;
-            items.push(self.read_bulk(header).await?.trim_end().to_owned());
-        }
-        Ok(items)
-    }
-
-    async fn read_bulk(&mut self, first: String) -> Result<String, String> {
         let length: usize = first.trim_end().strip_prefix('$').and_then(|it| it.parse().ok()).ok_or(first)?;
         let mut text = vec![0; length + "\r\n".len()];
         let result = timeout(RESPONSE_TIMEOUT, self.0.read_exact(&mut text))
@@ -319,6 +298,24 @@ impl Connection {
             .map_err(|_| "no answer".to_owned())?;
         result.map_err(|error| error.to_string())?;
         Ok(String::from_utf8_lossy(&text).into_owned())
+    }
+
+    /// Sends all commands before it reads their single-line replies, and returns how many have succeeded.
+    ///
+    /// # Errors
+    ///
+    /// The error from the network.
+    pub async fn count_successes(&mut self, commands: &[String]) -> io::Result<usize> {
+        self.0.write_all((commands.join("\r\n") + "\r\n").as_bytes()).await?;
+        let mut successes = 0;
+        for _ in commands {
+            let mut reply = String::new();
+            if self.0.read_line(&mut reply).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            successes += usize::from(reply.starts_with('+'));
+        }
+        Ok(successes)
     }
 
     async fn send_command(&mut self, command: &str) -> io::Result<String> {

@@ -80,9 +80,10 @@ impl Adoptable for Postgres {
             std::iter::once(create).chain(grants.iter().cloned()).collect::<Vec<_>>()
         };
         setup.statements = with_password("…");
-        setup.manual_statements = (password_form == PasswordForm::Hashed).then(|| {
-            with_password(&verifier::scram_verifier(admin.password(), verifier::DEFAULT_ITERATIONS))
-        });
+        if password_form == PasswordForm::Hashed {
+            let verifier = verifier::scram_verifier(admin.password(), verifier::DEFAULT_ITERATIONS).await;
+            setup.manual_statements = Some(with_password(&verifier));
+        }
         if request.is_approved(&setup.statements)? {
             let statements =
                 setup.manual_statements.clone().unwrap_or_else(|| with_password(admin.password()));

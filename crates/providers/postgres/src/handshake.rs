@@ -179,8 +179,8 @@ impl TestSession {
                 "the server requests more than {MAX_ITERATIONS} iterations"
             )));
         }
-        let (proof, expected) =
-            challenge.final_messages(&scram_keys(login.password(), challenge.salt.clone()));
+        let keys = scram_keys(login.password(), challenge.salt.clone()).await;
+        let (proof, expected) = challenge.final_messages(&keys);
         frontend::sasl_response(proof.as_bytes(), &mut self.output)?;
         self.method = Some(HashedMethod::Scram);
         let last = self.exchange().await?;

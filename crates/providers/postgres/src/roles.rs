@@ -285,7 +285,7 @@ pub async fn password_literal(
         (md5(password.as_bytes(), &login.principal), ", stored as md5 to match the server's setting")
     } else {
         let iterations = u32::try_from(row.get::<_, i32>(1)).ok().and_then(NonZeroU32::new);
-        (verifier::scram_verifier(password, iterations.unwrap_or(verifier::DEFAULT_ITERATIONS)), "")
+        (verifier::scram_verifier(password, iterations.unwrap_or(verifier::DEFAULT_ITERATIONS)).await, "")
     };
     Ok((Zeroizing::new(escape_literal(&hash)), note))
 }

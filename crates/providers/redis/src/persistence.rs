@@ -41,9 +41,30 @@ pub enum UserPersistence {
     Unsafe(String),
 }
 
+/// Where a server persists its users, before it is known whether saving them is safe.
+pub struct UserFile {
+    persistence: UserPersistence,
+    /// The server's `INFO`, if the users are in its configuration file.
+    info: String,
+}
+
 impl RedisSession {
     pub async fn user_persistence(&self) -> Result<UserPersistence, Fault> {
-        let mut persistence = self.find_user_file().await?;
+        self.assess_user_file(self.read_user_file().await?).await
+    }
+
+    /// The quick part of [`Self::user_persistence`]. Users that are changed after it do not count as created by a command.
+    pub async fn read_user_file(&self) -> Result<UserFile, Fault> {
+        let (persistence, mut info) = (self.find_user_file().await?, String::new());
+        if matches!(persistence, UserPersistence::ConfigFile { .. }) {
+            info = self.query(&["INFO", "server", "commandstats", "modules"]).await?;
+        }
+        Ok(UserFile { persistence, info })
+    }
+
+    /// The rest of [`Self::user_persistence`]. It lists the rules of all users, which takes the server long if it has many.
+    pub async fn assess_user_file(&self, file: UserFile) -> Result<UserPersistence, Fault> {
+        let UserFile { mut persistence, info } = file;
         if persistence == UserPersistence::MemoryOnly {
             return Ok(persistence);
         }
@@ -59,14 +80,12 @@ impl RedisSession {
             }
         }
         if is_config_file {
-            let info: String = self.query(&["INFO", "server", "commandstats", "modules"]).await?;
             let risk = if self.is_on_loopback { assess_rewrite(&info, &lines) } else { RewriteRisk::Unknown };
-            let is_granted = lines.iter().filter_map(|line| AclUser::parse(line)).any(|user| {
+            let own_lines = lines.iter().filter(|line| line.split(' ').nth(1) == Some(&self.admin_user));
+            let is_granted = own_lines.filter_map(|line| AclUser::parse(line)).any(|user| {
                 // Redis 7.0 can list the rule by name although it was granted with a category.
                 let has_category = user.rules.iter().any(|rule| rule.starts_with("+@"));
-                user.name == self.admin_user
-                    && !has_category
-                    && user.rules.iter().any(|rule| rule == REWRITE_RULE)
+                !has_category && user.rules.iter().any(|rule| rule == REWRITE_RULE)
             });
             if risk == RewriteRisk::Duplicates {
                 persistence = UserPersistence::Unsafe(format!(

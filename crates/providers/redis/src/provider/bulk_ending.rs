@@ -52,11 +52,11 @@ impl RedisProvider {
 async fn turn_off(server: &RedisServer, names: &BTreeSet<&str>) -> Result<bool, Fault> {
     let session = server.session()?;
     // The changes below must not count as the origin of a user. A failure here does not keep the logins alive.
-    let persistence = session.user_persistence().await;
+    let file = session.read_user_file().await;
     let existing = existing_users(session, names).await?;
     let rules = ["off".to_owned(), "resetpass".to_owned()];
     try_join_all(existing.iter().map(|name| session.set_user(name, &rules))).await?;
-    session.save_users_to(&persistence?).await
+    session.save_users_to(&session.assess_user_file(file?).await?).await
 }
 
 async fn kill_sessions<'a>(
@@ -77,6 +77,14 @@ async fn existing_users<'a>(
     session: &RedisSession,
     names: &BTreeSet<&'a str>,
 ) -> Result<Vec<&'a str>, Fault> {
-    let lines: Vec<String> = session.query(&["ACL", "LIST"]).await?;
-    Ok(lines.iter().filter_map(|line| names.get(line.split(' ').nth(1)?).copied()).collect())
+    let all: Vec<String> = match session.query(&["ACL", "USERS"]).await {
+        Ok(all) => all,
+        // That command is much quicker, but the administrative user need not have it.
+        Err(fault) if !fault.class.is_transient() => {
+            let lines: Vec<String> = session.query(&["ACL", "LIST"]).await?;
+            lines.iter().filter_map(|line| line.split(' ').nth(1)).map(str::to_owned).collect()
+        }
+        Err(fault) => return Err(fault),
+    };
+    Ok(all.iter().filter_map(|name| names.get(name.as_str()).copied()).collect())
 }
