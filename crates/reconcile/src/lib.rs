@@ -12,6 +12,7 @@ pub mod leader;
 pub mod login_checks;
 pub mod networks;
 pub mod notifications;
+mod pause;
 pub mod provenance;
 pub mod retention;
 pub mod runtime;

@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{StreamExt as _, stream};
+use futures::{StreamExt as _, future::ready, stream};
 use model::{
     State, caps,
     command::{LoginCheckResult, RecordLoginChecks, StoreCheckResult},
@@ -17,7 +17,7 @@ use model::{
 use node::cooperative::run_blocking;
 use tokio_util::sync::CancellationToken;
 
-use crate::{ReconcileContext, SYSTEM_ACTOR};
+use crate::{ReconcileContext, SYSTEM_ACTOR, pause::paused_until};
 
 /// Versions per batch. Each batch is one log entry.
 const BATCH_SIZE: usize = 64;
@@ -92,7 +92,7 @@ async fn check_next_batch(
         due.map(|version| (version.credential.clone(), version.number)).collect()
     });
     let is_awaited = state.awaited_login_checks().next().is_some();
-    let Some(last) = due.last().cloned() else {
+    if due.is_empty() {
         // The pass is complete. The next one starts over and retries the checks that failed.
         *cursor = None;
         return if state.is_observing() {
@@ -102,12 +102,15 @@ async fn check_next_batch(
         } else {
             NORMAL_IDLE_PAUSE
         };
-    };
+    }
     let concurrency =
         if state.is_observing() || is_awaited { OBSERVING_CONCURRENCY } else { NORMAL_CONCURRENCY };
     let confirmed = state_for_store_checks(context, state, &due).await;
     let confirmed = confirmed.as_deref();
-    let checks = stream::iter(due).map(|(credential, version)| async move {
+    // After a revocation, the rest is left for the next batch.
+    let may_go_on = || paused_until(&context.consensus.local(), context.runtime.now()).is_none();
+    let checks = stream::iter(due).take_while(|_| ready(may_go_on()));
+    let checks = checks.map(|(credential, version)| async move {
         // The test login comes second, because the target counts it as a use.
         let times = read_key_times(context, state, &credential, version).await;
         let rights = read_rights(context, state, &credential, version).await;
@@ -126,7 +129,10 @@ async fn check_next_batch(
         (LoginCheckResult { credential, version, found: liveness, note, times, rights }, stores)
     });
     let checks: Vec<_> = checks.buffer_unordered(concurrency).collect().await;
-    let (login_checks, stores): (Vec<_>, Vec<_>) = checks.into_iter().unzip();
+    let (login_checks, stores): (Vec<LoginCheckResult>, Vec<_>) = checks.into_iter().unzip();
+    let Some(last) = login_checks.iter().map(|check| (check.credential.clone(), check.version)).max() else {
+        return MIN_PAUSE;
+    };
     let command = RecordLoginChecks { login_checks, stores: stores.into_iter().flatten().collect() };
     match context.consensus.propose(SYSTEM_ACTOR.into(), command.into()).await {
         Ok(Ok(_)) => *cursor = Some(last),

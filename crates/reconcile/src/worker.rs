@@ -21,12 +21,12 @@ use model::{
     name::TargetName,
     process::attempt::{Attempt, Job, Step, StepOutcome},
     resource::target::Target,
-    time::{Span, Time},
+    time::Time,
 };
 use tokio::sync::Notify;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::ReconcileContext;
+use crate::{ReconcileContext, pause::paused_until};
 use attempts::{commit_outcome, run_attempts};
 use backlog::Backlog;
 
@@ -39,8 +39,6 @@ const ENDINGS_PER_TARGET: usize = 8;
 const ENDING_OVERDRAFT: usize = 16;
 /// How many logins are ended together at most.
 const MAX_BATCH_LOGINS: usize = 500;
-/// A large revocation is often one of several, so other work pauses this long for each login of a batch that is retired.
-const PAUSE_PER_LOGIN: Span = Span(2);
 
 struct StepWorker {
     context: ReconcileContext,
@@ -64,8 +62,6 @@ struct RunningSteps {
     slots: BTreeMap<Slot, usize>,
     /// The endings that a batch has left out. They run alone until they are done.
     left_out: BTreeSet<Job>,
-    /// Until when the last batch keeps other work from starting.
-    paused_until: Time,
 }
 
 impl RunningSteps {
@@ -94,7 +90,7 @@ impl StepGuard {
             // What follows an install may be all that keeps an application from being locked out.
             Slot::Ordinary(_) | Slot::Reserved => {
                 matches!(step, Some(Step::Install | Step::Probe | Step::Verify))
-                    || self.worker.paused_until(state, self.worker.context.runtime.now()).is_none()
+                    || paused_until(state, self.worker.context.runtime.now()).is_none()
             }
         };
         has_priority && state.level() >= Level::FOURTH && !self.worker.shutdown.is_cancelled()
@@ -152,7 +148,7 @@ impl StepWorker {
             self.abandon_orphans().await;
         }
         let kept_for = backlog.refresh(&state, *node, now, runtime.uptime());
-        let paused_until = self.paused_until(&state, now);
+        let paused_until = paused_until(&state, now);
         let ready = |job: Job| {
             if paused_until.is_some() && state.yields_to_endings(job) || state.is_ending(job) {
                 return None;
@@ -179,15 +175,6 @@ impl StepWorker {
         waits.fold(POLL_INTERVAL, Duration::min).max(Duration::from_millis(1))
     }
 
-    /// Returns until when the steps that endings may delay do not start at any target.
-    fn paused_until(&self, state: &State, now: Time) -> Option<Time> {
-        // The limit holds even if the clock has been set back.
-        let longest = now.plus(Span(PAUSE_PER_LOGIN.0 * MAX_BATCH_LOGINS as u64));
-        let after_batch =
-            Some(self.lock_running().paused_until).filter(|until| now < *until && *until <= longest);
-        after_batch.max(state.head_start_of_endings(now))
-    }
-
     fn start_endings(self: &Arc<Self>, steps: &TaskTracker, state: &State, now: Time) {
         let mut by_target = BTreeMap::<Option<&TargetName>, (Option<&Target>, Vec<WorkItem>)>::new();
         for work in state.ready_endings(self.context.node, now).filter(|work| !self.is_running(work.job)) {
@@ -209,14 +196,9 @@ impl StepWorker {
                 if !self.has_slot_for_ending(&slot, limit) {
                     break;
                 }
-                match &group[..] {
-                    [WorkItem { step: Step::Retire, failures: 0, .. }, _, ..] => {
-                        self.lock_running().paused_until =
-                            now.plus(Span(PAUSE_PER_LOGIN.0 * group.len() as u64));
-                    }
-                    // Passwords that still work are more pressing than many sessions.
-                    [WorkItem { step: Step::Sever, .. }, _, ..] if is_retiring_elsewhere => continue,
-                    _ => {}
+                // Passwords that still work are more pressing than many sessions.
+                if is_retiring_elsewhere && matches!(group[..], [WorkItem { step: Step::Sever, .. }, _, ..]) {
+                    continue;
                 }
                 self.start(steps, group, slot.clone());
             }

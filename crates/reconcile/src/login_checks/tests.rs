@@ -9,7 +9,10 @@ use std::{
 use futures::future::BoxFuture;
 use model::{
     WorkItem,
-    command::{Command, ConfirmRestore, PutCredential, PutStore, RaiseLevel, RecordRestore},
+    command::{
+        Command, ConfirmRestore, CreateRevocation, PutCredential, PutStore, RaiseLevel, RecordRestore,
+    },
+    feed::event::{ReasonCode, RevocationSubject},
     ledger::LedgerHead,
     name::NodeId,
     process::attempt::{Liveness, StepOutcome},
@@ -169,6 +172,33 @@ async fn the_loop_checks_all_versions_and_stops_at_shutdown() {
     }
     shutdown.cancel();
     running.await.unwrap();
+}
+
+#[tokio::test]
+async fn only_a_large_revocation_pauses_the_checks_and_none_is_skipped_afterwards() {
+    let cases = [
+        (1, ReasonCode::KeyCompromise, false),
+        (100, ReasonCode::KeyCompromise, true),
+        (100, ReasonCode::Hold, false),
+    ];
+    for (revoked, code, is_paused) in cases {
+        let (cluster, prober) = (restored_cluster(), Arc::new(FakeProber::default()));
+        cluster.apply("system", RaiseLevel { to: Level::NEWEST }.into()).unwrap();
+        let names = (CREDENTIALS - revoked..CREDENTIALS).map(|number| format!("c-{number}").parse().unwrap());
+        let subject = RevocationSubject::Credentials(names.collect());
+        let revoke =
+            CreateRevocation { subject, code, reason: "leaked".into(), ack_within: Span::minutes(5) };
+        cluster.apply("alice", revoke.into()).unwrap();
+        let (context, mut cursor) = (context(&cluster, &prober), None);
+        check_next_batch(&context, &cluster.local(), &mut cursor).await;
+        assert_eq!(batch_sizes(&cluster).is_empty(), is_paused, "{revoked} with {code:?}");
+
+        cluster.advance(Span::seconds(1));
+        for _ in 0..3 {
+            check_next_batch(&context, &cluster.local(), &mut cursor).await;
+        }
+        assert!((0..CREDENTIALS - revoked).all(|number| prober.probe_count(&format!("c-{number}")) == 1));
+    }
 }
 
 #[tokio::test]
