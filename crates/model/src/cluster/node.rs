@@ -152,6 +152,9 @@ impl Apply for ReportReachable {
                 node.reachable = !node.reachable;
                 node.silent_since = now.filter(|_| !node.reachable);
             });
+            if !self.nodes.contains(id) {
+                state.take_over_endings(*id);
+            }
         }
         Ok(if changed.is_empty() { CommandEffect::Unchanged } else { CommandEffect::Changed })
     }

@@ -162,7 +162,7 @@ impl State {
         }
         let attempt = self.job_process(job).and_then(|process| process.progress().attempt.as_ref());
         if attempt.is_some_and(|attempt| attempt.deadline <= now) {
-            return self.time_out_attempt(job);
+            return self.give_up_attempt(job, "no outcome before the deadline".to_owned());
         }
         if let Job::Rotation(id) = job {
             self.resume_deferred_rotation(id);

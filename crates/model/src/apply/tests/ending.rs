@@ -13,7 +13,7 @@ use crate::{
     },
     feed::event::{ReasonCode, RevocationSubject},
     level::Level,
-    name::NodeId,
+    name::{NodeId, RotationId},
     outcome::CommandEffect,
     process::{
         WorkPriority,
@@ -21,7 +21,7 @@ use crate::{
     },
     refusal::Code,
     resource::credential::Strategy,
-    time::Span,
+    time::{Span, Time},
 };
 
 const NODE: NodeId = NodeId(1);
@@ -149,6 +149,68 @@ fn a_refused_or_left_out_part_of_a_batch_does_not_affect_the_others() {
         .ready_endings(NODE, machine.state.now())
         .map(|work| (work.job, work.step, work.failures));
     assert_eq!(steps.collect::<Vec<_>>(), [(first, Step::Retire, 0), (second, Step::Sever, 0)]);
+}
+
+/// Checks that the value is ended now and again at `deadline`, and that nothing else begins in between.
+fn check_is_ended_twice(machine: &mut Machine, id: RotationId, deadline: Time) {
+    let job = Job::Rotation(id);
+    assert!(machine.now < deadline);
+    machine.attempt(job, Step::Retire, done());
+    machine.attempt(job, Step::Sever, done());
+    machine.wait_until(Time(deadline.0 - 1));
+    machine.refused(Code::NotYet, begin(job, Step::Retire));
+    machine.refused(Code::WrongStep, begin(job, Step::ProveRefused));
+    machine.wait_until(deadline);
+    assert_eq!(machine.run(id)[..4], [Step::Retire, Step::Sever, Step::ProveRefused, Step::Prepare]);
+}
+
+#[test]
+fn an_ending_does_not_wait_for_a_failed_install_that_may_still_arrive() {
+    for level in [Level::FIFTH, Level::SIXTH] {
+        for is_retry_in_flight in [false, true] {
+            let mut machine = estate(alternating(), level);
+            let id = machine.trigger();
+            let job = Job::Rotation(id);
+            machine.perform(id, &[Step::Prepare]);
+            let fence = machine.begin(job, Step::Install);
+            let deadline = machine.rotation(id).progress.attempt.unwrap().deadline;
+            machine.finish(job, fence, failed(FailureClass::Unreachable, Span(0)));
+            let retry = is_retry_in_flight.then(|| machine.begin(job, Step::Install));
+            leak(&mut machine, "orders-db");
+            if let Some(fence) = retry {
+                machine.refused(Code::NotYet, begin(job, Step::Retire));
+                machine.finish(job, fence, done());
+            }
+            if level == Level::SIXTH {
+                check_is_ended_twice(&mut machine, id, deadline);
+            } else {
+                machine.refused(Code::NotYet, begin(job, Step::Retire));
+            }
+        }
+    }
+}
+
+#[test]
+fn another_node_takes_over_only_the_endings_of_an_unreachable_node() {
+    for level in [Level::FIFTH, Level::SIXTH] {
+        let mut machine = estate(single(), level);
+        machine.ok(AnnounceNode { id: NodeId(2), client_address: "a:2".into(), version: "1".into() });
+        let routine = Job::Rotation(machine.trigger());
+        machine.begin(routine, Step::Prepare);
+        let job @ Job::Rotation(id) = leak(&mut machine, "first") else { unreachable!() };
+        let fence = machine.begin(job, Step::Retire);
+        let deadline = machine.rotation(id).progress.attempt.unwrap().deadline;
+        machine.ok(ReportReachable { nodes: [NodeId(2)].into() });
+        machine.refused(Code::AttemptInFlight, begin(routine, Step::Prepare));
+        if level == Level::FIFTH {
+            machine.refused(Code::AttemptInFlight, begin(job, Step::Retire));
+            continue;
+        }
+        assert_eq!(machine.state.ready_endings(NodeId(2), machine.now).count(), 1);
+        machine
+            .refused(Code::StaleAttempt, FinishAttempt { job, fence, outcome: done(), begin_next_on: None });
+        check_is_ended_twice(&mut machine, id, deadline);
+    }
 }
 
 #[test]

@@ -273,7 +273,8 @@ fn a_revocation_waits_for_a_failed_request_only_at_the_target() {
         if let Some((fence, outcome)) = cancelled {
             machine.finish(job, fence, outcome);
         }
-        let not_before = machine.rotation(id).progress.retry.not_before;
-        assert_eq!(not_before > machine.now, waits, "{earlier:?}, {in_flight:?}");
+        let rotation = machine.rotation(id);
+        let last_ending = rotation.retire_again_at.unwrap_or(rotation.progress.retry.not_before);
+        assert_eq!(last_ending > machine.now, waits, "{earlier:?}, {in_flight:?}");
     }
 }

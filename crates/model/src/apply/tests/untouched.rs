@@ -70,6 +70,8 @@ fn removing_the_freeze_a_retry_and_a_revocation_each_end_the_wait() {
     for end_wait in endings {
         let (mut machine, id) = deferred();
         end_wait(&mut machine, id);
+        // The failed install may still take effect for a moment.
+        machine.wait_until(machine.rotation(id).progress.retry.settled_by.max(machine.now));
         machine.wait_for_retry(id);
         machine.run(id);
         assert_eq!(machine.stage(id), RotationStage::Settled);

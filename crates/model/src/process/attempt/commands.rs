@@ -199,13 +199,15 @@ impl State {
             retry.cancelled_fence = None;
             retry.not_before = retry.not_before.min(now).max(retry.settled_by);
         });
+        if let Job::Rotation(id) = job {
+            self.end_without_waiting(id);
+        }
         CommandEffect::Changed
     }
 
-    /// Finishes an attempt that has passed its deadline with an unknown outcome.
-    pub(in crate::process) fn time_out_attempt(&mut self, job: Job) {
+    /// Finishes the attempt in flight with an unknown outcome.
+    pub(in crate::process) fn give_up_attempt(&mut self, job: Job, message: String) {
         let before = self.content_digest();
-        let message = "no outcome before the deadline".to_owned();
         let finished = self.finish_step(job, &StepOutcome::Unknown { message: message.clone() });
         debug_assert!(finished.is_ok(), "every stage with an attempt can lose it: {finished:?}");
         self.audit_system_change(before, "attempt.lost", job.audit_object(), message);

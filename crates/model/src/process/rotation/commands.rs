@@ -182,6 +182,7 @@ impl State {
             issued_at: None,
             follows_lost_value: false,
             has_restored_candidate: false,
+            retire_again_at: None,
         };
         if rotation.retiring.is_empty() && order == RotationOrder::OverlapFirst {
             for stage in [

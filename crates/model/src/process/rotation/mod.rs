@@ -11,6 +11,7 @@
 
 pub(super) mod commands;
 mod delivery_check;
+mod early_ending;
 mod effects;
 mod gates;
 mod hold;
@@ -138,6 +139,9 @@ pub struct Rotation {
     /// stays set after the candidate is discarded, until another is prepared or a person lets the rotation go on.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub has_restored_candidate: bool,
+    /// Set while revoked values are ended although an earlier attempt may take effect until this time.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub retire_again_at: Option<Time>,
 }
 
 impl Row for Rotation {

@@ -120,6 +120,7 @@ impl State {
             (rotation.is_acknowledged, rotation.used_by) = (false, String::new());
         }
         rotation.completed_stages = completed;
+        let next = self.repeat_early_ending(&mut rotation, next);
         self.enter_rotation_stage(rotation, next);
         Ok(CommandEffect::Changed)
     }

@@ -75,6 +75,7 @@ impl State {
         rotation.drain_until = None;
         rotation.completed_stages = completed_stages;
         self.enter_rotation_stage(rotation, stage);
+        self.end_without_waiting(id);
     }
 
     /// A rollback may have removed the candidate at the target, so withdraw it until it is published again.

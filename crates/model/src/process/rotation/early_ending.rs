@@ -1,0 +1,59 @@
+//! Ends a revoked value while an earlier attempt with an unknown outcome may still take effect. From feature level 6 on.
+//!
+//! That attempt could bring the value back, or end its replacement. So the value is ended at once, and again after the
+//! attempt's deadline. Only then is it tested and replaced.
+
+use super::{Rotation, RotationStage};
+use crate::{
+    State,
+    level::Level,
+    name::{NodeId, RotationId},
+    process::{Job, JobProcess as _},
+};
+
+impl State {
+    /// Lets the rotation's ending begin now, if it waits for nothing but such an attempt.
+    pub(in crate::process) fn end_without_waiting(&mut self, id: RotationId) {
+        let Some(mut rotation) = self.rotation_that_may_end_early(id) else { return };
+        let retry = &mut rotation.progress.retry;
+        // An attempt that is still running normally finishes within a moment.
+        if retry.cancelled_fence.is_none() && retry.not_before > self.now() {
+            rotation.retire_again_at = rotation.retire_again_at.max(Some(retry.not_before));
+            retry.not_before = self.now();
+            self.write_rotation(rotation);
+        }
+    }
+
+    /// Lets other nodes repeat the endings that a node had begun before it became unreachable.
+    pub(crate) fn take_over_endings(&mut self, node: NodeId) {
+        for (job, attempt) in self.attempts_of(node) {
+            if let Job::Rotation(id) = job
+                && let Some(mut rotation) = self.rotation_that_may_end_early(id)
+            {
+                rotation.retire_again_at = rotation.retire_again_at.max(Some(attempt.deadline));
+                self.write_rotation(rotation);
+                self.give_up_attempt(job, format!("{node} became unreachable"));
+            }
+        }
+    }
+
+    /// Returns the stage to enter instead of `next`, which is `retire` if an early ending has to be repeated first.
+    pub(super) fn repeat_early_ending(&self, rotation: &mut Rotation, next: RotationStage) -> RotationStage {
+        let Some(at) = rotation.retire_again_at.take_if(|_| next == RotationStage::ProveRefused) else {
+            return next;
+        };
+        let note =
+            format!("ended; this is repeated at {at}, when no earlier attempt can take effect any more");
+        self.add_history_entry(rotation, note);
+        rotation.completed_stages =
+            rotation.completed_stages.without(RotationStage::Retire).without(RotationStage::Sever);
+        rotation.progress.retry.not_before = at;
+        RotationStage::Retire
+    }
+
+    fn rotation_that_may_end_early(&self, id: RotationId) -> Option<Rotation> {
+        let rotation = self.rotations.get(&id)?;
+        let is_ending = rotation.ending_since().is_some() && rotation.ring.is_none();
+        (self.level() >= Level::SIXTH && is_ending).then(|| rotation.clone())
+    }
+}
