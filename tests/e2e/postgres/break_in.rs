@@ -18,6 +18,18 @@ async fn leaked_logins_are_ended_together() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn adopting_many_logins_leaves_the_servers_connections_to_its_applications() {
+    let (mut break_in, users) = (start().await, user_names("more", 80));
+    break_in.server.create(&users).await;
+    let resources = users.iter().map(|user| adopted_credential(user, "main")).collect();
+    break_in.cluster.admin().apply(v1::ApplyRequest { resources, ..Default::default() }).await.unwrap();
+    let LoginServer::Postgres(_, session) = &break_in.server else { unreachable!() };
+    let query = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'revolve'";
+    let sessions: i64 = session.query_one(query, &[]).await.unwrap().get(0);
+    assert!(sessions <= 30, "{sessions}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_role_that_is_locked_missing_or_out_of_reach_holds_up_no_other() {
     let mut break_in = start().await;
     break_in.server.run("ALTER ROLE app2 SUPERUSER; DROP ROLE app5").await;

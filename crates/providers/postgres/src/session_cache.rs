@@ -81,10 +81,15 @@ pub(super) fn put(settings: &PostgresSettings, admin: &Login, session: AdminSess
     let (Ok(runtime), Some(remaining)) = (Handle::try_current(), MAX_AGE.checked_sub(session.age())) else {
         return;
     };
-    if session.is_closed() {
+    let (key, mut sessions) = (SessionKey::new(settings, admin), lock_idle());
+    // A series of checks that each need a new session must not take all of the server's connections. Urgent steps may
+    // exceed `max_connections`, so there is room for theirs too.
+    let idle = sessions.iter().filter(|(other, _)| *other == key).count();
+    if session.is_closed() || idle >= 2 * settings.max_connections {
         return;
     }
-    lock_idle().push((SessionKey::new(settings, admin), session));
+    sessions.push((key, session));
+    drop(sessions);
     runtime.spawn(async move {
         sleep(remaining).await;
         lock_idle().retain(|(_, session)| session.age() < MAX_AGE);
