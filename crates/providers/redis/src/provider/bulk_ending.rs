@@ -1,7 +1,10 @@
 //! Turns whole users off, also many at once. The commands for all users are sent without waiting for replies, and each
 //! server saves its users once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use futures::future::try_join_all;
@@ -9,6 +12,10 @@ use provider_sdk::{AccountControl, Fault, Login};
 
 use super::RedisProvider;
 use crate::{change, servers::RedisServer, session::RedisSession};
+
+/// Listing and saving many users blocks the server, so a batch waits this long for each of its users before it does that.
+/// Meanwhile, the batches of the other nodes turn theirs off.
+const PAUSE_PER_USER: Duration = Duration::from_micros(300);
 
 #[async_trait]
 impl AccountControl for RedisProvider {
@@ -56,6 +63,7 @@ async fn turn_off(server: &RedisServer, names: &BTreeSet<&str>) -> Result<bool, 
     let existing = existing_users(session, names).await?;
     let rules = ["off".to_owned(), "resetpass".to_owned()];
     try_join_all(existing.iter().map(|name| session.set_user(name, &rules))).await?;
+    tokio::time::sleep(PAUSE_PER_USER.saturating_mul(existing.len().try_into().unwrap_or_default())).await;
     session.save_users_to(&session.assess_user_file(file?).await?).await
 }
 
