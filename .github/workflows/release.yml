@@ -37,12 +37,12 @@ jobs:
     needs: version
     uses: ./.github/workflows/nightly.yml
 
-  # This job restores no cache, so that the published files depend only on the tagged source.
+  # This job restores no cache, so that nothing from an earlier run gets into the published files.
   package:
     name: Build the packages for x86-64 and arm64
     needs: version
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 360
     container:
       # The binary must run with the glibc of Debian 12.
       image: rust:1.95-bookworm

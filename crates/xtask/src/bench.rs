@@ -6,10 +6,10 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result};
 use clap::Subcommand;
 
-use crate::cargo::{cargo, run_checked, target_dir, workspace_root};
+use crate::cargo::{BENCHMARK_PROFILE, cargo, run_checked, target_dir, workspace_root};
 use crate::steps::exit_code;
-use crate::tools;
 use crate::tools::catalog::{MARIADB, OPENBAO, PGBOUNCER, POSTGRES, REDIS, Tools, program};
+use crate::{release, tools};
 
 const WRK: Tools = &[program("wrk", "wrk")];
 const NATS: Tools = &[program("nats-server", "nats-server")];
@@ -111,26 +111,27 @@ pub enum BenchCommand {
 
 /// Builds and runs a benchmark. The exit code says whether every measurement completed, not which side was faster.
 /// Only `cost` and `age` fail because of a result.
-pub fn run(bench: &BenchCommand, profile: &str) -> ExitCode {
-    let run_cluster_bench =
-        |name, needs: &[Tools], args: &[String]| run_cluster_bench(profile, name, needs, args);
+pub fn run(bench: &BenchCommand, is_release: bool) -> ExitCode {
+    let program = is_release.then(release::build).transpose();
+    exit_code(program.and_then(|program| measure(bench, program.as_deref())))
+}
+
+/// Runs a benchmark against this program, or else against a build with the profile `benchmark`.
+pub fn measure(bench: &BenchCommand, program: Option<&Path>) -> Result<()> {
+    let run = |name, needs: &[Tools], args: &[String]| run_cluster_bench(program, name, needs, args);
     match bench {
-        BenchCommand::Raft { args } => exit_code(run_raft_bench(profile, args)),
-        BenchCommand::BreakIn { args } => {
-            exit_code(run_cluster_bench("break-in", &[POSTGRES, MARIADB, REDIS, OPENBAO], args))
-        }
-        BenchCommand::Rotate { args } => exit_code(run_cluster_bench("rotate", &[POSTGRES], args)),
-        BenchCommand::Feed { args } => exit_code(run_cluster_bench("feed", &[NATS], args)),
-        BenchCommand::Gate { args } => exit_code(run_cluster_bench("gate", &[POSTGRES, PGBOUNCER], args)),
-        BenchCommand::Size { args } => exit_code(run_cluster_bench("size", &[], args)),
-        BenchCommand::Age { args } => exit_code(run_cluster_bench("age", &[], args)),
-        BenchCommand::Backup { args } => exit_code(run_cluster_bench("backup", &[], args)),
-        BenchCommand::Webhooks { args } => exit_code(run_cluster_bench("webhooks", &[], args)),
-        BenchCommand::Lease { args } => exit_code(run_cluster_bench("lease", &[POSTGRES], args)),
-        BenchCommand::Openbao { args } => {
-            exit_code(run_cluster_bench("openbao", &[POSTGRES, OPENBAO, WRK], args))
-        }
-        BenchCommand::Cost { update } => exit_code(run_cost_check(*update)),
+        BenchCommand::Raft { args } => run_raft_bench(program, args),
+        BenchCommand::BreakIn { args } => run("break-in", &[POSTGRES, MARIADB, REDIS, OPENBAO], args),
+        BenchCommand::Rotate { args } => run("rotate", &[POSTGRES], args),
+        BenchCommand::Feed { args } => run("feed", &[NATS], args),
+        BenchCommand::Gate { args } => run("gate", &[POSTGRES, PGBOUNCER], args),
+        BenchCommand::Size { args } => run("size", &[], args),
+        BenchCommand::Age { args } => run("age", &[], args),
+        BenchCommand::Backup { args } => run("backup", &[], args),
+        BenchCommand::Webhooks { args } => run("webhooks", &[], args),
+        BenchCommand::Lease { args } => run("lease", &[POSTGRES], args),
+        BenchCommand::Openbao { args } => run("openbao", &[POSTGRES, OPENBAO, WRK], args),
+        BenchCommand::Cost { update } => run_cost_check(*update),
     }
 }
 
@@ -143,21 +144,24 @@ fn run_cost_check(update: bool) -> Result<()> {
     run_checked(check.envs(variables))
 }
 
-fn run_raft_bench(profile: &str, args: &[String]) -> Result<()> {
-    run_checked(cargo().args(["build", "--profile", profile, "--package", "revolve"]))?;
-    let mut bench = raft_bench_command(&target_dir().join(profile).join("revolve"))?;
+fn run_raft_bench(program: Option<&Path>, args: &[String]) -> Result<()> {
+    if program.is_none() {
+        run_checked(cargo().args(["build", "--profile", BENCHMARK_PROFILE, "--package", "revolve"]))?;
+    }
+    let built = target_dir().join(BENCHMARK_PROFILE).join("revolve");
+    let mut bench = raft_bench_command(program.unwrap_or(&built))?;
     bench.args(args);
     run_checked(&mut bench).context("the benchmark did not complete")
 }
 
 /// Builds and runs a benchmark of `benches/cluster`.
-fn run_cluster_bench(profile: &str, name: &str, needs: &[Tools], args: &[String]) -> Result<()> {
+fn run_cluster_bench(program: Option<&Path>, name: &str, needs: &[Tools], args: &[String]) -> Result<()> {
     let variables = tools::install(&needs.concat())?;
     let packages = ["--package", "revolve", "--package", "benches", "--bin", "revolve", "--bin", "bench"];
-    run_checked(cargo().args(["build", "--profile", profile]).args(packages))?;
-    let built = target_dir().join(profile);
+    run_checked(cargo().args(["build", "--profile", BENCHMARK_PROFILE]).args(packages))?;
+    let built = target_dir().join(BENCHMARK_PROFILE);
     let mut bench = Command::new(built.join("bench"));
-    bench.env("REVOLVE_BIN", built.join("revolve")).envs(variables);
+    bench.env("REVOLVE_BIN", program.unwrap_or(&built.join("revolve"))).envs(variables);
     run_checked(bench.arg(name).args(args)).context("the benchmark did not complete")
 }
 

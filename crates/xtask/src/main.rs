@@ -22,7 +22,6 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use crate::cargo::BENCHMARK_PROFILE;
 use crate::steps::exit_code;
 
 /// Tests, lints, benchmarks and packages the workspace.
@@ -31,13 +30,13 @@ use crate::steps::exit_code;
 enum Task {
     /// Run the quick tests, or named suites with real servers.
     Test(test::TestArgs),
-    /// Build `revolve` in release mode, and print its path.
+    /// Build `revolve` as for the packages, and print its path.
     Release,
     /// Build all release packages, with checksums and an SBOM.
     Package(package::PackageArgs),
     /// Run a benchmark that compares Revolve with the alternatives.
     Bench {
-        /// Measure the release build, which takes much longer to rebuild than the profile `benchmark`.
+        /// Measure the packages' build, which takes much longer to rebuild than the profile `benchmark`.
         #[arg(long)]
         release: bool,
         #[command(subcommand)]
@@ -76,9 +75,7 @@ fn main() -> ExitCode {
         Task::Test(test) => test::run(&test),
         Task::Release => release::run(),
         Task::Package(package) => package::run(&package),
-        Task::Bench { release, bench } => {
-            bench::run(&bench, if release { "release" } else { BENCHMARK_PROFILE })
-        }
+        Task::Bench { release, bench } => bench::run(&bench, release),
         Task::Chaos(chaos) => chaos::run(&chaos),
         Task::Sim(sim) => sim::run(&sim),
         Task::Verify { quick } => verify::run(quick),
