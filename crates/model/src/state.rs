@@ -115,7 +115,7 @@ macro_rules! tables {
             /// Derived: jobs whose next step has not begun, ordered by its earliest start time.
             pub(crate) waiting: OrdSet<(Time, Job)>,
             /// Derived: the waiting jobs whose next step ends a revoked value.
-            pub(crate) waiting_endings: OrdSet<(Time, Job)>,
+            pub(crate) waiting_endings: OrdSet<(crate::process::attempt::Step, Time, Job)>,
             /// Derived: those of them that wait for their first attempt, by target and by the time since they are due.
             pub(crate) untried_endings: OrdSet<(crate::name::TargetName, Time, Job)>,
             /// Derived: jobs with an attempt in flight.

@@ -1,7 +1,8 @@
 //! Decides which of the pending steps of this node start, and when.
 //!
 //! Endings of revoked values come first, and have slots of their own. Where the target can, they run in batches. Other steps
-//! share `concurrent_steps` slots, within each target's limit. A few more slots are reserved for revocations and grants.
+//! share `concurrent_steps` slots, within each target's limit, of which routine rotations take at most half. A few more
+//! slots are reserved for revocations and grants.
 
 mod attempts;
 mod backlog;
@@ -28,7 +29,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{ReconcileContext, pause::paused_until};
 use attempts::{commit_outcome, run_attempts};
-use backlog::Backlog;
+use backlog::{Backlog, BacklogEntry};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Extra slots beyond all limits, for urgent steps.
@@ -39,6 +40,8 @@ const ENDINGS_PER_TARGET: usize = 8;
 const ENDING_OVERDRAFT: usize = 16;
 /// How many logins are ended together at most.
 const MAX_BATCH_LOGINS: usize = 500;
+/// While large batches of `sever` have to wait, a pass looks at only this many of those steps. Thousands may be waiting.
+const SEVERS_DURING_HEAD_START: usize = 32;
 
 struct StepWorker {
     context: ReconcileContext,
@@ -50,8 +53,16 @@ struct StepWorker {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Slot {
     Ordinary(Option<TargetName>),
+    /// An ordinary slot that a routine rotation has taken.
+    Routine(Option<TargetName>),
     Reserved,
     Ending(Option<TargetName>),
+}
+
+/// How many more steps may start at one target, and how many of them may be routine.
+struct FreeSlots {
+    total: usize,
+    routine: usize,
 }
 
 #[derive(Default)]
@@ -88,7 +99,7 @@ impl StepGuard {
         let has_priority = match self.slot {
             Slot::Ending(_) => step == Some(Step::Retire),
             // What follows an install may be all that keeps an application from being locked out.
-            Slot::Ordinary(_) | Slot::Reserved => {
+            Slot::Ordinary(_) | Slot::Routine(_) | Slot::Reserved => {
                 matches!(step, Some(Step::Install | Step::Probe | Step::Verify))
                     || paused_until(state, self.worker.context.runtime.now()).is_none()
             }
@@ -177,7 +188,11 @@ impl StepWorker {
 
     fn start_endings(self: &Arc<Self>, steps: &TaskTracker, state: &State, now: Time) {
         let mut by_target = BTreeMap::<Option<&TargetName>, (Option<&Target>, Vec<WorkItem>)>::new();
-        for work in state.ready_endings(self.context.node, now).filter(|work| !self.is_running(work.job)) {
+        let is_retiring_elsewhere = state.head_start_of_endings(now).is_some();
+        let ready =
+            |step| state.ready_endings(step, self.context.node, now).filter(|it| !self.is_running(it.job));
+        let severs = if is_retiring_elsewhere { SEVERS_DURING_HEAD_START } else { usize::MAX };
+        for work in ready(Step::Retire).chain(ready(Step::Sever).take(severs)) {
             let target = state.target_of_job(work.job);
             by_target.entry(target.map(|it| &it.name)).or_insert((target, Vec::new())).1.push(work);
         }
@@ -185,7 +200,6 @@ impl StepWorker {
             return;
         }
         self.lock_running().left_out.retain(|job| state.is_ending(*job));
-        let is_retiring_elsewhere = state.head_start_of_endings(now).is_some();
         for (name, (target, endings)) in by_target {
             let slot = Slot::Ending(name.cloned());
             let limit =
@@ -232,26 +246,39 @@ impl StepWorker {
         backlog: &Backlog,
         ready: impl Fn(Job) -> Option<WorkItem>,
     ) {
-        let taken = self.lock_running().total(|slot| matches!(slot, Slot::Ordinary(_)));
+        let taken = self.lock_running().total(|slot| matches!(slot, Slot::Ordinary(_) | Slot::Routine(_)));
         let mut free = self.context.concurrent_steps.saturating_sub(taken);
         // Finding a limit parses the target's parameters, and hundreds of steps may wait for one target.
         let mut free_at = BTreeMap::new();
-        for (job, name) in &backlog.jobs {
+        for BacklogEntry { job, target, is_routine } in &backlog.jobs {
             if free == 0 {
                 break;
             }
-            let free_here = free_at.entry(name).or_insert_with(|| {
-                let target = name.as_ref().and_then(|name| state.targets().get(name));
-                let limit = target.map_or(usize::MAX, |it| self.context.executor.max_concurrent_steps(it));
-                limit.saturating_sub(self.lock_running().count(&Slot::Ordinary(name.clone())))
-            });
-            if *free_here > 0
+            let here = free_at.entry(target).or_insert_with(|| self.free_slots_at(state, target.as_ref()));
+            if here.total > 0
+                && (here.routine > 0 || !is_routine)
                 && !self.is_running(*job)
                 && let Some(work) = ready(*job)
             {
-                self.start(steps, vec![work], Slot::Ordinary(name.clone()));
-                (free, *free_here) = (free - 1, *free_here - 1);
+                let slot = if *is_routine { Slot::Routine } else { Slot::Ordinary };
+                self.start(steps, vec![work], slot(target.clone()));
+                free -= 1;
+                here.total -= 1;
+                here.routine -= usize::from(*is_routine);
             }
+        }
+    }
+
+    /// Routine rotations get half of a target's limit. With all of it, they would keep the server so busy that a
+    /// revocation takes three times as long.
+    fn free_slots_at(&self, state: &State, name: Option<&TargetName>) -> FreeSlots {
+        let target = name.and_then(|name| state.targets().get(name));
+        let limit = target.map_or(usize::MAX, |it| self.context.executor.max_concurrent_steps(it));
+        let running = self.lock_running();
+        let routine = running.count(&Slot::Routine(name.cloned()));
+        FreeSlots {
+            total: limit.saturating_sub(routine + running.count(&Slot::Ordinary(name.cloned()))),
+            routine: limit.div_ceil(2).saturating_sub(routine),
         }
     }
 

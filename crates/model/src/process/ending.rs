@@ -37,9 +37,10 @@ pub enum WorkPriority {
 }
 
 impl State {
-    /// The endings assigned to `node` that are ready at `now`, longest waiting first.
-    pub fn ready_endings(&self, node: NodeId, now: Time) -> impl Iterator<Item = WorkItem> {
-        self.ready_work_in(&self.waiting_endings, node, now)
+    /// The endings with this step that are assigned to `node` and ready at `now`, longest waiting first.
+    pub fn ready_endings(&self, step: Step, node: NodeId, now: Time) -> impl Iterator<Item = WorkItem> {
+        let due = self.waiting_endings.range((step, Time(0), Job::FIRST)..=(step, now, Job::LAST));
+        due.filter_map(move |(.., job)| self.ready_work_of(*job, node, now))
     }
 
     /// Whether the job's current step is an ending.
@@ -128,6 +129,6 @@ impl State {
     /// Must be called after loading, and after a credential has moved to another target.
     pub(crate) fn rebuild_untried_endings(&mut self) {
         self.untried_endings =
-            self.waiting_endings.iter().filter_map(|(_, job)| self.untried_ending(*job)).collect();
+            self.waiting_endings.iter().filter_map(|(.., job)| self.untried_ending(*job)).collect();
     }
 }

@@ -34,17 +34,21 @@ pub struct WorkItem {
 
 /// What the work indexes need to know about a job's current step.
 enum PendingStep {
-    Waiting { ready_at: Time, is_ending: bool },
+    Waiting { step: Step, ready_at: Time, is_ending: bool },
     Begun,
 }
 
 impl PendingStep {
     fn of(process: &dyn JobProcess) -> Option<Self> {
-        process.step()?;
+        let step = process.step()?;
         let StepProgress { attempt, retry } = process.progress();
         Some(match attempt {
             Some(_) => Self::Begun,
-            None => Self::Waiting { ready_at: retry.not_before, is_ending: process.ending_since().is_some() },
+            None => Self::Waiting {
+                step,
+                ready_at: retry.not_before,
+                is_ending: process.ending_since().is_some(),
+            },
         })
     }
 }
@@ -52,22 +56,15 @@ impl PendingStep {
 impl State {
     /// The steps assigned to `node` that are ready at `now`, longest waiting first. The iterator is lazy.
     pub fn ready_work(&self, node: NodeId, now: Time) -> impl Iterator<Item = WorkItem> {
-        self.ready_work_in(&self.waiting, node, now)
+        self.waiting
+            .range(..=(now, Job::LAST))
+            .filter_map(move |(_, job)| self.ready_work_of(*job, node, now))
     }
 
     /// Whether a revocation or a grant waits for the job.
     #[must_use]
     pub fn is_urgent_job(&self, job: Job) -> bool {
         self.job_process(job).is_some_and(JobProcess::is_urgent)
-    }
-
-    pub(super) fn ready_work_in<'a>(
-        &'a self,
-        waiting: &'a OrdSet<(Time, Job)>,
-        node: NodeId,
-        now: Time,
-    ) -> impl Iterator<Item = WorkItem> + 'a {
-        waiting.range(..=(now, Job::LAST)).filter_map(move |(_, job)| self.ready_work_of(*job, node, now))
     }
 
     /// The job's entry in [`State::ready_work`], if it has one.
@@ -166,9 +163,9 @@ impl State {
 
     /// Removes a job from the work indexes. Must be called before the job changes.
     pub(crate) fn remove_from_work_index(&mut self, job: Job) {
-        if let Some(at) = self.step_ready_at(job) {
+        if let Some((step, at)) = self.step_of(job).zip(self.step_ready_at(job)) {
             self.waiting.remove(&(at, job));
-            self.waiting_endings.remove(&(at, job));
+            self.waiting_endings.remove(&(step, at, job));
         }
         if let Some(entry) = self.untried_ending(job) {
             self.untried_endings.remove(&entry);
@@ -198,10 +195,10 @@ impl State {
 
     fn index_work(&mut self, job: Job, step: Option<PendingStep>) {
         match step {
-            Some(PendingStep::Waiting { ready_at, is_ending }) => {
+            Some(PendingStep::Waiting { step, ready_at, is_ending }) => {
                 self.waiting.insert((ready_at, job));
                 if is_ending {
-                    self.waiting_endings.insert((ready_at, job));
+                    self.waiting_endings.insert((step, ready_at, job));
                 }
             }
             Some(PendingStep::Begun) => {

@@ -5,7 +5,10 @@ use std::time::Duration;
 use model::{
     State,
     name::{NodeId, TargetName},
-    process::attempt::Job,
+    process::{
+        WorkPriority,
+        attempt::{Job, Step},
+    },
     time::Time,
 };
 
@@ -18,14 +21,31 @@ const PAUSE_PER_JOB: Duration = Duration::from_micros(1);
 
 #[derive(Default)]
 pub(super) struct Backlog {
-    /// Each job with its target. A job may have stopped being ready since.
-    pub(super) jobs: Vec<(Job, Option<TargetName>)>,
+    /// A job may have stopped being ready since.
+    pub(super) jobs: Vec<BacklogEntry>,
     /// Those of `jobs` that revocations and grants wait for. Grants come first, because a caller waits for them.
     pub(super) urgent: Vec<Job>,
     /// How many jobs were due in the whole cluster, if more than a few.
     crowd: Option<u32>,
     /// The uptime at which the lists were read.
     read_at: Duration,
+}
+
+pub(super) struct BacklogEntry {
+    pub(super) job: Job,
+    pub(super) target: Option<TargetName>,
+    /// Whether the step puts load on its target for a rotation that no one is waiting for.
+    pub(super) is_routine: bool,
+}
+
+impl BacklogEntry {
+    fn new(state: &State, job: Job) -> Self {
+        // The step `watch` takes seconds, but sleeps for most of them.
+        let is_routine = matches!(job, Job::Rotation(_))
+            && state.work_priority(job) == WorkPriority::Routine
+            && state.step_of(job) != Some(Step::Watch);
+        Self { job, target: state.target_of_job(job).map(|it| it.name.clone()), is_routine }
+    }
 }
 
 impl Backlog {
@@ -46,8 +66,7 @@ impl Backlog {
         ready.sort_by_cached_key(|job| state.work_priority(*job));
         self.urgent = ready.iter().copied().filter(|job| state.is_urgent_job(*job)).collect();
         self.urgent.sort_by_key(|job| matches!(job, Job::Rotation(_)));
-        self.jobs =
-            ready.into_iter().map(|job| (job, state.target_of_job(job).map(|it| it.name.clone()))).collect();
+        self.jobs = ready.into_iter().map(|job| BacklogEntry::new(state, job)).collect();
         let due = state.due_job_count(now);
         self.crowd = (due > FEW_DUE_JOBS).then(|| u32::try_from(due).unwrap_or(u32::MAX));
         self.read_at = uptime;

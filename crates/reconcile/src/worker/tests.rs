@@ -102,6 +102,10 @@ impl Consensus for LaggingConsensus {
 struct NoExecutor;
 
 impl StepExecutor for NoExecutor {
+    fn max_concurrent_steps(&self, _: &Target) -> usize {
+        4
+    }
+
     fn bootstrap_commands(&self, _: &State) -> Vec<Command> {
         Vec::new()
     }
@@ -117,11 +121,10 @@ impl StepExecutor for NoExecutor {
     }
 }
 
-/// Builds a state in which the first step of a rotation is pending on node 1.
-fn state_with_pending_step() -> Arc<State> {
+/// Builds a state in which the first step of each of `count` rotations at one target is pending on node 1.
+fn state_with_pending_steps(count: usize) -> Arc<State> {
     let cluster = FakeCluster::new();
-    let user = "orders_user".to_owned();
-    let commands: Vec<Command> = vec![
+    let setup: Vec<Command> = vec![
         AnnounceNode { id: NodeId(1), client_address: "a:1".into(), version: "0".into() }.into(),
         ReportReachable { nodes: [NodeId(1)].into() }.into(),
         PutIdentity {
@@ -152,43 +155,46 @@ fn state_with_pending_step() -> Arc<State> {
             requires_review: None,
         }
         .into(),
-        PutCredential {
-            name: "orders-db".parse().unwrap(),
-            identity: "orders".parse().unwrap(),
-            target: "db".parse().unwrap(),
-            strategy: Strategy::SingleUser { username: user },
-            stores: Vec::new(),
-            workloads: Vec::new(),
-            shared: None,
-            adopt: None,
-            unrotated: None,
-            settings: Default::default(),
-        }
-        .into(),
-        PutSchedule {
-            name: "monthly".parse().unwrap(),
-            credential: "orders-db".parse().unwrap(),
-            timing: Timing::Every { period: Span::days(30), phase: Span(0) },
-            jitter: Span(0),
-            misfire: MisfirePolicy::RunOnce,
-            policy: RotationPolicy::default(),
-            settings: Default::default(),
-            job_wait: Span(0),
-        }
-        .into(),
-        TriggerSchedule { name: "monthly".parse().unwrap() }.into(),
     ];
-    for command in commands {
+    let rotation = |name: String| -> [Command; 3] {
+        [
+            PutCredential {
+                name: name.parse().unwrap(),
+                identity: "orders".parse().unwrap(),
+                target: "db".parse().unwrap(),
+                strategy: Strategy::SingleUser { username: name.clone() },
+                stores: Vec::new(),
+                workloads: Vec::new(),
+                shared: None,
+                adopt: None,
+                unrotated: None,
+                settings: Default::default(),
+            }
+            .into(),
+            PutSchedule {
+                name: name.parse().unwrap(),
+                credential: name.parse().unwrap(),
+                timing: Timing::Every { period: Span::days(30), phase: Span(0) },
+                jitter: Span(0),
+                misfire: MisfirePolicy::RunOnce,
+                policy: RotationPolicy::default(),
+                settings: Default::default(),
+                job_wait: Span(0),
+            }
+            .into(),
+            TriggerSchedule { name: name.parse().unwrap() }.into(),
+        ]
+    };
+    for command in setup.into_iter().chain((0..count).flat_map(|index| rotation(format!("orders{index}")))) {
         cluster.apply("test", command).unwrap();
     }
     cluster.local()
 }
 
-#[tokio::test]
-async fn a_lagging_node_does_not_keep_repeating_a_refused_proposal() {
-    let clock = SleepClock::default();
+/// Returns the context of node 1, which sees `count` pending steps.
+fn lagging_node(count: usize, clock: &SleepClock) -> (ReconcileContext, Arc<LaggingConsensus>) {
     let lagging = Arc::new(LaggingConsensus {
-        state: state_with_pending_step(),
+        state: state_with_pending_steps(count),
         progress: watch::Sender::default(),
         proposals: AtomicU64::default(),
         clock: clock.clone(),
@@ -198,8 +204,29 @@ async fn a_lagging_node_does_not_keep_repeating_a_refused_proposal() {
         consensus: Arc::clone(&lagging) as Arc<dyn Consensus>,
         executor: Arc::new(NoExecutor),
         runtime: Arc::new(clock.clone()),
-        concurrent_steps: 4,
+        concurrent_steps: 64,
     };
+    (context, lagging)
+}
+
+#[tokio::test]
+async fn routine_rotations_take_half_of_the_limit_of_their_target() {
+    let worker = Arc::new(StepWorker {
+        context: lagging_node(6, &SleepClock::default()).0,
+        running: Mutex::default(),
+        slot_freed: Notify::new(),
+        shutdown: CancellationToken::new(),
+    });
+    for _ in 0..2 {
+        worker.run_once(&TaskTracker::new(), &mut Backlog::default()).await;
+        assert_eq!(worker.lock_running().jobs.len(), 2);
+    }
+}
+
+#[tokio::test]
+async fn a_lagging_node_does_not_keep_repeating_a_refused_proposal() {
+    let clock = SleepClock::default();
+    let (context, lagging) = lagging_node(1, &clock);
     let shutdown = CancellationToken::new();
     let running = tokio::spawn(run(context, shutdown.clone()));
     let proposals = || lagging.proposals.load(Ordering::SeqCst);

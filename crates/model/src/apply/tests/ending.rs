@@ -119,7 +119,7 @@ fn a_revocation_turns_a_routine_rotation_into_an_ending_also_after_a_move() {
         ..credential("orders-db", single())
     });
     machine.state.assert_derived();
-    assert_eq!(machine.state.ready_endings(NODE, machine.state.now()).count(), 1);
+    assert_eq!(machine.state.ready_endings(Step::Retire, NODE, machine.state.now()).count(), 1);
     assert_eq!(machine.state.work_priority(routine), WorkPriority::Replacement);
 }
 
@@ -144,10 +144,9 @@ fn a_refused_or_left_out_part_of_a_batch_does_not_affect_the_others() {
     let finish = |job, fence, outcome| FinishAttempt { job, fence, outcome, begin_next_on: None };
     machine.ok(finish(first, fences[0], StepOutcome::Unfinished(UnfinishedStep::LeftOut)));
     machine.ok(finish(second, fences[1], done()));
-    let steps = machine
-        .state
-        .ready_endings(NODE, machine.state.now())
-        .map(|work| (work.job, work.step, work.failures));
+    let ready = |step| machine.state.ready_endings(step, NODE, machine.state.now());
+    let steps =
+        ready(Step::Retire).chain(ready(Step::Sever)).map(|work| (work.job, work.step, work.failures));
     assert_eq!(steps.collect::<Vec<_>>(), [(first, Step::Retire, 0), (second, Step::Sever, 0)]);
 }
 
@@ -206,7 +205,7 @@ fn another_node_takes_over_only_the_endings_of_an_unreachable_node() {
             machine.refused(Code::AttemptInFlight, begin(job, Step::Retire));
             continue;
         }
-        assert_eq!(machine.state.ready_endings(NodeId(2), machine.now).count(), 1);
+        assert_eq!(machine.state.ready_endings(Step::Retire, NodeId(2), machine.now).count(), 1);
         machine
             .refused(Code::StaleAttempt, FinishAttempt { job, fence, outcome: done(), begin_next_on: None });
         check_is_ended_twice(&mut machine, id, deadline);
