@@ -324,7 +324,7 @@ pub fn server(name: &str) -> PathBuf {
 }
 
 const ADVICE: &str = "Run this test with `cargo xtask test SUITE`. If you did, add the tool to its suite in \
-                      crates/xtask/src/test/suites.rs.";
+                      tools/xtask/src/test/suites.rs.";
 
 fn required(variable: &str) -> PathBuf {
     std::env::var_os(variable).unwrap_or_else(|| panic!("`{variable}` is not set. {ADVICE}")).into()

@@ -48,7 +48,7 @@ runs:
           ~/.cache/go-build
           ~/.cache/staticcheck
           ~/go/pkg/mod
-        key: clients-${{ inputs.cache-name }}-${{ hashFiles('clients/**/go.sum', 'integrations/*/go.sum', 'crates/xtask/pins/go-*') }}
+        key: clients-${{ inputs.cache-name }}-${{ hashFiles('clients/**/go.sum', 'integrations/*/go.sum', 'tools/xtask/pins/go-*') }}
         restore-keys: clients-${{ inputs.cache-name }}-
 
     - name: Cache the binaries of earlier releases

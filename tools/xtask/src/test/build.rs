@@ -14,7 +14,7 @@ use super::suites::{QUICK, SUITES, Suite};
 use crate::cargo::{cargo, clean_command, command_line, test_env_dir, workspace_root};
 
 /// Takes the place of rustc, to lint each crate while it is compiled.
-const LINTING_WRAPPER: &str = "crates/xtask/rustc.sh";
+const LINTING_WRAPPER: &str = "tools/xtask/rustc.sh";
 
 /// The packages of the slim build whose unit tests exist only in the full build.
 const TESTED_IN_FULL: [&str; 2] = ["revolve", "provider-registry"];

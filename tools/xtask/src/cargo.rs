@@ -14,7 +14,7 @@ pub fn workspace_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .ancestors()
         .nth(2)
-        .expect("crates/xtask is two levels below the root")
+        .expect("tools/xtask is two levels below the root")
 }
 
 /// Cargo's target directory.

@@ -1,4 +1,4 @@
-//! Every server and tool, with where it comes from. Versions of libraries are pinned in `crates/xtask/pins`.
+//! Every server and tool, with where it comes from. Versions of libraries are pinned in `tools/xtask/pins`.
 
 use super::{
     CondaEnvironment, DebianPackage, GoModules, MavenJars, NpmPackages, SidPackages, SourceOrigin,

@@ -59,7 +59,7 @@ pub fn collect(
                 let suite = match suite_of(&binary.target, &test) {
                     Some(suite) if suite.name == QUICK && !is_slim => FULL,
                     Some(suite) => suite.name,
-                    None => bail!("`{name}` belongs to no suite; see crates/xtask/src/test/suites.rs"),
+                    None => bail!("`{name}` belongs to no suite; see tools/xtask/src/test/suites.rs"),
                 };
                 let started = if suite == QUICK { &builds.slim } else { &builds.full };
                 let prepared = suites.iter().find(|prepared| prepared.suite.name == suite);

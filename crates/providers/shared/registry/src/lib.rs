@@ -1,5 +1,5 @@
-//! The list of the providers that Revolve is built with. To add one, create its crate in this directory, and name it
-//! here and in `Cargo.toml`.
+//! The list of the providers that Revolve is built with. To add one, create its crate in `crates/providers`, and name
+//! it here and in `Cargo.toml`.
 //!
 //! A binary or test that needs the providers links this crate with `use provider_registry as _;`.
 

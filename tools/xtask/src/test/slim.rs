@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn the_tests_and_the_full_build_reuse_the_libraries_of_the_slim_build() {
-        let manifest = "crates/shared-features/Cargo.toml";
+        let manifest = "tools/shared-features/Cargo.toml";
         // Without build scripts and macros, whose features `cargo tree` does not keep apart from the program's.
         let program = ["--edges", "no-build,no-proc-macro"];
         let (slim, workspace) =
@@ -80,6 +80,6 @@ mod tests {
     #[test]
     fn xtask_reuses_the_libraries_of_the_slim_build() {
         let xtask = ["--package", "xtask", "--edges", "no-dev"];
-        assert_reused(&xtask, &SLIM_BUILD, &["xtask"], "crates/xtask/Cargo.toml");
+        assert_reused(&xtask, &SLIM_BUILD, &["xtask"], "tools/xtask/Cargo.toml");
     }
 }

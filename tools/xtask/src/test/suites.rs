@@ -194,7 +194,7 @@ pub fn check_not_quick_list(tests: &[(&str, String)]) -> anyhow::Result<()> {
     for (name, start) in NOT_QUICK {
         anyhow::ensure!(
             tests.iter().any(|(target, test)| target == name && test.starts_with(start)),
-            "no test of `{name}` starts with `{start}`; correct `NOT_QUICK` in crates/xtask/src/test/suites.rs"
+            "no test of `{name}` starts with `{start}`; correct `NOT_QUICK` in tools/xtask/src/test/suites.rs"
         );
     }
     Ok(())
