@@ -43,7 +43,7 @@ impl LogBuffer {
 
     fn push(&self, line: &str) {
         // Redacted first, because no pattern would match a secret that truncation has split.
-        let line = truncate_line(&redact_secrets(line)).to_owned();
+        let line = text::truncate::truncate_to_bytes(&redact_secrets(line), MAX_LINE_BYTES).to_owned();
         let mut buffer = self.buffer.lock().unwrap_or_else(PoisonError::into_inner);
         buffer.bytes += line.len();
         buffer.lines.push_back(line);
@@ -116,11 +116,6 @@ static ENCODED_PATTERN: LazyLock<Regex> =
 fn looks_random(text: &str) -> bool {
     let has = |kind: fn(&char) -> bool| text.chars().filter(kind).count() >= 3;
     has(char::is_ascii_uppercase) && has(char::is_ascii_lowercase) && has(char::is_ascii_digit)
-}
-
-fn truncate_line(line: &str) -> &str {
-    let end = (0..=MAX_LINE_BYTES.min(line.len())).rev().find(|index| line.is_char_boundary(*index));
-    &line[..end.unwrap_or_default()]
 }
 
 #[cfg(test)]

@@ -77,7 +77,7 @@ impl StatusCondition {
 }
 
 pub fn single_line(message: &str) -> String {
-    message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)].replace(char::is_control, " ")
+    text::truncate::sanitize_line(message, MAX_MESSAGE_BYTES)
 }
 
 /// For a merge patch. It owns only the fields that it names, so tools that apply the same object leave them alone.

@@ -1,8 +1,11 @@
-//! Decodes text files that may have a byte-order mark or be UTF-16, fills templates, and redacts secrets.
+//! Decodes text files that may have a byte-order mark or be UTF-16, fills templates, redacts secrets, and quotes
+//! and truncates text.
 
 pub mod escapes;
 pub mod placeholder;
 pub mod redaction;
+pub mod shell;
+pub mod truncate;
 
 use std::{fs, io, path::Path};
 

@@ -64,9 +64,15 @@ pub fn quote_ado(text: &str, quote: char) -> String {
 /// Percent-encodes everything except the unreserved characters of RFC 3986, section 2.3.
 #[must_use]
 pub fn percent_encode(text: &str) -> String {
+    percent_encode_except(text, b"")
+}
+
+/// Like [`percent_encode`], but also keeps the ASCII characters in `kept`.
+#[must_use]
+pub fn percent_encode_except(text: &str, kept: &[u8]) -> String {
     let mut quoted = String::new();
     for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) || kept.contains(&byte) {
             quoted.push(char::from(byte));
         } else {
             // Writing to a `String` cannot fail.
@@ -74,4 +80,15 @@ pub fn percent_encode(text: &str) -> String {
         }
     }
     quoted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reserved_characters_are_percent_encoded_unless_they_are_kept() {
+        assert_eq!(percent_encode("a b/../c?d#é"), "a%20b%2F..%2Fc%3Fd%23%C3%A9");
+        assert_eq!(percent_encode_except("a b/c", b"/"), "a%20b/c");
+    }
 }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use revolve_client::{Client, Error, ReceiptStage, SubscribeOptions, proto::InstanceState};
+use text::truncate::sanitize_line;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{FeedFollower, ValueSink};
@@ -223,20 +224,5 @@ async fn send_before_exit(
 
 /// The cluster refuses a detail that is too long or has control characters, such as the colours in a hook's output.
 pub fn sanitize_detail(detail: &str) -> String {
-    let mut text = detail.replace(char::is_control, " ");
-    while text.len() > TEXT_BYTES {
-        text.pop();
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_detail_is_cleaned_so_that_the_cluster_accepts_it() {
-        assert_eq!(sanitize_detail("\u{1b}[31mrefused\r"), " [31mrefused ");
-        assert_eq!(sanitize_detail(&"é".repeat(TEXT_BYTES)).len(), TEXT_BYTES);
-    }
+    sanitize_line(detail, TEXT_BYTES)
 }

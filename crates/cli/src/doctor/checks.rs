@@ -437,12 +437,6 @@ fn node_name_or_none(id: u64) -> String {
     if id == 0 { "none".to_owned() } else { node_name(id) }
 }
 
-/// Joins the first few items, followed by a count of the rest.
 fn join_truncated<T: ToString>(items: impl Iterator<Item = T>) -> String {
-    let texts: Vec<String> = items.map(|item| item.to_string()).collect();
-    let mut text = texts.iter().take(MAX_LISTED_ITEMS).cloned().collect::<Vec<_>>().join(", ");
-    if texts.len() > MAX_LISTED_ITEMS {
-        text.push_str(&format!(" and {} more", texts.len() - MAX_LISTED_ITEMS));
-    }
-    text
+    text::truncate::join_truncated(items, MAX_LISTED_ITEMS)
 }

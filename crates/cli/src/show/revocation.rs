@@ -4,9 +4,13 @@ use std::fmt::Write as _;
 
 use document::{Receipt, Revocation, RevocationResult, RevocationStatus, wording};
 use model::{evidence::RefusalExceptions, process::attempt::PlaceStatus, time::Time};
+use text::truncate::join_truncated;
 
 use super::evidence::render_tests;
 use crate::output::{Output, TableCell, TableRow, TextView, Tone, escape_line, time_format};
+
+/// Keeps a status line short, also when a thousand logins are revoked.
+const MAX_NAMED: usize = 5;
 
 impl TableRow for Revocation {
     const HEADERS: &'static [&'static str] = &["id", "subject", "reason code", "at", "by", "acked", "lifted"];
@@ -118,7 +122,7 @@ pub fn summarize_unproven(status: &RevocationStatus) -> String {
     format!(
         "{}waiting for proof that the target refuses {}",
         progress_prefix(status),
-        name_some(unproven.collect())
+        join_truncated(unproven, MAX_NAMED)
     )
 }
 
@@ -126,14 +130,6 @@ pub fn summarize_unproven(status: &RevocationStatus) -> String {
 fn progress_prefix(status: &RevocationStatus) -> String {
     let progress = status.describe_progress().map(|progress| format!("{progress}; "));
     format!("{}: {}", status.revocation.id, progress.unwrap_or_default())
-}
-
-/// Keeps a status line short, also when a thousand logins are revoked.
-fn name_some(mut items: Vec<String>) -> String {
-    const MAX_NAMED: usize = 5;
-    let others = items.len().saturating_sub(MAX_NAMED);
-    items.truncate(MAX_NAMED);
-    if others == 0 { items.join(", ") } else { format!("{} and {others} more", items.join(", ")) }
 }
 
 /// Summarizes in one line the required consumers that have not acknowledged yet.
@@ -146,7 +142,7 @@ pub fn summarize_acknowledgements(status: &RevocationStatus) -> String {
     if outstanding.is_empty() {
         return format!("{prefix}all required consumers have answered");
     }
-    format!("{prefix}waiting for {}", name_some(outstanding))
+    format!("{prefix}waiting for {}", join_truncated(outstanding, MAX_NAMED))
 }
 
 impl TableRow for Receipt {

@@ -2,6 +2,7 @@
 
 use document::Login;
 use secrecy::ExposeSecret as _;
+use text::shell::shell_quote;
 
 use crate::output::{Output, TextView};
 
@@ -20,29 +21,6 @@ impl TextView for Login {
 
 /// Renders `key=value` lines with shell-quoted values.
 pub(super) fn render_shell_assignments<'a>(lines: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
-    lines.into_iter().map(|(key, value)| format!("{key}={}\n", shell_quote(value))).collect()
-}
-
-/// Quotes the value if it contains characters that are special to a shell.
-fn shell_quote(value: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/@%+=,".contains(c);
-    if value.chars().all(is_plain) { value.to_owned() } else { format!("'{}'", value.replace('\'', r"'\''")) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn values_are_quoted_for_the_shell() {
-        for (value, quoted) in [
-            ("s3cret", "s3cret"),
-            ("", ""),
-            ("a b", "'a b'"),
-            ("#!$(id)`", "'#!$(id)`'"),
-            ("it's", r"'it'\''s'"),
-        ] {
-            assert_eq!(shell_quote(value), quoted);
-        }
-    }
+    let quote = |value: &str| if value.is_empty() { String::new() } else { shell_quote(value) };
+    lines.into_iter().map(|(key, value)| format!("{key}={}\n", quote(value))).collect()
 }

@@ -213,8 +213,3 @@ fn now_ms() -> u64 {
 fn duration_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
-
-/// Returns the longest prefix of `text` that fits into `max_bytes`.
-fn truncate_to_bytes(text: &str, max_bytes: usize) -> &str {
-    text.get(..text.floor_char_boundary(max_bytes)).unwrap_or_default()
-}

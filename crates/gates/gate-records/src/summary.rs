@@ -6,12 +6,10 @@ use api::{
     records::{NAME_BYTES, TEXT_BYTES},
     v1,
 };
+use text::truncate::truncate_to_bytes;
 
-use crate::{
-    segment::{
-        CallOutcome, EntryReader, RecordedCall, RecordedCaller, SegmentEntry, SegmentError, SessionEnd,
-    },
-    truncate_to_bytes,
+use crate::segment::{
+    CallOutcome, EntryReader, RecordedCall, RecordedCaller, SegmentEntry, SegmentError, SessionEnd,
 };
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;

@@ -12,6 +12,7 @@ use std::{
 use api::v1;
 use gate_policy::Caller;
 use sha2::{Digest as _, Sha256};
+use text::truncate::truncate_to_bytes;
 
 use crate::{
     RequestOutcome, chain,
@@ -22,7 +23,6 @@ use crate::{
         CallOutcome, RecordedCall, RecordedCaller, SegmentHeader, SegmentLine, SessionEnd, VerifiedSegment,
     },
     summary::SegmentSummarizer,
-    truncate_to_bytes,
 };
 
 const SEAL_DELAY: Duration = Duration::from_secs(30);

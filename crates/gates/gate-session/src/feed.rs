@@ -299,11 +299,7 @@ impl PendingAcks {
                 entry.conditions.iter().filter(|(_, condition)| condition.needs_newest_version());
             let failure =
                 waiting.find_map(|(credential, _)| gate.credential(credential).failure_message())?;
-            let mut detail = failure.replace(char::is_control, " ");
-            while detail.len() > MAX_DETAIL_BYTES {
-                detail.pop();
-            }
-            Some((entry, detail))
+            Some((entry, text::truncate::sanitize_line(&failure, MAX_DETAIL_BYTES)))
         });
         failed
             .take(MAX_REPORTED_EVENTS)

@@ -13,12 +13,13 @@ use reqwest::{
 };
 use secrecy::ExposeSecret as _;
 use serde_json::Value;
+use text::placeholder::percent_encode;
 use tokio::time::sleep;
 use zeroize::Zeroizing;
 
 use crate::{
     requests::{BodyTemplate, RequestSpec},
-    template::{Bindings, TextTemplate, percent_encode},
+    template::{Bindings, TextTemplate},
     verb::RequestVerb,
 };
 

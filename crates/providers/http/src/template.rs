@@ -121,20 +121,10 @@ impl<'a> Bindings<'a> {
     }
 }
 
-/// Escapes a value for a path segment or query.
-pub fn percent_encode(value: &str) -> String {
-    value.bytes().fold(String::new(), |mut text, byte| {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            text.push(char::from(byte));
-        } else {
-            text.push_str(&format!("%{byte:02X}"));
-        }
-        text
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use text::placeholder::percent_encode;
+
     use super::*;
 
     fn fill_template(text: &str, encode: fn(&str) -> String) -> Result<String, Fault> {

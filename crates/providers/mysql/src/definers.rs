@@ -69,11 +69,7 @@ pub async fn list(session: &mut MySqlSession, definers: &[String]) -> Result<Vec
 }
 
 pub fn summarize(objects: &[DefinedObject]) -> String {
-    let listed = Vec::from_iter(objects.iter().take(MAX_LISTED).map(ToString::to_string)).join(", ");
-    match objects.len().saturating_sub(MAX_LISTED) {
-        0 => listed,
-        rest => format!("{listed} and {rest} more"),
-    }
+    text::truncate::join_truncated(objects, MAX_LISTED)
 }
 
 /// Recreates an object of the quoted `user` at MariaDB with the active `role` as its definer, in the settings that it had.

@@ -283,14 +283,8 @@ fn classify_change_error(error: &tokio_postgres::Error) -> Fault {
     }
 }
 
-pub fn summarize_list(mut items: Vec<String>) -> String {
-    let unlisted_count = items.len().saturating_sub(MAX_LISTED);
-    items.truncate(MAX_LISTED);
-    if unlisted_count > 0 {
-        format!("{} and {unlisted_count} more", items.join(", "))
-    } else {
-        items.join(", ")
-    }
+pub fn summarize_list(items: Vec<String>) -> String {
+    text::truncate::join_truncated(items, MAX_LISTED)
 }
 
 /// Describes the objects that a role owns in this database.

@@ -17,6 +17,7 @@ use rustls::ClientConfig;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use text::placeholder::percent_encode;
 use zeroize::Zeroizing;
 
 use crate::settings::RabbitMqSettings;
@@ -268,7 +269,7 @@ impl ManagementApi {
     /// stay in its user's list forever. Returns `true` if statistics are disabled, because they cannot contradict that
     /// list.
     pub async fn is_in_statistics(&self, connection: &str) -> Result<bool, Fault> {
-        let query = format!("?page=1&page_size=100&columns=name&name={}", encode_path_segment(connection));
+        let query = format!("?page=1&page_size=100&columns=name&name={}", percent_encode(connection));
         let reply = self.send(Method::GET, &(self.url(&["connections"]) + &query), None).await;
         match reply.map_err(|fault| self.with_location(fault))? {
             reply if reply.status.as_u16() == 200 => {
@@ -329,7 +330,7 @@ impl ManagementApi {
     }
 
     fn url(&self, path: &[&str]) -> String {
-        path.iter().fold(self.base_url.clone(), |url, part| url + "/" + &encode_path_segment(part))
+        path.iter().fold(self.base_url.clone(), |url, part| url + "/" + &percent_encode(part))
     }
 
     async fn send(&self, method: Method, url: &str, body: Option<&Value>) -> Result<ParsedResponse, Fault> {
@@ -378,20 +379,6 @@ pub fn user_limits(user: &BrokerUser) -> BTreeMap<&str, &Value> {
     user.limits.as_object().into_iter().flatten().map(|(name, value)| (name.as_str(), value)).collect()
 }
 
-/// Percent-encodes a path segment (RFC 3986). The virtual host `/` is a single segment too.
-fn encode_path_segment(part: &str) -> String {
-    let mut escaped = String::with_capacity(part.len());
-    for byte in part.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                escaped.push(char::from(byte));
-            }
-            _ => escaped.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    escaped
-}
-
 /// Hashes a password as RabbitMQ stores it: a salt, then the SHA-256 of the salt and the password
 /// (<https://www.rabbitmq.com/docs/passwords>).
 fn hash_password(password: &str) -> Zeroizing<String> {
@@ -411,12 +398,6 @@ mod tests {
     fn a_password_is_hashed_as_in_the_documentation_of_rabbitmq() {
         let hash = hash_with_salt([0x90, 0x8D, 0xC6, 0x0A], "test12");
         assert_eq!(*hash, "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR");
-    }
-
-    #[test]
-    fn a_name_stays_one_path_segment() {
-        assert_eq!(encode_path_segment("/"), "%2F");
-        assert_eq!(encode_path_segment("a b/../c?d#é"), "a%20b%2F..%2Fc%3Fd%23%C3%A9");
     }
 
     #[test]

@@ -12,7 +12,7 @@ use reqwest::{Method, RequestBuilder, StatusCode};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
-use text::placeholder::percent_encode;
+use text::placeholder::percent_encode_except;
 use types::{
     caps::expiry_warning_period,
     observation::FailureClass,
@@ -97,8 +97,7 @@ struct AuthInfo {
 
 /// Escapes what a URL cannot carry in its path. Other punctuation stays, because messages quote the path for a policy.
 fn encode_path(path: &str) -> String {
-    let encode = |c: char| if "/@=+:".contains(c) { c.to_string() } else { percent_encode(&c.to_string()) };
-    path.chars().map(encode).collect()
+    percent_encode_except(path, b"/@=+:")
 }
 
 /// Whether a text has the form of a JWT: three parts in base64url.

@@ -1,7 +1,7 @@
 //! Normalizes request paths when a policy reads them. The upstream receives the same normalized path. Paths that
 //! servers interpret in different ways are refused.
 
-use text::escapes::hex_bytes;
+use text::{escapes::hex_bytes, placeholder::percent_encode_except};
 
 use crate::{Refusal, RefusalCause};
 
@@ -30,7 +30,7 @@ pub(super) fn normalise(path: &str, allow_encoded_slashes: bool) -> Result<Strin
             }
             _ => {
                 text.split('/').filter(|part| !part.is_empty()).try_for_each(check_segment)?;
-                normalized_segments.push(encode(&text));
+                normalized_segments.push(percent_encode_except(&text, UNESCAPED_PUNCTUATION));
             }
         }
     }
@@ -85,19 +85,6 @@ fn check_segment(segment: &str) -> Result<(), Refusal> {
         return Err(ambiguous_path("has a segment of dots, or one that begins or ends with a space"));
     }
     Ok(())
-}
-
-fn encode(segment: &str) -> String {
-    let mut text = String::with_capacity(segment.len());
-    for byte in segment.bytes() {
-        if byte.is_ascii_alphanumeric() || UNESCAPED_PUNCTUATION.contains(&byte) {
-            text.push(byte.into());
-        } else {
-            text.push('%');
-            text.push_str(&hex::encode_upper([byte]));
-        }
-    }
-    text
 }
 
 fn ambiguous_path(problem: &str) -> Refusal {

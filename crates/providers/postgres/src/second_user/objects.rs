@@ -289,11 +289,5 @@ fn reassign_statement(user: &RoleProfile, new_owner: &str) -> String {
 
 pub fn summarize_objects(mut objects: Vec<String>) -> String {
     objects.dedup();
-    let unlisted_count = objects.len().saturating_sub(MAX_NAMED);
-    objects.truncate(MAX_NAMED);
-    if unlisted_count > 0 {
-        format!("{} and {unlisted_count} more", objects.join(", "))
-    } else {
-        objects.join(", ")
-    }
+    text::truncate::join_truncated(objects, MAX_NAMED)
 }

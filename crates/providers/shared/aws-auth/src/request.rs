@@ -13,6 +13,7 @@ use provider_sdk::{
 };
 use reqwest::Method;
 use serde::de::DeserializeOwned;
+use text::placeholder::percent_encode;
 
 /// A `POST` request to a service of AWS.
 pub struct SignedRequest<'a> {
@@ -63,8 +64,8 @@ pub fn regional_endpoint(service: &str, region: &str) -> String {
 /// Escapes as RFC 3986 and AWS's own clients do, because a server may encode the form again to check the signature.
 #[must_use]
 pub fn encode_form(fields: &[(&str, &str)]) -> String {
-    let form = serde_urlencoded::to_string(fields).unwrap_or_default();
-    form.replace('+', "%20").replace('*', "%2A").replace("%7E", "~")
+    let pairs = fields.iter().map(|(name, value)| [*name, *value].map(percent_encode).join("="));
+    pairs.collect::<Vec<_>>().join("&")
 }
 
 /// Reads the result of an action of IAM or STS.

@@ -76,16 +76,11 @@ impl From<ClientCounts> for LoginActivity {
         }
         let mut clients: Vec<_> = clients.into_iter().collect();
         clients.sort_by_key(|(_, count)| Reverse(*count));
-        let unlisted_count = clients.len().saturating_sub(MAX_LISTED_CLIENTS);
-        let summary = clients.into_iter().take(MAX_LISTED_CLIENTS).map(|((application, address), count)| {
+        let summary = clients.into_iter().map(|((application, address), count)| {
             let sessions = if count == 1 { "session" } else { "sessions" };
             format!("{count} {sessions} of {application} from {address}")
         });
-        let mut summary = summary.collect::<Vec<_>>().join(", ");
-        if unlisted_count > 0 {
-            summary += &format!(" and {unlisted_count} more");
-        }
-        Self::Active(summary)
+        Self::Active(text::truncate::join_truncated(summary, MAX_LISTED_CLIENTS))
     }
 }
 

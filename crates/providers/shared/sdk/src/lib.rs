@@ -26,7 +26,6 @@ pub mod rds_host;
 pub mod rights;
 pub mod secret;
 pub mod secret_document;
-pub mod shell;
 mod transport;
 mod url_error;
 pub mod values;
@@ -55,4 +54,5 @@ pub use provider::{
 };
 pub use rights::{KeyRights, RightsComparison};
 pub use secret::{Login, Material, Password};
+pub use text::shell;
 pub use transport::{http, network, outbound, tls};

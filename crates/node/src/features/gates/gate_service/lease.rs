@@ -30,8 +30,7 @@ pub(super) async fn end_gate_lease(
 ) -> Result<v1::LeaveResponse, CallError> {
     let (id, _) = find_gate_lease(call, &request.lease).await?;
     // Sanitize the reason instead of refusing it, so that invalid text cannot keep the lease active.
-    let mut reason = request.reason.replace(char::is_control, " ");
-    reason.truncate(reason.floor_char_boundary(caps::TEXT_BYTES));
+    let mut reason = text::truncate::sanitize_line(&request.reason, caps::TEXT_BYTES);
     if reason.trim().is_empty() {
         "its session at the gate is over".clone_into(&mut reason);
     }

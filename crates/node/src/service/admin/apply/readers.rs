@@ -6,6 +6,7 @@ use model::{
     command::Command,
     resource::{consumer::Consumer, credential::Credential, teams::is_same_name},
 };
+use text::truncate::join_truncated;
 
 use super::{PlannedChange, notes::ChangeNotes};
 
@@ -80,7 +81,7 @@ fn narrow_subscription_warning(state: &State, consumer: &Consumer) -> Option<Str
         format!(
             "it does not receive {}, of another owner or environment, unless an admin names that owner in its \
              `otherOwners`",
-            abbreviate(&names)
+            join_truncated(&names, MAX_NAMED)
         )
     })
 }
@@ -96,7 +97,7 @@ fn lost_reader_warning(before: &State, after: &State, credential: &Credential) -
             "credential `{}` is no longer delivered to consumer {}: move that too, or name the new owner in its \
              `otherOwners`",
             credential.name,
-            abbreviate(&names)
+            join_truncated(&names, MAX_NAMED)
         )
     })
 }
@@ -134,15 +135,11 @@ fn moved_consumer_warning(before: &State, after: &State, consumer: &Consumer) ->
     before.consumers().get(&consumer.name).filter(|old| !is_same_name(&old.owner, &consumer.owner))?;
     let readable = after.credentials().values().filter(|row| after.is_readable_by(row, consumer));
     let names = Vec::from_iter(readable.map(|row| format!("`{}`", row.name)));
-    (!names.is_empty())
-        .then(|| format!("it moves to {}, and its tokens can read {}", consumer.owner, abbreviate(&names)))
-}
-
-fn abbreviate(names: &[String]) -> String {
-    let (named, others) = names.split_at(names.len().min(MAX_NAMED));
-    if others.is_empty() {
-        named.join(", ")
-    } else {
-        format!("{} and {} more", named.join(", "), others.len())
-    }
+    (!names.is_empty()).then(|| {
+        format!(
+            "it moves to {}, and its tokens can read {}",
+            consumer.owner,
+            join_truncated(&names, MAX_NAMED)
+        )
+    })
 }
