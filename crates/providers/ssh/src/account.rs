@@ -8,7 +8,7 @@ use crate::connection::{HostError, SshConnection};
 
 const SCRIPT: &str = include_str!("account.sh");
 /// The facts that decide what an account may do.
-pub(crate) const RIGHTS: [&str; 5] = ["groups", "shell", "sshd", "sudo", "superuser"];
+const RIGHTS: [&str; 5] = ["groups", "shell", "sshd", "sudo", "superuser"];
 
 /// The output of the script: lines that each have a name and a value.
 pub(crate) struct AccountFacts(String);

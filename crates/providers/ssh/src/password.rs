@@ -11,12 +11,12 @@ use futures::future::join_all;
 use provider_sdk::{
     AccountControl, ClosedSessions, Fault, Inspector, InstallRequest, KeyRights, Login, Password,
     PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology, Verification,
-    key_ring::InvalidValueError, preflight::fail_if_blocking, rights::difference,
+    key_ring::InvalidValueError, preflight::fail_if_blocking, rights::account_differences,
 };
 use types::{strategy::Strategy, target::SecretPolicy, time::Span};
 
 use crate::{
-    account::{AccountAction, AccountFacts, RIGHTS, combined_rights},
+    account::{AccountAction, AccountFacts, combined_rights},
     connection::{HostError, SshConnection},
     key::split_key_name,
     provider::{
@@ -219,11 +219,7 @@ impl PasswordProvider {
             }
         }
         if let [(first, old), (second, new)] = &rights[..] {
-            for change in RIGHTS.iter().filter_map(|name| difference(name, old, new)) {
-                let message =
-                    format!("give `{second}` the same rights as `{first}`: in a switch to it, {change}");
-                issues.push(rights_issue(message));
-            }
+            issues.extend(account_differences(first, old, second, new).into_iter().map(rights_issue));
         }
         Ok(issues)
     }

@@ -2,7 +2,7 @@
 
 use provider_sdk::{
     Fault, Inspector as _, KeyIssuer as _, Login, Material, Password, PreflightIssue, Requirements,
-    provider::check_wrong_password_refused, rights::difference,
+    provider::check_wrong_password_refused, rights::account_differences,
 };
 use types::{observation::FailureClass, strategy::Strategy};
 
@@ -83,9 +83,7 @@ impl RecipeProvider {
             let notice = "rights not compared yet: the service shows them only once the new password logs in";
             return Ok(vec![PreflightIssue::notice(notice)]);
         };
-        let changes = old.0.keys().filter_map(|name| difference(name, old, new));
-        let advice = format!("give `{second}` the same rights as `{first}`: in a switch to it");
-        Ok(changes.map(|change| PreflightIssue::blocking(format!("{advice}, {change}"))).collect())
+        Ok(account_differences(first, old, second, new).into_iter().map(PreflightIssue::blocking).collect())
     }
 
     async fn check_account(

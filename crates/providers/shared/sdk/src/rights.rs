@@ -3,6 +3,7 @@
 use std::fmt;
 
 use serde_json::Value;
+use text::truncate::join_truncated;
 pub use types::observation::KeyRights;
 
 /// The most items of a list that a message names, and the length of each.
@@ -72,14 +73,18 @@ pub fn difference(name: &str, old: &KeyRights, new: &KeyRights) -> Option<String
     };
     let changes = [("loses", old_items, new_items), ("gains", new_items, old_items)].into_iter().filter_map(
         |(verb, all, others)| {
-            let mut changed = all.iter().filter(|item| !others.contains(item));
-            let named: Vec<_> = changed.by_ref().take(MAX_ITEMS).map(show).collect();
-            let rest =
-                Some(changed.count()).filter(|count| *count > 0).map(|count| format!(" and {count} more"));
-            (!named.is_empty()).then(|| format!("{verb} {}{}", named.join(", "), rest.unwrap_or_default()))
+            let named = join_truncated(all.iter().filter(|item| !others.contains(item)).map(show), MAX_ITEMS);
+            (!named.is_empty()).then(|| format!("{verb} {named}"))
         },
     );
     Some(format!("`{name}` {}", Vec::from_iter(changes).join(", and ")))
+}
+
+/// Describes each aspect that would change in a switch from the account `first` to the account `second`.
+#[must_use]
+pub fn account_differences(first: &str, old: &KeyRights, second: &str, new: &KeyRights) -> Vec<String> {
+    let advice = format!("give `{second}` the same rights as `{first}`: in a switch to it");
+    old.0.keys().filter_map(|name| Some(format!("{advice}, {}", difference(name, old, new)?))).collect()
 }
 
 fn items(value: &Value) -> Option<&[Value]> {
