@@ -22,8 +22,7 @@ use provider_sdk::{
     RightsComparison, TargetAddress, Tested, ValueOrigin,
     key_ring::InvalidValueError,
     params::{KindDescription, ParamError},
-    secret::PASSWORD,
-    target::{OwnLoginError, StrategyError, TargetKind, invalid_target_fault},
+    target::{OwnLoginError, StrategyError, TargetKind, invalid_target_fault, password_weakness},
 };
 use secrecy::{ExposeSecret as _, SecretString};
 use settings::{DESCRIPTION, SshSettings, check_user_name};
@@ -31,8 +30,6 @@ use types::{
     strategy::Strategy,
     target::{ProviderProfile, Target},
 };
-
-const MIN_PASSWORD_CHARS: usize = 8;
 
 pub struct Ssh;
 
@@ -141,8 +138,8 @@ impl TargetKind for Ssh {
     }
 
     fn weakness(&self, value: &Material) -> Option<String> {
-        if (1..MIN_PASSWORD_CHARS).contains(&value.get(PASSWORD).chars().count()) {
-            return Some(format!("it has fewer than {MIN_PASSWORD_CHARS} characters"));
+        if let Some(weakness) = password_weakness(value) {
+            return Some(weakness);
         }
         let key = russh::keys::PublicKey::from_openssh(value.get(PUBLIC_KEY)).ok()?;
         let bits = key.key_data().rsa()?.key_size();

@@ -97,6 +97,13 @@ pub fn check_own_login(target: &Target, strategy: &Strategy, has_value: bool) ->
     kind.check_own_login(strategy)
 }
 
+/// Describes why the password in `value` is too weak, if it is.
+#[must_use]
+pub fn password_weakness(value: &Material) -> Option<String> {
+    let is_short = (1..MIN_PASSWORD_CHARS).contains(&value.get(PASSWORD).chars().count());
+    is_short.then(|| format!("it has fewer than {MIN_PASSWORD_CHARS} characters"))
+}
+
 /// The environment variables with the id and the secret of a key.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyVariables {
@@ -195,8 +202,7 @@ pub trait TargetKind: Send + Sync {
 
     /// Describes why an imported value is too weak, if it is.
     fn weakness(&self, value: &Material) -> Option<String> {
-        let is_short = (1..MIN_PASSWORD_CHARS).contains(&value.get(PASSWORD).chars().count());
-        is_short.then(|| format!("it has fewer than {MIN_PASSWORD_CHARS} characters"))
+        password_weakness(value)
     }
 
     /// The name, of the form `ACCOUNT/ID`, under which [`crate::Inspector::enabled_users`] knows one of the several keys
