@@ -38,19 +38,24 @@ pub async fn get_json(http: &OutboundHttpClient, url: &str) -> anyhow::Result<Va
     reply.json().map_err(|_| anyhow!("`{url}` did not return JSON"))
 }
 
+/// Returns the addresses of the cluster, or fails if one of them is unsafe for secrets.
+pub fn checked_addresses(app: &App) -> Result<&[String], CommandError> {
+    let addresses = &app.settings.addresses;
+    let options = revolve_client::Options {
+        token: Some("checked".to_owned().into()),
+        ..app.client_options(addresses)?
+    };
+    drop(Client::connect(options)?);
+    Ok(addresses)
+}
+
 /// Exchanges `form` for a cluster token, trying each address in turn.
 pub async fn request_token(
     app: &App,
     form: &[(&str, &str)],
     hint: &str,
 ) -> Result<SecretString, CommandError> {
-    let addresses = &app.settings.addresses;
-    // Rejects addresses that are unsafe for secrets.
-    let options = revolve_client::Options {
-        token: Some("checked".to_owned().into()),
-        ..app.client_options(addresses)?
-    };
-    drop(Client::connect(options)?);
+    let addresses = checked_addresses(app)?;
     let form = serde_urlencoded::to_string(form).context("failed to encode the request")?;
     request_token_with_retries(&http_client(app)?, addresses, &form, hint, RETRY_TIMEOUT).await
 }

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow};
 use document::sign_in::scope_for;
 use provider_sdk::http::{OutboundHttpClient, proxy::OutboundProxy};
-use revolve_client::Client;
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 use workers::{
@@ -134,13 +133,7 @@ async fn sign_in_through_nodes(
     http: &OutboundHttpClient,
     sign_in: &SignInMethod,
 ) -> Result<SecretString, CommandError> {
-    let addresses = &app.settings.addresses;
-    // Rejects addresses that are unsafe for secrets.
-    let options = revolve_client::Options {
-        token: Some("checked".to_owned().into()),
-        ..app.client_options(addresses)?
-    };
-    drop(Client::connect(options)?);
+    let addresses = oauth::checked_addresses(app)?;
     let post = async |step: &str, form: &[(&str, &str)]| {
         let mut response = Err(OpenIdError::Misconfigured("no address is set".to_owned()));
         for address in addresses {
