@@ -105,6 +105,13 @@ pub struct CertificateSpec {
     pub lifetime: Duration,
 }
 
+impl CertificateSpec {
+    #[must_use]
+    pub fn for_client(name: &str, lifetime: Duration) -> Self {
+        Self { name: name.to_owned(), hosts: Vec::new(), server_auth: false, client_auth: true, lifetime }
+    }
+}
+
 pub struct CertificateWithKey {
     pub certificate: CertificateDer<'static>,
     pub pem: String,

@@ -96,13 +96,7 @@ fn issue_client_certificate(
     name: &str,
     lifetime: Duration,
 ) -> Result<CertificateWithKey, TlsError> {
-    let leaf = CertificateSpec {
-        name: name.to_owned(),
-        hosts: Vec::new(),
-        server_auth: false,
-        client_auth: true,
-        lifetime,
-    };
+    let leaf = CertificateSpec::for_client(name, lifetime);
     let clock = CertificateClock::new(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
     authority.issue(&leaf, &clock)
 }

@@ -156,13 +156,7 @@ impl ClientPortTls {
         serial: &[u8],
         lifetime: Duration,
     ) -> Result<String, TlsError> {
-        let leaf = CertificateSpec {
-            name: name.to_owned(),
-            hosts: Vec::new(),
-            server_auth: false,
-            client_auth: true,
-            lifetime,
-        };
+        let leaf = CertificateSpec::for_client(name, lifetime);
         match key {
             ClientKey::Requested(request) => authority(root)?.sign(request, &leaf, serial, &self.0.clock),
             ClientKey::Presented(chain) => {
