@@ -41,10 +41,9 @@ pub async fn get_json(http: &OutboundHttpClient, url: &str) -> anyhow::Result<Va
 /// Returns the addresses of the cluster, or fails if one of them is unsafe for secrets.
 pub fn checked_addresses(app: &App) -> Result<&[String], CommandError> {
     let addresses = &app.settings.addresses;
-    let options = revolve_client::Options {
-        token: Some("checked".to_owned().into()),
-        ..app.client_options(addresses)?
-    };
+    // Creating a client checks the addresses and sends nothing. It refuses plain HTTP to another host only if it has a
+    // token to protect, so a placeholder stands for the secrets of the OAuth requests.
+    let options = app.client_options(addresses)?.token(SecretString::from("placeholder"));
     drop(Client::connect(options)?);
     Ok(addresses)
 }
