@@ -92,8 +92,11 @@ pub async fn run(app: &App, args: ApplyArgs) -> CommandResult {
 pub async fn run_plan(app: &App, args: PlanArgs) -> CommandResult {
     let (declared, missing_secret) = source::read_for_plan(&args.files, !args.compare_only)?;
     let client = args.pipeline.client(app)?;
-    let mut limitation =
-        missing_secret.filter(|_| !args.compare_only).map(|name| format!("`{name}` is not available"));
+    let mut limitation = if args.compare_only {
+        None
+    } else {
+        missing_secret.map(|name| format!("`{name}` is not available"))
+    };
     let mode =
         if args.compare_only || limitation.is_some() { SendMode::CompareOnly } else { SendMode::DryRun };
     let changes = match send_resources(app, &client, &declared, mode).await {

@@ -191,7 +191,9 @@ impl RelationIndex {
         let (mut identities, mut credentials) = (BTreeMap::new(), BTreeMap::new());
         let mut labels = BTreeMap::new();
         let mut record_labels = |resource: &v1::Resource| {
-            if let Some((kind, name)) = resource.key().filter(|_| !resource.labels.is_empty()) {
+            if !resource.labels.is_empty()
+                && let Some((kind, name)) = resource.key()
+            {
                 labels.insert((kind, name.to_owned()), resource.labels.clone());
             }
         };

@@ -247,10 +247,8 @@ impl Cli {
                 Command::Server(_) | Command::Dev(_) | Command::Worker(_) | Command::Completion(_)
             )
         };
-        self.flags
-            .recipes
-            .clone()
-            .or_else(|| env_variable("REVOLVE_RECIPES").filter(|_| uses_kinds).map(PathBuf::from))
+        let from_variable = if uses_kinds { env_variable("REVOLVE_RECIPES") } else { None };
+        self.flags.recipes.clone().or_else(|| from_variable.map(PathBuf::from))
     }
 
     /// Returns the log filter: the configured one, or else the command's default. `None` disables logging.

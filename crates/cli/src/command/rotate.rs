@@ -207,11 +207,10 @@ async fn is_overlap_long(client: &Client, rotation: &v1::Rotation) -> Result<boo
     let overlap_min_ms =
         query::fetch_all_resources(client, Kind::Schedule).await?.iter().find_map(|resource| {
             let Some(Message::Schedule(schedule)) = &resource.kind else { return None };
-            schedule
-                .policy
-                .as_ref()
-                .filter(|_| schedule.credential == rotation.credential)
-                .map(|policy| policy.overlap_min_ms)
+            if schedule.credential != rotation.credential {
+                return None;
+            }
+            schedule.policy.as_ref().map(|policy| policy.overlap_min_ms)
         });
     Ok(!has_required_consumer
         || !rotation.used_by.is_empty()

@@ -87,9 +87,10 @@ pub async fn run_get(app: &App, args: GetReceiptArgs) -> CommandResult {
         let resume = format!("revolve task receipt {} --wait", args.name);
         (signed, receipt) = wait::poll_until(&app.output, args.timeout, &resume, async || {
             let (signed, receipt, _) = fetch(request.clone()).await?;
-            Ok(match receipt.gaps.first().filter(|_| receipt.result == ReceiptResult::Open) {
-                Some(gap) => PollStatus::Pending(escape_line(gap).into_owned()),
-                None => PollStatus::Done((signed, receipt)),
+            let is_open = receipt.result == ReceiptResult::Open;
+            Ok(match receipt.gaps.first() {
+                Some(gap) if is_open => PollStatus::Pending(escape_line(gap).into_owned()),
+                _ => PollStatus::Done((signed, receipt)),
             })
         })
         .await?;

@@ -222,12 +222,14 @@ impl DemoScript {
             if let Ok(response) = admin.get_rotation(request).await
                 && let Some(rotation) = response.rotation
             {
-                for entry in rotation.history.iter().skip(seen_entries).filter(|_| print_stages) {
-                    if entry.stage == "drain" && !std::mem::replace(&mut has_switched, true) {
-                        self.print_when_switched(actions, rotation.to_version).await?;
-                    }
-                    if let Some(text) = stage_text(&rotation, entry) {
-                        self.print_event(&text)?;
+                if print_stages {
+                    for entry in rotation.history.iter().skip(seen_entries) {
+                        if entry.stage == "drain" && !std::mem::replace(&mut has_switched, true) {
+                            self.print_when_switched(actions, rotation.to_version).await?;
+                        }
+                        if let Some(text) = stage_text(&rotation, entry) {
+                            self.print_event(&text)?;
+                        }
                     }
                 }
                 seen_entries = rotation.history.len();

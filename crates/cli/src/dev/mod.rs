@@ -112,9 +112,10 @@ async fn watch_for_own_target(admin: &Client, has_own_target: &mut bool) -> Infa
 /// Returns ` PATH=…` with the directory of this binary, or nothing if the shell finds a `revolve` already.
 fn path_assignment() -> String {
     let search_path = std::env::var_os("PATH").unwrap_or_default();
-    let is_installed =
-        std::env::split_paths(&search_path).any(|directory| directory.join("revolve").is_file());
-    let binary = std::env::current_exe().ok().filter(|_| !is_installed);
+    if std::env::split_paths(&search_path).any(|directory| directory.join("revolve").is_file()) {
+        return String::new();
+    }
+    let binary = std::env::current_exe().ok();
     let directory = binary.as_deref().and_then(Path::parent).and_then(Path::to_str);
     directory.map(|directory| format!(" PATH={}:\"$PATH\"", shell_quote(directory))).unwrap_or_default()
 }

@@ -180,8 +180,7 @@ impl Output {
     /// Renders a table as a string, for use in a [`TextView`].
     pub fn render_table<T: TableRow>(&self, items: &[T]) -> String {
         let wide = self.format == OutputFormat::Wide;
-        let headers: Vec<_> =
-            T::HEADERS.iter().chain(T::WIDE_HEADERS.iter().filter(|_| wide)).copied().collect();
+        let headers = if wide { [T::HEADERS, T::WIDE_HEADERS].concat() } else { T::HEADERS.to_vec() };
         let rows = items.iter().map(|item| {
             let mut cells = item.cells(self.now);
             if wide {

@@ -82,10 +82,10 @@ pub(super) fn render_findings_by_cause(findings: &[Diagnosis], now: Time) -> Str
         let total = cause_count.map_or(group.len(), |count| count as usize);
         let check = kind.as_deref().unwrap_or(check);
         let kind_title = kind.as_deref().and_then(|name| name.parse::<Kind>().ok()).map(Kind::title);
-        let title = cause.as_ref().filter(|_| total > 1).map_or_else(
-            || kind_title.unwrap_or(what.as_str()).to_owned(),
-            |cause| format!("{total} {cause}"),
-        );
+        let title = match cause {
+            Some(cause) if total > 1 => format!("{total} {cause}"),
+            _ => kind_title.unwrap_or(what.as_str()).to_owned(),
+        };
         text.push_str(&format!("\n{:<8}  {title} [{check}]\n", severity.label().0));
         if total == 1 && kind_title.is_some() {
             text.push_str(&format!("    what  {what}\n"));

@@ -56,7 +56,8 @@ fn approval_cell(grant: &Grant) -> TableCell {
     if grant.without_approver {
         return TableCell::with_tone("without-approver".to_owned(), Tone::Warn);
     }
-    grant.decided_by.clone().filter(|_| grant.stage != "denied").unwrap_or_default().into()
+    let approver = if grant.stage == "denied" { None } else { grant.decided_by.clone() };
+    approver.unwrap_or_default().into()
 }
 
 fn stage_tone(stage: &str) -> Tone {

@@ -95,8 +95,8 @@ impl TextView for RevocationStatus {
                 let _ = write!(text, "\n          still trusted by {}", evidence.trusted_by.join(", "));
             }
             // Earlier releases send no tests.
-            let unlisted = unproven_places.iter().filter(|_| evidence.tests.is_empty());
-            for line in unlisted.map(String::as_str).chain(evidence.next_step()) {
+            let unlisted = if evidence.tests.is_empty() { unproven_places } else { Vec::new() };
+            for line in unlisted.iter().map(String::as_str).chain(evidence.next_step()) {
                 let _ = write!(text, "\n          {}", escape_line(line));
             }
         }

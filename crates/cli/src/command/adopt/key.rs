@@ -137,8 +137,8 @@ fn complete_target(
     // If all secrets are optional, they are alternatives, and the first is the usual one.
     // A built-in kind falls back to the node's own credentials instead.
     let has_alternatives = !kind.needs_access() && !provider_sdk::is_builtin_kind(kind.name);
-    let usual =
-        kind.access.first().filter(|_| access.is_empty() && has_alternatives && can_prompt(&app.output));
+    let asks_for_usual = has_alternatives && access.is_empty() && can_prompt(&app.output);
+    let usual = if asks_for_usual { kind.access.first() } else { None };
     for secret @ &Param { name, help, .. } in kind.access.iter().filter(is_required).chain(usual) {
         if access.contains_key(name) {
             continue;

@@ -89,16 +89,17 @@ async fn unadopt(app: &App, args: &UnadoptArgs) -> CommandResult {
     let undo = UndoRun::new(app, client, args, UndoPlan::new(&credential, &existing)?, &existing).await?;
     let login = undo.read_login().await?;
     let needs_rotation = undo.plan.is_second_user(&login.principal);
-    undo.check_password_file(Some(&login).filter(|_| !needs_rotation))?;
+    // A rotation sets a new password, which no existing file can have.
+    undo.check_password_file(if needs_rotation { None } else { Some(&login) })?;
     let default = undo.plan.default_superuser();
     // At Redis, the application may be the user `default`, whose password only Revolve has.
     let is_own_superuser = args.superuser.as_deref().or(default) == Some(&undo.plan.user);
-    let superuser = match default.filter(|_| !args.dry_run && !is_own_superuser) {
-        Some(default) => {
+    let superuser = match default {
+        Some(default) if !args.dry_run && !is_own_superuser => {
             let (name, file) = (args.superuser.as_deref(), args.superuser_password_file.as_deref());
             questions::read_superuser(app, name, file, default, "remove the users")?
         }
-        None => None,
+        _ => None,
     };
     let teardown = undo.plan.tear_down(superuser.as_ref().unwrap_or(&login), None).await;
     let teardown = teardown.map_err(adopt::AdoptError::Inspection)?;
@@ -119,8 +120,9 @@ async fn unadopt(app: &App, args: &UnadoptArgs) -> CommandResult {
     }
     let login = undo.hand_over(credential.stores.is_empty()).await?;
     let is_removed = undo.remove_resources(&login).await?;
-    let superuser = superuser.or(is_own_superuser.then_some(login));
-    let is_cleaned = undo.clean_server(superuser.as_ref().filter(|_| is_removed), &teardown).await;
+    // While resources remain, the statements are only printed.
+    let superuser = if is_removed { superuser.or(is_own_superuser.then_some(login)) } else { None };
+    let is_cleaned = undo.clean_server(superuser.as_ref(), &teardown).await;
     let (user, file) = (escape_line(&undo.plan.user), undo.password_file.display());
     app.output.print_text(
         &result,

@@ -136,13 +136,17 @@ impl LeakLookup {
         for (number, batch) in report.digests().chunks(LEAK_CHECK_BATCH).enumerate() {
             let response = self.check_batch(output, client, batch).await?;
             for found in response.matches {
-                let Some(secret) = found.secret.filter(|_| (found.index as usize) < batch.len()) else {
+                let index = found.index as usize;
+                if index < batch.len()
+                    && let Some(secret) = found.secret
+                {
+                    secrets.push((number * LEAK_CHECK_BATCH + index, secret));
+                } else {
                     return Err(CommandError::failed(
                         "the response has an invalid match",
                         "check the server's log",
                     ));
-                };
-                secrets.push((number * LEAK_CHECK_BATCH + found.index as usize, secret));
+                }
             }
             progress.advance(batch.len());
         }

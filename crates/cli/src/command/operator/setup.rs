@@ -35,7 +35,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_TOKEN_REFUSALS: u32 = 5;
 
 pub(super) async fn run(app: &App, namespace: &OwnNamespace, args: &SetupArgs) -> CommandResult {
-    if let Some(name) = args.root_key_secret.as_ref().filter(|_| args.generate_keys)
+    if args.generate_keys
+        && let Some(name) = &args.root_key_secret
         && namespace.read_secret(name).await?.is_none()
     {
         generate_keys(namespace, name, args).await?;

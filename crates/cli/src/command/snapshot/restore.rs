@@ -84,7 +84,9 @@ pub(super) async fn restore(app: &App, args: RestoreSnapshotArgs) -> CommandResu
     let has_backup = config.history.backup_window().is_some_and(|window| window.0 > 0);
     if let (Some(path), Some(root)) = (&args.file, access.roots.first()) {
         check_root_key(&BackupReader::open(path).map_err(backup_error)?, root)?;
-        access.archive.take_if(|_| !has_backup);
+        if !has_backup {
+            access.archive = None;
+        }
     } else if access.archive.is_none() && (args.ledgers.is_empty() || args.until.is_some()) {
         return Err(missing_archive(&args.config));
     }
@@ -111,7 +113,7 @@ pub(super) async fn restore(app: &App, args: RestoreSnapshotArgs) -> CommandResu
             ledgers: &args.ledgers,
             consumers: &args.consumers,
             seen_revision: args.seen_revision,
-            accept_loss: args.reason.filter(|_| args.accept_loss),
+            accept_loss: if args.accept_loss { args.reason } else { None },
             actor: "operator".to_owned(),
             at: app::now(),
             data,

@@ -47,7 +47,8 @@ pub struct LoginGroup {
 impl LoginGroup {
     /// The credential to declare, if nothing prevents that.
     pub fn plan(&self) -> Option<&v1::Credential> {
-        self.check.plan.as_ref().filter(|_| self.problems.is_empty() && self.check.problems.is_empty())
+        let has_problems = !self.problems.is_empty() || !self.check.problems.is_empty();
+        if has_problems { None } else { self.check.plan.as_ref() }
     }
 }
 
@@ -192,7 +193,8 @@ impl StoreInventory {
         let mut users = BTreeMap::<_, BTreeMap<u64, Vec<(usize, usize)>>>::new();
         for (index, secret) in self.secrets.iter().enumerate() {
             for (position, login) in secret.logins.iter().enumerate() {
-                if let Some(server) = servers.get(&login.target).filter(|_| !login.username.is_empty())
+                if let Some(server) = servers.get(&login.target)
+                    && !login.username.is_empty()
                     && (!leaves_copies || self.selected.contains_key(&(index, position)))
                 {
                     let passwords = users.entry((server, login.username.clone())).or_default();
