@@ -81,18 +81,20 @@ pub(super) async fn submit_step(request: PageRequest, data: FormData) -> PageRes
     if entered.error.is_some() || step == "edit" {
         return form_page(&request, &entered);
     }
-    let pending = match pending.filter(|_| step != "preview") {
-        Some(mut pending) => match take_over(&request, &mut pending, step == "run").await {
-            Ok(changes) => {
-                let (name, application) = (pending.adoption.name(), pending.adoption.application());
-                return result_page(&request, name, application, "", &changes).await;
+    let pending = match pending {
+        Some(mut pending) if step != "preview" => {
+            match take_over(&request, &mut pending, step == "run").await {
+                Ok(changes) => {
+                    let (name, application) = (pending.adoption.name(), pending.adoption.application());
+                    return result_page(&request, name, application, "", &changes).await;
+                }
+                Err(error) => {
+                    entered.error = Some(error);
+                    pending
+                }
             }
-            Err(error) => {
-                entered.error = Some(error);
-                pending
-            }
-        },
-        None => match inspect(&request, &entered).await {
+        }
+        _ => match inspect(&request, &entered).await {
             Ok((adoption, readers)) => PendingAdoption {
                 adoption: Arc::new(adoption),
                 readers,
@@ -282,7 +284,7 @@ impl From<AdoptError> for FormError {
 fn review_page(request: &PageRequest, entered: &FormState, pending: &PendingAdoption) -> PageResult {
     let (adoption, setup) = (&pending.adoption, pending.adoption.setup());
     let needs_setup = !adoption.statements().is_empty() && !pending.is_server_prepared;
-    let manual = setup.manual_statements.as_deref().filter(|_| !adoption.can_run_statements());
+    let manual = if adoption.can_run_statements() { None } else { setup.manual_statements.as_deref() };
     let actions = html! {
         @if !needs_setup { button.primary name="step" value="apply" { "Apply" } }
         @else if adoption.can_run_statements() { button.primary name="step" value="run" { "Run the statements and apply" } }

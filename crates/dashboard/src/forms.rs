@@ -55,7 +55,9 @@ struct ResourceForm {
 pub(super) async fn create_page(request: PageRequest, Path(noun): Path<String>) -> PageResult {
     let (kind, state) = open_form(&request, &noun).await?;
     let provider = request.param("provider");
-    if let Some(providers) = providers_of(kind).filter(|_| provider.is_empty()) {
+    if provider.is_empty()
+        && let Some(providers) = providers_of(kind)
+    {
         let choice =
             kind_choice::render_choice(kind, &format!("/ui/new/{kind}?provider="), &providers.descriptions);
         return render_page(
@@ -135,7 +137,7 @@ impl ResourceForm {
             *params = Value::Object(listed);
             params[UNLISTED] = Value::Object(unlisted);
         }
-        let generation = stored.as_ref().map(|it| it.generation).filter(|_| has_generations(state));
+        let generation = if has_generations(state) { stored.as_ref().map(|it| it.generation) } else { None };
         Ok(Self { kind, stored, base, fields: resource_fields(kind, provider), provider, generation })
     }
 

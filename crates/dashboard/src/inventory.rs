@@ -58,6 +58,7 @@ pub(super) async fn list_page(request: PageRequest, Path(plural): Path<String>) 
         search::scan_state(&state, move |state| find_resources(state, kind, &filter, &after, now)).await??;
     let has_more = resources.len() > MAX_ROWS;
     resources.truncate(MAX_ROWS);
+    let next_page_after = if has_more { resources.last() } else { None };
     let columns = VisibleColumns {
         when: resources.iter().any(|resource| resource.summary.moment.is_some()),
         labels: resources.iter().any(|resource| !resource.metadata.labels.is_empty()),
@@ -70,7 +71,7 @@ pub(super) async fn list_page(request: PageRequest, Path(plural): Path<String>) 
         (search::render_resource_form(&request, kind, &[]))
         @if resources.is_empty() { (search::render_empty_message(&request, &state, kind)) }
         @else { div.resources { (table(kind.about(), &headers.collect::<Vec<_>>(), &rows)) } }
-        @if let Some(last) = resources.last().filter(|_| has_more) {
+        @if let Some(last) = next_page_after {
             p { a href=(search::url_with_params(&request, &[("after", &last.metadata.name)])) rel="next" { "More" } }
         }
     };
@@ -133,7 +134,7 @@ fn render_status(state: &State, item: &Resource, now: Time) -> Markup {
             (false, false) => badge(Tone::Good, "active"),
         };
     }
-    let name = item.metadata.name.parse().ok().filter(|_| item.kind == Kind::Consumer);
+    let name = if item.kind == Kind::Consumer { item.metadata.name.parse().ok() } else { None };
     let problem_badge =
         name.and_then(|name| consumer::render_problem_badge(state, state.consumers().get(&name)?, now));
     let Summary { state: text, tone, .. } = &item.summary;
@@ -145,7 +146,7 @@ fn render_status(state: &State, item: &Resource, now: Time) -> Markup {
 }
 
 fn find_identity<'a>(state: &'a State, item: &Resource) -> Option<&'a Identity> {
-    state.identities().get(&item.metadata.name.parse().ok().filter(|_| item.kind == Kind::Identity)?)
+    if item.kind == Kind::Identity { state.identities().get(&item.metadata.name.parse().ok()?) } else { None }
 }
 
 fn format_labels(item: &Resource) -> String {
@@ -175,6 +176,7 @@ pub(super) async fn detail_page(
         status.as_ref().and_then(|status| status["health"]["cause"].as_str()).map(str::to_owned);
     // A credential's page renders its full status itself.
     let shows_generic_status = kind != Kind::Credential;
+    let full_status = if shows_generic_status { non_null(status) } else { None };
     let body = html! {
         @if shows_generic_status { p id="summary" { (item.summary.about) " " (render_status(&state, &item, request.now)) } }
         @if let Some(cause) = health_cause { p id="health-cause" { "Cause: " (cause) } }
@@ -185,7 +187,7 @@ pub(super) async fn detail_page(
         h2 { "Configuration" }
         @if !item.metadata.labels.is_empty() { p { "Labels: " (format_labels(&item)) } }
         @if let Some(spec) = non_null(spec) { (render_document(&spec)) }
-        @if let Some(status) = non_null(status).filter(|_| shows_generic_status) {
+        @if let Some(status) = full_status {
             details id="status" { summary { "Full status" } (render_document(&status)) }
         }
     };

@@ -117,8 +117,8 @@ pub(super) async fn finalize_response(
             return PageError::new(StatusCode::INTERNAL_SERVER_ERROR, message).into_response();
         }
     };
-    if let Some(client_digest) =
-        header_str(request_headers, DIGEST_HEADER).filter(|_| head.status == StatusCode::OK)
+    if head.status == StatusCode::OK
+        && let Some(client_digest) = header_str(request_headers, DIGEST_HEADER)
     {
         page = strip_relative_times(&String::from_utf8_lossy(&page)).into_bytes();
         let digest = hex::encode(&Sha256::digest(&page)[..8]);

@@ -246,10 +246,11 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
 fn render_details(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
     let credential = state.credentials().get(&rotation.credential);
     let retry = &rotation.progress.retry;
+    let current_failure = if rotation.stage.is_terminal() { None } else { retry.last_failure.as_ref() };
     html! {
         dl {
             dt { "Stage" } dd { (stage_badge(&to_summary(rotation))) }
-            @if let Some(failure) = retry.last_failure.as_ref().filter(|_| !rotation.stage.is_terminal()) {
+            @if let Some(failure) = current_failure {
                 dt { "Error" }
                 dd { (render_message(&failure.message)) @if retry.count > 1 { " (" (pluralize(retry.count as usize, "attempt")) ")" } }
                 @if rotation.stage != RotationStage::Quarantined && retry.not_before > request.now {

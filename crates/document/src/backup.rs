@@ -24,12 +24,15 @@ document! {
 /// Returns `None` unless the continuous backup is turned on.
 #[must_use]
 pub fn continuous_backup(state: &State) -> Option<v1::ContinuousBackup> {
-    let progress = state.backup_progress().filter(|_| !state.is_observing())?;
+    if state.is_observing() {
+        return None;
+    }
+    let progress = state.backup_progress()?;
     let archived = progress.full.map(|_| progress.archived).unwrap_or_default();
     // An earlier verification says nothing once the archive has failed.
     let has_failed =
         progress.full.is_none() || progress.problem.is_some() || progress.upkeep_problem.is_some();
-    let verified = progress.verified.filter(|_| !has_failed);
+    let verified = if has_failed { None } else { progress.verified };
     Some(v1::ContinuousBackup {
         cluster: state.cluster_name(),
         complete_until_ms: archived.at.0,

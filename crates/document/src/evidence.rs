@@ -150,8 +150,8 @@ pub fn of_version(state: &State, version: &Version) -> Vec<v1::TestResult> {
         }
         None => None,
     };
-    let places = version.places.iter().chain(single.iter().filter(|_| version.places.is_empty()));
-    places.map(|place| at_place(state, version, place)).collect()
+    let places = if version.places.is_empty() { single.as_slice() } else { version.places.as_slice() };
+    places.iter().map(|place| at_place(state, version, place)).collect()
 }
 
 #[must_use]
@@ -196,10 +196,13 @@ pub fn of_gate_password(evidence: &PasswordEvidence<'_>) -> v1::TestResult {
 /// The tests of a temporary login after its end.
 #[must_use]
 pub fn of_grant(grant: &Grant) -> Vec<v1::TestResult> {
+    if grant.refused_at.is_none() {
+        return Vec::new();
+    }
     // Earlier releases recorded only the time.
     let single = [PlaceObservation::new("", PlaceStatus::Refused, "")];
     let places = if grant.tested_places().is_empty() { &single } else { grant.tested_places() };
-    places.iter().filter(|_| grant.refused_at.is_some()).map(|place| of_grant_at(grant, place)).collect()
+    places.iter().map(|place| of_grant_at(grant, place)).collect()
 }
 
 #[must_use]
@@ -242,8 +245,8 @@ pub fn verification(state: &State, new: &Version) -> Vec<v1::TestResult> {
     let single =
         (has_login && new.verified.is_some()).then(|| PlaceObservation::new("", PlaceStatus::Works, ""));
     // The places of a version that has ended since hold the tests of its end.
-    let places = if new.state.is_live() { new.places.as_slice() } else { &[] };
-    let places = places.iter().chain(single.iter().filter(|_| places.is_empty()));
+    let has_places = new.state.is_live() && !new.places.is_empty();
+    let places = if has_places { new.places.as_slice() } else { single.as_slice() };
     let to_test = |place: &PlaceObservation| {
         let is_final = place.found == PlaceStatus::Works && new.verified.is_some();
         let control = if is_final { "a wrong value was refused" } else { "" };
@@ -253,7 +256,7 @@ pub fn verification(state: &State, new: &Version) -> Vec<v1::TestResult> {
             ..at_place(state, new, place)
         }
     };
-    places.map(to_test).collect()
+    places.iter().map(to_test).collect()
 }
 
 fn switch_tests(state: &State, rotation: &Rotation, new: &Version) -> Vec<v1::TestResult> {

@@ -438,6 +438,8 @@ fn receipt_standing(consumer: &Consumer, revision: u64, deadline: Time, now: Tim
     let received = enforced || consumer.received.contains(revision);
     // A webhook gets events in order, so a failure of the first blocks them all.
     let undelivered = Some(consumer.delivery_problem()).filter(|reason| !received && !reason.is_empty());
+    let failure =
+        if settled { None } else { undelivered.or_else(|| consumer.failed.get(&revision).cloned()) };
     v1::ReceiptStanding {
         consumer: consumer.name.to_string(),
         revision,
@@ -445,10 +447,7 @@ fn receipt_standing(consumer: &Consumer, revision: u64, deadline: Time, now: Tim
         delivered: consumer.delivered >= revision,
         received,
         enforced,
-        failed: undelivered
-            .or_else(|| consumer.failed.get(&revision).cloned())
-            .filter(|_| !settled)
-            .unwrap_or_default(),
+        failed: failure.unwrap_or_default(),
         overdue: !settled && now >= deadline,
         waived: consumer.waived.contains(&revision),
         deadline_ms: deadline.0,

@@ -111,10 +111,10 @@ async fn read_feed(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Resp
     let mut request = raw.into_service_request::<FeedPlace, PollMessage>().await?.map(|message| message.0);
     let instance = request.get_mut().instance.take();
     set_instance_metadata(&mut request, instance)?;
-    if let Some(last_seen) = last_seen.filter(|_| wants_stream) {
-        request.get_mut().watch.after_revision = last_seen;
-    }
     if wants_stream {
+        if let Some(last_seen) = last_seen {
+            request.get_mut().watch.after_revision = last_seen;
+        }
         let messages = service.watch(request.map(|options| options.watch)).await?.into_inner();
         return Ok(event_stream_response(messages, context));
     }

@@ -146,7 +146,7 @@ fn list_audit_records_operation() -> HttpOperation {
             records.iter().filter_map(|response| response.record.as_ref()).map(AuditRecord::from).collect();
         let has_more = items.len() > limit;
         items.truncate(limit);
-        let next = items.last().filter(|_| has_more).map(|last| last.sequence.to_string());
+        let next = if has_more { items.last().map(|last| last.sequence.to_string()) } else { None };
         Ok(tonic::Response::new(Page { items, next }))
     };
     let endpoint = Endpoint { summary: "Lists audit records in order".to_owned(), ..endpoint::watch_audit() };

@@ -39,7 +39,8 @@ pub(crate) fn change_form(
     if !is_offered(request, &state, change, name) {
         return html! {};
     }
-    if let Some(instructions) = render_secret_instructions(&state, name).filter(|_| change == Change::Confirm)
+    if change == Change::Confirm
+        && let Some(instructions) = render_secret_instructions(&state, name)
     {
         return instructions;
     }
@@ -119,7 +120,10 @@ fn describe_old_version(state: &State, change: Change, name: &str) -> Option<Str
             None => "There is no earlier version, so the credential stays without a login.".to_owned(),
         });
     }
-    let schedule = state.schedules().get(&name.parse().ok()?).filter(|_| change == Change::Trigger)?;
+    if change != Change::Trigger {
+        return None;
+    }
+    let schedule = state.schedules().get(&name.parse().ok()?)?;
     let credential = state.credentials().get(&schedule.credential)?;
     let current = credential.current?;
     Some(if state.is_held(&credential.name, current) {

@@ -28,8 +28,11 @@ pub(super) fn refusal_page(
     problem: ProblemResponse,
 ) -> PageResult {
     let (status, name) = (problem.status(), form.get("name"));
-    let instructions =
-        offer::render_secret_instructions(&request.local_state(), name).filter(|_| change == Change::Confirm);
+    let instructions = if change == Change::Confirm {
+        offer::render_secret_instructions(&request.local_state(), name)
+    } else {
+        None
+    };
     let is_retryable =
         [StatusCode::BAD_REQUEST, StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE]
             .contains(&status);
@@ -79,8 +82,10 @@ fn render_next_step(request: &PageRequest, change: Change, name: &str, problem: 
     let (status, problem) = (problem.status(), problem.into_document());
     let state = request.local_state();
     let is_decision = [Change::Approve, Change::Deny, Change::Withdraw].contains(&change);
-    let grant = name.parse().ok().filter(|_| is_decision).and_then(|id| state.grants().get(&id));
-    if let Some((row, (decided_by, decided_at))) = grant.and_then(|row| Some((row, row.decided.as_ref()?))) {
+    if is_decision
+        && let Some(row) = name.parse().ok().and_then(|id| state.grants().get(&id))
+        && let Some((decided_by, decided_at)) = &row.decided
+    {
         let verb = if row.stage == GrantStage::Denied { "denied" } else { "approved" };
         return html! {
             p { (decided_by) " " (verb) " it: " (render_time(decided_at.0, request.now)) }

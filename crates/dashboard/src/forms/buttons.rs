@@ -24,7 +24,7 @@ pub(crate) fn render_add_button(request: &PageRequest, kind: Kind) -> Markup {
 
 /// Renders the buttons beside the title of a resource's page.
 pub(crate) fn render_edit_buttons(request: &PageRequest, state: &State, kind: Kind, name: &str) -> Markup {
-    let credential = name.parse().ok().filter(|_| kind == Kind::Credential);
+    let credential = if kind == Kind::Credential { name.parse().ok() } else { None };
     // Labels are part of the declaration, so the same limits apply to them.
     let edit = SetLabels { resource: format!("{kind}/{name}"), labels: Labels::default() };
     html! {

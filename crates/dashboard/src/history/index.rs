@@ -115,7 +115,10 @@ impl AuditIndex {
             *blocks = blocks.split_off(&oldest);
             (oldest..complete).rev().filter(|block| !blocks.contains_key(block)).collect()
         };
-        for block in missing.into_iter().take_while(|_| !should_stop()) {
+        for block in missing {
+            if should_stop() {
+                break;
+            }
             let sequences = (block * BLOCK_SIZE).max(1)..=(block + 1) * BLOCK_SIZE - 1;
             let records = self.log.read_range(sequences.clone())?;
             if records.len() < sequences.count() {

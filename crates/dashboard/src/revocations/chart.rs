@@ -105,9 +105,13 @@ fn render_shapes(report: &RevocationReport<'_>) -> (Markup, u64) {
             html! { text.ink x=(MARGIN) y=(y + 17) font-weight="700" fill=(TEXT_COLOUR) { (heading) } },
         );
         y += ROW_HEIGHT;
+        // The first group has the places at the target, whose bars end with a refusal.
+        let is_at_target = number == 0;
         for bar in bars {
             rows.push(render_bar(bar, &axis, report.now, y));
-            refusals.extend(end_time(bar.end).filter(|_| number == 0).map(|at| (axis.x_of(at), y)));
+            if is_at_target && let Some(at) = end_time(bar.end) {
+                refusals.push((axis.x_of(at), y));
+            }
             y += ROW_HEIGHT;
         }
         if let Some(more) = more {

@@ -68,7 +68,7 @@ impl EnforcementTimes {
         }
         for receipt in &mut enforced {
             // The log does not record which instance acknowledged, so it is used only for single-instance consumers.
-            let logged = scan.enforced_at(receipt).filter(|_| receipt.consumer.instances <= 1);
+            let logged = if receipt.consumer.instances <= 1 { scan.enforced_at(receipt) } else { None };
             receipt.enforced_at = logged.or_else(|| time_from_consumer_row(state, receipt));
         }
         cache.push_front(scan);
@@ -151,7 +151,7 @@ fn time_from_consumer_row(state: &State, receipt: &ConsumerReceipt<'_>) -> Optio
     let (enforced, duration) = (&receipt.consumer.enforced, receipt.consumer.enforced_after);
     let newest = enforced.ranges().last().map_or(enforced.cursor(), |(_, last)| *last);
     let is_this_revocation = receipt.revisions.last() == Some(&newest) && duration > Span(0);
-    state.events().get(&newest).filter(|_| is_this_revocation).map(|event| event.at.plus(duration))
+    if is_this_revocation { state.events().get(&newest).map(|event| event.at.plus(duration)) } else { None }
 }
 
 #[cfg(test)]

@@ -143,7 +143,7 @@ impl<'a> RefusalCheck<'a> {
             test: evidence::of_grant_at(grant, observation),
             place_status: Some(observation.found),
             note: &observation.note,
-            refused_at: grant.refused_at.filter(|_| observation.found == PlaceStatus::Refused),
+            refused_at: if observation.found == PlaceStatus::Refused { grant.refused_at } else { None },
             ..target_check()
         };
         match grant.tested_places() {
@@ -201,7 +201,8 @@ impl<'a> RevocationProof<'a> {
 
     /// When the last login was refused, if all of them are.
     pub(crate) fn proven_at(&self) -> Option<Time> {
-        self.checks.iter().filter_map(|check| check.refused_at).max().filter(|_| self.tone == Tone::Good)
+        let is_proven = self.tone == Tone::Good;
+        if is_proven { self.checks.iter().filter_map(|check| check.refused_at).max() } else { None }
     }
 
     /// Whether a revoked login has not been refused. Logins whose records were pruned do not count.
@@ -224,8 +225,10 @@ impl<'a> RevocationProof<'a> {
         }
         for rotation in state.rotations().values() {
             for (number, check) in by_credential.get_mut(&rotation.credential).into_iter().flatten() {
+                if !rotation.retiring.contains(&*number) {
+                    continue;
+                }
                 let probe = rotation.history.iter().rfind(|entry| entry.stage == RotationStage::ProveRefused);
-                let probe = probe.filter(|_| rotation.retiring.contains(&*number));
                 check.refused_at = check.refused_at.max(probe.map(|entry| entry.at));
             }
         }
@@ -269,11 +272,11 @@ fn compute_verdict(
 ) -> (Tone, String) {
     let is_proven = |check: &RefusalCheck<'_>| check.is_refused() && check.refused_at.is_some();
     let is_dead = pruned_logins == 0 && checks.iter().all(is_proven);
-    let last_refused_at = checks.iter().filter_map(|check| check.refused_at).max().filter(|_| is_dead);
+    let last_refused_at = checks.iter().filter_map(|check| check.refused_at).max();
     if revocation.lifted.is_some() {
         return (Tone::Plain, "hold lifted".to_owned());
     }
-    if let Some(last_refused_at) = last_refused_at {
+    if is_dead && let Some(last_refused_at) = last_refused_at {
         let text = if last_refused_at < revocation.at {
             "revoked login already refused".to_owned()
         } else {

@@ -67,9 +67,9 @@ impl<'a> RevocationReport<'a> {
             RevocationSubject::Version(name, number) => format!("{name}@{number}"),
             RevocationSubject::Identity(name) => format!("Identity {name}"),
             RevocationSubject::Grant(id) => id.to_string(),
-            RevocationSubject::Credentials(names) => match names.first().filter(|_| names.len() == 1) {
-                Some(name) => name.to_string(),
-                None => format!("{} credentials", names.len()),
+            RevocationSubject::Credentials(names) => match names.first() {
+                Some(name) if names.len() == 1 => name.to_string(),
+                _ => format!("{} credentials", names.len()),
             },
         };
         format!("{name}: {}", self.proof.verdict)

@@ -198,6 +198,7 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
     };
     let jobs: Vec<_> = state.jobs_awaited_by(rotation).take(MAX_NAMES).collect();
     let jobs = jobs.into_iter().map(|job| document::consumer_job::to_wire(state, job));
+    let aborted_version = if rotation.is_reverted() { rotation.from } else { None };
     html! {
         @if let Some(hold) = document::rotation::describe_hold(state, rotation) {
             p { "Applications cannot read the secret while it is on hold. Waiting for " (render_message(&hold)) "." }
@@ -251,7 +252,7 @@ pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation
         @if let Some(instance) = state.awaited_delivery(rotation) {
             p { "Nothing has changed yet, because " (render_message(&instance.describe_obstacle())) }
         }
-        @if let Some(aborted) = rotation.from.filter(|_| rotation.is_reverted()) {
+        @if let Some(aborted) = aborted_version {
             p { "The rotation is being rolled back. Version " (aborted) " is revoked after its users have had time to switch back." }
         }
         @if let Some(wait_deadline) = find_deadline(rotation) { p { "The deadline " (if wait_deadline < request.now { "was " } else { "is " }) (render_time(wait_deadline.0, request.now)) "." } }

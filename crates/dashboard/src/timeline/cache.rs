@@ -67,12 +67,13 @@ pub(super) async fn get_or_compute(
         () = tokio::time::sleep(COMPUTE_WAIT) => {}
     }
     let slot = slot.borrow();
-    slot.outcome.clone().filter(|_| now.since(slot.finished_at) < MAX_STALE_AGE).transpose().map_err(
-        |error| {
-            let message = format!("failed to compute the calendar: {error}; try again in a minute");
-            PageError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
-        },
-    )
+    if now.since(slot.finished_at) >= MAX_STALE_AGE {
+        return Ok(None);
+    }
+    slot.outcome.clone().transpose().map_err(|error| {
+        let message = format!("failed to compute the calendar: {error}; try again in a minute");
+        PageError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
+    })
 }
 
 /// Queues a computation unless the calendar is fresh, it is already queued, or the queue is full.

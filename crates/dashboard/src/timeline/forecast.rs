@@ -125,7 +125,10 @@ impl RotationCalendar {
         let minutes = usize::try_from(columns.end().since(columns.from).0 / MINUTE_MS).unwrap_or_default();
         let mut minutes = vec![None; minutes];
         let targets = group_by_target(state, query, columns);
-        for (number, mut rows) in targets.into_values().enumerate().take_while(|_| !shutdown.is_cancelled()) {
+        for (number, mut rows) in targets.into_values().enumerate() {
+            if shutdown.is_cancelled() {
+                break;
+            }
             if !rows.iter().any(|row| row.is_included) {
                 continue;
             }
@@ -300,7 +303,9 @@ impl TargetTally<'_, '_> {
         let (due, starts) =
             (self.columns.index_of(rotation.due.max(self.now)), self.columns.index_of(rotation.at));
         let row = &mut self.rows[index];
-        if let Some(due) = due.filter(|_| due != starts) {
+        if due != starts
+            && let Some(due) = due
+        {
             row.cells[due].deferred += 1;
         }
         let is_late = rotation.is_late();
@@ -337,7 +342,10 @@ impl ForecastSimulation<'_> {
         self.count_within_budget(tally, &staggered, busy, budget);
 
         let (busy, _) = self.simulate(tally, &others, MIN_COUNTED_ROTATIONS, 0..MIN_COUNTED_ROTATIONS);
-        for indexes in busy.chunks(SIMULATION_BATCH_SIZE).take_while(|_| !self.shutdown.is_cancelled()) {
+        for indexes in busy.chunks(SIMULATION_BATCH_SIZE) {
+            if self.shutdown.is_cancelled() {
+                break;
+            }
             self.count_within_budget(tally, indexes, indexes.len(), budget);
         }
     }

@@ -95,8 +95,8 @@ async fn every_response_is_described() {
             // With a reason, the call would succeed and revoke or remove the fixtures.
             let reason = if target.contains("gate") || target.contains("orders-db") { "" } else { "drill" };
             for (token, reason) in [("", ""), ("gate", ""), ("admin", ""), ("admin", reason)] {
-                let body = (method == "POST").then(|| json!({ "reason": reason }));
-                let body = body.filter(|_| operation_spec["requestBody"].to_string().contains("\"reason\""));
+                let takes_reason = operation_spec["requestBody"].to_string().contains("\"reason\"");
+                let body = (method == "POST" && takes_reason).then(|| json!({ "reason": reason }));
                 let response = api.request(token, method, target, body, &[]).await;
                 let checked = check_response(&description, operation_spec, response).await;
                 let checked =
