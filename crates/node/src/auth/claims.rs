@@ -55,11 +55,11 @@ impl JwtClaims {
             found: found.clone(),
             fits,
         };
-        let issuer = match trust_domain(self.string_claim("sub")).filter(|_| is_trust_domain(&auth.issuer)) {
-            Some(domain) => {
+        let issuer = match trust_domain(self.string_claim("sub")) {
+            Some(domain) if is_trust_domain(&auth.issuer) => {
                 comparison("trust domain", &auth.issuer, &domain.into(), self.matches_issuer(auth))
             }
-            None => comparison("iss", &auth.issuer, &self.0["iss"], self.matches_issuer(auth)),
+            _ => comparison("iss", &auth.issuer, &self.0["iss"], self.matches_issuer(auth)),
         };
         let audience = comparison("aud", &auth.audience, &self.0["aud"], self.matches_audience(auth));
         let declared = auth.claims.iter().map(|(name, expected)| {

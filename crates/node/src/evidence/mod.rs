@@ -159,14 +159,23 @@ impl EvidenceReport {
         if record.at_ms < self.from.0 || !(is_about || record.actor == self.identity.metadata.name) {
             return;
         }
-        for (kind, id) in omissions::begun_by(record).filter(|_| is_about) {
+        // A refused command has begun nothing.
+        if is_about && record.refused.is_empty() {
+            self.add_begun_objects(record);
+        }
+        self.records.push(record.into());
+    }
+
+    fn add_begun_objects(&mut self, record: &v1::AuditRecord) {
+        for (kind, id) in omissions::begun_by(record) {
             if !self.objects.contains(&format!("{kind}/{id}")) {
                 *self.unlisted.entry(kind).or_default() += 1;
                 self.objects.add(kind, [id]);
-                self.objects.add("grant", Some(id).filter(|_| kind == "lease"));
+                if kind == "lease" {
+                    self.objects.add("grant", [id]);
+                }
             }
         }
-        self.records.push(record.into());
     }
 }
 

@@ -55,9 +55,9 @@ impl EvidenceReport {
     }
 }
 
-/// The kind and id of what a record's command has begun.
+/// The kind and id of what the record of an accepted command has begun.
 pub(super) fn begun_by(record: &v1::AuditRecord) -> impl Iterator<Item = (&'static str, &str)> {
-    record.detail.split("; ").filter(|_| record.refused.is_empty()).filter_map(|part| {
+    record.detail.split("; ").filter_map(|part| {
         if let Some((id, _)) = part.split_once(", revisions") {
             return id.parse::<RevocationId>().is_ok().then_some(("revocation", id));
         }

@@ -34,8 +34,9 @@ impl Keyring {
         state: &State,
         digests: &[[u8; 32]],
     ) -> Result<Vec<(usize, FingerprintMatch)>, KeyError> {
-        let Some(key) = self.fingerprint_key(state)?.filter(|_| !digests.is_empty()) else {
-            return Ok(Vec::new());
+        let key = match self.fingerprint_key(state)? {
+            Some(key) if !digests.is_empty() => key,
+            _ => return Ok(Vec::new()),
         };
         let gate_passwords = state.gate_password_matches();
         let opened = self.opened_digests(state, digests.iter().any(leak::is_private_key_digest));

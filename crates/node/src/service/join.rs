@@ -374,14 +374,13 @@ mod tests {
     async fn the_rate_limit_allows_a_burst_and_then_refills() {
         let start = Instant::now();
         let mut rate = JoinRateLimit { tokens: BURST, last_refill: start };
-        assert_eq!((0..100).filter(|_| rate.try_acquire(start)).count(), 20);
+        let accepted_of_100 = |rate: &mut JoinRateLimit, now: Instant| {
+            (0..100).map(|_| u32::from(rate.try_acquire(now))).sum::<u32>()
+        };
+        assert_eq!(accepted_of_100(&mut rate, start), 20);
         assert!(rate.try_acquire(start + REFILL_INTERVAL));
         assert!(!rate.try_acquire(start + REFILL_INTERVAL));
         let later = start + REFILL_INTERVAL * 1_000;
-        assert_eq!(
-            (0..100).filter(|_| rate.try_acquire(later)).count(),
-            20,
-            "idle time does not raise the burst"
-        );
+        assert_eq!(accepted_of_100(&mut rate, later), 20, "idle time does not raise the burst");
     }
 }

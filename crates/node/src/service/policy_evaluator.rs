@@ -272,7 +272,7 @@ fn with_declared_task(state: &State, identity: &IdentityName, context: PolicyCon
 
 /// Returns `None` below feature level 3, because older nodes cannot parse a recorded request with an address.
 fn policy_address(state: &State, text: &str) -> Option<IpAddr> {
-    text.parse().ok().filter(|_| state.level() >= Level::THIRD)
+    if state.level() >= Level::THIRD { text.parse().ok() } else { None }
 }
 
 fn person_entity(state: &State, caller: &Caller) -> PolicyEntity {

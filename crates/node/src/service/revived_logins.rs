@@ -63,10 +63,10 @@ pub(super) async fn list_and_report(
     timeout: Duration,
 ) -> Result<LoginListing, SurveyError> {
     let state = context.consensus.local();
-    let Some(target) = state.targets().get(name).filter(|_| state.keeps_evidence() && !state.is_observing())
-    else {
+    if !state.keeps_evidence() || state.is_observing() {
         return Ok(LoginListing::default());
-    };
+    }
+    let Some(target) = state.targets().get(name) else { return Ok(LoginListing::default()) };
     let has_keys = context.tools.capabilities(target)?.origin == ValueOrigin::Issued;
     let is_turn = !matches!(scope, RevivalScope::Survey(number) if number % SURVEYS_PER_KEY_LISTING != 0);
     let is_database = context.tools.lists_sessions(target);

@@ -91,7 +91,8 @@ impl WorkerService for WorkerHandler {
         let request = Request::from_parts(metadata, extensions, ());
         let call = self.context.authorize(&request, Action::ServeNetwork).await?;
         let terms = caller_token(&call).await.map_err(|error| call.error_status(&error))?.terms;
-        let Some(network) = terms.network().filter(|_| terms.is_enrolled_worker()).cloned() else {
+        let network = if terms.is_enrolled_worker() { terms.network().cloned() } else { None };
+        let Some(network) = network else {
             let message = "an invitation can only enroll a worker: pass it to `revolve worker --invitation`";
             return Err(call.error_status(&CallError::refused(Code::PermissionDenied, message)));
         };

@@ -131,9 +131,10 @@ pub async fn perform_with_valid_access(
         return perform_step(state, secrets, task, tools, timeout).await;
     };
     let own = state.credentials().get(&rotation.credential).filter(|row| row.settings.access_for.is_some());
-    // Without a value that still works, waiting would only prolong the lockout.
-    let Some(own) = own.filter(|_| rotation.current.is_some()) else {
-        return perform_step(state, secrets, task, tools, timeout).await;
+    let own = match own {
+        // Without a value that still works, waiting would only prolong the lockout.
+        Some(own) if rotation.current.is_some() => own,
+        _ => return perform_step(state, secrets, task, tools, timeout).await,
     };
     let failed = |fault: Fault, retry_after| {
         Ok(StepOutcome::Failed {
@@ -146,13 +147,16 @@ pub async fn perform_with_valid_access(
     {
         return failed(fault, Span::minutes(1));
     }
-    let to_prove = rotation.candidate.as_ref().map(|version| version.number);
-    let to_prove = to_prove.filter(|_| task.step == Step::Verify && own.strategy.has_overlap());
+    let candidate = rotation.candidate.as_ref().map(|version| version.number);
+    let must_test_access = task.step == Step::Verify && own.strategy.has_overlap();
     let started = tokio::time::Instant::now();
     let outcome = perform_step(state, secrets, task, tools, timeout).await?;
     let is_verified = matches!(outcome, StepOutcome::Done { .. } | StepOutcome::Observed { .. })
         && outcome.repeat_after().is_none();
-    let Some(number) = to_prove.filter(|_| is_verified) else { return Ok(outcome) };
+    let number = match candidate {
+        Some(number) if must_test_access && is_verified => number,
+        _ => return Ok(outcome),
+    };
     let remaining = timeout.saturating_sub(started.elapsed());
     match next_access::find_problem(state, secrets, own, number, tools, remaining).await? {
         Some(fault) => failed(fault, Span::seconds(2)),
@@ -210,8 +214,10 @@ async fn perform_step(
 
 /// Returns the versions that may be valid, most likely first.
 fn candidate_versions(state: &State, admin_login: &Credential) -> Vec<u32> {
-    let rotation = admin_login.rotation.and_then(|id| state.rotations().get(&id));
-    let order = match rotation.filter(|_| matches!(admin_login.strategy, Strategy::SingleUser { .. })) {
+    if !matches!(admin_login.strategy, Strategy::SingleUser { .. }) {
+        return Vec::from_iter(admin_login.current);
+    }
+    let order = match admin_login.rotation.and_then(|id| state.rotations().get(&id)) {
         Some(rotation) if rotation.completed_stages.contains(RotationStage::Install) => {
             [rotation.to, state.version_in_use(rotation)]
         }
@@ -250,11 +256,8 @@ pub(super) fn access_with_version(
     };
     let id_param = target.and_then(|target| kind_of(target).ok()?.access_id_param(&access.field));
     // The principal of an issued key is its id, which may follow the name of its account.
-    let id = login
-        .principal
-        .rsplit('/')
-        .next()
-        .filter(|_| !admin_login.strategy.usernames().contains(&login.principal.as_str()));
+    let is_issued_key = !admin_login.strategy.usernames().contains(&login.principal.as_str());
+    let id = if is_issued_key { login.principal.rsplit('/').next() } else { None };
     fields.extend(id_param.zip(id).map(|(param, id)| (param.to_owned(), id.into())));
     // An AWS key changes its id with its secret.
     if access.field == "secret_access_key" {

@@ -143,12 +143,11 @@ fn rotation_subject(
         state.credentials().get(name).ok_or_else(|| TaskError::NotFound(format!("credential `{name}`")))?;
     let open = |number: u32| open_version(state, secrets, name, number);
     let candidate = rotation.to.map(open).transpose()?.flatten();
-    let installed =
-        candidate.as_ref().filter(|_| rotation.completed_stages.contains(RotationStage::Install)).cloned();
+    let is_installed = rotation.completed_stages.contains(RotationStage::Install);
     let current = credential.current.filter(|current| !rotation.retiring.contains(current));
-    let survivor = match installed {
-        Some(installed) => Some(installed),
-        None => current.map(open).transpose()?.flatten(),
+    let survivor = match &candidate {
+        Some(candidate) if is_installed => Some(candidate.clone()),
+        _ => current.map(open).transpose()?.flatten(),
     };
     let watched_since = watched_since(state, rotation);
     let delay_start = if rotation.stage == RotationStage::Drain {
@@ -251,9 +250,8 @@ fn watched_since(state: &State, rotation: &rotation::Rotation) -> Time {
         let recently = Time(state.now().0.saturating_sub(state.quiet_period_of(rotation).0 + delay));
         return recently.max(successor.and_then(|it| it.verified).unwrap_or_default());
     }
-    if let Some(last_used) = rotation
-        .last_used
-        .filter(|_| kind.is_some_and(provider_sdk::target::TargetKind::sees_session_activity))
+    if kind.is_some_and(provider_sdk::target::TargetKind::sees_session_activity)
+        && let Some(last_used) = rotation.last_used
     {
         return last_used;
     }

@@ -60,7 +60,10 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
 }
 
 fn survivor_doubt(state: &State, credential: &Credential, rotation: &Rotation) -> Option<SurvivorDoubt> {
-    let number = credential.current.filter(|_| state.must_confirm_survivor(rotation))?;
+    let number = credential.current?;
+    if !state.must_confirm_survivor(rotation) {
+        return None;
+    }
     if state.refused_logins().any(|check| check.credential == credential.name && check.version == number) {
         return Some(SurvivorDoubt::Refused);
     }

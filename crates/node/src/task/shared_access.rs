@@ -132,7 +132,10 @@ fn find_sharing(
             issues.push(locked_out(ManagedSystem::Target(other.name.clone())));
         }
     }
-    for store in state.stores().values().filter(|_| ends_everywhere) {
+    if !ends_everywhere {
+        return Ok(issues);
+    }
+    for store in state.stores().values() {
         let system = ManagedSystem::Store(store.name.clone());
         if state.access_credential(&system).is_none()
             && has_secret(parse_store_access(store, declared_store_access(state, secrets, store)?)?)

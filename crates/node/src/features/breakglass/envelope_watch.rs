@@ -82,7 +82,10 @@ async fn inspect_new_keys(context: &ServiceContext, inspected: &mut BTreeSet<Gra
 
 async fn record_expiring_key(context: &ServiceContext, state: &State, id: GrantId) -> Result<(), CallError> {
     let (grant, envelope) = state.sealed_envelope(id).map_err(CallError::Refused)?;
-    let Some(expires_at) = grant.expires.filter(|_| grant.expiring_key.is_none()) else { return Ok(()) };
+    if grant.expiring_key.is_some() {
+        return Ok(());
+    }
+    let Some(expires_at) = grant.expires else { return Ok(()) };
     let keys = expiring_keys(&envelope.holders, expires_at).await;
     let keys = keys.map_err(|error| CallError::Internal(error.to_string()))?;
     let Some(key) = keys.into_iter().next() else { return Ok(()) };

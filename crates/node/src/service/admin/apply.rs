@@ -48,8 +48,9 @@ pub(super) async fn apply(call: &ApiCall, request: v1::ApplyRequest) -> Result<v
     let needs_current = dry_run || !call.is_admin();
     let (planned_on, mut planned) = plan_request(call, resources, needs_current).await?;
     if !needs_current && let Some(expected) = validate_identities(call, &planned_on, &planned) {
-        let (before, notes) =
-            (Some(planned_on).filter(|_| !brief), vec![notes::ChangeNotes::default(); planned.len()]);
+        // A brief response does not need the state, which is dropped here, before the wait for the commit.
+        let before = (!brief).then_some(planned_on);
+        let notes = vec![notes::ChangeNotes::default(); planned.len()];
         let effects = commit::commit_as_admin(call, &planned, &expected).await?;
         return finish(call, planned, effects, notes, before).await;
     }

@@ -120,7 +120,8 @@ async fn sign_and_record(
     let serial = serial_from_bytes(&bytes)?;
     let port = &call.context.tls;
     let state = call.current_state().await?;
-    let (root, renews) = (active_root_key(call, &state)?, renews.filter(|_| state.level() >= Level::FOURTH));
+    let root = active_root_key(call, &state)?;
+    let renews = if state.level() >= Level::FOURTH { renews } else { None };
     let signed =
         port.sign_client_certificate(&root, key, name.as_str(), &bytes, Duration::from_millis(lifetime.0));
     let certificate_pem = signed.map_err(|error| FieldError::new("request_pem", error.to_string()))?;

@@ -74,7 +74,7 @@ pub(crate) async fn check(call: &ApiCall, request: v1::CheckRequest) -> Result<v
         }
         workers::list_places(target_check.clone(), tools(), TIMEOUT).await
     };
-    let checked = name.parse().ok().filter(|_| kind == Kind::Credential);
+    let checked = if kind == Kind::Credential { name.parse().ok() } else { None };
     let checked = checked.and_then(|name| state.credentials().get(&name));
     let (places, mut notices, template_issues, preflight_result, store_report) = tokio::join!(
         places,
@@ -282,11 +282,11 @@ async fn record_login_check(
     };
     // The replacement of a revoked value is compared with the recorded rights. The check has reported any failure.
     let request = task::build_login_probe(state, &*call.context.keys, &credential, version).ok();
-    let read = match request.filter(|_| state.keeps_evidence() && lockout.is_none()) {
-        Some(request) => {
+    let read = match request {
+        Some(request) if state.keeps_evidence() && lockout.is_none() => {
             read_rights(request, Arc::clone(&call.context.tools), RIGHTS_TIMEOUT).await.ok().flatten()
         }
-        None => None,
+        _ => None,
     };
     let rights = read.filter(|rights| state.recorded_rights(&credential) != Some(rights));
     if !is_unchanged || rights.is_some() {

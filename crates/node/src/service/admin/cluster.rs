@@ -79,7 +79,7 @@ pub(super) async fn get_cluster(
         unready: view.unready_reasons,
         disk_full: view.disk_full,
         root_key_wrappers: root_keys.wrappers,
-        root_key_problem: root_keys.problem.filter(|_| is_staff).unwrap_or_default(),
+        root_key_problem: if is_staff { root_keys.problem.unwrap_or_default() } else { String::new() },
         version: crate::version::current_version().to_owned(),
         changing: view.is_changing_voters,
         feature_level: state.level().0,

@@ -66,8 +66,11 @@ pub(super) async fn record_departure(
     let v1::RecordDepartureRequest { owner, returned, reason } = request;
     let before = call.current_state().await?;
     call.propose(RecordDeparture { owner: owner.clone(), has_left: !returned, reason }).await?;
+    if returned {
+        return Ok(v1::RecordDepartureResponse::default());
+    }
     let (after, mut response) = (call.local_state(), v1::RecordDepartureResponse::default());
-    for token in before.tokens_of_owner(&owner).into_iter().filter(|_| !returned) {
+    for token in before.tokens_of_owner(&owner) {
         match after.tokens().get(&token.name) {
             Some(current) if current.revoked.is_some() => {
                 response.revoked_tokens.push(current.name.to_string())

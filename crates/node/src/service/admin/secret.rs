@@ -84,7 +84,7 @@ pub(crate) async fn record_read(
     version: u32,
 ) -> Result<(), CallError> {
     // The audit record includes the consumer from feature level 2, and its address from level 3.
-    let reader = call.caller.consumer.clone().filter(|_| state.level() >= Level::SECOND);
+    let reader = if state.level() >= Level::SECOND { call.caller.consumer.clone() } else { None };
     let records_address = reader.is_some() && state.level() >= Level::THIRD;
     let address = if records_address { call.address.clone() } else { String::new() };
     let read = RecordSecretRead { credential: name.clone(), version, reader, address };

@@ -118,7 +118,10 @@ fn status_summary(state: &Arc<State>, now: Time) -> v1::GetStatusResponse {
 
 /// Returns `None` unless the cluster is observing after a restore.
 fn restoration_status(state: &State) -> Option<v1::Restoration> {
-    let restore = state.restoration().get(&0).filter(|_| state.is_observing())?;
+    if !state.is_observing() {
+        return None;
+    }
+    let restore = state.restoration().get(&0)?;
     Some(v1::Restoration {
         at_ms: restore.at.0,
         by: restore.by.clone(),

@@ -134,7 +134,9 @@ impl KeyReader {
                 "its trust domain serves an outdated bundle: `spiffe_sequence` is {served}, but {known} was already seen"
             )));
         }
-        if let Some(latest) = latest.filter(|_| !keys.authorities.is_empty()) {
+        if !keys.authorities.is_empty()
+            && let Some(latest) = latest
+        {
             let (authorities, sequence) = (keys.authorities.clone(), keys.sequence);
             if let Err(error) = run_blocking(move || latest.write(&authorities, sequence)).await? {
                 tracing::error!(issuer = self.source.issuer, %error, "failed to store the bundle in the data directory");
@@ -167,9 +169,9 @@ impl KeyReader {
         // Only a bundle endpoint may redirect (SPIFFE Federation, section 5.2.1.4). Only the declared URL gets the
         // token.
         for _ in 0..MAX_REDIRECTS {
-            let Some(next) = response.redirect_target(&url).filter(|_| is_trust_domain(&self.source.issuer))
-            else {
-                break;
+            let next = match response.redirect_target(&url) {
+                Some(next) if is_trust_domain(&self.source.issuer) => next,
+                _ => break,
             };
             if !next.starts_with("https://") {
                 return Err(invalid_proof("its bundle endpoint redirects to a URL that is not `https`"));
@@ -215,7 +217,7 @@ impl KeyReader {
             ));
         }
         let declared = read_file("caFile", ca_file)?;
-        let files = self.files.as_ref().filter(|_| self.source.is_self_serving());
+        let files = if self.source.is_self_serving() { self.files.as_ref() } else { None };
         let latest = files.map(|files| LatestBundle::new(&files.bundle_dir, &self.source, &declared));
         let stored = latest.as_ref().and_then(LatestBundle::read);
         let config = tls_config(stored.as_deref().unwrap_or(&declared), spiffe_id)?;
@@ -239,11 +241,10 @@ impl KeyReader {
         }
         let token = Zeroizing::new(read_file("tokenFile", file)?);
         let is_one_word = token.trim().bytes().all(|byte| byte.is_ascii_graphic());
-        match JwtClaims::parse_unverified(token.trim()).filter(|_| is_one_word) {
-            Some(_) => Ok(Some(token)),
-            None => Err(invalid_proof(
-                "`keysFrom.tokenFile` does not contain a JWT, so the node does not send it",
-            )),
+        if is_one_word && JwtClaims::parse_unverified(token.trim()).is_some() {
+            Ok(Some(token))
+        } else {
+            Err(invalid_proof("`keysFrom.tokenFile` does not contain a JWT, so the node does not send it"))
         }
     }
 }

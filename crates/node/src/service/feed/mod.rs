@@ -269,9 +269,11 @@ async fn acknowledge_events(
     drop(state);
     super::key_ring::check_may_acknowledge(call, &acknowledgement).await?;
     // An acknowledgement without ranges goes to the model unchanged, which refuses it.
-    let enforced_up_to = match followed.filter(|_| !acknowledgement.ranges.is_empty()) {
-        Some(followed) => instance::acknowledge_followed(call, acknowledgement, instance, &followed).await?,
-        None => call.context.feed_batches.acknowledge(acknowledgement, instance).await?,
+    let enforced_up_to = match followed {
+        Some(followed) if !acknowledgement.ranges.is_empty() => {
+            instance::acknowledge_followed(call, acknowledgement, instance, &followed).await?
+        }
+        _ => call.context.feed_batches.acknowledge(acknowledgement, instance).await?,
     };
     Ok(v1::AcknowledgeResponse { enforced_up_to })
 }

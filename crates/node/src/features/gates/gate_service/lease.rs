@@ -45,7 +45,8 @@ async fn find_gate_lease(call: &ApiCall, id: &str) -> Result<(GrantId, Lease), C
     let gate = caller_gate(call, &state)?;
     let id: GrantId = document::parse("lease", id)?;
     call.record_object("lease", &id.to_string());
-    let grant = state.grants().get(&id).filter(|_| state.gate_of(id) == Some(&gate));
-    let unknown = || CallError::refused(Code::UnknownLease, format!("gate `{gate}` has no lease {id}"));
-    Ok((id, grant.and_then(|grant| grant.lease.clone()).ok_or_else(unknown)?))
+    match state.grants().get(&id).and_then(|grant| grant.lease.clone()) {
+        Some(lease) if state.gate_of(id) == Some(&gate) => Ok((id, lease)),
+        _ => Err(CallError::refused(Code::UnknownLease, format!("gate `{gate}` has no lease {id}"))),
+    }
 }

@@ -38,9 +38,9 @@ async fn get_previous_login(call: &ApiCall, name: &str) -> Result<v1::GetPreviou
     caller_gate(call, &state)?;
     let credential =
         secret::find_readable_credential(&state, &call.caller, &document::parse("credential", name)?)?;
-    let Some(version) = state.replaced_version_of(credential).filter(|_| !state.has_key_ring(credential))
-    else {
-        return Ok(v1::GetPreviousLoginResponse::default());
+    let version = match state.replaced_version_of(credential) {
+        Some(version) if !state.has_key_ring(credential) => version,
+        _ => return Ok(v1::GetPreviousLoginResponse::default()),
     };
     let v1::GetSecretResponse { version, username, password, .. } =
         secret::read_secret_version(call, &state, credential, version).await?;

@@ -113,8 +113,8 @@ fn parse_password_report(
         check_name("listener", &password.listener, caps::NAME_BYTES)?;
         let fingerprint = password.fingerprint.as_slice().try_into();
         let fingerprint = fingerprint.map_err(|_| FieldError::new("fingerprint", "must be 16 bytes long"))?;
+        let digest = if state.keeps_evidence() { password.digest.as_slice().try_into().ok() } else { None };
         // A node that cannot open the key must still take the report, and the next review adds the fingerprint.
-        let digest = password.digest.as_slice().try_into().ok().filter(|_| state.keeps_evidence());
         let lookup = digest.map(|digest| keys.fingerprint_of_digest(state, digest)).transpose();
         let lookup =
             lookup.inspect_err(|error| tracing::warn!(%error, "cannot fingerprint a gate's password"));

@@ -157,10 +157,11 @@ impl SessionReview<'_> {
     }
 
     fn check_lease(&self, identity: &IdentityName, id: GrantId) -> Result<(), SessionReviewError> {
-        let grant = self.state.grants().get(&id).filter(|_| self.state.gate_of(id) == Some(self.gate));
-        let grant =
-            grant.filter(|grant| grant.lease.as_ref().is_some_and(|lease| lease.identity == *identity));
-        let grant = grant.ok_or(SessionReviewError::UnknownSession)?;
+        let grant = self.state.grants().get(&id).ok_or(SessionReviewError::UnknownSession)?;
+        let is_for_identity = grant.lease.as_ref().is_some_and(|lease| lease.identity == *identity);
+        if !is_for_identity || self.state.gate_of(id) != Some(self.gate) {
+            return Err(SessionReviewError::UnknownSession);
+        }
         match &grant.ended {
             Some((GrantEnd::Revoked, _)) if self.state.is_locked(identity) => {
                 Err(SessionReviewError::IdentityLocked(identity.clone()))

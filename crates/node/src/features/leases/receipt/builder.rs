@@ -184,7 +184,7 @@ fn to_receipt_login(login: &LoginRecord) -> ReceiptLogin {
             || ObservedUsage::unmeasured(unmeasured_reason),
             ObservedUsage::downgrade_legacy_coverage,
         )),
-        tried: login.refused_at.filter(|_| login.username.is_some()).map(to_date),
+        tried: if login.username.is_some() { login.refused_at.map(to_date) } else { None },
         places: login.places.iter().map(to_receipt_place).collect(),
         notes: login.notes.clone(),
     }

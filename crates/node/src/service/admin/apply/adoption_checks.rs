@@ -62,7 +62,7 @@ pub(super) fn check(
         let can_test = can_test_values(after, credential);
         let is_in_use = can_test && change.verified_username.is_some();
         // Several logins may have shared a password. Adopting one that still has it is the way to end that.
-        if let Some(name) = retired.filter(|_| !is_in_use) {
+        if !is_in_use && let Some(name) = retired {
             return Err(ended_value_error(call, change, &format!("`{name}`, which has ended")));
         }
         if can_test
@@ -77,24 +77,24 @@ pub(super) fn check(
         }
         let is_named_by_key =
             after.has_key_ring(credential) && !put.strategy.usernames().contains(&&*adopt.username);
-        let revoked =
-            is_named_by_key.then(|| before.revoked_keys().find(|key| key.principal == adopt.username));
-        if let Some(key) = revoked.flatten() {
-            return Err(ended_value_error(
-                call,
-                change,
-                &format!("`{}@{}`, which was revoked", key.credential, key.number),
-            ));
+        if is_named_by_key {
+            if let Some(key) = before.revoked_keys().find(|key| key.principal == adopt.username) {
+                return Err(ended_value_error(
+                    call,
+                    change,
+                    &format!("`{}@{}`, which was revoked", key.credential, key.number),
+                ));
+            }
+            let others = after.credentials_at(&put.target).into_iter().filter(|other| **other != put.name);
+            let mut keys =
+                others.flat_map(|other| after.versions_of(other)).filter(|key| key.state.is_live());
+            notes.extend(keys.find(|key| key.principal == adopt.username).map(|key| {
+                format!(
+                    "`{}@{}` has the key id `{}` too: give each imported key a target of its own",
+                    key.credential, key.number, key.principal
+                )
+            }));
         }
-        let at_target = is_named_by_key.then(|| after.credentials_at(&put.target));
-        let others = at_target.into_iter().flatten().filter(|other| **other != put.name);
-        let mut keys = others.flat_map(|other| after.versions_of(other)).filter(|key| key.state.is_live());
-        notes.extend(keys.find(|key| key.principal == adopt.username).map(|key| {
-            format!(
-                "`{}@{}` has the key id `{}` too: give each imported key a target of its own",
-                key.credential, key.number, key.principal
-            )
-        }));
         let value =
             call.context.keys.open(before, &adopt.sealed, &associated::version(&put.name, adopt.version))?;
         check_key_not_shared(call, after, put, &adopt.username, &value)?;
@@ -169,7 +169,8 @@ fn login_takeover_reason(
     if after.targets().get(&put.target).is_some_and(|it| it.profile().has_key_ring && is_generated(it)) {
         return None;
     }
-    let verified_username = change.verified_username.as_deref().filter(|_| !change.may_accept_any_password);
+    let verified_username =
+        if change.may_accept_any_password { None } else { change.verified_username.as_deref() };
     let old = before.credentials().get(&put.name).filter(|old| old.target == put.target);
     let is_owned = |user: &str| {
         verified_username == Some(user) || old.is_some_and(|old| old.strategy.usernames().contains(&user))
@@ -179,8 +180,11 @@ fn login_takeover_reason(
     let scopes = users.map(|user| ChangeScope::Target(&put.target, TargetUse::User(Some(identity), user)));
     let scopes = Vec::from_iter([ChangeScope::Declared(identity)].into_iter().chain(scopes));
     // An unchanged credential of another team may be part of the request.
-    let reason =
-        (scopes.len() > 1).then(|| before.find_violation(token, call.permitted_roles(), &scopes))??;
+    let takes_over_users = scopes.len() > 1;
+    if !takes_over_users {
+        return None;
+    }
+    let reason = before.find_violation(token, call.permitted_roles(), &scopes)?;
     Some(if change.may_accept_any_password {
         format!("the target has not refused a wrong password, so the given one proves nothing; {reason}")
     } else {

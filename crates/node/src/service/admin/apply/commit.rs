@@ -145,7 +145,7 @@ async fn propose_change(
     let command = expected.spec_changed.then(|| command.clone());
     for command in command.into_iter().chain(expected.follow_ups.iter().cloned()) {
         // The precondition guards only the first command, which then advances the generation.
-        let generation = change.precondition().filter(|_| !progress.is_begun);
+        let generation = if progress.is_begun { None } else { change.precondition() };
         let outcome = call.propose_if(Conditions { generation, basis }, command).await.map_err(|error| {
             call.record_object(change.kind.as_str(), &change.name);
             if is_only_command && !progress.is_begun { error } else { error.after_partial_commit() }

@@ -25,20 +25,20 @@ pub(super) async fn describe(
     let credentials =
         before.credentials_at(&put.name).into_iter().filter_map(|name| after.credentials().get(name));
     let in_use: Vec<_> = credentials.filter(|credential| credential.current.is_some()).collect();
-    let Some(kind) = kind_of(new).ok().filter(|_| !in_use.is_empty()) else { return Vec::new() };
+    if in_use.is_empty() {
+        return Vec::new();
+    }
+    let Ok(kind) = kind_of(new) else { return Vec::new() };
     let mut notes = Vec::from_iter(kind.pending_change(old, new));
     if kind.declared_rights(old) != kind.declared_rights(new) {
-        let changes =
-            in_use.iter().enumerate().map(async |(index, credential)| {
-                let change =
-                    match find_change(call, after, credential, Some(deadline).filter(|_| index < MAX_READS))
-                        .await
-                    {
-                        Ok(change) => change?.message,
-                        Err(fault) => format!("rights not compared: {fault}"),
-                    };
-                Some(format!("credential `{}`: {change}", credential.name))
-            });
+        let changes = in_use.iter().enumerate().map(async |(index, credential)| {
+            let read_deadline = if index < MAX_READS { Some(deadline) } else { None };
+            let change = match find_change(call, after, credential, read_deadline).await {
+                Ok(change) => change?.message,
+                Err(fault) => format!("rights not compared: {fault}"),
+            };
+            Some(format!("credential `{}`: {change}", credential.name))
+        });
         notes.extend(join_all(changes).await.into_iter().flatten());
     }
     notes

@@ -237,7 +237,7 @@ impl ResourceParser<'_> {
         let keeps_limits = wire.limits.is_none();
         let mut put = PutSignIn::from_request(wire)?;
         // An older file must not give the limited groups their role for every team.
-        if let Some(old) = self.state.sign_ins().get(&put.name).filter(|_| keeps_limits) {
+        if keeps_limits && let Some(old) = self.state.sign_ins().get(&put.name) {
             put.limits = old.limits.iter().filter(|it| put.roles.contains_key(&it.group)).cloned().collect();
         }
         self.check_issuer(&put.issuer, &put.keys)?;

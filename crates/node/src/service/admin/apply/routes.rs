@@ -280,7 +280,7 @@ impl<'a> Derivation<'a, '_> {
         if is_changed && consumer.settings.gate {
             self.add_privilege(Privilege::Gate(name), Address::Fixed);
         }
-        if let Some(identity) = consumer.settings.identity.as_ref().filter(|_| is_changed) {
+        if is_changed && let Some(identity) = &consumer.settings.identity {
             self.add_privilege(Privilege::ActAsConsumer(identity, name), Address::Fixed);
         }
         let webhook = consumer.channel.webhook().and_then(|hook| Some((hook.sign_with.as_ref()?, &hook.url)));

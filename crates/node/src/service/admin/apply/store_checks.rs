@@ -145,8 +145,8 @@ fn check_no_shared_secrets(
     changed: &[Option<&Credential>],
 ) -> Result<(), CallError> {
     let changed_stores = planned.iter().zip(outcomes).filter_map(|((_, command), outcome)| {
-        if let Command::PutStore(put) = command { Some(&put.name) } else { None }
-            .filter(|_| *outcome != CommandEffect::Unchanged)
+        let Command::PutStore(put) = command else { return None };
+        if *outcome == CommandEffect::Unchanged { None } else { Some(&put.name) }
     });
     let changed_stores: BTreeSet<&StoreName> = changed_stores.collect();
     let changed: BTreeSet<&CredentialName> =

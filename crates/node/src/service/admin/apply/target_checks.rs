@@ -235,7 +235,7 @@ pub(super) async fn check_targets(
     let after = &simulation.after;
     let checks = planned.iter().zip(&simulation.outcomes).map(|((_, command), outcome)| {
         let is_new = *outcome != CommandEffect::Unchanged;
-        is_new.then(|| preflight_check_for(call, before, after, command)).flatten()
+        if is_new { preflight_check_for(call, before, after, command) } else { None }
     });
     let checks: Vec<_> = checks.map(|check| run_check(call, check, deadline)).collect();
     let pending = planned
@@ -284,9 +284,8 @@ pub(super) async fn check_targets(
             notes.extend(no_expiry_warning(after, put));
         }
         if let Command::PutTarget(put) = command {
-            let admin_credential = before
-                .access_credential(&ManagedSystem::Target(put.name.clone()))
-                .filter(|_| put.admin.is_some());
+            let system = ManagedSystem::Target(put.name.clone());
+            let admin_credential = if put.admin.is_some() { before.access_credential(&system) } else { None };
             notes.extend(admin_credential.map(|credential| {
                 format!(
                     "Revolve logs in with credential `{}`: rotate that next; see `revolve help own-logins`",
@@ -392,7 +391,10 @@ fn preflight_check_for(
 fn adopted_key(call: &ApiCall, state: &State, target: &Target, command: &Command) -> Option<Login> {
     let Command::PutCredential(put) = command else { return None };
     let rules = find_target_kind(&target.provider).ok()?.key_rules(target);
-    let adopt = put.adopt.as_ref().filter(|_| rules.has_restrictions_per_key)?;
+    if !rules.has_restrictions_per_key {
+        return None;
+    }
+    let adopt = put.adopt.as_ref()?;
     let text = call.context.keys.open(state, &adopt.sealed, &associated::version(&put.name, adopt.version));
     Some(Login::new(&adopt.username, Material::from_text(text.ok()?)))
 }

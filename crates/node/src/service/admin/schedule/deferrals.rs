@@ -172,7 +172,7 @@ fn format_local_time(schedule: &Schedule, formatter: &LocalTimeFormatter<'_>, at
     if at == Time::MAX {
         return "never".to_owned();
     }
-    let window =
-        schedule.settings.all_windows().next().filter(|_| matches!(schedule.timing, Timing::Every { .. }));
+    let is_interval = matches!(schedule.timing, Timing::Every { .. });
+    let window = if is_interval { schedule.settings.all_windows().next() } else { None };
     formatter.format(window.unwrap_or(&schedule.timing).zone(), Time(at.0 - at.0 % 1_000))
 }

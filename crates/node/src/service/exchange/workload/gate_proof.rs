@@ -78,7 +78,7 @@ pub(crate) async fn verify_proof(
 ) -> Result<VerifiedWorkload, CallError> {
     let (context, identity_filter) = (&*call.context, IdentityFilter::Listener(identities));
     // A loopback client runs on the gate's host, and may present the same proof to the cluster from that address.
-    let from = ClientAddress(call.address.parse().ok().filter(|_| from.is_loopback()).unwrap_or(from));
+    let from = ClientAddress(if from.is_loopback() { call.address.parse().unwrap_or(from) } else { from });
     match proof {
         WorkloadProof::Token(text) => {
             let text = text.expose_secret();
@@ -144,8 +144,8 @@ fn verify_cluster_token(
         }
         None => return Err(invalid_proof("the token is not valid")),
     };
-    let identity =
-        caller.identity.clone().filter(|_| caller.role == Role::Workload && caller.scope.is_none());
+    let is_unscoped_workload = caller.role == Role::Workload && caller.scope.is_none();
+    let identity = if is_unscoped_workload { caller.identity.clone() } else { None };
     let Some(identity) = identity else {
         let role = caller.role.as_str();
         return Err(invalid_proof(&format!(

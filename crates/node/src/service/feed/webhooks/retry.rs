@@ -145,7 +145,9 @@ impl PushSender {
             // The delivery loop now aborts this sender, or replaces it if a user has resumed delivery meanwhile.
             return std::future::pending().await;
         }
-        if let Some(stream) = stored_consumer.channel.stream().filter(|_| error.is_gone) {
+        if error.is_gone
+            && let Some(stream) = stored_consumer.channel.stream()
+        {
             tracing::warn!(%consumer, "{GONE_DETAIL}; its stream is disabled until the receiver enables it");
             return self.disable_stream(stream.id.clone()).await;
         }

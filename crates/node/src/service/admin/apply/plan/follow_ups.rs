@@ -43,7 +43,9 @@ fn set_labels_command(
     let resource = format!("{kind}/{name}");
     let (stored, mut labels) = (state.labels_of(&resource), declared.labels.clone());
     // An operator could not put this label back, so their file need not repeat it.
-    if let Some(paths) = stored.get(OPERATOR_PATHS_LABEL).filter(|_| kind == Kind::Store && !call.is_admin())
+    if kind == Kind::Store
+        && !call.is_admin()
+        && let Some(paths) = stored.get(OPERATOR_PATHS_LABEL)
     {
         labels.entry(OPERATOR_PATHS_LABEL.to_owned()).or_insert_with(|| paths.clone());
     }
