@@ -128,7 +128,7 @@ async fn send_batch(
     let has_waited = progress.failure.is_some_and(|failure| {
         failure.since.max(leading_since).plus(GAP_PATIENCE) <= context.consensus.now()
     });
-    if let Some(missing) = describe_skipped_records(progress.position, first).filter(|_| !has_waited) {
+    if !has_waited && let Some(missing) = describe_skipped_records(progress.position, first) {
         return failed(format!("the leader does not hold {missing}"));
     }
     match context.executor.send_audit_records(state, stream, records).await {

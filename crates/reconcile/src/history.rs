@@ -107,8 +107,10 @@ async fn report_losses<E: ChainEntry>(
         }
         let progress = state.archive_progress(E::KIND);
         // A restore without the older part of the ledger has said so itself.
-        let restored = state.restoration().get(&0).filter(|_| E::KIND == ChainKind::Ledger);
-        let restored = restored.map_or(0, |restore| restore.ledger.sequence);
+        let restored = match state.restoration().get(&0) {
+            Some(restore) if E::KIND == ChainKind::Ledger => restore.ledger.sequence,
+            _ => 0,
+        };
         let mut lost = log.lost().into_iter().map(RangeInclusive::into_inner);
         let mut step = lost
             .find(|(first, last)| *last > restored && !progress.has_reported_loss(*first, *last))

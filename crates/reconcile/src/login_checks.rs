@@ -2,9 +2,9 @@
 //! Otherwise the versions in use are checked daily, because they may have been changed at the target. The checks do not
 //! modify the target, and the loop keeps no state of its own.
 
-use std::{sync::Arc, time::Duration};
+use std::{iter, sync::Arc, time::Duration};
 
-use futures::{StreamExt as _, future::ready, stream};
+use futures::{StreamExt as _, stream};
 use model::{
     State, caps,
     command::{LoginCheckResult, RecordLoginChecks, StoreCheckResult},
@@ -108,8 +108,9 @@ async fn check_next_batch(
     let confirmed = state_for_store_checks(context, state, &due).await;
     let confirmed = confirmed.as_deref();
     // After a revocation, the rest is left for the next batch.
-    let may_go_on = || paused_until(&context.consensus.local(), context.runtime.now()).is_none();
-    let checks = stream::iter(due).take_while(|_| ready(may_go_on()));
+    let is_paused = || paused_until(&context.consensus.local(), context.runtime.now()).is_some();
+    let mut due = due.into_iter();
+    let checks = stream::iter(iter::from_fn(|| if is_paused() { None } else { due.next() }));
     let checks = checks.map(|(credential, version)| async move {
         // The test login comes second, because the target counts it as a use.
         let times = read_key_times(context, state, &credential, version).await;

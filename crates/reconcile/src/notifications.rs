@@ -86,7 +86,9 @@ impl NotificationDispatcher {
         for notification in
             state.finding_channels().filter(|notification| !in_flight.contains(&notification.name))
         {
-            if let Some(failure) = notification.failure.as_ref().filter(|_| !notification.is_ready(now)) {
+            if let Some(failure) = &notification.failure
+                && !notification.is_ready(now)
+            {
                 max_wait = max_wait.min(runtime.time_until(failure.not_before));
                 continue;
             }

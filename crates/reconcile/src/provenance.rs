@@ -73,8 +73,10 @@ fn missing_provenances(
         let target = state.targets().get(name);
         target.is_none_or(|target| kind_of(target).map_or(true, |kind| kind.uses_ambient_credentials(target)))
     };
-    let target_operator =
-        |name| history.of(&format!("target/{name}")).only.operator().filter(|_| !is_ambient(name));
+    let target_operator = |name: &TargetName| {
+        let operator = history.of(&format!("target/{name}")).only.operator()?;
+        if is_ambient(name) { None } else { Some(operator) }
+    };
     let unapproved = || Provenance { operator: None, needs_approval: true };
     let mut rows = Vec::new();
     for credential in state.credentials().values() {
@@ -186,8 +188,8 @@ impl DeclarationHistory {
             // Only an admin may offer paths to operators.
             Some(("resource", "label")) if record.detail.contains(OPERATOR_PATHS_LABEL) => {
                 let author = self.author_of(state, &record.actor);
-                if let Some(authors) =
-                    self.authors.get_mut(&record.object).filter(|_| author != Author::Admin)
+                if author != Author::Admin
+                    && let Some(authors) = self.authors.get_mut(&record.object)
                 {
                     authors.last = author;
                 }

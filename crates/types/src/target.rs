@@ -117,7 +117,9 @@ impl Target {
         let param = |name: &str| self.params.get(name).map(|value| value.trim().to_lowercase());
         let host = if self.profile().is_identified_by_params {
             self.params.iter().flat_map(|(name, value)| [name, "=", value.trim(), "\n"]).collect()
-        } else if let Some(role) = param("role_arn").filter(|_| self.provider == "aws-iam") {
+        } else if self.provider == "aws-iam"
+            && let Some(role) = param("role_arn")
+        {
             // Each account has its own users.
             role.split(':').nth(4).unwrap_or_default().to_owned()
         } else {

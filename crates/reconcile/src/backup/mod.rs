@@ -121,7 +121,7 @@ async fn follow_setting(context: &ReconcileContext, setting: &BackupSetting) {
             record(context, BackupStep::Stopped).await;
             is_end_recorded = false;
         }
-        if let Some(archive) = archive.as_deref().filter(|_| !is_end_recorded) {
+        if !is_end_recorded && let Some(archive) = archive.as_deref() {
             let stored = store_end(archive, state.backup_progress()).await.inspect_err(|error| {
                 tracing::warn!(%error, "failed to record in the archive that the continuous backup has ended");
             });
@@ -144,11 +144,15 @@ async fn store_end(archive: &dyn BackupArchive, last: Option<&BackupProgress>) -
 /// Archives what the loop has left, when a node stops. The next leader finds the upload, so nothing has to be recorded.
 pub async fn upload_rest(archive: &dyn BackupArchive) -> Result<(), HistoryError> {
     let known = archive.read_log(None).await?.state;
-    let Some(progress) = known.backup_progress().filter(|_| !known.is_observing()) else { return Ok(()) };
+    if known.is_observing() {
+        return Ok(());
+    }
+    let Some(progress) = known.backup_progress() else { return Ok(()) };
     let after = progress.full.map(|_| progress.archived.index);
     let CommittedLog { state, applied, commands } = archive.read_log(after).await?;
-    let root_key = state.active_data_key().and_then(|key| key.root);
-    let stored = match after.zip(commands).filter(|_| root_key == progress.root_key) {
+    let has_same_key = state.active_data_key().and_then(|key| key.root) == progress.root_key;
+    let continues_after = if has_same_key { after } else { None };
+    let stored = match continues_after.zip(commands) {
         Some((_, commands)) if commands.iter().all(is_own_report) => return Ok(()),
         Some((after, commands)) => archive.store_log(&state, (after, applied), commands).await.map(drop),
         None => return archive.store_full(state, applied).await,
@@ -240,7 +244,8 @@ impl LogWriter<'_> {
         let mut log = archive.read_log(after).await?;
         // A restore must need only one root key, so a new one begins with a full backup.
         let has_same_key = log.state.active_data_key().and_then(|key| key.root) == progress.root_key;
-        let Some((after, commands)) = after.zip(log.commands.take()).filter(|_| has_same_key) else {
+        let continues_after = if has_same_key { after } else { None };
+        let Some((after, commands)) = continues_after.zip(log.commands.take()) else {
             return self.upload_full(log).await.map(Some);
         };
         let CommittedLog { state, applied, .. } = log;
@@ -324,8 +329,10 @@ async fn keep_up(context: &ReconcileContext, archive: &dyn BackupArchive, window
     loop {
         runtime.sleep(POLL_INTERVAL).await;
         let state = context.consensus.local();
-        let is_active = changes.borrow().is_leader && !state.is_observing();
-        let Some(progress) = state.backup_progress().filter(|_| is_active) else { continue };
+        if !changes.borrow().is_leader || state.is_observing() {
+            continue;
+        }
+        let Some(progress) = state.backup_progress() else { continue };
         let is_failing = progress.problem.is_some();
         if std::mem::replace(&mut was_failing, is_failing) != is_failing {
             (delay, next_attempt) = (POLL_INTERVAL, Duration::ZERO);
@@ -344,8 +351,8 @@ async fn keep_up(context: &ReconcileContext, archive: &dyn BackupArchive, window
             true
         } else {
             // The archive may have changed while the node was down.
-            let progress =
-                BackupProgress { verified: progress.verified.filter(|_| has_verified), ..progress.clone() };
+            let verified = if has_verified { progress.verified } else { None };
+            let progress = BackupProgress { verified, ..progress.clone() };
             let step = match next_upkeep(archive, &state, &progress, window, runtime.now()).await {
                 Ok(None) | Err(HistoryError::OlderCopy) => continue,
                 Ok(Some(step)) => step,

@@ -192,9 +192,10 @@ async fn wait_for_archive(context: &ReconcileContext, job: Job, fence: u64) -> R
     loop {
         changes.borrow_and_update();
         let state = context.consensus.local();
-        let Some(work) = state.begun_work(job, fence).filter(|_| !state.is_attempt_archived(fence)) else {
+        if state.is_attempt_archived(fence) {
             return Ok(state);
-        };
+        }
+        let Some(work) = state.begun_work(job, fence) else { return Ok(state) };
         if let Some(problem) = state.archive_problem_blocking(job, work.step) {
             return Err(format!("waiting for the continuous backup: {problem}"));
         }

@@ -189,10 +189,10 @@ impl Server {
         let view = self.node.cluster.view();
         let is_responsible =
             view.is_leader || view.leader.is_none_or(|leader| !view.reachable.contains(&leader));
-        let Some(archive) = self.backup.as_deref().filter(|_| is_responsible && self.node.fence.is_open())
-        else {
+        let Some(archive) = self.backup.as_deref() else { return };
+        if !is_responsible || !self.node.fence.is_open() {
             return;
-        };
+        }
         let reason = match timeout(LAST_UPLOAD_TIMEOUT, reconcile::backup::upload_rest(archive)).await {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error.to_string(),

@@ -76,13 +76,15 @@ async fn watch_files(node: &NodeContext, mut files: RootKeyFiles) {
     loop {
         let is_wrapped = node.keys.root_key_source().wrappers.iter().any(|wrapper| wrapper != UNWRAPPED);
         probe_certificates.update(node, is_wrapped);
-        let interval = retry_pause.or(node.config.keys.root_key_check_interval().filter(|_| is_wrapped));
+        let check_interval = if is_wrapped { node.config.keys.root_key_check_interval() } else { None };
+        let interval = retry_pause.or(check_interval);
         let has_changed = files.have_changed();
         if has_changed || interval.is_some_and(|interval| last_attempt.elapsed() >= interval) {
             let problem = reload(node, &mut files).await.err().map(|error| with_cause(&error));
             last_attempt = Instant::now();
-            let doubled = retry_pause.filter(|_| !has_changed).unwrap_or(POLL_INTERVAL) * 2;
-            retry_pause = problem.is_some().then(|| doubled.min(MAX_RETRY_PAUSE));
+            // The pause doubles with each failure, and starts over when the files change.
+            let last_pause = if has_changed { POLL_INTERVAL } else { retry_pause.unwrap_or(POLL_INTERVAL) };
+            retry_pause = problem.is_some().then(|| (last_pause * 2).min(MAX_RETRY_PAUSE));
             report(node, problem, has_changed);
         }
         sleep(POLL_INTERVAL).await;

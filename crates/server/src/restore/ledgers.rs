@@ -175,7 +175,7 @@ fn last_continuing_entry(path: &Path, head: LedgerHead) -> Result<Option<LedgerH
         continues |= at_head || follows_head;
         last = Some(entry.head());
     }
-    Ok(last.filter(|_| continues))
+    Ok(if continues { last } else { None })
 }
 
 /// The last revision in the ledger, including revisions that a former restore has skipped.

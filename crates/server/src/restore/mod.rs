@@ -178,8 +178,9 @@ fn rebuild_without_file(
         Ok(archived) => return continue_archive(archived, survivors),
         Err(error) => error,
     };
-    let Some(newest) = survivors.into_iter().next().filter(|_| plan.until.is_none()) else {
-        return Err(error);
+    let newest = match survivors.into_iter().next() {
+        Some(newest) if plan.until.is_none() => newest,
+        _ => return Err(error),
     };
     let RestoreError::Archive(source) = error else {
         return if matches!(error, RestoreError::NoArchive) { newest.rebuild() } else { Err(error) };
@@ -263,7 +264,7 @@ fn restore_rebuilt(plan: &RestorePlan<'_>, rebuilt: RebuiltState) -> Result<Rest
         return Err(RestoreError::DataKey);
     }
     let (head, audited, until) = (state.ledger_head(), state.audit_head().sequence, state.now());
-    let archive = plan.access.archive.as_ref().filter(|_| archive_end.is_some());
+    let archive = if archive_end.is_some() { plan.access.archive.as_ref() } else { None };
     // The ledger's segments reach further than the log if that is damaged, or if the backup was turned off.
     let archived = match archive {
         Some(archive) => {
@@ -315,7 +316,9 @@ fn replay_ledger(
     gap: Option<RestoreError>,
 ) -> Result<RestoreReport, RestoreError> {
     let (head, is_complete) = (state.ledger_head(), gap.is_none());
-    if let Some(gap) = gap.filter(|_| plan.accept_loss.is_none()) {
+    if let Some(gap) = gap
+        && plan.accept_loss.is_none()
+    {
         return Err(gap);
     }
     let records = ConsumerRecordSet::read(plan.consumers)?;
@@ -376,7 +379,7 @@ fn check_loss(
         at: plan.at,
         by: plan.actor.clone(),
         backup_at: base.complete_until,
-        accepted_loss: plan.accept_loss.clone().filter(|_| is_lost),
+        accepted_loss: if is_lost { plan.accept_loss.clone() } else { None },
         // Consumers may have received events in the last seconds, which the archive lacks.
         skipped_revisions: if is_lost || is_from_archive {
             REVISION_GAP.max(plan.seen_revision.saturating_sub(highest_known))

@@ -92,7 +92,9 @@ pub(super) fn continue_archive(
         }
         if continue_from(&mut archived.replay, survivor.node, path)? {
             let is_complete = Some(archived.replay.index) >= archived.archive_end;
-            archived.damage.take_if(|_| is_complete);
+            if is_complete {
+                archived.damage = None;
+            }
             return Ok(RebuiltState { survivor: Some(path.to_owned()), ..archived });
         }
     }
@@ -110,8 +112,10 @@ pub(super) fn find_newer_secrets(
     }
     let (reseal, mut secrets) = (resealer(roots), BTreeMap::new());
     for (key, version) in survivor.versions().iter() {
-        let is_missing = backup.versions().get(key).is_none_or(|known| known.sealed.is_none());
-        let Some(sealed) = version.sealed.as_ref().filter(|_| is_missing) else { continue };
+        if backup.versions().get(key).is_some_and(|known| known.sealed.is_some()) {
+            continue;
+        }
+        let Some(sealed) = &version.sealed else { continue };
         let place = associated::version(&key.0, key.1);
         let request = ResealRequest { source: survivor, sealed, from: place.clone(), to: place };
         secrets.insert((key.0.clone(), key.1, version.created), reseal(backup, request)?);
