@@ -1,4 +1,6 @@
-//! Reads the attributes, settings and database access of one alternating user from the shared catalogue.
+//! Reads the attributes, settings and database access of one alternating user, so that it can be compared with the other.
+//!
+//! All of this is in the catalogue that the server's databases share, so one session is enough to read it.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +15,51 @@ pub const ROLE_SETTING: &str = "role";
 const LIST_SETTINGS: [&str; 4] =
     ["search_path", "temp_tablespaces", "session_preload_libraries", "local_preload_libraries"];
 
+/// The attributes of the role `$1`. Returns no row if it does not exist.
+const ATTRIBUTES_QUERY: &str = concat!(
+    "SELECT ",
+    crate::roles::can_login!(),
+    ", rolreplication, rolconnlimit, \
+        ARRAY(SELECT granted.rolname::text FROM pg_roles AS granted \
+            WHERE granted.oid <> login.oid AND pg_has_role(login.oid, granted.oid, 'MEMBER')) \
+    FROM pg_roles AS login WHERE rolname = $1"
+);
+
+/// The database, name and value of each setting of the role `$1`. The catalogue stores a setting as `name=value`.
+const SETTINGS_QUERY: &str = "SELECT datname::text, split_part(entry, '=', 1), substr(entry, strpos(entry, '=') + 1) \
+    FROM pg_db_role_setting JOIN pg_roles ON pg_roles.oid = setrole \
+        LEFT JOIN pg_database ON pg_database.oid = setdatabase, unnest(setconfig) AS entry \
+    WHERE rolname = $1";
+
+/// The name of each database, and the [`DatabaseAccess`] of the role `$1` there.
+const DATABASES_QUERY: &str = concat!(
+    "WITH login AS (SELECT oid, rolname FROM pg_roles WHERE rolname = $1), ",
+    // `trace` lists the databases in which the user or one of its roles has objects or grants. `pg_shdepend` names the
+    // database in `dbid`, or in `objid` if the object is the database itself. Default privileges have an owner too, but
+    // do not count as owned objects.
+    "trace AS MATERIALIZED (SELECT DISTINCT \
+            CASE WHEN classid = 'pg_database'::regclass THEN objid ELSE dbid END AS database, \
+            refobjid = login.oid AND deptype = 'o' AND classid <> 'pg_default_acl'::regclass AS is_owned \
+        FROM login, pg_shdepend WHERE refclassid = 'pg_authid'::regclass AND refobjid = ANY( \
+            ARRAY(SELECT held.oid FROM login, pg_roles AS held WHERE pg_has_role(login.oid, held.oid, 'MEMBER')))) ",
+    // The name, and `can_connect`.
+    "SELECT datname::text, has_database_privilege(login.oid, db.oid, 'CONNECT'), ",
+    // `acts_as` is the most specific `role` setting, or else the user itself. 0 stands for all roles or all databases.
+    // A setting is ignored at login unless the user may switch to that role, which takes `SET` since PostgreSQL 16.
+    "coalesce((SELECT target.rolname FROM pg_db_role_setting, pg_roles AS target \
+        WHERE setrole IN (login.oid, 0) AND setdatabase IN (db.oid, 0) \
+            AND 'role=' || target.rolname = ANY(setconfig) AND pg_has_role(login.oid, target.oid, \
+                CASE WHEN current_setting('server_version_num')::int < 160000 THEN 'MEMBER' ELSE 'SET' END) \
+        ORDER BY setrole DESC, setdatabase DESC LIMIT 1), login.rolname)::text, ",
+    // `is_used`
+    "db.oid IN (SELECT database FROM trace) \
+        OR EXISTS (SELECT FROM pg_stat_activity WHERE usesysid = login.oid AND datid = db.oid), ",
+    // `owns_objects`
+    "db.oid IN (SELECT database FROM trace WHERE is_owned) ",
+    "FROM login, pg_database AS db WHERE datallowconn AND NOT datistemplate"
+);
+
+/// What the server knows about one user.
 pub struct RoleProfile {
     pub name: String,
     pub can_login: bool,
@@ -21,10 +68,13 @@ pub struct RoleProfile {
     pub connection_limit: i32,
     /// Every role that it is a member of, directly or not.
     pub member_of: Vec<String>,
+    /// The values that were set with `ALTER ROLE … SET`.
     pub settings: BTreeMap<RoleSetting, String>,
+    /// Every database that allows connections and is not a template, by name.
     pub databases: BTreeMap<String, DatabaseAccess>,
 }
 
+/// Identifies a setting of a role, which can have another value in each database.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RoleSetting {
     /// `None` for all databases.
@@ -32,6 +82,7 @@ pub struct RoleSetting {
     pub name: String,
 }
 
+/// How a user can access one database, and whether it does.
 pub struct DatabaseAccess {
     pub can_connect: bool,
     /// The `current_user` of a new session.
@@ -45,49 +96,19 @@ pub struct DatabaseAccess {
 impl RoleProfile {
     /// `None` if the role does not exist.
     pub async fn read(session: &AdminSession, name: &str) -> Result<Option<Self>, Fault> {
-        const ROLE: &str = concat!(
-            "SELECT ",
-            crate::roles::can_login!(),
-            ", rolreplication, rolconnlimit, \
-                ARRAY(SELECT granted.rolname::text FROM pg_roles AS granted \
-                    WHERE granted.oid <> login.oid AND pg_has_role(login.oid, granted.oid, 'MEMBER')) \
-            FROM pg_roles AS login WHERE rolname = $1"
-        );
-        const SETTINGS: &str = "SELECT datname::text, split_part(entry, '=', 1), substr(entry, strpos(entry, '=') + 1) \
-            FROM pg_db_role_setting JOIN pg_roles ON pg_roles.oid = setrole \
-                LEFT JOIN pg_database ON pg_database.oid = setdatabase, unnest(setconfig) AS entry \
-            WHERE rolname = $1";
-        // A `role` setting is ignored at login unless the user may switch to that role.
-        const DATABASES: &str = "WITH login AS (SELECT oid, rolname FROM pg_roles WHERE rolname = $1), \
-            trace AS MATERIALIZED (SELECT DISTINCT \
-                    CASE WHEN classid = 'pg_database'::regclass THEN objid ELSE dbid END AS database, \
-                    refobjid = login.oid AND deptype = 'o' AND classid <> 'pg_default_acl'::regclass AS is_owned \
-                FROM login, pg_shdepend WHERE refclassid = 'pg_authid'::regclass AND refobjid = ANY( \
-                    ARRAY(SELECT held.oid FROM login, pg_roles AS held WHERE pg_has_role(login.oid, held.oid, 'MEMBER')))) \
-            SELECT datname::text, has_database_privilege(login.oid, db.oid, 'CONNECT'), \
-                coalesce((SELECT target.rolname FROM pg_db_role_setting, pg_roles AS target \
-                    WHERE setrole IN (login.oid, 0) AND setdatabase IN (db.oid, 0) \
-                        AND 'role=' || target.rolname = ANY(setconfig) AND pg_has_role(login.oid, target.oid, \
-                            CASE WHEN current_setting('server_version_num')::int < 160000 THEN 'MEMBER' ELSE 'SET' END) \
-                    ORDER BY setrole DESC, setdatabase DESC LIMIT 1), login.rolname)::text, \
-                db.oid IN (SELECT database FROM trace) \
-                    OR EXISTS (SELECT FROM pg_stat_activity WHERE usesysid = login.oid AND datid = db.oid), \
-                db.oid IN (SELECT database FROM trace WHERE is_owned) \
-            FROM login, pg_database AS db WHERE datallowconn AND NOT datistemplate";
-        let Some(role) = query(session, ROLE, &[&name]).await?.pop() else { return Ok(None) };
+        let Some(role) = query(session, ATTRIBUTES_QUERY, &[&name]).await?.pop() else { return Ok(None) };
         let mut profile = Self {
-            name: name.to_owned(),
             can_login: role.get(0),
             can_replicate: role.get(1),
             connection_limit: role.get(2),
             member_of: role.get(3),
-            settings: BTreeMap::new(),
-            databases: BTreeMap::new(),
+            ..Self::empty(name)
         };
-        for row in query(session, SETTINGS, &[&name]).await? {
-            profile.settings.insert(RoleSetting { database: row.get(0), name: row.get(1) }, row.get(2));
+        for row in query(session, SETTINGS_QUERY, &[&name]).await? {
+            let setting = RoleSetting { database: row.get(0), name: row.get(1) };
+            profile.settings.insert(setting, row.get(2));
         }
-        for row in query(session, DATABASES, &[&name]).await? {
+        for row in query(session, DATABASES_QUERY, &[&name]).await? {
             let access = DatabaseAccess {
                 can_connect: row.get(1),
                 acts_as: row.get(2),
@@ -116,6 +137,7 @@ impl RoleProfile {
         escape_identifier(&self.name)
     }
 
+    /// The `current_user` of a new session in `database`.
     pub fn acts_as(&self, database: &str) -> &str {
         self.databases.get(database).map_or(&self.name, |access| &access.acts_as)
     }
@@ -132,42 +154,51 @@ impl RoleProfile {
         self.member_of.iter().any(|group| group == role)
     }
 
-    /// The statement that gives this user a setting, or resets it.
+    /// The statement that gives this user a setting, or resets it if `value` is `None`.
     pub fn alter_setting_statement(&self, setting: &RoleSetting, value: Option<&str>) -> String {
         let RoleSetting { database, name } = setting;
         let scope = database.as_ref().map(|database| format!(" IN DATABASE {}", escape_identifier(database)));
-        let is_plain = name.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
-        let quoted = if is_plain { name.clone() } else { escape_identifier(name) };
+        let is_plain_name = name.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
+        let name_sql = if is_plain_name { name.clone() } else { escape_identifier(name) };
         let change = match value {
-            None => format!("RESET {quoted}"),
+            None => format!("RESET {name_sql}"),
             Some(list) if LIST_SETTINGS.contains(&name.as_str()) => {
-                format!("SET {quoted} = {}", quote_list(list))
+                format!("SET {name_sql} = {}", quote_list(list))
             }
-            Some(value) => format!("SET {quoted} = {}", escape_literal(value)),
+            Some(value) => format!("SET {name_sql} = {}", escape_literal(value)),
         };
         format!("ALTER ROLE {}{} {change}", self.quoted_name(), scope.unwrap_or_default())
     }
 }
 
 impl RoleSetting {
+    /// The `role` setting in one database, or in all of them.
     pub fn role(database: Option<&str>) -> Self {
         Self { database: database.map(str::to_owned), name: ROLE_SETTING.to_owned() }
     }
 }
 
-/// Quotes each element of a list. A user can store any text in its own settings with `SET … FROM CURRENT`, so the
-/// catalogue's quoting is not trusted.
+/// Converts a list from the catalogue, such as `"$user", public`, to SQL literals: `'$user', 'public'`. A user can store
+/// any text in its own settings with `SET … FROM CURRENT`, so the catalogue's quoting is not trusted.
 fn quote_list(list: &str) -> String {
-    let mut is_quoted = false;
+    let mut is_inside_quotes = false;
     let elements = list.split(|character| {
-        is_quoted ^= character == '"';
-        character == ',' && !is_quoted
+        if character == '"' {
+            is_inside_quotes = !is_inside_quotes;
+        }
+        character == ',' && !is_inside_quotes
     });
-    let literal = |element: &str| match element.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
-        Some(quoted) => escape_literal(&quoted.replace("\"\"", "\"")),
-        None => escape_literal(&element.to_ascii_lowercase()),
-    };
-    elements.map(|element| literal(element.trim())).collect::<Vec<_>>().join(", ")
+    let literals: Vec<_> =
+        elements.map(|element| escape_literal(&parse_identifier(element.trim()))).collect();
+    literals.join(", ")
+}
+
+/// Reads an element like an SQL identifier: without quotes it is folded to lower case, and within them `""` means `"`.
+fn parse_identifier(element: &str) -> String {
+    match element.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+        Some(quoted) => quoted.replace("\"\"", "\""),
+        None => element.to_ascii_lowercase(),
+    }
 }
 
 #[cfg(test)]
