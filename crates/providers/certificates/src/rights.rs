@@ -31,7 +31,7 @@ pub fn describe(chain: &CertificateChain, settings: &CertificateSettings) -> Key
         && settings.usages.as_ref().is_none_or(|usages| usages.iter().any(|usage| usage == "client"));
     let client_subject = is_client.then(|| client_attributes(leaf.subject()));
     let common_name = leaf.subject().iter_common_name().find_map(|name| name.as_str().ok());
-    let common_name = common_name.filter(|_| settings.requests_common_name);
+    let common_name = if settings.requests_common_name { common_name } else { None };
     rights::describe([
         (DOMAINS.name, json!(names)),
         (USAGES.name, json!(usages)),
@@ -44,7 +44,8 @@ pub fn declared(settings: &CertificateSettings) -> KeyRights {
     let normalize =
         |name: &String| name.parse::<IpAddr>().map_or_else(|_| name.clone(), |address| address.to_string());
     let names: Vec<_> = settings.domains.iter().map(normalize).collect();
-    let common_name = choose_common_name(&settings.domains).filter(|_| settings.requests_common_name);
+    let common_name =
+        if settings.requests_common_name { choose_common_name(&settings.domains) } else { None };
     rights::describe([
         (DOMAINS.name, json!(names)),
         (USAGES.name, json!(settings.usages)),

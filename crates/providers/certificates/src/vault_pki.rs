@@ -184,7 +184,9 @@ impl CertificateIssuer for PkiIssuer {
             "remove_roots_from_chain": true,
         });
         let mut path = self.settings.sign_path.clone();
-        if let Some(root) = root.filter(|_| !path.starts_with("issuer/")) {
+        if let Some(root) = root
+            && !path.starts_with("issuer/")
+        {
             path = format!("issuer/{}/{path}", self.find_issuer(root).await?);
         }
         let signed: SignedCertificate = self.client.update(&path, &body.to_string()).await?;

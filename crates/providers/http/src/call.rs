@@ -67,9 +67,10 @@ impl TargetApiClient {
                 .send(self.build_request(request, &bindings).map_err(with_verb)?)
                 .await
                 .map_err(with_verb)?;
-            let wait = reply.retry_after.filter(|wait| *wait <= MAX_RETRY_AFTER_S && waits < MAX_RETRY_WAITS);
-            let Some(wait) = wait.filter(|_| reply.status == StatusCode::TOO_MANY_REQUESTS) else {
-                return Ok(reply);
+            let may_retry = reply.status == StatusCode::TOO_MANY_REQUESTS && waits < MAX_RETRY_WAITS;
+            let wait = match reply.retry_after {
+                Some(wait) if may_retry && wait <= MAX_RETRY_AFTER_S => wait,
+                Some(_) | None => return Ok(reply),
             };
             waits += 1;
             sleep(Duration::from_secs(wait)).await;

@@ -199,7 +199,10 @@ impl HttpProvider {
     /// Splits a principal into its account and id.
     fn split_principal<'a>(&self, principal: &'a str) -> (&'a str, &'a str) {
         let is_joined = self.values.origin == ValueOrigin::Issued && self.requests.needs_account();
-        principal.rsplit_once('/').filter(|_| is_joined).unwrap_or((principal, principal))
+        match principal.rsplit_once('/') {
+            Some(parts) if is_joined => parts,
+            Some(_) | None => (principal, principal),
+        }
     }
 
     async fn send_for_login(&self, verb: RequestVerb, login: &Login) -> Result<StatusCode, Fault> {

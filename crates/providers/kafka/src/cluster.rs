@@ -110,12 +110,13 @@ impl ScramCluster for KafkaCluster {
                 }
             }
         }
-        Ok(match lifetimes_ms.iter().max().filter(|_| !lifetimes_ms.contains(&0)) {
-            Some(longest_ms) => format!(
+        let has_unlimited_lifetime = lifetimes_ms.contains(&0);
+        Ok(match lifetimes_ms.iter().max() {
+            Some(longest_ms) if !has_unlimited_lifetime => format!(
                 "Kafka cannot close a user's connections; those at this listener lose their access within {} s",
                 longest_ms.div_ceil(1000)
             ),
-            None => CONNECTIONS_STAY_OPEN.to_owned(),
+            Some(_) | None => CONNECTIONS_STAY_OPEN.to_owned(),
         })
     }
 }

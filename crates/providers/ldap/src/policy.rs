@@ -91,7 +91,9 @@ pub async fn check_entry(
     let marked_by =
         if is_in_use { must_change::marking_attribute(session, settings.directory, dn).await? } else { None };
     // 389 Directory Server stores the mark as an expiry in 1970.
-    entry.expires_at = entry.expires_at.filter(|_| marked_by.is_none());
+    if marked_by.is_some() {
+        entry.expires_at = None;
+    }
     let mut issues = entry.evaluate(dn, requirements.lifetime, is_in_use.then(now));
     issues.append(&mut entry.notices);
     issues.extend(marked_by.map(|attribute| {
@@ -349,15 +351,13 @@ async fn read_active_directory_policies(session: &mut LdapSession, dn: &str) -> 
 impl PasswordPolicy {
     fn from_openldap(entry: &SearchEntry) -> Self {
         let span = |name| positive_value(entry, name).map(|seconds| (Span::seconds(seconds), name));
-        let has_lockout = is_on(entry, "pwdLockout");
+        let count = |name| positive_value(entry, name).map(|count| (count, name));
         Self {
             dn: entry.dn.clone(),
             max_age: span("pwdMaxAge"),
             min_age: span("pwdMinAge"),
-            history: positive_value(entry, "pwdInHistory").map(|count| (count, "pwdInHistory")),
-            max_failures: positive_value(entry, "pwdMaxFailure")
-                .filter(|_| has_lockout)
-                .map(|limit| (limit, "pwdMaxFailure")),
+            history: count("pwdInHistory"),
+            max_failures: if is_on(entry, "pwdLockout") { count("pwdMaxFailure") } else { None },
             requires_old_password: is_on(entry, "pwdSafeModify").then_some(((), "pwdSafeModify")),
             forces_change: None,
             may_force_change: is_on(entry, "pwdMustChange").then_some(((), "pwdMustChange")),
@@ -368,20 +368,18 @@ impl PasswordPolicy {
     fn from_389(entry: &SearchEntry, admin: &str) -> Option<Self> {
         first_value(entry, "passwordMaxAge").or_else(|| first_value(entry, "passwordExp"))?;
         let span = |name| positive_value(entry, name).map(|seconds| (Span::seconds(seconds), name));
+        let count = |name| positive_value(entry, name).map(|count| (count, name));
         let is_root = [first_value(entry, "nsslapd-rootdn"), first_value(entry, "passwordAdminDN")]
             .into_iter()
             .flatten()
             .any(|dn| names::is_same_dn(dn, admin));
-        let failure_limit =
-            positive_value(entry, "passwordMaxFailure").filter(|_| is_on(entry, "passwordLockout"));
+        let checks_history = is_on(entry, "passwordHistory") && !is_root;
         Some(Self {
             dn: entry.dn.clone(),
-            max_age: span("passwordMaxAge").filter(|_| is_on(entry, "passwordExp")),
-            min_age: span("passwordMinAge").filter(|_| !is_root),
-            history: positive_value(entry, "passwordInHistory")
-                .filter(|_| is_on(entry, "passwordHistory") && !is_root)
-                .map(|count| (count, "passwordInHistory")),
-            max_failures: failure_limit.map(|limit| (limit, "passwordMaxFailure")),
+            max_age: if is_on(entry, "passwordExp") { span("passwordMaxAge") } else { None },
+            min_age: if is_root { None } else { span("passwordMinAge") },
+            history: if checks_history { count("passwordInHistory") } else { None },
+            max_failures: if is_on(entry, "passwordLockout") { count("passwordMaxFailure") } else { None },
             requires_old_password: None,
             forces_change: (is_root && is_on(entry, "passwordMustChange"))
                 .then_some(((), "passwordMustChange")),

@@ -244,7 +244,9 @@ async fn read_object_facts(
             }
         });
     }
-    if let Some(since) = query.since.filter(|_| query.is_thorough) {
+    if query.is_thorough
+        && let Some(since) = query.since
+    {
         let tables: Vec<String> = session.query_with_params(TABLES, (since,)).await.map_err(read_fault)?;
         facts.extend(tables.into_iter().map(|table| AccessFact {
             key: None,

@@ -203,7 +203,10 @@ async fn run_statements(session: &mut MySqlSession, statements: &[String]) -> Re
 /// The second user is created without a usable password, which MariaDB's strict validation forbids.
 fn check_second_user_creation(plugins: Option<&str>, statements: &[String]) -> Result<(), Fault> {
     let creates_user = statements.iter().any(|line| line.starts_with("CREATE USER"));
-    let Some(plugins) = plugins.filter(|_| creates_user) else { return Ok(()) };
+    if !creates_user {
+        return Ok(());
+    }
+    let Some(plugins) = plugins else { return Ok(()) };
     Err(Fault::rejected(format!(
         "`{plugins}` does not allow a locked second user without a password: run \
          `SET GLOBAL strict_password_validation = OFF`, and turn it on again after the adoption"
@@ -284,7 +287,7 @@ async fn create_admin(
     account: &str,
     login: &Login,
 ) -> Result<(), Fault> {
-    let hashed = hashed_method(inspector, login).filter(|_| inspector.server_info.accepts_hashes());
+    let hashed = if inspector.server_info.accepts_hashes() { hashed_method(inspector, login) } else { None };
     let method = Zeroizing::new(hashed.unwrap_or_else(|| format!("BY {}", quote_literal(login.password()))));
     let statement = Zeroizing::new(format!("CREATE USER {account} IDENTIFIED {}", *method));
     session.execute_secret(statement).await.map_err(|error| {

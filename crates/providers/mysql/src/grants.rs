@@ -132,13 +132,13 @@ fn split_unquoted<'a>(text: &'a str, separator: &str) -> Option<(&'a str, &'a st
     let (mut quote, mut is_in_parentheses) = (None, false);
     for (index, character) in text.char_indices() {
         match (quote, character) {
-            (Some(open), _) => quote = quote.filter(|_| character != open),
+            (Some(open), _) if character == open => quote = None,
             (None, '`' | '\'') => quote = Some(character),
             (None, '(' | ')') => is_in_parentheses = character == '(',
             (None, _) if !is_in_parentheses && text[index..].starts_with(separator) => {
                 return Some((&text[..index], &text[index + separator.len()..]));
             }
-            (None, _) => {}
+            _ => {}
         }
     }
     None

@@ -111,7 +111,10 @@ fn parse_rights(line: &str, account: &str) -> Vec<String> {
     }
     let (before, after) = split_grant_line(line, &format!(" TO {account}"));
     // Skips the lines of other accounts, which are read when those accounts are queried.
-    let grant = before.strip_prefix("GRANT ").filter(|_| before != line);
+    if before == line {
+        return Vec::new();
+    }
+    let grant = before.strip_prefix("GRANT ");
     let Some((privileges, object)) = grant.and_then(|text| text.split_once(" ON ")) else {
         return Vec::new();
     };

@@ -115,9 +115,9 @@ impl<'a> TableGrant<'a> {
 
     /// Whether this grant includes all of another, such as ``SELECT, INSERT ON `shop`.`orders` ``.
     fn includes(&self, grant: &str) -> bool {
-        let verbs =
-            grant.strip_suffix(&format!(" ON {}", self.qualified_name())).filter(|_| self.columns.is_empty());
-        verbs.is_some_and(|verbs| verbs.split(", ").all(|verb| self.verbs.contains(&verb)))
+        let verbs = grant.strip_suffix(&format!(" ON {}", self.qualified_name()));
+        self.columns.is_empty()
+            && verbs.is_some_and(|verbs| verbs.split(", ").all(|verb| self.verbs.contains(&verb)))
     }
 }
 

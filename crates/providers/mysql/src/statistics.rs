@@ -105,8 +105,9 @@ impl AccountCounters {
         // `SELECT 1` reads no table, and the rows may be those of a write.
         let may_have_written =
             self.has_tried_writing && granted.iter().any(|right| right.action == AccessAction::Write);
-        let read = sole_right(AccessAction::Read).filter(|_| self.rows > 0 && !may_have_written);
-        let write = sole_right(AccessAction::Write).filter(|_| self.rows > 0);
+        let has_rows = self.rows > 0;
+        let read = if has_rows && !may_have_written { sole_right(AccessAction::Read) } else { None };
+        let write = if has_rows { sole_right(AccessAction::Write) } else { None };
         let all = [
             (read.unwrap_or_else(|| AccessRight::new(AccessAction::Other, "reading statements")), self.reads),
             (

@@ -96,7 +96,10 @@ impl StatsExtension {
 
     /// `None` before version 1.9 of the extension, which came with PostgreSQL 14.
     pub async fn read_history(&self, client: &AdminSession) -> Result<Option<StatsHistory>, Fault> {
-        let Some(schema) = self.readable_schema().filter(|_| self.has_history) else { return Ok(None) };
+        if !self.has_history {
+            return Ok(None);
+        }
+        let Some(schema) = self.readable_schema() else { return Ok(None) };
         let text = format!(
             "SELECT dealloc, (extract(epoch FROM stats_reset) * 1000)::bigint FROM {schema}.pg_stat_statements_info"
         );
@@ -105,7 +108,7 @@ impl StatsExtension {
     }
 
     fn readable_schema(&self) -> Option<&str> {
-        self.schema.as_deref().filter(|_| self.advice.is_none())
+        if self.advice.is_none() { self.schema.as_deref() } else { None }
     }
 }
 

@@ -272,9 +272,11 @@ async fn find_undeclared(topology: &ServerTopology, reported: ReportedStandbys) 
     let settings = primary.settings();
     let known: Vec<Endpoint> = servers.iter().map(|server| server.settings().endpoint()).collect();
     let mut discovered = DiscoveredStandbys::default();
-    let mut add = |host: Option<String>, known_as| match host.filter(|_| settings.verifies_host()) {
-        Some(host) => discovered.trusted.push(primary.for_server(&Endpoint { host, port: settings.port })),
-        None => drop(discovered.untrusted.insert(known_as)),
+    let mut add = |host: Option<String>, known_as| match host {
+        Some(host) if settings.verifies_host() => {
+            discovered.trusted.push(primary.for_server(&Endpoint { host, port: settings.port }))
+        }
+        Some(_) | None => drop(discovered.untrusted.insert(known_as)),
     };
     for reader in reported.readers {
         let host =

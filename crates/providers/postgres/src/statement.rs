@@ -280,7 +280,9 @@ impl<'a> StatementParser<'a> {
         let is_field = self.is_punctuation_at(self.position.wrapping_sub(1), '.');
         let (mut parts, mut end): (Vec<&'a str>, usize) =
             (name(self.position).into_iter().collect(), self.position);
-        while let Some(part) = name(end + 2).filter(|_| self.is_punctuation_at(end + 1, '.')) {
+        while self.is_punctuation_at(end + 1, '.')
+            && let Some(part) = name(end + 2)
+        {
             parts.push(part);
             end += 2;
         }

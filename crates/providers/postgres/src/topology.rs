@@ -303,8 +303,11 @@ impl PostgresProvider {
             return;
         }
         for _ in 0..MAX_DISCOVERED {
+            if !topology.primaries.is_empty() {
+                return;
+            }
             let next = topology.upstreams.iter().find(|upstream| !topology.contains(upstream));
-            let Some(next) = next.filter(|_| topology.primaries.is_empty()) else { return };
+            let Some(next) = next else { return };
             let server = self.connector.for_server(next);
             match self.query_status(&server, SessionSource::Cached).await {
                 Ok(response) => self.add_to_topology(topology, server, response, false).await,

@@ -84,8 +84,10 @@ pub fn parse_json(json: &[u8]) -> Option<Value> {
 }
 
 pub fn to_json(value: &Value) -> Result<serde_json::Value, Error> {
-    let json = serde_json::to_value(value).ok().filter(|_| !value.is_undefined());
-    json.ok_or_else(|| invalid(format!("this {} cannot be written as JSON", value.kind())))
+    match serde_json::to_value(value) {
+        Ok(json) if !value.is_undefined() => Ok(json),
+        Ok(_) | Err(_) => Err(invalid(format!("this {} cannot be written as JSON", value.kind()))),
+    }
 }
 
 /// Services write "never" as null, as an empty string, or as a time in 1970 or before.

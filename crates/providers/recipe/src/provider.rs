@@ -54,7 +54,10 @@ impl RecipeProvider {
 
     /// The built-in provider that takes the logins as they are, and so can test them at each of its servers.
     fn database(&self) -> Option<&dyn Provider> {
-        self.via.as_ref().filter(|_| self.keys.pair.is_none()).map(ViaConnection::provider)
+        if self.keys.pair.is_some() {
+            return None;
+        }
+        self.via.as_ref().map(ViaConnection::provider)
     }
 
     fn has(&self, verb: Verb) -> bool {
@@ -94,8 +97,8 @@ impl RecipeProvider {
     fn login_variables(&self, run: &mut Run<'_>, login: &Login) -> [(&'static str, Value); 3] {
         // Only a probe gets a private key, to sign with.
         let is_shown = self.keys.pair.is_none() || run.verb == Verb::Probe;
-        let secrets =
-            login.material.iter().filter(|_| is_shown).map(|(name, secret)| (name, secret.expose_secret()));
+        let shown: Vec<_> = if is_shown { login.material.iter().collect() } else { Vec::new() };
+        let secrets = shown.into_iter().map(|(name, secret)| (name, secret.expose_secret()));
         [
             ("id", self.split_principal(&login.principal).1.into()),
             ("password", Some(login.password()).filter(|password| is_shown && !password.is_empty()).into()),
@@ -287,7 +290,9 @@ impl Provider for RecipeProvider {
 #[async_trait]
 impl KeyIssuer for RecipeProvider {
     async fn issue_key(&self, request: &IssueRequest<'_>) -> Result<IssuedKey, Fault> {
-        if let Some(login) = request.current.filter(|_| self.keys.replaces_in_place) {
+        if self.keys.replaces_in_place
+            && let Some(login) = request.current
+        {
             protect_access(&self.connection.access, &RetireRequest { login, survivor: None })?;
         }
         let mut run = self.start(Verb::Issue, Some(request.account))?;

@@ -139,7 +139,9 @@ impl Run<'_> {
         loop {
             tries += 1;
             let mut response = self.transmit(step, request, purpose).await?;
-            if let Some(login) = digest.as_ref().filter(|_| response.status == 401) {
+            if response.status == 401
+                && let Some(login) = &digest
+            {
                 let request = self.answer_challenge(step, request, login, &response)?;
                 response = self.transmit(step, &request, purpose).await?;
             }

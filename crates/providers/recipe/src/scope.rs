@@ -270,7 +270,9 @@ impl Scope {
             // A malformed response must never pass for proof that a value is refused.
             let mut names = template.variables.iter().flat_map(|(variable, field)| [variable, field]);
             let reads_response = names.any(|name| RESPONSE_VARIABLES.contains(&name.as_str()));
-            match self.owner_of(template).filter(|_| error.kind() == MALFORMED && !reads_response) {
+            let blames_secret = error.kind() == MALFORMED && !reads_response;
+            let owner = if blames_secret { self.owner_of(template) } else { None };
+            match owner {
                 Some(SecretOwner::Login) => Stop::Refused(message),
                 Some(SecretOwner::Access) => Fault::wrong_credential(message).into(),
                 Some(SecretOwner::Other) | None => Fault::permanent(message).into(),

@@ -30,7 +30,10 @@ pub fn assess_rewrite(info: &str, users: &[String]) -> RewriteRisk {
     let process = info_field(info, "process_id").and_then(|id| id.parse::<u32>().ok());
     let title = process.and_then(|id| read_file(&format!("/proc/{id}/cmdline"))).unwrap_or_default();
     let is_local = info_field(info, "tcp_port").is_some_and(|port| title.contains(&format!(":{port}")));
-    let Some(main) = info_field(info, "config_file").filter(|_| is_local).and_then(read_file) else {
+    if !is_local {
+        return RewriteRisk::Unknown;
+    }
+    let Some(main) = info_field(info, "config_file").and_then(read_file) else {
         return RewriteRisk::Unknown;
     };
     let included = Vec::from_iter(arguments_of(&main, "include").map(read_file));

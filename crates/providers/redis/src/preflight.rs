@@ -75,7 +75,10 @@ pub async fn run_checks(
     if !server.is_required {
         result.issues.iter_mut().for_each(|issue| issue.severity = IssueSeverity::Notice);
     }
-    if let Some(strategy) = requirements.strategy.filter(|_| has_admin_rights) {
+    if !has_admin_rights {
+        return Ok(result);
+    }
+    if let Some(strategy) = requirements.strategy {
         let mut users = check_users(session, strategy, requirements, settings.manages_second_user).await?;
         users.issues.extend(save_issue);
         if !server.is_required {
@@ -88,7 +91,7 @@ pub async fn run_checks(
         (result.live_users, result.repair) = (users.live_users, users.repair);
     }
     // Overly broad rules are refused at every server.
-    for role in requirements.break_glass_roles.iter().filter(|_| has_admin_rights) {
+    for role in requirements.break_glass_roles {
         let role_issues = check_break_glass_user(session, role).await?;
         result.issues.extend(
             role_issues
@@ -425,8 +428,10 @@ pub async fn check_replication_logins(
         };
         for client in connections.iter().filter(|client| is_shared(&client.user)) {
             // A replica's configuration takes precedence over its connection, which may be older.
-            let purpose = client.internal_purpose().filter(|_| !client.is_replica || !all_reported);
-            issues.extend(purpose.map(|purpose| {
+            if client.is_replica && all_reported {
+                continue;
+            }
+            issues.extend(client.internal_purpose().map(|purpose| {
                 shared_login_issue(&format!("{purpose} {} as `{}`", session.place, client.user))
             }));
         }

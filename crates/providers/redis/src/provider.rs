@@ -100,7 +100,7 @@ impl RedisProvider {
         issues.extend(faults.into_iter().map(|fault| PreflightIssue::notice(fault.message)));
         issues.extend(preflight::check_undeclared_replicas(servers));
         // In an emergency no login works, including that of the replicas, so there is nothing to protect.
-        if let Some(strategy) = requirements.strategy.filter(|_| !is_urgent) {
+        if !is_urgent && let Some(strategy) = requirements.strategy {
             issues.extend(preflight::check_replication_logins(servers, strategy).await?);
         }
         Ok(PreflightReport { issues, live_users, repairs })

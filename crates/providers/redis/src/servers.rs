@@ -267,8 +267,8 @@ fn remove_duplicate_addresses(servers: &mut Vec<RedisServer>, declared: &[Endpoi
                 && server.is_required != is_replica
         };
         let is_unreported = |server: &RedisServer| {
-            let session = server.session.as_ref().ok().filter(|_| !server.is_reported);
-            session.is_some_and(|session| session.info.is_replica == is_replica && !session.info.is_clustered)
+            let Ok(session) = &server.session else { return false };
+            !server.is_reported && session.info.is_replica == is_replica && !session.info.is_clustered
         };
         if servers.iter().filter(|server| is_unreachable(server)).count()
             <= servers.iter().filter(|server| is_unreported(server)).count()

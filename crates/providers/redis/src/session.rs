@@ -33,7 +33,8 @@ pub struct RedisConnector {
 impl RedisConnector {
     pub fn new(settings: RedisSettings, access: &Material) -> Result<Self, Fault> {
         let tls = &settings.network.tls;
-        let certificate = ClientCertificate::from_access(access)?.filter(|_| tls.is_enabled());
+        let certificate = ClientCertificate::from_access(access)?;
+        let certificate = if tls.is_enabled() { certificate } else { None };
         let tls = tls.client_config(certificate.as_ref())?.map(|config| TlsConnector::from(Arc::new(config)));
         let sentinel_login = RedisConnectionInfo::default().set_skip_set_lib_name();
         let sentinel_login = match access.get(SENTINEL_PASSWORD) {

@@ -90,7 +90,10 @@ fn parse_refusal(entry: &BTreeMap<String, Value>, name: &str) -> Option<(AccessR
         let bytes: Vec<u8> = from_redis_value_ref(entry.get(field)?).ok()?;
         Some(String::from_utf8_lossy(&bytes).into_owned())
     };
-    let object = text("object").filter(|_| text("username").as_deref() == Some(name))?;
+    if text("username")? != name {
+        return None;
+    }
+    let object = text("object")?;
     let object = match text("reason")?.as_str() {
         "command" if !DRIVER_SETUP_COMMANDS.split(' ').any(|command| command == object) => {
             format!("command {object}")

@@ -39,7 +39,7 @@ impl AclUser {
     /// retired.
     pub fn rules_to_add_password(&self, new: &str, current: Option<&str>) -> Vec<String> {
         let mut kept_hashes: Vec<&str> =
-            self.hashes.iter().map(String::as_str).filter(|_| self.is_enabled).collect();
+            if self.is_enabled { self.hashes.iter().map(String::as_str).collect() } else { Vec::new() };
         kept_hashes.extend(current.filter(|current| !self.hashes.iter().any(|hash| hash == current)));
         kept_hashes.retain(|hash| *hash != new);
         rules_for_passwords(kept_hashes.into_iter().chain([new]))

@@ -177,10 +177,10 @@ impl<'a> SshConnection<'a> {
                     ));
                 }
             }
-            let status = status
-                .filter(|_| has_all_output)
-                .ok_or_else(|| sent.err().unwrap_or(russh::Error::Disconnect))?;
-            Ok(CommandOutput { status, stdout, stderr })
+            match status {
+                Some(status) if has_all_output => Ok(CommandOutput { status, stdout, stderr }),
+                Some(_) | None => Err(HostError::from(sent.err().unwrap_or(russh::Error::Disconnect))),
+            }
         })
         .await
     }

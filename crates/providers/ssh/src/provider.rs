@@ -229,9 +229,12 @@ impl SshProvider {
         }
         let change = &|content: &[u8]| {
             let rest = without_key(content, &key.public);
-            match survivor.as_ref().filter(|_| rest != content) {
-                Some(survivor) => with_key(&rest, &survivor.public, &self.settings.key_options),
-                None => rest,
+            let was_present = rest != content;
+            match &survivor {
+                Some(survivor) if was_present => {
+                    with_key(&rest, &survivor.public, &self.settings.key_options)
+                }
+                Some(_) | None => rest,
             }
         };
         Ok(self

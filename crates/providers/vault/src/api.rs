@@ -367,10 +367,10 @@ impl VaultClient {
     ) -> Result<ParsedResponse, Fault> {
         let reply =
             self.http.send(self.request(method, api_path, body).bearer_auth(token.expose_secret())).await?;
-        let sent: Value = body
-            .filter(|_| !reply.status.is_success())
-            .and_then(|body| serde_json::from_str(body).ok())
-            .unwrap_or_default();
+        let sent: Value = match body {
+            Some(body) if !reply.status.is_success() => serde_json::from_str(body).unwrap_or_default(),
+            Some(_) | None => Value::Null,
+        };
         let values =
             sent["data"].as_object().into_iter().flat_map(|data| data.values().filter_map(Value::as_str));
         Ok(reply.redact_error(values.chain([token.expose_secret()])))

@@ -39,8 +39,10 @@ impl StoreLister for KvStore {
                 Err(fault) => entries.push((path, Some(fault))),
             }
         }
-        let last = entries.last().filter(|_| !pending.is_empty());
-        let next_cursor = last.map(|(path, _)| path.clone()).unwrap_or_default();
+        let next_cursor = match entries.last() {
+            Some((path, _)) if !pending.is_empty() => path.clone(),
+            Some(_) | None => String::new(),
+        };
         let reads: Vec<_> = entries.into_iter().map(|(path, fault)| self.read_entry(path, fault)).collect();
         let secrets: Vec<_> = stream::iter(reads).buffered(MAX_CONCURRENT_READS).try_collect().await?;
         Ok(SecretPage { secrets: secrets.into_iter().flatten().collect(), next_cursor })

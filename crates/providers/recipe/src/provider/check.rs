@@ -51,7 +51,9 @@ impl RecipeProvider {
             }
         }
         // The API can be reachable while the server is not. A password that was then changed could not be published.
-        if let Some(account) = accounts.first().filter(|_| self.via.is_some()) {
+        if self.via.is_some()
+            && let Some(account) = accounts.first()
+        {
             let login = Login::new(*account, Password::generate(&self.secret_policy));
             let tested = check_wrong_password_refused(self, &login).await;
             tested.map_err(|fault| fault.with_context("a new value could not be tested"))?;
@@ -71,8 +73,10 @@ impl RecipeProvider {
         requirements: Requirements<'_>,
     ) -> Result<Vec<PreflightIssue>, Fault> {
         let is_comparable = self.keys.origin == Origin::Generated && self.has(Verb::Describe);
-        let Some(Strategy::AlternatingUsers { usernames }) = requirements.strategy.filter(|_| is_comparable)
-        else {
+        if !is_comparable {
+            return Ok(Vec::new());
+        }
+        let Some(Strategy::AlternatingUsers { usernames }) = requirements.strategy else {
             return Ok(Vec::new());
         };
         let mut both = Vec::new();

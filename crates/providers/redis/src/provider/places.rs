@@ -29,15 +29,16 @@ impl Topology for RedisProvider {
         // While Revolve's own password is being replaced, there may be no login to list the servers with.
         let needs_session = servers.len() == 1 && login.principal != self.admin.principal;
         let probes = servers.iter().map(|server| async move {
-            let unlisted =
-                server.session().err().filter(|_| needs_session).or_else(|| server.discovery_fault());
+            let session_fault = if needs_session { server.session().err() } else { None };
+            let unlisted = session_fault.or_else(|| server.discovery_fault());
             let probe = match (self.connector.probe_server(server, login).await, unlisted) {
                 (Probe::Refused(_), Some(fault)) => Probe::Unknown(fault),
                 (probe, _) => probe,
             };
             let place = server.endpoint.to_string();
-            let Some(session) = server.session().ok().filter(|_| matches!(probe, Probe::Refused(_))) else {
-                return vec![(place, probe)];
+            let session = match server.session() {
+                Ok(session) if matches!(probe, Probe::Refused(_)) => session,
+                Ok(_) | Err(_) => return vec![(place, probe)],
             };
             match session.user_persistence().await {
                 Ok(UserPersistence::Unsafe(reason)) => {

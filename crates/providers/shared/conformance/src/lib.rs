@@ -203,7 +203,7 @@ impl ConformanceSuite<'_> {
     ) -> CheckResult {
         let is_described =
             find_target_kind(&self.target.provider).is_ok_and(|kind| kind.rights_comparison().is_described());
-        if let Some(value) = first_value.filter(|_| is_described) {
+        if is_described && let Some(value) = first_value {
             trial.identify(value.clone()).await?;
         }
         let provider = self.provider(self.access.as_ref())?;

@@ -467,9 +467,9 @@ impl<'a> TrialRotation<'a> {
         let (mut attempt, mut has_agreed, started) = (1, false, Instant::now());
         loop {
             if let StepSubject::Rotation(rotation) = &mut task.subject {
-                let elapsed_ms = u64::try_from(started.elapsed().as_millis()).ok();
-                rotation.waited =
-                    Span(elapsed_ms.filter(|_| self.awaits_delays && !has_agreed).unwrap_or(u64::MAX));
+                let elapsed_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+                let skips_delay = !self.awaits_delays || has_agreed;
+                rotation.waited = Span(if skips_delay { u64::MAX } else { elapsed_ms });
                 rotation.placeholder.clone_from(&self.placeholder);
                 rotation.recorded_principals.extend(self.placeholder_id().cloned());
             }

@@ -145,10 +145,9 @@ impl TeardownRequest<'_> {
     }
 
     pub fn users_to_drop(&self) -> impl Iterator<Item = &str> {
-        self.second_user
-            .filter(|_| self.drops_second_user)
-            .into_iter()
-            .chain(self.admin_user.filter(|_| !self.keeps_admin))
+        let second_user = if self.drops_second_user { self.second_user } else { None };
+        let admin_user = if self.keeps_admin { None } else { self.admin_user };
+        second_user.into_iter().chain(admin_user)
     }
 }
 

@@ -145,7 +145,10 @@ impl<'a> SecretDocument<'a> {
             self.logins().flat_map(|site| site.user_spans).map(|(index, _)| index).collect();
         let connections = self.values.iter().enumerate().filter_map(|(index, value)| {
             let connection = value.connection.as_ref()?;
-            let user = connection.user().filter(|_| connection.password().is_none())?;
+            if connection.password().is_some() {
+                return None;
+            }
+            let user = connection.user()?;
             let is_ours = sites.iter().any(|site| site.username.as_deref() == Some(user));
             (is_ours && !claimed.contains(&index) && is_scheme_of(&connection.scheme, engine))
                 .then(|| user_spans(index, connection))
@@ -187,7 +190,7 @@ impl<'a> SecretDocument<'a> {
             text(&HOST_ENDINGS).map(parse_host).or(url.map(|(_, url)| url.address())).unwrap_or_default();
         address.port = address.port.or_else(|| text(&["port"])?.parse().ok());
         let is_database = stem.is_some_and(|stem| strip_ending(stem, &DATABASE_ENDINGS).is_some());
-        let database = text(&DATABASE_ENDINGS).or_else(|| text(&["name"]).filter(|_| is_database));
+        let database = text(&DATABASE_ENDINGS).or_else(|| if is_database { text(&["name"]) } else { None });
         address.database = database.map(str::to_owned).or(address.database);
         let users = siblings(&USER_ENDINGS).filter(|(_, value)| !value.is_number);
         let mut users: Vec<_> = users.map(|(index, value)| (index, ValueSpan::plain(value.line()))).collect();

@@ -127,13 +127,11 @@ impl TrialRotation<'_> {
         let is_listed = key_name.is_some() || !is_same_user && shows_end;
         let principal = key_name.unwrap_or_else(|| old.login.principal.clone());
         let login = EndedLogin { credential: self.name.clone(), version: old.number, principal };
-        let Some(found) = self.find_revived(&login).await?.filter(|_| is_listed) else {
-            let outcome = self
-                .run_once(
-                    &self
-                        .task(Step::ProveRefused, StepSubject::Rotation(self.rotation(None, &[old.clone()]))),
-                )
-                .await;
+        let revived = self.find_revived(&login).await?;
+        let listed = if is_listed { revived } else { None };
+        let Some(found) = listed else {
+            let subject = StepSubject::Rotation(self.rotation(None, &[old.clone()]));
+            let outcome = self.run_once(&self.task(Step::ProveRefused, subject)).await;
             expect(
                 matches!(outcome, StepOutcome::StillLive { .. }) || has_status(&outcome, PlaceStatus::Works),
                 "a value that is back",

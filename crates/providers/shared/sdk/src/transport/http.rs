@@ -239,8 +239,10 @@ impl ParsedResponse {
     /// Where this response to a request for `url` redirects to, if it is a redirect.
     #[must_use]
     pub fn redirect_target(&self, url: &str) -> Option<String> {
-        let location =
-            self.location.as_ref().filter(|_| matches!(self.status.as_u16(), 301..=303 | 307 | 308))?;
+        if !matches!(self.status.as_u16(), 301..=303 | 307 | 308) {
+            return None;
+        }
+        let location = self.location.as_ref()?;
         Some(reqwest::Url::parse(url).ok()?.join(location).ok()?.into())
     }
 

@@ -64,7 +64,10 @@ impl Bundle {
     /// Describes where the secret's own address differs from the target's, and which of the two a rotation leaves
     /// there.
     pub fn address_notices(&self, stored: Option<&SecretString>) -> Vec<String> {
-        let stored = parse_json_object(stored.filter(|_| !self.is_in_place()));
+        if self.is_in_place() {
+            return Vec::new();
+        }
+        let stored = parse_json_object(stored);
         let (mut kept_descriptions, mut notices) = (Vec::new(), Vec::new());
         for (key, target_value) in self.target_address() {
             let (Some(stored_value), Some(target_value)) =
