@@ -67,22 +67,20 @@ impl SecretOwnership {
         let (fields, credential) = (parse_json_object(stored.data.as_ref()), bundle.credential.as_str());
         // A secret that keeps its shape may use this key for something else.
         let is_marked = !bundle.is_in_place() || fields.contains_key("version");
-        match fields.get("credential").and_then(Value::as_str).filter(|_| is_marked) {
-            Some(owner) if owner != credential && (self.has_secret)(owner, path) => {
-                Err(Fault::rejected(format!(
-                    "the secret is that of credential `{}`: name another `path`, or write `{credential}` into its key `credential` and set its `version` to 0 to take it over",
-                    owner.escape_debug()
-                )))
-            }
-            Some(_) | None => {
-                if let Some(data) = &stored.data {
-                    self.logins.check(data, bundle)?;
-                }
-                self.readers
-                    .as_ref()
-                    .map_or(Ok(()), |readers| readers.check(&self.logins.users, stored, bundle))
-            }
+        if is_marked
+            && let Some(owner) = fields.get("credential").and_then(Value::as_str)
+            && owner != credential
+            && (self.has_secret)(owner, path)
+        {
+            return Err(Fault::rejected(format!(
+                "the secret is that of credential `{}`: name another `path`, or write `{credential}` into its key `credential` and set its `version` to 0 to take it over",
+                owner.escape_debug()
+            )));
         }
+        if let Some(data) = &stored.data {
+            self.logins.check(data, bundle)?;
+        }
+        self.readers.as_ref().map_or(Ok(()), |readers| readers.check(&self.logins.users, stored, bundle))
     }
 }
 

@@ -71,7 +71,7 @@ pub struct RotationContext {
     /// The user of the previous version, even if its secret is destroyed. With alternating users, the other one is
     /// next.
     pub former_user: Option<String>,
-    /// The number the candidate gets; read by `Prepare`.
+    /// The number that the candidate gets. Once the candidate is recorded, this is the number after it.
     pub next_version: u32,
     /// The candidate, once prepared; `Install`, `Verify`, `Publish` need it.
     pub candidate: Option<OpenedVersion>,

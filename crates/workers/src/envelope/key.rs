@@ -74,8 +74,10 @@ impl PublicKey {
         let key_count = listing.lines().filter(|line| line.starts_with("pub:")).count();
         let first =
             listing.lines().find(|line| line.starts_with("fpr:")).and_then(|line| line.split(':').nth(9));
-        let fingerprint = first.filter(|_| key_count == 1).map(str::to_owned);
-        fingerprint.ok_or_else(|| invalid(format!("the file holds {key_count} keys: export one")))
+        match first {
+            Some(fingerprint) if key_count == 1 => Ok(fingerprint.to_owned()),
+            Some(_) | None => Err(invalid(format!("the file holds {key_count} keys: export one"))),
+        }
     }
 
     /// When `gpg` stops encrypting to it; `None` if it never does. Decryption works afterwards too.

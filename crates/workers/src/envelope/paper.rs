@@ -86,8 +86,8 @@ impl Page {
     /// Decodes the value in a part. If the part is incomplete, the error names the first missing line.
     pub(super) fn part<T: DeserializeOwned>(&self, part: u8) -> Result<T, EnvelopeError> {
         let (mut bytes, mut next) = (Zeroizing::new(Vec::new()), 1_u16);
-        while let Some(line) =
-            self.0.get(&part).and_then(|lines| lines.get(&next)).filter(|_| next < u16::MAX)
+        while next < u16::MAX
+            && let Some(line) = self.0.get(&part).and_then(|lines| lines.get(&next))
         {
             bytes.extend_from_slice(line);
             next += 1;

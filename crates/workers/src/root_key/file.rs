@@ -150,7 +150,9 @@ impl KeyWrapping {
         let mut params = self.params.clone();
         for param in description.params {
             let value = given.text(param.name).map_err(Fault::permanent)?;
-            if let Some(path) = value.filter(|_| param.param_type == ParamType::File) {
+            if param.param_type == ParamType::File
+                && let Some(path) = value
+            {
                 params.insert(param.name.to_owned(), dir.join(path).display().to_string());
             }
         }

@@ -53,9 +53,10 @@ pub async fn end_together(
 
 async fn end_each(tasks: &[StepTask], tools: &dyn StepTools) -> Result<Vec<StepOutcome>, Fault> {
     let logins: Vec<Vec<&Login>> = tasks.iter().map(|task| whole_users(task, tools)).collect();
-    let Some(first) = tasks.first().filter(|_| logins.iter().any(|of_task| !of_task.is_empty())) else {
+    if logins.iter().all(Vec::is_empty) {
         return Ok(vec![LEFT_OUT; tasks.len()]);
-    };
+    }
+    let first = &tasks[0];
     let provider = tools.provider(&first.target, first.access.as_ref())?;
     crash_point!("{}.before", first.step.as_str());
     #[cfg(debug_assertions)]

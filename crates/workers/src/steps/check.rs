@@ -153,7 +153,8 @@ async fn run_checks(check: &TargetCheck, tools: &dyn StepTools) -> Result<Vec<Pr
         return check_template(&*provider, template).await;
     }
     let recorded = check.recorded_rights.as_ref();
-    let inherited = rights::inherited(&check.target, check.login.as_ref(), recorded, &*provider).await;
+    let inherited =
+        rights::read_inherited_rights(&check.target, check.login.as_ref(), recorded, &*provider).await;
     let requirements = Requirements {
         inherited: inherited.as_ref().map_or(recorded, Option::as_ref),
         is_own_login: check.is_own_login,
@@ -168,7 +169,7 @@ async fn run_checks(check: &TargetCheck, tools: &dyn StepTools) -> Result<Vec<Pr
     match (&inherited, &check.strategy) {
         (Ok(inherited), Some(strategy)) => {
             let origin = tools.capabilities(&check.target)?.origin;
-            issues.extend(rights::check(check, strategy, origin, inherited.as_ref())?);
+            issues.extend(rights::find_rights_issue(check, strategy, origin, inherited.as_ref())?);
         }
         // The provider's own message has the cause and the fix.
         (Err(_), _) if fail_if_blocking(&issues).is_err() => {}
@@ -186,7 +187,9 @@ async fn run_checks(check: &TargetCheck, tools: &dyn StepTools) -> Result<Vec<Pr
             issues.extend(keys::check_unrecorded_keys(recorded, account, rules, &*provider).await?);
         }
     }
-    if let Some(login) = check.login.as_ref().filter(|_| !check.target.is_manual()) {
+    if let Some(login) = &check.login
+        && !check.target.is_manual()
+    {
         match provider.probe(login).await {
             Probe::Live => {}
             Probe::Admitted(reason) => issues.push(PreflightIssue::notice(format!(

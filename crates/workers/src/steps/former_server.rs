@@ -87,7 +87,10 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<For
         accepts_survivor(former, provider).await
     };
     // If the user stays in use, a server that refuses the old password has the new one, so it is not a former server.
-    if let Some(reason) = initial_refusal.filter(|_| survivor.is_some() || !former.can_administer) {
+    // Without the administrative secret, the refusal is all that can be established.
+    if let Some(reason) = initial_refusal
+        && (survivor.is_some() || !former.can_administer)
+    {
         return Ok(FormerRefusal { reason, control, untested: Vec::new() });
     }
     if !former.can_administer {
@@ -96,7 +99,8 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<For
             login.principal
         )));
     }
-    if let Some(survivor) = survivor.filter(|_| has_password_per_host(target, login, tools))
+    if let Some(survivor) = survivor
+        && has_password_per_host(target, login, tools)
         && probe_refusal(provider, survivor).await?.is_none()
     {
         return Err(Fault::rejected(format!(
@@ -105,8 +109,11 @@ async fn retire_login(former: &FormerLogin, tools: &dyn StepTools) -> Result<For
         )));
     }
     // Independent hosts would be given the survivor, which must not spread to a former file.
-    let working_survivor = match survivor.filter(|_| !tools.key_rules(target).has_independent_places) {
-        Some(survivor) if probe_refusal(provider, survivor).await?.is_none() => Some(survivor),
+    let may_use_survivor = !tools.key_rules(target).has_independent_places;
+    let working_survivor = match survivor {
+        Some(survivor) if may_use_survivor && probe_refusal(provider, survivor).await?.is_none() => {
+            Some(survivor)
+        }
         Some(_) | None => None,
     };
     let request = RetireRequest { login, survivor: working_survivor };
@@ -154,8 +161,12 @@ fn has_password_per_host(target: &Target, login: &Login, tools: &dyn StepTools) 
 }
 
 async fn accepts_survivor(former: &FormerLogin, provider: &dyn Provider) -> Option<RefusalControl> {
-    // The current value is sent only to a server that is trusted with the administrative secret.
-    let survivor = former.survivors.last().filter(|_| former.can_administer && !former.was_accepted)?;
+    // The current value is sent only to a server that is trusted with the administrative secret. A server that has
+    // accepted the old login needs no other control.
+    if !former.can_administer || former.was_accepted {
+        return None;
+    }
+    let survivor = former.survivors.last()?;
     provider.probe(survivor).await.is_accepted().then_some(RefusalControl::AcceptsCurrent)
 }
 

@@ -45,10 +45,8 @@ pub(super) async fn verify_installed(
     provider: &dyn Provider,
     note: String,
 ) -> Result<StepOutcome, Fault> {
-    let shared = tools
-        .tested_leases()
-        .zip(grant.accepted.as_ref())
-        .filter(|_| grant.id.is_lease() && tools.key_rules(&task.target).usable_after == Span(0));
+    let can_share_test = grant.id.is_lease() && tools.key_rules(&task.target).usable_after == Span(0);
+    let shared = if can_share_test { tools.tested_leases().zip(grant.accepted.as_ref()) } else { None };
     let Some((TestedLeases(tested), accepted)) = shared else {
         return verify(grant, login, provider, Some(note)).await;
     };

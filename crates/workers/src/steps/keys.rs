@@ -45,7 +45,8 @@ pub(super) async fn reserve(
         && proof.keeps_evidence;
     let has_room = listed.len() < rules.max_keys.unwrap_or(caps::MAX_LIST_ENTRIES);
     let issue = describe_unrecorded(listed, &rotation.recorded_principals, account, rules, provider);
-    if let Err(fault) = fail_if_blocking(issue.filter(|_| !(is_urgent && has_room)).as_slice()) {
+    let tolerates_foreign_keys = is_urgent && has_room;
+    if !tolerates_foreign_keys && let Err(fault) = fail_if_blocking(issue.as_slice()) {
         let change =
             format!("remove a deleted key from its list, which still has `{}`", foreign_keys.join("`, `"));
         return wait_for_delay(rotation, rules.refused_after, &change).ok_or(fault);
@@ -160,7 +161,7 @@ async fn check_inherited_rights(
     rotation: &RotationContext,
     provider: &dyn Provider,
 ) -> Result<Option<KeyRights>, Fault> {
-    let inherited = rights::of_predecessor(task, rotation, provider).await?;
+    let inherited = rights::read_predecessor_rights(task, rotation, provider).await?;
     let requirements = preflight_requirements(rotation);
     let checked = provider.preflight(Requirements { inherited: inherited.as_ref(), ..requirements }).await;
     let Err(fault) = checked else { return Ok(inherited) };

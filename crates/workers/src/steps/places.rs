@@ -67,7 +67,7 @@ pub(super) async fn verify(
     let verified = provider.verify(&version.login).await?;
     fail_if_a_place_rejects(rotation, rules, &verified.places)?;
     let mut notes = vec![verified.note];
-    match rights::compare(task, rotation, provider).await? {
+    match rights::compare_with_predecessor(task, rotation, provider).await? {
         ControlFlow::Continue(note) => notes.extend(note),
         ControlFlow::Break(unfinished) => return Ok(StepOutcome::Unfinished(unfinished)),
     }
@@ -75,7 +75,7 @@ pub(super) async fn verify(
     let lagging = places.iter().find(|(_, probe)| probe.is_lagging()).map(|(place, _)| place.clone());
     // Applications may read at any replica. Waiting for it costs nothing while the login in use still works.
     let has_overlap = rotation.current.is_some() && rotation.strategy.has_overlap();
-    if let Some(replica) = lagging.as_ref().filter(|_| has_overlap) {
+    if has_overlap && let Some(replica) = &lagging {
         return Err(replica_lag_fault(replica, version));
     }
     if let Some((place, probe)) = probe_for_consumers(&version.login, provider).await {

@@ -200,11 +200,11 @@ fn keep_pending_if_missed(
 ) -> PlaceObservation {
     let mut earlier = rotation.places.get(&version).into_iter().flatten();
     let missed = earlier.find(|it| it.place == observation.place && it.found == PlaceStatus::NotReached);
-    match missed.filter(|_| rules.has_independent_places && observation.found == PlaceStatus::Works) {
-        Some(missed) => {
+    match missed {
+        Some(missed) if rules.has_independent_places && observation.found == PlaceStatus::Works => {
             PlaceObservation { note: format!("it still logs in there: {}", missed.note), ..missed.clone() }
         }
-        None => observation,
+        Some(_) | None => observation,
     }
 }
 
@@ -218,7 +218,7 @@ pub(super) struct RefusalJudge<'a> {
 impl<'a> RefusalJudge<'a> {
     /// Runs the control.
     pub(super) async fn new(rotation: &'a RotationContext, rules: KeyRules, provider: &dyn Provider) -> Self {
-        let survivor = rotation.survivor.as_ref().filter(|_| !rotation.retiring.is_empty());
+        let survivor = if rotation.retiring.is_empty() { None } else { rotation.survivor.as_ref() };
         let probes =
             survivor.map(async |version| (&version.login, provider.probe_everywhere(&version.login).await));
         Self { rotation, rules, current: OptionFuture::from(probes).await }
@@ -226,7 +226,10 @@ impl<'a> RefusalJudge<'a> {
 
     /// Returns `None` unless the verification at a target's only place can serve as the control.
     fn from_verification(rotation: &'a RotationContext, rules: KeyRules) -> Option<Self> {
-        let survivor = rotation.survivor.as_ref().filter(|_| rules.has_one_password)?;
+        if !rules.has_one_password {
+            return None;
+        }
+        let survivor = rotation.survivor.as_ref()?;
         let accepted = &rotation.proof.evidence_of(survivor.number).accepted;
         let is_fresh = rotation.proof.now.since(*accepted.get("")?) <= FRESH_VERIFICATION;
         let is_same_user =
@@ -344,8 +347,8 @@ pub(super) fn accepted_before(
     place: &str,
     is_only_place: bool,
 ) -> Option<RefusalControl> {
-    let before = accepted.get(place).or_else(|| accepted.get("").filter(|_| is_only_place));
-    before.map(|at| RefusalControl::AcceptedBefore(*at))
+    let unnamed = if is_only_place { accepted.get("") } else { None };
+    accepted.get(place).or(unnamed).map(|at| RefusalControl::AcceptedBefore(*at))
 }
 
 /// Whether the version was retired before any test had accepted it, at a target where new values need time.

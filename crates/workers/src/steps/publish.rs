@@ -95,8 +95,10 @@ pub(super) async fn prepare_store(
     placement: &StorePlacement,
     call: impl Future<Output = Result<(), Fault>>,
 ) -> Result<(), Fault> {
-    let result = call_store(task, rotation, placement, call).await;
-    let Some(mut fault) = result.err().filter(|_| !is_urgent(rotation)) else { return Ok(()) };
+    let Err(mut fault) = call_store(task, rotation, placement, call).await else { return Ok(()) };
+    if is_urgent(rotation) {
+        return Ok(());
+    }
     if fault.class == FailureClass::RejectedByTarget {
         fault.class = FailureClass::Unreachable;
     }

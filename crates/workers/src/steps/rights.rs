@@ -1,5 +1,10 @@
-//! Makes sure that a new value can do what its predecessor could, and no more. A value inherits each aspect of its
-//! predecessor's rights, unless the target declares another.
+//! Makes sure that a new value can do what its predecessor could, and no more.
+//!
+//! Rights consist of named aspects, such as `scopes`. A new value inherits each aspect from its predecessor, unless the
+//! target declares it in the parameter of the same name. Any other change is unexpected.
+//!
+//! An unexpected change fails the rotation as long as consumers can stay on the predecessor. If they cannot, a value
+//! with other rights is better than none, so it is published and the difference becomes a finding.
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
@@ -40,8 +45,8 @@ pub async fn read_rights(
 /// Reports how the next value is going to differ from one with `rights`, because the target declares that.
 pub fn declared_change(target: &Target, rights: &KeyRights) -> Result<Option<PreflightIssue>, Fault> {
     let declared = declared_at(target)?;
-    let known = declared.0.keys().filter(|name| rights.0.contains_key(*name));
-    let changes: Vec<_> = known.filter_map(|name| difference(name, rights, &declared)).collect();
+    let changes: Vec<_> =
+        common_aspects(&declared, rights).filter_map(|name| difference(name, rights, &declared)).collect();
     Ok((!changes.is_empty()).then(|| {
         PreflightIssue::notice(format!(
             "the value in use differs from the target's declaration, which takes effect with the next rotation: {}",
@@ -51,116 +56,70 @@ pub fn declared_change(target: &Target, rights: &KeyRights) -> Result<Option<Pre
 }
 
 /// The rights that the next value inherits: those that `current` has now, or else the recorded ones.
-pub(super) async fn inherited(
+pub(super) async fn read_inherited_rights(
     target: &Target,
     current: Option<&Login>,
     recorded: Option<&KeyRights>,
     provider: &dyn Provider,
 ) -> Result<Option<KeyRights>, Fault> {
-    let live = match current.filter(|_| comparison_at(target).is_described()) {
-        Some(login) => describe(login, provider).await?,
-        None => None,
+    let live = match current {
+        Some(login) if comparison_at(target).is_described() => describe(login, provider).await?,
+        Some(_) | None => None,
     };
     Ok(live.or_else(|| recorded.cloned()))
 }
 
-pub(super) async fn of_predecessor(
+/// The rights that the candidate of a rotation inherits.
+pub(super) async fn read_predecessor_rights(
     task: &StepTask,
     rotation: &RotationContext,
     provider: &dyn Provider,
 ) -> Result<Option<KeyRights>, Fault> {
     let current = rotation.current.as_ref().map(|version| &version.login);
-    inherited(&task.target, current, rotation.proof.recorded_rights.as_ref(), provider).await
+    read_inherited_rights(&task.target, current, rotation.proof.recorded_rights.as_ref(), provider).await
 }
 
-/// Compares the candidate with its predecessor, and returns a note. A difference fails the step while the predecessor
-/// works. Once that has ended or is about to expire, a value that differs is better than none, and becomes a finding.
-pub(super) async fn compare(
+/// Compares the rights of the candidate with those of its predecessor. `Continue` holds a note for the step's outcome.
+/// `Break` makes the cluster record the difference as a finding, after which the step is repeated.
+pub(super) async fn compare_with_predecessor(
     task: &StepTask,
     rotation: &RotationContext,
     provider: &dyn Provider,
 ) -> Result<ControlFlow<UnfinishedStep, Option<String>>, Fault> {
-    let note = |text: String| Ok(ControlFlow::Continue(Some(text)));
-    let is_first =
-        rotation.next_version <= 2 && rotation.current.is_none() && rotation.proof.recorded_rights.is_none();
-    if !comparison_at(&task.target).is_described() || is_first {
+    if !comparison_at(&task.target).is_described() || is_first_version(rotation) {
         return Ok(ControlFlow::Continue(None));
     }
-    let can_stop =
-        rotation.current.is_some() && rotation.strategy.has_overlap() && !rotation.proof.is_about_to_expire;
+    let note = |text: String| Ok(ControlFlow::Continue(Some(text)));
+    let fallback = fallback_login(rotation);
     let (old, new) = match describe_both(task, rotation, provider).await {
         Ok(Some(both)) => both,
         Ok(None) => {
             return note("rights not compared: those of its predecessor are not known".to_owned());
         }
-        Err(fault) if can_stop => return Err(fault),
+        Err(fault) if fallback.is_some() => return Err(fault),
         Err(fault) => return note(format!("rights not compared: {fault}")),
     };
     let declared = declared_at(&task.target)?;
-    let (names, differences): (Vec<_>, Vec<_>) = unexpected_changes(&old, &new, &declared).unzip();
-    let differences = differences.join("; ");
-    if names.is_empty() {
-        let ignored = Vec::from_iter(differences_from(&declared, &new));
-        return note(if ignored.is_empty() {
-            "its rights are as expected".to_owned()
-        } else {
-            format!(
-                "it has the rights of its predecessor, which differ from the declared ones: {}",
-                ignored.join("; ")
-            )
-        });
+    let (aspects, differences): (Vec<_>, Vec<_>) = unexpected_changes(&old, &new, &declared).unzip();
+    if aspects.is_empty() {
+        return note(describe_expected_rights(&new, &declared));
     }
-    let can_stop = match rotation.current.as_ref().filter(|_| can_stop) {
-        Some(old) => !matches!(provider.probe(&old.login).await, Probe::Refused(_)),
-        None => false,
-    };
-    if !can_stop && rotation.proof.must_report_rights {
+    let differences = differences.join("; ");
+    // Consumers cannot stay on a predecessor that the target already refuses.
+    if let Some(login) = fallback
+        && !matches!(provider.probe(login).await, Probe::Refused(_))
+    {
+        return Err(unexpected_rights_fault(&task.target, &aspects, &differences));
+    }
+    if rotation.proof.must_report_rights {
         return Ok(ControlFlow::Break(UnfinishedStep::OtherRights { difference: differences }));
     }
-    if !can_stop {
-        return note(format!("it has other rights than expected: {differences}"));
-    }
-    let fault = Fault::permanent(format!("the new value has other rights than expected: {differences}"));
-    let params =
-        find_target_kind(&task.target.provider).map_err(Fault::permanent)?.description().params.iter();
-    let params = Vec::from_iter(params.map(|param| param.name).filter(|name| names.contains(name)));
-    let advice = format!("if that is intended, declare it in the target's `{}`", params.join("` and `"));
-    Err(if params.is_empty() { fault } else { fault.with_advice(&advice) })
+    note(format!("it has other rights than expected: {differences}"))
 }
 
-/// The rights of the predecessor and of the candidate, if both are known.
-async fn describe_both(
-    task: &StepTask,
-    rotation: &RotationContext,
-    provider: &dyn Provider,
-) -> Result<Option<(KeyRights, KeyRights)>, Fault> {
-    let (old, new) =
-        join(of_predecessor(task, rotation, provider), describe_new(&candidate(rotation)?.login, provider))
-            .await;
-    let Some(old) = old?.filter(|old| !old.0.is_empty()) else { return Ok(None) };
-    Ok(new?.map(|new| (old, new)))
-}
-
-/// The aspects in which `new` is neither like `old` nor as declared, each with its difference.
-fn unexpected_changes<'a>(
-    old: &'a KeyRights,
-    new: &'a KeyRights,
-    declared: &'a KeyRights,
-) -> impl Iterator<Item = (&'a str, String)> {
-    old.0.keys().filter_map(move |name| {
-        let change = difference(name, old, new)?;
-        let is_declared = declared.0.contains_key(name);
-        Some((name.as_str(), if is_declared { difference(name, declared, new)? } else { change }))
-    })
-}
-
-fn differences_from<'a>(declared: &'a KeyRights, actual: &'a KeyRights) -> impl Iterator<Item = String> {
-    let known = declared.0.keys().filter(|name| actual.0.contains_key(*name));
-    known.filter_map(move |name| difference(name, declared, actual))
-}
-
-/// What a check of a credential says about the rights of its next value.
-pub(super) fn check(
+/// What a check of a credential reports about the rights of its next value: a declared change, or why the rights
+/// cannot be compared.
+pub(super) fn find_rights_issue(
     check: &TargetCheck,
     strategy: &Strategy,
     origin: ValueOrigin,
@@ -188,28 +147,104 @@ pub(super) fn check(
     Ok(Some(PreflightIssue::notice(format!("rights not compared: {reason}"))))
 }
 
-/// A target may need a moment to show a new value, so only a worker that is too old gives `None`.
-async fn describe_new(login: &Login, provider: &dyn Provider) -> Result<Option<KeyRights>, Fault> {
-    let missing = || Fault::retryable("the target does not show the rights of the new value");
-    none_if_unknown(
-        provider
-            .inspector()
-            .describe_rights(login)
-            .await
-            .and_then(|found| found.ok_or_else(missing).map(Some)),
+/// Whether the candidate is the credential's first value, and so has no predecessor.
+fn is_first_version(rotation: &RotationContext) -> bool {
+    // The candidate is already recorded, so `next_version` is 2 while version 1 is verified.
+    rotation.next_version <= 2 && rotation.current.is_none() && rotation.proof.recorded_rights.is_none()
+}
+
+/// The login on which consumers can stay if the rotation fails. There is none if the candidate has overwritten it, or
+/// if it is about to expire.
+fn fallback_login(rotation: &RotationContext) -> Option<&Login> {
+    if !rotation.strategy.has_overlap() || rotation.proof.is_about_to_expire {
+        return None;
+    }
+    rotation.current.as_ref().map(|version| &version.login)
+}
+
+/// The rights of the predecessor and of the candidate, if both are known.
+async fn describe_both(
+    task: &StepTask,
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+) -> Result<Option<(KeyRights, KeyRights)>, Fault> {
+    let new_login = &candidate(rotation)?.login;
+    let (old, new) =
+        join(read_predecessor_rights(task, rotation, provider), describe_new(new_login, provider)).await;
+    let Some(old) = old?.filter(|old| !old.0.is_empty()) else { return Ok(None) };
+    Ok(new?.map(|new| (old, new)))
+}
+
+/// The aspects in which `new` is neither like `old` nor as declared, each with a description of its difference.
+fn unexpected_changes<'a>(
+    old: &'a KeyRights,
+    new: &'a KeyRights,
+    declared: &'a KeyRights,
+) -> impl Iterator<Item = (&'a str, String)> {
+    old.0.keys().filter_map(move |name| {
+        let from_old = difference(name, old, new)?;
+        let is_declared = declared.0.contains_key(name);
+        let unexpected = if is_declared { difference(name, declared, new)? } else { from_old };
+        Some((name.as_str(), unexpected))
+    })
+}
+
+/// The note for a candidate without unexpected changes. It may still have inherited an aspect in spite of a declaration.
+fn describe_expected_rights(new: &KeyRights, declared: &KeyRights) -> String {
+    let ignored: Vec<_> =
+        common_aspects(declared, new).filter_map(|name| difference(name, declared, new)).collect();
+    if ignored.is_empty() {
+        return "its rights are as expected".to_owned();
+    }
+    format!(
+        "it has the rights of its predecessor, which differ from the declared ones: {}",
+        ignored.join("; ")
     )
 }
 
+/// The fault for unexpected changes in `aspects`. Its advice names those that a parameter of the target can declare.
+fn unexpected_rights_fault(target: &Target, aspects: &[&str], differences: &str) -> Fault {
+    let all_params = match find_target_kind(&target.provider) {
+        Ok(kind) => kind.description().params,
+        Err(error) => return Fault::permanent(error),
+    };
+    let params: Vec<_> =
+        all_params.iter().map(|param| param.name).filter(|name| aspects.contains(name)).collect();
+    let fault = Fault::permanent(format!("the new value has other rights than expected: {differences}"));
+    if params.is_empty() {
+        return fault;
+    }
+    let advice = format!("if that is intended, declare it in the target's `{}`", params.join("` and `"));
+    fault.with_advice(&advice)
+}
+
+/// The names of the aspects that both have.
+fn common_aspects<'a>(first: &'a KeyRights, second: &'a KeyRights) -> impl Iterator<Item = &'a String> {
+    first.0.keys().filter(move |name| second.0.contains_key(*name))
+}
+
+/// Reads the rights of the candidate. A target may need a moment to show a new value, so missing rights are a retryable
+/// fault. Returns `None` only if the worker is too old to know the call.
+async fn describe_new(login: &Login, provider: &dyn Provider) -> Result<Option<KeyRights>, Fault> {
+    match provider.inspector().describe_rights(login).await {
+        Ok(None) => Err(Fault::retryable("the target does not show the rights of the new value")),
+        described => none_if_unknown(described),
+    }
+}
+
+/// Reads the rights of a value. Returns `None` if the target does not show them, or the worker is too old.
 async fn describe(login: &Login, provider: &dyn Provider) -> Result<Option<KeyRights>, Fault> {
     let described = none_if_unknown(provider.inspector().describe_rights(login).await);
     described
         .map_err(|fault| fault.with_context(&format!("failed to read the rights of `{}`", login.principal)))
 }
 
+/// How the target's kind compares rights.
 fn comparison_at(target: &Target) -> RightsComparison {
     find_target_kind(&target.provider).map(|kind| kind.rights_comparison()).unwrap_or_default()
 }
 
+/// The aspects that the target's parameters set for new values.
 fn declared_at(target: &Target) -> Result<KeyRights, Fault> {
     find_target_kind(&target.provider).map_err(Fault::permanent)?.declared_rights(target)
 }

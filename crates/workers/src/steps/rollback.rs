@@ -65,7 +65,9 @@ pub(super) async fn rollback(
         return Ok(waiting.unwrap_or_else(|| done("the target had not issued a value")));
     }
     let mut notes = restore(task, rotation, tools, candidate).await?;
-    if let Some(version) = current.filter(|_| rotation.is_reverting) {
+    if rotation.is_reverting
+        && let Some(version) = current
+    {
         let (previous, aborted) = (version.number, candidate.number);
         notes.push(format!(
             "version {previous} logs in; version {aborted} keeps working until its users have switched back"
@@ -96,9 +98,9 @@ async fn retire_candidate(
     } else {
         notes.push(provider.retire(&request).await?);
     }
-    if let Some(waiting) =
-        wait_for_delay(rotation, rules.usable_after, "know the aborted value, and delete it")
-            .filter(|_| may_be_ignored)
+    if may_be_ignored
+        && let Some(waiting) =
+            wait_for_delay(rotation, rules.usable_after, "know the aborted value, and delete it")
     {
         return Ok(waiting);
     }
@@ -262,8 +264,10 @@ async fn restore_target(
             }
         }
     }
-    Ok(wait_for_delay(rotation, rules.refused_after, "show whether it replaced the value")
-        .filter(|_| is_overwriting))
+    if !is_overwriting {
+        return Ok(None);
+    }
+    Ok(wait_for_delay(rotation, rules.refused_after, "show whether it replaced the value"))
 }
 
 async fn has_reached_target(

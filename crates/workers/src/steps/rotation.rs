@@ -115,7 +115,9 @@ fn prepare(
     }
     // Active Directory rejects a password that contains a part of the user's name, which may be in the prefix too.
     let mut policy = task.target.secrets.clone();
-    policy.findable.take_if(|_| contains_name_part(provider_sdk::findable::PREFIX, user));
+    if contains_name_part(provider_sdk::findable::PREFIX, user) {
+        policy.findable = None;
+    }
     let mut password = tools.generate_password(&policy);
     for _ in 0..MAX_PASSWORD_RETRIES {
         if contains_name_part(password.expose(), user) {

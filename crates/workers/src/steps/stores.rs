@@ -189,8 +189,11 @@ async fn check_store(
         }
         Err(fault) => return Err(fault),
     }
-    let Some(stored) = stored.filter(|_| !bundle.login.material.is_empty()) else {
-        return repair_values(published, placement, tools, store.as_ref(), repair_mode).await;
+    let stored = match stored {
+        Some(stored) if !bundle.login.material.is_empty() => stored,
+        Some(_) | None => {
+            return repair_values(published, placement, tools, store.as_ref(), repair_mode).await;
+        }
     };
     if published.ring.is_some() {
         return key_ring::repair_store(store.as_ref(), path, &stored, &bundle, repair_mode).await;
@@ -218,8 +221,11 @@ pub(super) async fn confirm_store(
 ) -> Result<StoreStatus, Fault> {
     let (store, path) = (tools.store(placement).await?, placement.path.as_str());
     let bundle = published.bundle(placement)?;
-    let Some(stored) = store.read(path).await?.filter(|_| !bundle.login.material.is_empty()) else {
-        return repair_values(published, placement, tools, store.as_ref(), repair_mode).await;
+    let stored = match store.read(path).await? {
+        Some(stored) if !bundle.login.material.is_empty() => stored,
+        Some(_) | None => {
+            return repair_values(published, placement, tools, store.as_ref(), repair_mode).await;
+        }
     };
     let writable = placement
         .claims

@@ -73,11 +73,10 @@ async fn find_new_use(
     rotation: &RotationContext,
     provider: &dyn Provider,
 ) -> Result<Option<(String, VersionObservation)>, Fault> {
-    let Some(new) =
-        rotation.survivor.as_ref().filter(|_| rotation.proof.keeps_evidence && !rotation.is_reverting)
-    else {
+    if !rotation.proof.keeps_evidence || rotation.is_reverting {
         return Ok(None);
-    };
+    }
+    let Some(new) = &rotation.survivor else { return Ok(None) };
     let (name, inspector, since) = (&new.login.principal, provider.inspector(), rotation.watched_since);
     if rotation.retiring.iter().any(|old| old.login.principal == *name) {
         return Ok(None);
@@ -148,7 +147,9 @@ pub(super) async fn find_old_use(
             LoginActivity::Active(client) => users.push(format!("`{name}`: {client}")),
         }
     }
-    if let Some(fault) = outage.filter(|_| users.is_empty()) {
+    if users.is_empty()
+        && let Some(fault) = outage
+    {
         return Ok(done(format!(
             "the servers that respond show no use of the old version; not checked: {fault}"
         )));

@@ -71,7 +71,7 @@ impl Fixture {
             next_version: 2,
             candidate: candidate.map(opened),
             current: None,
-            retiring: candidate.filter(|_| step == Step::Retire).map(opened).into_iter().collect(),
+            retiring: if step == Step::Retire { Vec::from_iter(candidate.map(opened)) } else { Vec::new() },
             survivor: None,
             placements: Vec::new(),
             install: workers::task::InstallProgress::Installed,

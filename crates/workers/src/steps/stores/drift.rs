@@ -46,11 +46,12 @@ pub(super) fn find_drift(
     }
     let login = Login::new(user, material);
     if is_same_login(&login, &bundle.login) {
-        let other = bundle.extra_keys.iter().find(|(key, value)| text(key) != value.expose_secret());
-        let describe = |(key, _)| format!("another value under `{key}`");
-        return other
-            .filter(|_| published.is_written)
-            .map(|key| StoreDrift { description: describe(key), kind: DriftKind::OwnedKeys });
+        if !published.is_written {
+            return None;
+        }
+        let (key, _) = bundle.extra_keys.iter().find(|(key, value)| text(key) != value.expose_secret())?;
+        let description = format!("another value under `{key}`");
+        return Some(StoreDrift { description, kind: DriftKind::OwnedKeys });
     }
     let description = format!("another login of `{}`", user.escape_debug());
     if published.former_logins.iter().any(|former| is_same_login(former, &login)) {
