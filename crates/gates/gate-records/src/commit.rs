@@ -247,10 +247,8 @@ impl ChainSnapshot {
         let uncommitted = number + 1..=self.last_number;
         for next_number in numbers.into_iter().filter(|number| uncommitted.contains(number)) {
             let (dir, id) = (self.dir.clone(), self.id.clone());
-            let cached = self
-                .summaries
-                .take_if(|_| next_number == self.last_number)
-                .map(|summaries| (self.hash.clone(), summaries));
+            let summaries = if next_number == self.last_number { self.summaries.take() } else { None };
+            let cached = summaries.map(|summaries| (self.hash.clone(), summaries));
             let Some(mut request) =
                 run_blocking(move || build_commit_request(&dir, &id, next_number, cached)).await?
             else {

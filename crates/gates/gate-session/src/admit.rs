@@ -235,7 +235,7 @@ impl PendingAdmission {
         let is_invalid_proof = error.refused().is_some_and(|refused| refused.code == "invalid_proof");
         let is_gate_failure =
             error.is_transient() || (matches!(error, Error::Unauthenticated(_)) && !is_invalid_proof);
-        if let Some(refused) = error.refused().filter(|_| !is_gate_failure) {
+        if !is_gate_failure && let Some(refused) = error.refused() {
             // This error can be returned before the proof is checked, and it names the gate's other leases.
             if refused.code == "not_leased" {
                 if self.gate.log_throttle.should_log(None, "not leased") {

@@ -193,8 +193,9 @@ impl TrackedCredential {
     /// its own value.
     pub fn end_unlisted_version(&self, generation: u64) {
         self.update_state(|state| {
-            let is_fresh = state.generation == generation;
-            if let Some(unlisted) = state.unlisted_version.take_if(|_| is_fresh) {
+            if state.generation == generation
+                && let Some(unlisted) = state.unlisted_version.take()
+            {
                 state.end_versions(|number| number == unlisted, &self.unlisted_refusal());
             }
         });
@@ -294,7 +295,9 @@ impl TrackedCredential {
                 ));
                 (state.is_up_to_date, state.has_attempted_fetch) =
                     (is_final && state.current.is_none(), true);
-                state.failure.take_if(|_| is_final);
+                if is_final {
+                    state.failure = None;
+                }
             }
         });
     }
@@ -340,7 +343,10 @@ impl TrackedCredential {
             for version in &state.earlier_versions {
                 let (name, number) = (&self.name, version.number);
                 let is_overdue = numbers.contains(&number) && !is_current(number);
-                let Some((count, _)) = version.holder_summary().filter(|_| is_overdue) else { continue };
+                if !is_overdue {
+                    continue;
+                }
+                let Some((count, _)) = version.holder_summary() else { continue };
                 let reason = self.ended_refusal(format!(
                     "version {number} of `{name}` was replaced, and `overlapMax` has passed"
                 ));

@@ -184,11 +184,14 @@ impl GateFeedFollower<'_> {
             self.gate.credentials.values().for_each(TrackedCredential::drop_unused_versions);
             // Waiting until the feed has caught up lets one call acknowledge everything replayed at startup.
             let is_caught_up = *self.is_caught_up.borrow();
-            let enforced = lock(&self.pending).next_enforced_range(self.gate).filter(|_| is_caught_up);
-            let Some(revisions) = enforced else {
-                self.report_failure().await;
-                drop(timeout(CHECK_INTERVAL, self.gate.progress.notified()).await);
-                continue;
+            let enforced = lock(&self.pending).next_enforced_range(self.gate);
+            let revisions = match enforced {
+                Some(revisions) if is_caught_up => revisions,
+                Some(_) | None => {
+                    self.report_failure().await;
+                    drop(timeout(CHECK_INTERVAL, self.gate.progress.notified()).await);
+                    continue;
+                }
             };
             let ranges = || [revisions.clone()];
             let outcome = match &self.instance {
@@ -270,7 +273,7 @@ impl PendingAcks {
             let is_due = now >= entry.warn_at;
             entry.conditions.retain(|(credential, condition)| {
                 let blocker = gate.credential(credential).describe_blocker(*condition);
-                if let Some(blocker) = blocker.as_ref().filter(|_| is_due) {
+                if is_due && let Some(blocker) = &blocker {
                     let revision = entry.revisions.end();
                     tracing::warn!(
                         credential,

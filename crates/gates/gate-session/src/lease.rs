@@ -74,8 +74,10 @@ async fn renew_until_expired(gate: &GateContext, lease: &str, expires_ms: &mut u
                 if problem.is_none() {
                     tracing::warn!(lease, %error, "failed to extend the lease");
                 }
-                let refused = error.refused().filter(|_| !error.is_transient());
-                problem = Some(refused.map_or_else(unreachable, |refused| refused.message.clone()));
+                problem = Some(match error.refused() {
+                    Some(refused) if !error.is_transient() => refused.message.clone(),
+                    Some(_) | None => unreachable(),
+                });
             }
             Err(_) => problem = problem.or_else(|| Some(unreachable())),
         }

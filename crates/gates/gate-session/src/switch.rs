@@ -42,7 +42,10 @@ pub(super) async fn switch_when_verified(
             if let Some(previous) = previous {
                 has_fallback = try_login(previous).await.is_ok();
             }
-            fallback = Some(previous.filter(|_| has_fallback).unwrap_or(&newest).clone());
+            fallback = match previous {
+                Some(previous) if has_fallback => Some(previous.clone()),
+                Some(_) | None => Some(newest.clone()),
+            };
         }
         if credential.failure_message().as_ref() != Some(&failure.message) {
             let outcome = if has_fallback { "the previous one stays in use" } else { "there is no other" };

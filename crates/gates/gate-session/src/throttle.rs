@@ -80,7 +80,8 @@ impl AdmissionThrottle {
             IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() >> 64 << 64).into()),
         });
         let has_room = self.refilled_at.len() < MAX_ENTRIES || self.refilled_at.contains_key(&network);
-        self.refilled_at.entry(network.filter(|_| has_room)).or_insert(now)
+        let key = if has_room { network } else { None };
+        self.refilled_at.entry(key).or_insert(now)
     }
 }
 

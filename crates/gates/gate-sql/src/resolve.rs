@@ -149,8 +149,8 @@ impl<'a> NameResolver<'a> {
         self.charge_steps(sources.len() + steps.sum::<usize>())?;
         if let (Some(name), column) = (&reference.source, &reference.column) {
             // A function in `FROM` without an alias is referenced by its own name.
-            if let Some(column) =
-                column.as_ref().filter(|_| sources.iter().any(|source| source.name.is_empty()))
+            if let Some(column) = column
+                && sources.iter().any(|source| source.name.is_empty())
             {
                 self.add_possible_call(column);
             }

@@ -22,7 +22,9 @@ impl SyntaxNode {
         let plain: Vec<&str> = tokens.iter().map(simplify_token).collect();
         let root = postgresql_cst_parser::parse(&plain.join(" ")).ok()?;
         let mut rest = tokens.iter();
-        Self::copy_tree(&root, &mut rest).filter(|_| rest.next().is_none())
+        let tree = Self::copy_tree(&root, &mut rest);
+        let has_all_tokens = rest.next().is_none();
+        if has_all_tokens { tree } else { None }
     }
 
     /// Copies the library's tree. The library shares subtrees by a short hash and has its own lexer, so each of its

@@ -88,9 +88,10 @@ impl OutlineBuilder {
         let mut arguments = node.tokens().skip_while(|token| token.kind != K::LParen).skip(1);
         let setting =
             arguments.next().filter(|token| token.kind == K::SCONST && token.value != STRING_PLACEHOLDER);
-        match setting.filter(|_| arguments.next().is_some_and(|token| token.kind == K::Comma)) {
-            Some(setting) => self.check_setting(setting.value.trim_matches('\''), None),
-            None => self.mark_opaque_if_untracked(
+        let is_whole_argument = arguments.next().is_some_and(|token| token.kind == K::Comma);
+        match setting {
+            Some(setting) if is_whole_argument => self.check_setting(setting.value.trim_matches('\''), None),
+            Some(_) | None => self.mark_opaque_if_untracked(
                 "it calls `set_config` without a plain string for the name of the setting",
             ),
         }

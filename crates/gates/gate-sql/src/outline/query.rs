@@ -116,7 +116,7 @@ impl OutlineBuilder {
                 }
                 K::select_with_parens | K::func_table | K::xmltable | K::json_table => {
                     let sees_neighbours = child.kind != K::select_with_parens || node.has_child(K::LATERAL_P);
-                    let outer = self.outline.scopes[scope].parent.filter(|_| !sees_neighbours);
+                    let outer = if sees_neighbours { None } else { self.outline.scopes[scope].parent };
                     self.visit(child, outer.unwrap_or(scope));
                     self.add_source(scope, name.unwrap_or_default(), self.outline.mentions.len());
                 }

@@ -106,7 +106,10 @@ impl CallerSettings {
 
     /// Returns the response if this is a request for the OAuth metadata.
     pub(super) fn metadata_response<B>(&self, request: &Request<B>) -> Option<Response<HttpBody>> {
-        let oauth = self.oauth.as_ref().filter(|_| request.method() == Method::GET)?;
+        if request.method() != Method::GET {
+            return None;
+        }
+        let oauth = self.oauth.as_ref()?;
         let rest = request.uri().path().strip_prefix(METADATA_PATH)?;
         if !rest.is_empty() && rest != oauth.origin_and_path().1 {
             return None;
@@ -127,9 +130,10 @@ impl CallerSettings {
     /// Checks the audience and scopes of a JWT. The cluster verifies the signature afterwards. Tokens issued by the
     /// cluster have neither and are skipped. An error includes its OAuth error code.
     pub(super) fn check_token(&self, token: &str) -> Result<(), (Refusal, &'static str)> {
-        let Some(oauth) = self.oauth.as_ref().filter(|_| !token.starts_with(CLUSTER_TOKEN_PREFIX)) else {
+        let Some(oauth) = &self.oauth else { return Ok(()) };
+        if token.starts_with(CLUSTER_TOKEN_PREFIX) {
             return Ok(());
-        };
+        }
         let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1).unwrap_or_default()).unwrap_or_default();
         let claims: Value = serde_json::from_slice(&payload).unwrap_or_default();
         let claim_values = |name: &str| {

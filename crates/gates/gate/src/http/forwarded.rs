@@ -100,10 +100,12 @@ pub(super) fn headers_for_caller(headers: &HeaderMap, mask: &SecretMask) -> Resu
             "have the upstream use `Content-Encoding`",
         ));
     }
-    let length =
-        headers.get(header::CONTENT_LENGTH).filter(|_| !headers.contains_key(header::TRANSFER_ENCODING));
     let mut forwarded = HeaderMap::new();
-    forwarded.extend(length.map(|length| (header::CONTENT_LENGTH, length.clone())));
+    if !headers.contains_key(header::TRANSFER_ENCODING)
+        && let Some(length) = headers.get(header::CONTENT_LENGTH)
+    {
+        forwarded.insert(header::CONTENT_LENGTH, length.clone());
+    }
     for (name, value) in end_to_end_headers(headers) {
         if name != header::ALT_SVC
             && !mask.matches_ignoring_case(name.as_str())

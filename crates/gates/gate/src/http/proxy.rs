@@ -185,13 +185,13 @@ impl HttpProxy {
         forwarded::check_supported(&parts.method, &parts.headers)?;
         let path = exchange.authorize()?;
         let target = parts.uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
-        let target = target.parse().ok().filter(|_| path.starts_with('/')).ok_or_else(|| {
-            Refusal::new(
-                RefusalCause::Malformed,
-                "the path does not begin with a slash, or the query is too long",
-                "",
-            )
-        })?;
+        let target = match target.parse() {
+            Ok(target) if path.starts_with('/') => target,
+            Ok(_) | Err(_) => {
+                let message = "the path does not begin with a slash, or the query is too long";
+                return Err(Refusal::new(RefusalCause::Malformed, message, ""));
+            }
+        };
         let mut headers = forwarded::headers_for_upstream(&parts.headers, &self.headers);
         coding::restrict_accept_encoding(&mut headers, self.must_be_masked);
         let mut range = None;

@@ -69,7 +69,7 @@ impl HttpExchange {
         Self {
             method: method.to_string(),
             path: uri.path().to_owned(),
-            query: uri.query().filter(|_| record_literals).map(str::to_owned),
+            query: if record_literals { uri.query().map(str::to_owned) } else { None },
             ambiguity: forwarded::check_unambiguous(method, uri.query().unwrap_or_default(), headers).err(),
             allow_encoded_slashes,
             outcome: None,

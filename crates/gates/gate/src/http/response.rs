@@ -55,7 +55,8 @@ impl ResponseRules<'_> {
             .filter(|coding| !is_partial || *coding == ContentCoding::Identity);
         let has_links = !is_partial && is_json(&headers) && !is_file(&headers);
         let is_inspected = has_links || self.has_byte_limit || !self.mask.is_empty();
-        let transfer = match coding.filter(|_| is_inspected) {
+        let inspected_coding = if is_inspected { coding } else { None };
+        let transfer = match inspected_coding {
             _ if body.is_end_stream() || status != head.status => BodyTransfer::Empty,
             None if self.must_be_masked => {
                 let message = "the upstream's response is compressed in a way that the gate cannot mask";

@@ -75,8 +75,8 @@ fn approver_from_response(response: AskApprovalResponse, rule: &str) -> Result<S
 }
 
 fn request_error_to_refusal(error: &revolve_client::Error, rule: &str) -> Refusal {
-    match error.refused().filter(|_| !error.is_transient()) {
-        Some(refused) => {
+    match error.refused() {
+        Some(refused) if !error.is_transient() => {
             let cause = if refused.code == "too_many_approvals" {
                 RefusalCause::LimitExceeded
             } else {
@@ -88,7 +88,7 @@ fn request_error_to_refusal(error: &revolve_client::Error, rule: &str) -> Refusa
                 &refused.remedy,
             )
         }
-        None => {
+        Some(_) | None => {
             // The error names the cluster's nodes, so it is logged but not shown to the caller.
             tracing::warn!(%error, "failed to request an approval from the cluster");
             Refusal::new(

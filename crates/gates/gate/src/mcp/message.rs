@@ -133,7 +133,8 @@ impl PartialEq for RequestId {
 impl InvalidMessageError {
     /// Builds the error response for the sender.
     pub fn into_response(self) -> McpMessage {
-        McpMessage::error(&self.error, self.id.filter(|_| self.has_method))
+        let request_id = if self.has_method { self.id } else { None };
+        McpMessage::error(&self.error, request_id)
     }
 }
 
@@ -170,7 +171,10 @@ impl Invocation {
 
     /// Returns the protocol version if the request uses a version without sessions.
     pub fn stateless_version(&self) -> Option<&str> {
-        self.meta(VERSION)?.as_str().filter(|_| self.method != INITIALIZE)
+        if self.method == INITIALIZE {
+            return None;
+        }
+        self.meta(VERSION)?.as_str()
     }
 
     /// Whether this announces a list change or acknowledges a subscription. Neither carries any of the server's data.

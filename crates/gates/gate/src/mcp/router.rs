@@ -112,7 +112,10 @@ impl MessageRouter {
                 let problem =
                     format!("the gate cannot read what the server has sent: {}", parse_error.error.message);
                 self.warn_dropped("unreadable", &problem);
-                let Some(id) = parse_error.id.filter(|_| !parse_error.has_method) else { return false };
+                if parse_error.has_method {
+                    return false;
+                }
+                let Some(id) = parse_error.id else { return false };
                 message::error_response(Some(id), ErrorCode::INTERNAL_ERROR, problem)
             }
         };

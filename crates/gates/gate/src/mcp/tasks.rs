@@ -47,7 +47,10 @@ impl ServerTasks {
 
     /// Returns the call that started the task to which `request` refers.
     pub fn originating_call(&self, request: &Invocation) -> Option<AuthorizedCall> {
-        let id = request.str_param("taskId").filter(|_| TASK_METHODS.contains(&request.method.as_str()))?;
+        if !TASK_METHODS.contains(&request.method.as_str()) {
+            return None;
+        }
+        let id = request.str_param("taskId")?;
         self.0.iter().find(|task| task.id == id).map(|task| task.call.clone())
     }
 }

@@ -106,7 +106,9 @@ impl RelayGuard for DatabaseSession {
         let backends = lock(&self.shared.backends);
         let mut found =
             backends.iter().filter(|(_, backend)| backend.is_known_as(process_id, self.session.caller()));
-        found.next().filter(|_| found.next().is_none())?.0.first_chunk().copied()
+        let (key, _) = found.next()?;
+        let is_ambiguous = found.next().is_some();
+        if is_ambiguous { None } else { key.first_chunk().copied() }
     }
 
     fn record(&self, call: GateCall) {

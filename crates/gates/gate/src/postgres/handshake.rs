@@ -178,14 +178,15 @@ async fn authenticate_caller(
         Some((username, keys)) => {
             // A listener with a certificate only accepts TLS connections.
             let binding = shared.handle.channel_binding();
-            let server_final = run_scram(peer, keys, binding.as_deref().map(Vec::as_slice))
-                .await?
-                .filter(|_| *username == startup.user);
-            server_final
-                .map(|server_final| {
-                    peer.output.put_message(b'R', &[&12_u32.to_be_bytes(), server_final.as_bytes()])
-                })
-                .map(|()| CallerProof::Password)
+            let server_final = run_scram(peer, keys, binding.as_deref().map(Vec::as_slice)).await?;
+            if let Some(server_final) = server_final
+                && *username == startup.user
+            {
+                peer.output.put_message(b'R', &[&12_u32.to_be_bytes(), server_final.as_bytes()]);
+                Some(CallerProof::Password)
+            } else {
+                None
+            }
         }
         None if !certificates.is_empty() => Some(CallerProof::Certificate(certificates)),
         None => {

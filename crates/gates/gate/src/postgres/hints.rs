@@ -144,7 +144,7 @@ fn declared_name(text: &[u8]) -> Option<PreparedName> {
     let (verb, name) = (words.next()?, words.next()?);
     let is_plain = name.is_ascii() && name.iter().all(|byte| is_word_byte(*byte) || b"\"$".contains(byte));
     let creates_name = verb.eq_ignore_ascii_case(b"declare") || verb.eq_ignore_ascii_case(b"prepare");
-    parse_identifier(name).filter(|_| creates_name && is_plain && !text.contains(&b';'))
+    if creates_name && is_plain && !text.contains(&b';') { parse_identifier(name) } else { None }
 }
 
 /// Returns the one statement in `source` that prepares `statement`, or `None` if that is ambiguous.
@@ -157,7 +157,9 @@ pub(super) fn find_prepare<'a>(source: &'a [u8], statement: &[u8]) -> Option<&'a
     // The meaning of a backslash depends on the settings at the time, so such a text is not split.
     let statements = if source.contains(&b'\\') { vec![source] } else { split_statements(source) };
     let mut found = statements.into_iter().filter(prepares);
-    found.next().filter(|_| found.next().is_none())
+    let first = found.next();
+    let is_ambiguous = found.next().is_some();
+    if is_ambiguous { None } else { first }
 }
 
 /// Returns the query that follows `AS` in a `PREPARE`.

@@ -360,7 +360,8 @@ impl ProxyConnection {
         let reason = error.as_ref().map_or("the caller has left", |error| &error.message);
         tracing::debug!(task = relay.guard.session.caller().task, why = reason, "closing a connection");
         relay.record_cut(reason);
-        let error = error.filter(|_| relay.is_between_responses() && !relay.has_failed);
+        let can_send_error = relay.is_between_responses() && !relay.has_failed;
+        let error = if can_send_error { error } else { None };
         let close = async {
             if is_running {
                 // PgBouncer only finds the query while the connection is open. The second cancel is for the next query

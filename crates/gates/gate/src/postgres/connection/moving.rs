@@ -83,7 +83,8 @@ impl ProxyConnection {
         self.relay.pause = PauseRequest::No;
         let (shared, session) = (Arc::clone(&self.relay.guard.shared), self.relay.guard.session.clone());
         let is_between_responses = self.relay.is_between_responses() && self.upstream.peer.input.is_empty();
-        let Some(_permit) = shared.move_permits.try_acquire().ok().filter(|_| is_between_responses) else {
+        let permit = if is_between_responses { shared.move_permits.try_acquire().ok() } else { None };
+        let Some(_permit) = permit else {
             self.login_events.push(delayed_event(BUSY_RETRY_DELAY, ConnectionEvent::MoveDue));
             return Ok(());
         };
@@ -103,12 +104,10 @@ impl ProxyConnection {
     /// Reconnects if the upstream terminated a session that was unused since its move, and otherwise returns `loss`. A
     /// single-user rotation ends by terminating all of the user's sessions, including those that just moved.
     pub(super) async fn reconnect(&mut self, loss: CloseReason) -> Result<(), CloseReason> {
-        let snapshot = self
-            .moves
-            .last_snapshot
-            .take()
-            .filter(|_| self.relay.upstream_status == UpstreamStatus::Terminated)
-            .ok_or(loss)?;
+        let snapshot = match self.moves.last_snapshot.take() {
+            Some(snapshot) if self.relay.upstream_status == UpstreamStatus::Terminated => snapshot,
+            Some(_) | None => return Err(loss),
+        };
         let session = self.relay.guard.session.clone();
         self.backend.begin_move();
         tokio::select! {

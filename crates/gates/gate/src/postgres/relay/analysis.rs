@@ -114,8 +114,9 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         };
         let hints =
             if is_whole { SqlHints::scan(text, &mut self.custom_settings) } else { SqlHints::UNSCANNED };
-        if let Some(statement) =
-            statement.as_ref().filter(|_| is_short && !LexingState::depends_on_settings(text))
+        if is_short
+            && let Some(statement) = &statement
+            && !LexingState::depends_on_settings(text)
         {
             self.recent.add(statement, hints);
         }

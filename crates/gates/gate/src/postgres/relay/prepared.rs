@@ -91,7 +91,7 @@ impl PreparedStatement {
     pub(super) fn standard_text(&self) -> Option<&str> {
         let is_standard =
             !self.parse.is_empty() && self.text_settings.is_none_or(|settings| settings.is_standard());
-        str::from_utf8(self.text()).ok().filter(|_| is_standard)
+        if is_standard { str::from_utf8(self.text()).ok() } else { None }
     }
 
     /// Its text and parameter types.
@@ -129,7 +129,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         let is_untracked =
             prepared.is_some() && !self.checks_policies() && self.check_statement_limit(name).is_err();
         self.has_untracked_names |= is_untracked;
-        let prepared = prepared.filter(|_| !is_untracked);
+        let prepared = if is_untracked { None } else { prepared };
         self.statement_bytes += prepared.as_ref().map_or(0, |prepared| prepared.parse.len());
         self.statement_bytes -= self.statements.set(name, prepared).map_or(0, |old| old.parse.len());
     }
@@ -138,7 +138,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         let is_untracked =
             portal.is_some() && !self.checks_policies() && self.check_portal_limit(name).is_err();
         self.has_untracked_names |= is_untracked;
-        self.portals.set(name, portal.filter(|_| !is_untracked));
+        self.portals.set(name, if is_untracked { None } else { portal });
     }
 
     pub(super) fn forget_named_statements(&mut self) {

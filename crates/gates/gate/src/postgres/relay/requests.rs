@@ -228,9 +228,13 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         self.check_commit(None)?;
         let request = self.start_request(statement, &hints, literals, signal)?;
         self.expect_response(PendingResponse::Query(request), BatchState::Closed);
-        let Some(call) = call.filter(|_| signal.is_some()) else { return Ok(()) };
-        output.put_message(b'Q', &[&call.substitute(), &[0]]);
-        Err(UnsentMessage::Dropped)
+        if signal.is_some()
+            && let Some(call) = call
+        {
+            output.put_message(b'Q', &[&call.substitute(), &[0]]);
+            return Err(UnsentMessage::Dropped);
+        }
+        Ok(())
     }
 
     fn handle_function_call(&mut self, mut body: FieldReader<'_>) -> Result<(), UnsentMessage> {
@@ -278,7 +282,9 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         if own_signal.is_some() && self.is_running() {
             return Err(UnsentMessage::Deferred);
         }
-        if let Some(statement) = statement.as_ref().filter(|_| self.checks_policies()) {
+        if self.checks_policies()
+            && let Some(statement) = &statement
+        {
             self.check_commit(Some((self.latest_analysis(statement), hints)))?;
         }
         let number = self.last_message_number + 1;

@@ -33,16 +33,13 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         let name = self.read_name(&mut fields)?;
         let text = read_sql_text(fields, is_whole)?;
         let (statement, hints) = self.analyze_text(text, is_whole, output)?;
-        if let Some(statement) = statement.as_ref().filter(|_| self.checks_policies()) {
-            self.guard.authorize(statement).and_then(|()| self.check_statement_limit(&name)).map_err(
-                |refusal| {
-                    UnsentMessage::refused(
-                        refusal,
-                        Some(statement),
-                        self.keeps_literals.then(|| text_with_literals(text)),
-                    )
-                },
-            )?;
+        if self.checks_policies()
+            && let Some(statement) = &statement
+            && let Err(refusal) =
+                self.guard.authorize(statement).and_then(|()| self.check_statement_limit(&name))
+        {
+            let literals = self.keeps_literals.then(|| text_with_literals(text));
+            return Err(UnsentMessage::refused(refusal, Some(statement), literals));
         }
         self.is_holding_requests |= body.0.len() > MAX_PIPELINED_PARSE_BYTES;
         let prepared = Arc::new(PreparedStatement {
