@@ -196,7 +196,10 @@ impl AdoptedApplication {
     /// The cluster accepts neither an empty list nor a name that has no credential.
     #[must_use]
     pub fn updated_consumer(&self) -> Option<v1::Resource> {
-        let mut resource = self.declared.clone().filter(|_| self.has_logins())?;
+        if !self.has_logins() {
+            return None;
+        }
+        let mut resource = self.declared.clone()?;
         if let Some(Message::Consumer(consumer)) = &mut resource.kind {
             consumer.subscription.get_or_insert_default().credentials =
                 self.logins.iter().map(|login| login.credential.clone()).collect();

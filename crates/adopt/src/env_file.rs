@@ -68,16 +68,21 @@ fn expand(text: &str, variables: &BTreeMap<String, String>) -> String {
     let mut parts = text.split("${");
     let mut expanded = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let filled = part.split_once('}').filter(|_| expanded.len() < MAX_VALUE_BYTES).and_then(
-            |(reference, rest)| {
-                let (name, default) =
-                    reference.split_once(":-").map_or((reference, None), |(name, text)| (name, Some(text)));
-                let value =
-                    variables.get(name).map(String::as_str).filter(|value| value.len() < MAX_VALUE_BYTES);
-                Some([value.or(default)?, rest])
-            },
-        );
-        expanded.extend(filled.unwrap_or(["${", part]));
+        if expanded.len() < MAX_VALUE_BYTES
+            && let Some((reference, rest)) = part.split_once('}')
+            && let Some(value) = resolve_reference(reference, variables)
+        {
+            expanded.extend([value, rest]);
+        } else {
+            expanded.extend(["${", part]);
+        }
     }
     expanded
+}
+
+/// Returns the value of `NAME` or `NAME:-default`. A variable that is too long counts as unset.
+fn resolve_reference<'a>(reference: &'a str, variables: &'a BTreeMap<String, String>) -> Option<&'a str> {
+    let (name, default) =
+        reference.split_once(":-").map_or((reference, None), |(name, text)| (name, Some(text)));
+    variables.get(name).map(String::as_str).filter(|value| value.len() < MAX_VALUE_BYTES).or(default)
 }

@@ -318,9 +318,9 @@ impl Adoption {
 
     /// Inspects the server again, after someone else has run the statements.
     pub async fn inspect_again(&self, existing: &[v1::Resource], now: Time) -> Result<Self, AdoptError> {
-        let planned_admin =
-            self.planned_admin().or_else(|| self.request.admin.clone().filter(|_| self.is_admin_new));
-        let admin = self.request.admin.clone().filter(|_| !self.is_admin_new);
+        let requested = self.request.admin.clone();
+        let (admin, new_admin) = if self.is_admin_new { (None, requested) } else { (requested, None) };
+        let planned_admin = self.planned_admin().or(new_admin);
         Self::inspect(AdoptRequest { admin, planned_admin, ..self.request.clone() }, existing, now).await
     }
 
@@ -415,6 +415,7 @@ impl Adoption {
         });
         let reused_database =
             reused.and_then(|target| url.kind.address(target).ok()).map(|address| address.database);
+        let has_other_database = reused_database.is_some_and(|other| other != url.database);
         yaml::Declarations {
             name: &self.name,
             application: &self.application,
@@ -425,10 +426,7 @@ impl Adoption {
                 true => Some(undo::CREATED_TARGET_AND_ADMIN),
                 false => Some(undo::CREATED_TARGET),
             },
-            database: url
-                .database
-                .as_deref()
-                .filter(|_| reused_database.is_some_and(|other| other != url.database)),
+            database: if has_other_database { url.database.as_deref() } else { None },
             strategy: &Strategy::AlternatingUsers {
                 usernames: [url.user.clone(), self.setup.second_user.clone()],
             },

@@ -161,12 +161,13 @@ impl LoginUrl {
         }
         let conventions = adoptable.conventions();
         let user = parsed.user().or(conventions.default_user).ok_or(LoginUrlError::NoUser)?.to_owned();
+        let named_database = if conventions.is_path_database { parsed.database.clone() } else { None };
         let default_database = conventions.is_user_default_database.then(|| user.clone());
         Ok(Self {
             user,
             password: parsed.password().map(Into::into),
             host: parsed.address().host.unwrap_or_default(),
-            database: parsed.database.clone().filter(|_| conventions.is_path_database).or(default_database),
+            database: named_database.or(default_database),
             kind,
             adoptable,
             text: text.into(),
@@ -367,7 +368,7 @@ impl LoginUrl {
         let secrets = parsed.options.iter().filter(|(name, _)| is_secret_option(name));
         edits.extend(secrets.map(|(_, span)| (span.range.clone(), OTHER_SECRET.to_owned())));
         // The driver's default database would change with the user.
-        let database = self.database.as_deref().filter(|_| parsed.database.is_none());
+        let database = if parsed.database.is_none() { self.database.as_deref() } else { None };
         let mut end = String::new();
         match (parsed.syntax, database) {
             (_, None) => {}

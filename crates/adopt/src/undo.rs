@@ -104,7 +104,7 @@ impl UndoPlan {
             adoptable: find_target_kind(&message.provider).ok().and_then(|kind| kind.adoptable()),
             is_second_user_ours: is_identity_ours && untouched.is_none(),
             second_user: credential.usernames.get(1).cloned(),
-            created_admin: message.params.get("admin_user").filter(|_| has_created_admin).cloned(),
+            created_admin: if has_created_admin { message.params.get("admin_user").cloned() } else { None },
             keeps_admin: reason_to_keep.is_some(),
             unused_databases,
         })
@@ -119,7 +119,10 @@ impl UndoPlan {
     #[must_use]
     pub fn default_superuser(&self) -> Option<&'static str> {
         let has_users = self.second_user.is_some() || self.created_admin.is_some();
-        Some(self.adoptable.filter(|_| has_users)?.conventions().superuser)
+        if !has_users {
+            return None;
+        }
+        Some(self.adoptable?.conventions().superuser)
     }
 
     /// Whether a version of this user has to be replaced before the application is back on its own user.

@@ -86,13 +86,12 @@ impl SignalStreams {
     fn new() -> io::Result<Self> {
         let listen =
             |signal: Signal| Ok((signal, tokio::signal::unix::signal(SignalKind::from_raw(signal as i32))?));
-        FORWARDED_SIGNALS
-            .into_iter()
-            .chain(JOB_CONTROL_SIGNALS.into_iter().filter(|_| !has_terminal()))
-            .chain([Signal::SIGCHLD])
-            .map(listen)
-            .collect::<io::Result<_>>()
-            .map(Self)
+        let mut signals = FORWARDED_SIGNALS.to_vec();
+        if !has_terminal() {
+            signals.extend(JOB_CONTROL_SIGNALS);
+        }
+        signals.push(Signal::SIGCHLD);
+        signals.into_iter().map(listen).collect::<io::Result<_>>().map(Self)
     }
 
     async fn next(&mut self) -> Signal {
@@ -221,8 +220,11 @@ impl<'a> ChildSupervisor<'a> {
         }
         let kill_after = self.program.kill_after.unwrap_or(DEFAULT_KILL_AFTER);
         // The time that the first process took to shut down counts too.
-        let deadline = self.shutdown_deadline.filter(|_| self.shutdown_signal == Some(Signal::SIGTERM));
-        if self.wait_for_exit(deadline.unwrap_or(Instant::now() + kill_after), Signal::SIGTERM).await? {
+        let deadline = match self.shutdown_deadline {
+            Some(deadline) if self.shutdown_signal == Some(Signal::SIGTERM) => deadline,
+            Some(_) | None => Instant::now() + kill_after,
+        };
+        if self.wait_for_exit(deadline, Signal::SIGTERM).await? {
             return Ok(());
         }
         warn_of_kill(kill_after);
@@ -247,7 +249,7 @@ impl<'a> ChildSupervisor<'a> {
             command.process_group(0);
         }
         let child = command.spawn().map_err(|error| AgentError::Spawn { program: program.clone(), error })?;
-        processes.own_group = pid_of(&child).filter(|_| has_own_group);
+        processes.own_group = if has_own_group { pid_of(&child) } else { None };
         self.processes = Some(processes);
         self.child = Some(child);
         self.has_started.store(true, Ordering::Relaxed);
@@ -277,15 +279,14 @@ impl<'a> ChildSupervisor<'a> {
     /// Handles a program that is still running at the shutdown deadline.
     fn handle_shutdown_timeout(&mut self) {
         self.shutdown_deadline = None;
-        match self.program.kill_after.filter(|_| !self.shutdown_signal.is_some_and(is_from_terminal)) {
-            Some(kill_after) => {
-                warn_of_kill(kill_after);
-                self.signal_all(Signal::SIGKILL);
-            }
-            None => {
-                self.shutdown_signal = None;
-                self.is_stopping.send_replace(false);
-            }
+        if let Some(kill_after) = self.program.kill_after
+            && !self.shutdown_signal.is_some_and(is_from_terminal)
+        {
+            warn_of_kill(kill_after);
+            self.signal_all(Signal::SIGKILL);
+        } else {
+            self.shutdown_signal = None;
+            self.is_stopping.send_replace(false);
         }
     }
 

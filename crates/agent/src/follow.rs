@@ -133,7 +133,7 @@ impl<H: ValueSink> FeedFollower<H> {
                 continue;
             }
             if !self.sink.is_serving() {
-                let consumer = self.options.consumer.as_deref().filter(|_| !self.has_watched);
+                let consumer = if self.has_watched { None } else { self.options.consumer.as_deref() };
                 return Err(explain_token_error(error, consumer));
             }
             // A connection that has worked outlives the token or certificate that it began with, which has been renewed
@@ -162,7 +162,7 @@ impl<H: ValueSink> FeedFollower<H> {
             after: self.cursor,
             consumer: self.options.consumer.clone(),
             all: self.reads_all,
-            patience: self.options.startup_timeout.filter(|_| !self.sink.is_serving()),
+            patience: if self.sink.is_serving() { None } else { self.options.startup_timeout },
             ..SubscribeOptions::default()
         };
         self.check_token(&client).await?;
@@ -396,12 +396,11 @@ impl<H: ValueSink> FeedFollower<H> {
 
     fn next_wakeup(&self, has_update: bool) -> Instant {
         let next_check = Instant::now() + IDLE_CHECK_INTERVAL;
-        let retries = self
-            .credentials
-            .values()
-            .filter_map(|pending| pending.retry_at)
-            .chain(self.reports.next_at)
-            .filter(|_| has_update);
+        if !has_update {
+            return next_check;
+        }
+        let retries =
+            self.credentials.values().filter_map(|pending| pending.retry_at).chain(self.reports.next_at);
         retries.min().map_or(next_check, |retry| retry.min(next_check))
     }
 

@@ -79,7 +79,8 @@ fn bind_name(name: &str, scope: NameScope<'_>, credentials: &[String]) -> io::Re
             .iter()
             .any(|it| address.rsplit("//").next().is_some_and(|host| host.starts_with(it)))
     };
-    let cluster: BTreeSet<&String> = addresses.iter().filter(|_| addresses.iter().all(is_local)).collect();
+    let cluster: BTreeSet<&String> =
+        if addresses.iter().all(is_local) { addresses.iter().collect() } else { BTreeSet::new() };
     let mut slots = (0..SLOTS_PER_NAME).map(|slot| bind_key((&cluster, name, slot)));
     if consumer.is_empty() {
         return slots.collect();

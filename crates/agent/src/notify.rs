@@ -105,7 +105,8 @@ fn find_processes(proc: &Path, name: &str) -> io::Result<Vec<Pid>> {
         let dir = proc.join(id.to_string());
         let uid = geteuid();
         let may_signal = uid.is_root() || dir.metadata().is_ok_and(|metadata| metadata.uid() == uid.as_raw());
-        if let Some(parent) = parent_if_named(&dir, name).filter(|_| may_signal)
+        if may_signal
+            && let Some(parent) = parent_if_named(&dir, name)
             && id != getpid().as_raw()
         {
             found.push((id, parent));

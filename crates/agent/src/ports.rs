@@ -101,8 +101,11 @@ impl ListeningSockets {
             else {
                 continue;
             };
+            if !inodes.contains(inode) {
+                continue;
+            }
             let port = address.rsplit(':').next().and_then(|port| u16::from_str_radix(port, 16).ok());
-            let Some(port) = port.filter(|_| inodes.contains(inode)) else { continue };
+            let Some(port) = port else { continue };
             if ephemeral.contains(&port) {
                 sockets.others.insert(port.to_string());
             } else {
@@ -137,9 +140,12 @@ impl ListeningSockets {
 
 impl fmt::Display for ListeningSockets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ports = self.ports.iter().map(u16::to_string);
-        let others = self.others.iter().filter(|_| self.ports.is_empty()).cloned();
-        f.write_str(&ports.chain(others).collect::<Vec<_>>().join(", "))
+        let names: Vec<String> = if self.ports.is_empty() {
+            self.others.iter().cloned().collect()
+        } else {
+            self.ports.iter().map(u16::to_string).collect()
+        };
+        f.write_str(&names.join(", "))
     }
 }
 

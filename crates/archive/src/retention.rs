@@ -90,10 +90,10 @@ impl RetentionPolicy {
         round: usize,
     ) -> Result<Option<ArchiveStep>, HistoryError> {
         let progress = state.archive_progress(E::KIND);
-        let Some(archive) = self.archive.as_ref().filter(|_| progress.head.sequence > progress.discarded)
-        else {
+        let Some(archive) = self.archive.as_ref() else { return Ok(None) };
+        if progress.head.sequence <= progress.discarded {
             return Ok(None);
-        };
+        }
         archive.check_mounted(state).await?;
         store_lost_segments(archive, log, state).await?;
         let listing = archive.list(state, E::KIND).await?;

@@ -232,10 +232,14 @@ impl<E: ChainEntry> SegmentLog<E> {
     fn append_to_active(&self, file: &mut FileGuard<'_>, entries: &[E]) -> io::Result<usize> {
         let (active, after) =
             (self.catalog().active.as_ref().map(|index| index.info), entries[0].predecessor());
+        let follows_active = active.is_none_or(|info| info.last == after);
+        if !follows_active {
+            return self.seal(file).map(|()| 0);
+        }
         let offset = active.map_or(0, |info| info.bytes);
         let mut bytes = if active.is_some() { Vec::new() } else { E::MAGIC.to_vec() };
         let (mut indexed, mut first_at) = (Vec::new(), active.map(|info| info.first_at));
-        for entry in entries.iter().filter(|_| active.is_none_or(|info| info.last == after)) {
+        for entry in entries {
             let encoded = entry.encode();
             let next = IndexedEntry::new(entry, encoded.len());
             let is_full = |first_at| {

@@ -97,9 +97,11 @@ pub(crate) fn wrapped_lines(text: &[u8], first: Range<usize>) -> Vec<Range<usize
 /// The length of a prefix that consists of base64 characters: the sign of a diff, or a word and a form's `+`.
 fn glued_prefix(text: &[u8], run: &Range<usize>) -> usize {
     let length = padded_length(text, run);
+    if USUAL_COLUMNS.contains(&length) {
+        return 0;
+    }
     let surplus = USUAL_COLUMNS.iter().filter_map(|columns| length.checked_sub(*columns));
-    let mut ends = surplus.chain([length % 2]).filter(|_| !USUAL_COLUMNS.contains(&length));
-    ends.find(|end| ends_with_sign(text, run, *end)).unwrap_or(0)
+    surplus.chain([length % 2]).find(|end| ends_with_sign(text, run, *end)).unwrap_or(0)
 }
 
 fn ends_with_sign(text: &[u8], run: &Range<usize>, prefix: usize) -> bool {

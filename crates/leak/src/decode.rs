@@ -151,7 +151,9 @@ impl<'a> InputDecoder<'a> {
     fn decode_text(&mut self, text: &str, line_of: LineOf<'_>) -> SearchFlow {
         for (start, part) in overlapping_parts(text, PART_BYTES, PART_OVERLAP_BYTES) {
             self.decode_part(part, &|position| line_of(start + position))?;
-            if let Some(progress) = self.progress.as_mut().filter(|_| self.depth == 0) {
+            if self.depth == 0
+                && let Some(progress) = self.progress.as_mut()
+            {
                 progress(start + part.len());
             }
         }
@@ -163,7 +165,9 @@ impl<'a> InputDecoder<'a> {
         let (mut start, mut previous) = (0, "");
         for line in text.split('\n') {
             self.unescape_line(line, &|_| line_of(start))?;
-            if let Some(joined) = unescape::unfolded(previous, line).filter(|_| start > 0) {
+            if start > 0
+                && let Some(joined) = unescape::unfolded(previous, line)
+            {
                 let second = joined.len() - joined.len().min(line.trim_start_matches(' ').len());
                 let line_of = |position| line_of(if position < second { start - 1 } else { start });
                 self.visit_text(&joined, &line_of)?;

@@ -52,8 +52,13 @@ pub(crate) fn gaps_of_text(text: &str) -> Vec<(SearchGap, usize)> {
     let dump =
         [["00000000: ", "00000010: "], ["00000000  ", "00000010  "]].into_iter().find(|marks| has_all(marks));
     let dump = dump.and_then(|marks| Some((SearchGap::HexDump, find(marks[0])?)));
-    let printed_key = find("Private-Key:").filter(|_| has_all(&["priv:"]) || has_all(&["privateExponent:"]));
-    let dump = dump.or(printed_key.map(|position| (SearchGap::UnreadableKey, position)));
+    let printed_key = match find("Private-Key:") {
+        Some(position) if has_all(&["priv:"]) || has_all(&["privateExponent:"]) => {
+            Some((SearchGap::UnreadableKey, position))
+        }
+        Some(_) | None => None,
+    };
+    let dump = dump.or(printed_key);
     let unknown = || is_unknown_report(text).then_some((SearchGap::UnknownReport, 0));
     // A log that masks a value has not leaked it, but a scanner that masks one has seen it somewhere.
     let is_report = || SCANNER_MARKS.iter().any(|mark| text.contains(mark));

@@ -115,7 +115,9 @@ impl ValueSearch {
         let digest = |number: &str| Some(key_digest(number));
         if let Some(index) = self.candidates.add(CandidateKind::Recognized, &number, digest, place) {
             self.private_keys.insert(index);
-            self.key_places.extend(Some(place).filter(|_| self.key_places.len() < MAX_CANDIDATES));
+            if self.key_places.len() < MAX_CANDIDATES {
+                self.key_places.insert(place);
+            }
         }
     }
 
@@ -228,7 +230,9 @@ impl ValueSearch {
                 (*GENERATED_BYTES.start()..=longest).rev().map(|length| &text[start..start + length]);
             if let Some(value) = values.find(|value| is_findable_value(value)) {
                 self.add_value(CandidateKind::Recognized, value, place);
-                self.whole_starts.extend(Some(fragment).filter(|_| self.whole_starts.len() < MAX_CANDIDATES));
+                if self.whole_starts.len() < MAX_CANDIDATES {
+                    self.whole_starts.insert(fragment);
+                }
             } else {
                 budget.spend(longest * longest / CANDIDATE_WORK_BYTES)?;
                 // Long base64 has the prefix by chance.

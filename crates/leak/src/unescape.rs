@@ -34,9 +34,9 @@ pub(crate) fn all_readings(text: &str, limit: usize) -> Vec<SecretText> {
                 readings.push(reading);
             }
         }
-        match readings.get(next).filter(|_| readings.len() <= limit) {
-            Some(reading) => found = direct_readings(reading),
-            None => break,
+        match readings.get(next) {
+            Some(reading) if readings.len() <= limit => found = direct_readings(reading),
+            Some(_) | None => break,
         }
     }
     readings
@@ -67,7 +67,8 @@ pub(crate) fn direct_readings(text: &str) -> Vec<SecretText> {
 fn shell_readings(text: &str) -> impl Iterator<Item = SecretText> {
     let junctions = ["'\"", "\"'", "'\\", "\\'", "'^", "'$", "'!", "'*"];
     let changes_quotes = text.contains('\'') && junctions.iter().any(|junction| text.contains(junction));
-    [None, Some('\''), Some('"')].into_iter().filter(move |_| changes_quotes).map(|mut open| {
+    let initial_quotes = if changes_quotes { vec![None, Some('\''), Some('"')] } else { Vec::new() };
+    initial_quotes.into_iter().map(|mut open| {
         let (mut word, mut chars) =
             (Zeroizing::new(String::with_capacity(text.len())), text.chars().peekable());
         while let Some(c) = chars.next() {

@@ -138,7 +138,11 @@ impl NodeConnector {
     /// Returns a tunnel if a proxy applies. Plain text never goes through the proxy, which could read the token.
     fn tunnel(&self) -> Option<Tunnel> {
         let NodeAddress { uri, tls, connect_timeout, .. } = &self.address;
-        let open = PROXY.get().filter(|_| tls.is_some())?;
+        let is_plain_text = tls.is_none();
+        if is_plain_text {
+            return None;
+        }
+        let open = PROXY.get()?;
         // The tunnel times out before the connection does, so that the error names the proxy.
         open(uri.host()?, uri.port_u16().unwrap_or(443), *connect_timeout * 3 / 4)
     }

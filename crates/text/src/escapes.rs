@@ -45,10 +45,11 @@ impl DecodedLayer {
     fn decode(source: &[u8]) -> Option<Self> {
         let (mut text, mut escape_ends, mut copied_until) = (Vec::new(), Vec::new(), 0);
         for start in memchr::memchr3_iter(b'\\', b'%', b'&', source) {
-            let Some((code, length)) = decode_escape(&source[start..]).filter(|_| start >= copied_until)
-            else {
+            let is_inside_previous_escape = start < copied_until;
+            if is_inside_previous_escape {
                 continue;
-            };
+            }
+            let Some((code, length)) = decode_escape(&source[start..]) else { continue };
             text.extend_from_slice(&source[copied_until..start]);
             code.append_to(&mut text);
             copied_until = start + length;

@@ -310,11 +310,12 @@ impl ProgramSink {
         let qualified = |value: &'a CredentialValue| {
             Some((value, field.strip_prefix(&value.credential)?.strip_prefix('.')?))
         };
-        let unqualified =
-            || self.values.values().next().filter(|_| credentials.len() == 1).map(|value| (value, field));
+        let only_value = if credentials.len() == 1 { self.values.values().next() } else { None };
+        let unqualified = only_value.map(|value| (value, field));
         // Search in reverse, so that `db.eu` matches before `db`.
-        self.values.values().rev().find_map(qualified).or_else(unqualified).ok_or_else(|| {
-            FieldError::Ambiguous { field: field.to_owned(), example_credential: credentials[0].clone() }
+        self.values.values().rev().find_map(qualified).or(unqualified).ok_or_else(|| FieldError::Ambiguous {
+            field: field.to_owned(),
+            example_credential: credentials[0].clone(),
         })
     }
 }
@@ -372,8 +373,10 @@ impl ValueSink for ProgramSink {
     }
 
     fn remaining_grace(&self, credential: &str) -> Duration {
-        let ready_at = self.ready_at.filter(|_| !self.runs_check(credential));
-        ready_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()))
+        if self.runs_check(credential) {
+            return Duration::ZERO;
+        }
+        self.ready_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()))
     }
 
     async fn passes_checks(&self) -> bool {

@@ -242,7 +242,7 @@ impl BackupListing {
         let (mut audit, mut ledger, mut count) = (Vec::new(), Vec::new(), 0);
         let rows = rows.map(|row| {
             let row = row.map_err(|error| damaged(&name, error))?;
-            let value = row.value.as_deref().filter(|_| keeps_history);
+            let value = if keeps_history { row.value.as_deref() } else { None };
             count += 1;
             match row.table {
                 AuditRecord::TAG => audit.extend(value.and_then(AuditRecord::from_bytes)),

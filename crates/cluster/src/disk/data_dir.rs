@@ -117,7 +117,9 @@ impl DataDir {
         }
         create_dir_durably(&damaged_dir)?;
         for dir in [self.log_dir(), self.state_dir(), self.snapshots_dir()] {
-            if let Some(name) = dir.file_name().filter(|_| dir.exists()) {
+            if dir.exists()
+                && let Some(name) = dir.file_name()
+            {
                 fs::rename(&dir, damaged_dir.join(name))?;
             }
         }

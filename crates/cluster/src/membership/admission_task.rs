@@ -87,7 +87,7 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
     }
 
     async fn request_admission(&self, mut position: Option<LogPosition>) {
-        let durable_mark = self.durable_mark.filter(|_| position.is_some());
+        let durable_mark = if position.is_some() { self.durable_mark } else { None };
         loop {
             let own_membership = self.environment.own_membership();
             let local =

@@ -173,10 +173,12 @@ impl PeerClients {
         let mut known = lock(&self.0.known);
         let KnownPeers { members, connections } = &mut *known;
         // The local settings take precedence, because this node may reach a peer at a different address than others do.
-        let address = settings.peers.get(&node).or_else(|| members.as_ref()?.get(&node));
-        let address = address
-            .filter(|_| node != settings.node)
-            .ok_or_else(|| CallError::NotSent(format!("`{node}` is not among the peers").into()))?;
+        let address = match settings.peers.get(&node).or_else(|| members.as_ref()?.get(&node)) {
+            Some(address) if node != settings.node => address,
+            Some(_) | None => {
+                return Err(CallError::NotSent(format!("`{node}` is not among the peers").into()));
+            }
+        };
         if connections.get(&node).is_none_or(|connected| connected.address != *address) {
             let endpoint = build_endpoint(address).map_err(|error| CallError::NotSent(error.into()))?;
             let connect = || {

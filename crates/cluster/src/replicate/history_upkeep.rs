@@ -80,7 +80,7 @@ async fn fetch_missing<E: ChainEntry>(context: &NodeContext, log: &Arc<SegmentLo
         // Read the state first, because a new entry reaches the history before it reaches the state.
         let state = context.view.state();
         let missing = log.missing(state.chain_head(E::KIND).sequence);
-        if let Some(first) = missing.first().filter(|_| !logged) {
+        if !logged && let Some(first) = missing.first() {
             tracing::info!(from = first.start(), to = first.end(), "the {} is missing entries", E::KIND);
         }
         logged = !missing.is_empty();

@@ -46,7 +46,9 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
             return;
         }
         // Request each purge only once: Raft may have to wait for a follower that is still receiving these entries.
-        if let Some(upto) = plan.purge.filter(|_| plan.purge > purged) {
+        if let Some(upto) = plan.purge
+            && plan.purge > purged
+        {
             purged = plan.purge;
             if trigger.purge_log(upto).await.is_err() {
                 return;

@@ -173,7 +173,9 @@ impl SimNetwork {
         A: Send + 'static,
     {
         let sender = from.id;
-        if let Some(delay) = self.duplicate_delay(sender, to).filter(|_| !from.is_dead()) {
+        if let Some(delay) = self.duplicate_delay(sender, to)
+            && !from.is_dead()
+        {
             let (network, request) = (self.clone(), request.clone());
             spawn(async move {
                 sleep(delay).await;

@@ -326,7 +326,10 @@ impl NodeInner {
 
     /// Commits a command as the leader. Timestamps never decrease.
     async fn commit(&self, mut stamped: StampedCommand) -> ProposalResult {
-        let Some(raft) = self.raft().filter(|_| !self.is_dead()) else { return ProposalResult::NotProposed };
+        if self.is_dead() {
+            return ProposalResult::NotProposed;
+        }
+        let Some(raft) = self.raft() else { return ProposalResult::NotProposed };
         {
             let mut last = lock(&self.last_stamp);
             *last = (*last).max(self.view.state().now()).max((self.clock)());
@@ -346,7 +349,10 @@ impl NodeInner {
 
     /// Returns the index that must be applied before a read, if this node is the leader.
     async fn read_index(&self) -> Option<u64> {
-        let raft = self.raft().filter(|_| !self.is_dead())?;
+        if self.is_dead() {
+            return None;
+        }
+        let raft = self.raft()?;
         if is_mutated(Mutation::StaleRead) {
             return Some(0);
         }

@@ -111,8 +111,11 @@ impl BoundCredential {
 
     /// The version that has been replaced, but still works.
     pub fn previous_version(&self) -> Option<u32> {
+        if !self.has_overlap() {
+            return None;
+        }
         let replaced = self.credential.versions.iter().filter(|version| version.state == "tainted");
-        replaced.map(|version| version.number).max().filter(|_| self.has_overlap())
+        replaced.map(|version| version.number).max()
     }
 }
 
@@ -398,7 +401,9 @@ async fn outstanding_events(
         match feed.next().await? {
             Update::Event(event) => {
                 last = Some(event.revision);
-                staged.extend(last.filter(|_| event.is_staged()));
+                if event.is_staged() {
+                    staged.push(event.revision);
+                }
             }
             Update::Snapshot(snapshot) => last = Some(snapshot.revision).filter(|last| *last > after),
             Update::CaughtUp { .. } => return Ok((last.map(|last| after + 1..=last), staged)),

@@ -78,7 +78,8 @@ impl BindingPass<'_> {
         // Below feature level 5, only a job can delay the rotation.
         if !is_recorded && problem.is_some() && outcome.is_err() && !bound.has_overlap() {
             let job = ("binding-not-ready", bound.credential.current_version);
-            self.set_job(bound, Some(job).filter(|_| !self.users().pods.is_empty())).await?;
+            let has_pods = !self.users().pods.is_empty();
+            self.set_job(bound, if has_pods { Some(job) } else { None }).await?;
         }
         Ok(())
     }

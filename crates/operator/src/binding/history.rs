@@ -38,11 +38,11 @@ impl BindingStatus {
 
     /// If these values were rolled out and then replaced in the Secret: until when it held them.
     pub fn was_right_until(&self, digest: &str) -> Option<Timestamp> {
-        self.secret_change_time.as_ref().filter(|_| self.has_rolled_out(digest))?.parse().ok()
+        if self.has_rolled_out(digest) { self.secret_change_time.as_ref()?.parse().ok() } else { None }
     }
 
     pub fn was_seen_wrong_since(&self, digest: &str) -> Option<Timestamp> {
-        self.wrong_value_time.as_ref().filter(|_| self.has_rolled_out(digest))?.parse().ok()
+        if self.has_rolled_out(digest) { self.wrong_value_time.as_ref()?.parse().ok() } else { None }
     }
 
     /// Compares the Secret, as it was read, with that of the last rollout.

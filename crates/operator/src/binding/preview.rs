@@ -52,7 +52,11 @@ impl BindingPass<'_> {
         self.status.unbound_keys.clear();
         problems.extend(obstacles(&users).into_iter().take(MAX_LISTED_WORKLOADS));
         Ok(BindingPreview {
-            written_keys: secret.wrong_keys().filter(|_| !secret.is_external).cloned().collect(),
+            written_keys: if secret.is_external {
+                Vec::new()
+            } else {
+                secret.wrong_keys().cloned().collect()
+            },
             workloads: preview_workloads(&rollout, &all_users, &users),
             obstacles: problems,
         })

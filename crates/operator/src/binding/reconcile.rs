@@ -139,7 +139,7 @@ impl<'a> BindingPass<'a> {
             Some(ring) => self.status.version.is_none_or(|version| ring.contains(&version)),
             None => bound.previous_version().is_some(),
         };
-        let wrong_since = self.status.was_seen_wrong_since(digest).filter(|_| !is_previous_valid);
+        let wrong_since = if is_previous_valid { None } else { self.status.was_seen_wrong_since(digest) };
         let has_started_since = |since| {
             self.users().pods.iter().flat_map(|pod| &pod.references).any(|it| it.started >= Some(since))
         };
@@ -224,7 +224,7 @@ impl<'a> BindingPass<'a> {
         self.memory.arrival = None;
         let is_repair = self.memory.writes.record(secret, digest, was_current);
         METRICS.count_secret_write(if is_repair { "repair" } else { "new_value" });
-        if let Some(message) = repair.filter(|_| is_repair) {
+        if is_repair && let Some(message) = repair {
             let binding = self.binding.object_ref(&());
             self.context.publish_event(&binding, EventType::Warning, "SecretRepaired", &message).await;
         }
@@ -282,6 +282,10 @@ impl<'a> BindingPass<'a> {
         value: &CredentialValue,
         secret: &BoundSecret<'_>,
     ) -> Result<(), ReconcileError> {
+        if secret.is_external {
+            self.status.unbound_keys.clear();
+            return Ok(());
+        }
         let bindings = || self.siblings.iter().map(AsRef::as_ref).chain([self.binding]);
         let is_bound = |key: &String| {
             bindings()
@@ -292,10 +296,9 @@ impl<'a> BindingPass<'a> {
         // During a rotation the previous password cannot be read, so the status remembers which keys have it.
         let had_password =
             |key| self.memory.session.has_pending_events() && self.status.unbound_keys.contains(key);
-        let unbound =
-            secret.existing.data.iter().flatten().filter(|_| !secret.is_external).filter(|(key, bytes)| {
-                !is_bound(key) && (is_distinctive && contains_secret(bytes, value) || had_password(*key))
-            });
+        let unbound = secret.existing.data.iter().flatten().filter(|(key, bytes)| {
+            !is_bound(key) && (is_distinctive && contains_secret(bytes, value) || had_password(*key))
+        });
         self.status.unbound_keys = unbound.map(|(key, _)| key.clone()).collect();
         let Some(key) = self.status.unbound_keys.first() else { return Ok(()) };
         let message = format!(

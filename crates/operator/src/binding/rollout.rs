@@ -78,7 +78,9 @@ impl SecretRollout {
             let summary = users.workloads.get(id);
             let pods = pods.into_iter().map(|pod| (pod, self.value_in(pod, summary))).collect();
             let workload = WorkloadPods { id, summary, pods };
-            if let Some(summary) = summary.filter(|_| workload.pods_to_restart().next().is_some()) {
+            if let Some(summary) = summary
+                && workload.pods_to_restart().next().is_some()
+            {
                 let locked_out = self.pods_to_delete(&workload, summary);
                 if self.eviction_reason(&workload).is_some() {
                     if locked_out.is_empty() {
@@ -144,7 +146,9 @@ impl SecretRollout {
         }
         if old_pods > 0 {
             let count = self.describe_old_pods(workload);
-            return match self.hold_reason(workload).filter(|_| workload.pods_to_restart().next().is_some()) {
+            let needs_restart = workload.pods_to_restart().next().is_some();
+            let hold_reason = if needs_restart { self.hold_reason(workload) } else { None };
+            return match hold_reason {
                 Some(reason) if self.is_old_login_dead => {
                     RolloutState::Failed(format!("{id}: {count}; {reason}"))
                 }
@@ -202,11 +206,8 @@ impl SecretRollout {
         let only_pod = (needs_eviction && !self.may_lose_a_pod(summary)).then(|| {
             "an eviction would interrupt its only pod, so delete that pod or add a replica".to_owned()
         });
-        summary
-            .hold_reason
-            .clone()
-            .or_else(|| summary.replica_failure.clone().filter(|_| !is_draining))
-            .or(only_pod)
+        let replica_failure = if is_draining { None } else { summary.replica_failure.clone() };
+        summary.hold_reason.clone().or(replica_failure).or(only_pod)
     }
 
     fn describe_old_pods(&self, workload: &WorkloadPods<'_>) -> String {
@@ -329,6 +330,9 @@ pub fn obstacles(users: &SecretUsers) -> Vec<String> {
         if reloading.iter().any(|pod| !pod.can_reload()) {
             return Some(describe_missing_reload(id));
         }
+        if restarting.is_empty() {
+            return None;
+        }
         let start_failure =
             || Some(format!("a new pod fails: {}", waiting.iter().find_map(|pod| pod.failure.as_ref())?));
         let reason = summary.map_or(Some(UNKNOWN_CONTROLLER.to_owned()), |summary| {
@@ -337,9 +341,7 @@ pub fn obstacles(users: &SecretUsers) -> Vec<String> {
             let held = summary.hold_reason.clone().or_else(|| summary.replica_failure.clone());
             held.or_else(start_failure).or(unfinished)
         });
-        reason
-            .filter(|_| !restarting.is_empty())
-            .map(|reason| format!("{id} would keep the old value: {reason}"))
+        reason.map(|reason| format!("{id} would keep the old value: {reason}"))
     };
     users.pods_by_workload().into_iter().filter_map(of_workload).collect()
 }

@@ -145,7 +145,10 @@ impl<'a> BoundSecret<'a> {
         if self.is_external && self.existing.immutable == Some(true) {
             return Some(describe_immutable(name));
         }
-        let owner = controller_of(&self.existing).filter(|_| self.binding.spec.write_secret.is_none())?;
+        if self.binding.spec.write_secret.is_some() {
+            return None;
+        }
+        let owner = controller_of(&self.existing)?;
         Some(format!(
             "Secret `{name}` belongs to {owner}; set `writeSecret: false` if that copies this credential, or else remove the owner"
         ))
@@ -194,7 +197,10 @@ impl<'a> BoundSecret<'a> {
         owns: impl Fn(&str) -> bool,
         other_bindings: &[String],
     ) -> Result<(), ReconcileError> {
-        for entry in self.existing.managed_fields().iter().filter(|_| !self.is_external) {
+        if self.is_external {
+            return Ok(());
+        }
+        for entry in self.existing.managed_fields() {
             let Some(manager) = &entry.manager else { continue };
             let is_taken_over = self.binding.spec.write_secret == Some(true)
                 || ["kubectl", "before-first-apply", FIELD_MANAGER_PREFIX]

@@ -208,13 +208,14 @@ fn summarize_pod(pod: &DynamicObject, references: Vec<SecretReference>) -> PodSu
     let mut containers = items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]));
     let (failure, failed_run) = containers.find_map(container_failure).unzip();
     let ready_since = true_since("Ready");
+    let has_node = spec["nodeName"].is_string();
     PodSummary {
         name: pod.name_any(),
         uid: pod.uid(),
         workload: workload_of(pod),
         references,
         rollouts: rollout_annotations(pod.annotations().iter().map(|(key, text)| (key, text.as_str()))),
-        scheduled: true_since("PodScheduled").or(created).filter(|_| spec["nodeName"].is_string()),
+        scheduled: if has_node { true_since("PodScheduled").or(created) } else { None },
         ready_since,
         unready_version: if ready_since.is_none() { pod.resource_version() } else { None },
         failure,
@@ -228,7 +229,10 @@ fn summarize_pod(pod: &DynamicObject, references: Vec<SecretReference>) -> PodSu
 
 /// Leaves out the container's own message, which could quote the secret.
 fn container_failure(container: &Value) -> Option<(String, Option<Timestamp>)> {
-    let name = container["name"].as_str().filter(|_| container["ready"] != true)?;
+    if container["ready"] == true {
+        return None;
+    }
+    let name = container["name"].as_str()?;
     if let Some(run) = ["state", "lastState"].iter().find_map(|state| container[state].get("terminated")) {
         let failure = format!("container `{name}` exited with code {}", run["exitCode"]);
         return Some((failure, parse_time(&run["startedAt"])));
@@ -242,9 +246,12 @@ fn workload_of(pod: &DynamicObject) -> WorkloadId {
     let Some(owner) = pod.owner_references().iter().find(|owner| owner.controller == Some(true)) else {
         return WorkloadId { kind: "Pod".to_owned(), name: pod.name_any() };
     };
+    if owner.kind != "ReplicaSet" {
+        return WorkloadId { kind: owner.kind.clone(), name: owner.name.clone() };
+    }
     // These name their ReplicaSets after themselves and the template's hash, so those need not be watched.
     let parents = [(ARGO_ROLLOUT, "rollouts-pod-template-hash"), ("Deployment", "pod-template-hash")];
-    let parent = parents.into_iter().filter(|_| owner.kind == "ReplicaSet").find_map(|(kind, label)| {
+    let parent = parents.into_iter().find_map(|(kind, label)| {
         Some((kind, owner.name.strip_suffix(&format!("-{}", pod.labels().get(label)?))?))
     });
     let (kind, name) = parent.unwrap_or((&owner.kind, &owner.name));
