@@ -122,7 +122,9 @@ impl<'a> TestTarget<'a> {
             provider.probe(&login).await == Probe::Live
         })
         .await;
-        if let Some(application) = self.application.filter(|_| KINDS_THAT_LIST_USERS.contains(&self.kind)) {
+        if let Some(application) = self.application
+            && KINDS_THAT_LIST_USERS.contains(&self.kind)
+        {
             let mut open =
                 eventually("a session to open", suite.step_timeout, async || application.open(&login).await)
                     .await;

@@ -92,9 +92,11 @@ pub fn commands(block: &str) -> Vec<ConsoleCommand> {
                     output: String::new(),
                 });
             }
-            (Some(last), None) => match line.strip_prefix("? ").filter(|_| last.output.is_empty()) {
-                Some(code) => last.code = code.trim().parse().expect("an exit code"),
-                None => {
+            (Some(last), None) => match line.strip_prefix("? ") {
+                Some(code) if last.output.is_empty() => {
+                    last.code = code.trim().parse().expect("an exit code")
+                }
+                Some(_) | None => {
                     last.output.push_str(line);
                     last.output.push('\n');
                 }

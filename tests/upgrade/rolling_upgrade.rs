@@ -69,7 +69,10 @@ struct Writer {
 
 impl Writer {
     async fn run(&self, cli: &Cli) {
-        for number in (0..MAX_WRITES).take_while(|_| !self.stopped.get()) {
+        for number in 0..MAX_WRITES {
+            if self.stopped.get() {
+                break;
+            }
             let name = format!("written-{number}");
             let output = cli.output(&format!("token issue {name} --role auditor")).await;
             match output.status.code() {

@@ -38,7 +38,9 @@ impl ServerOutage for Outage<'_> {
 impl Outage<'_> {
     async fn kill(&self) {
         self.server.lock().await.kill();
-        if let Some(successor) = self.peer.filter(|_| self.is_replaced) {
+        if self.is_replaced
+            && let Some(successor) = self.peer
+        {
             eventually("the replica to be promoted", TIMEOUT, async || {
                 let info = successor.read("INFO replication").await?;
                 if info.contains("role:master") { Ok(()) } else { Err(info) }

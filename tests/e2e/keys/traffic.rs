@@ -114,7 +114,9 @@ impl Proof {
     /// Returns the verifier's HTTP status. Like a browser, it keeps a renewed session cookie.
     pub async fn present_to(&mut self, verifier: &Service) -> u16 {
         let (status, response) = post(verifier, "/verify", &self.headers).await.unwrap();
-        if let Some(cookie) = cookie_header(&response).filter(|_| status == 200) {
+        if status == 200
+            && let Some(cookie) = cookie_header(&response)
+        {
             self.headers = cookie;
         }
         status

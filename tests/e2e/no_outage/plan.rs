@@ -79,8 +79,10 @@ pub fn draw(seed: u64, skipped: &[&str]) -> Vec<Step> {
         steps.swap(down, up);
     }
     for step in &mut steps {
-        if let Step::Abort(_, crash_point) = step {
-            crash_point.take_if(|_| skipped.contains(&"node-crash"));
+        if let Step::Abort(_, crash_point) = step
+            && skipped.contains(&"node-crash")
+        {
+            *crash_point = None;
         }
     }
     steps.retain(|step| step.kind().is_none_or(|kind| !skipped.contains(&kind)));

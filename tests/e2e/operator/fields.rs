@@ -47,7 +47,8 @@ fn collect_secret_fields(schemas: &Value, schema: &Value, path: &str, found: &mu
         let type_name = reference.rsplit('/').next().unwrap();
         let is_named_object =
             type_name.ends_with("ObjectReference") || reference.is_empty() && name.ends_with("Name");
-        let description = property["description"].as_str().filter(|_| is_named_object).unwrap_or_default();
+        let description =
+            if is_named_object { property["description"].as_str().unwrap_or_default() } else { "" };
         if format!("{name} {type_name} {description}").to_lowercase().contains("secret") {
             found.insert(format!("{path}{name}"));
         } else {

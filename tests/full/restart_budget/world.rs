@@ -160,7 +160,9 @@ impl Replica {
 
     /// Sequence numbers are reduced to 0 for the current one and 9 for any earlier one, so that equal worlds are equal.
     fn record(&mut self, status: InstanceStatus) {
-        if let Some((late, _)) = self.late_report.as_mut().filter(|_| status.sequence != 0) {
+        if status.sequence != 0
+            && let Some((late, _)) = &mut self.late_report
+        {
             late.sequence = 9;
         }
         let is_removed = status.role == FleetRole::Dismissed && status.has_exited();
@@ -309,7 +311,7 @@ impl World {
                 self.update(index, |fleet, row| may_expire = fleet.expire(row));
                 let replica = &mut self.replicas[index];
                 // An instance that was replaced, and has then stayed away for five minutes, is taken for dead.
-                if replica.status.take_if(|_| may_expire).is_some_and(|it| it.role == FleetRole::Dismissed) {
+                if may_expire && replica.status.take().is_some_and(|it| it.role == FleetRole::Dismissed) {
                     (replica.application, replica.held) = (Application::Dead, [None; 2]);
                 }
             }

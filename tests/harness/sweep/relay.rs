@@ -113,7 +113,9 @@ impl SweptCalls {
                         .then(|| self.decide(port, &call.text, call.denial.is_some()))?
                 });
                 is_cut |= fault == Some(CallFault::Cut);
-                match call.and_then(|call| call.denial).filter(|_| fault == Some(CallFault::Deny)) {
+                let is_denied = fault == Some(CallFault::Deny);
+                let denial = if is_denied { call.and_then(|call| call.denial) } else { None };
+                match denial {
                     Some(CallDenial::Respond(bytes)) => client.write_all(&bytes).await?,
                     Some(CallDenial::Replace(bytes)) => forwarded.extend(bytes),
                     None if is_cut && self.drops_requests() => return Ok(()),

@@ -240,7 +240,10 @@ impl<'a> SweptCredential<'a> {
     async fn check_current(&self, step: Step) {
         let is_overwritten =
             matches!(step, Step::Install | Step::Verify) && !self.sweep.strategy.has_overlap();
-        let Some(current) = self.current.as_ref().filter(|_| !is_overwritten) else { return };
+        if is_overwritten {
+            return;
+        }
+        let Some(current) = &self.current else { return };
         if self.test(&current.login).await.iter().any(|probe| matches!(probe, Probe::Refused(_))) {
             self.report(step.as_str(), "the login in use is refused");
         }
@@ -269,7 +272,7 @@ impl<'a> SweptCredential<'a> {
 
     fn task(&self, step: Step, version: Option<&OpenedVersion>, failures: u32) -> StepTask {
         let is_ending = matches!(step, Step::Retire | Step::Sever | Step::ProveRefused);
-        let retiring = Vec::from_iter(version.filter(|_| is_ending).cloned());
+        let retiring = if is_ending { Vec::from_iter(version.cloned()) } else { Vec::new() };
         let mut recorded_principals =
             Vec::from_iter(self.current.iter().chain(&retiring).map(|it| it.login.principal.clone()));
         if let Some(PlaceholderKey::Issued { id }) = &self.placeholder {
@@ -281,7 +284,7 @@ impl<'a> SweptCredential<'a> {
             strategy: self.sweep.strategy.clone(),
             former_user: self.former_user.clone(),
             next_version: self.next_version,
-            candidate: version.filter(|_| !is_ending).cloned(),
+            candidate: if is_ending { None } else { version.cloned() },
             current: self.current.clone(),
             survivor: self.current.clone(),
             placements: Vec::new(),

@@ -56,11 +56,14 @@ fn random_command(state: &State, rng: &mut SeededRng) -> Command {
 
 fn schedule(rng: &mut SeededRng) -> PutSchedule {
     let number = rng.number(0..=3);
-    let expression = rng.one_of(&WINDOWS).copied().filter(|_| rng.permille(500));
+    let window = match rng.one_of(&WINDOWS).copied() {
+        Some(cron) if rng.permille(500) => Some(Timing::Cron { expression: cron.into(), zone: "UTC".into() }),
+        Some(_) | None => None,
+    };
     PutSchedule {
         timing: Timing::Every { period: Span::seconds(rng.number(4..=12)), phase: Span(0) },
         settings: ScheduleSettings {
-            window: expression.map(|cron| Timing::Cron { expression: cron.into(), zone: "UTC".into() }),
+            window,
             stagger: rng.permille(300).then_some(Stagger { at_once: 1, gap: Span::seconds(2) }),
             ..Default::default()
         },

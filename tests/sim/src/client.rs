@@ -154,9 +154,9 @@ impl SimClient {
         let names: Vec<CredentialName> = state.credentials().values().map(|row| row.name.clone()).collect();
         let name = self.rng.one_of(&names)?.clone();
         let current = state.credentials().get(&name).and_then(|row| row.current);
-        let subject = match current.filter(|_| self.rng.permille(500)) {
-            Some(number) => RevocationSubject::Version(name, number),
-            None => RevocationSubject::Credential(name),
+        let subject = match current {
+            Some(number) if self.rng.permille(500) => RevocationSubject::Version(name, number),
+            Some(_) | None => RevocationSubject::Credential(name),
         };
         let codes = [ReasonCode::KeyCompromise, ReasonCode::CessationOfOperation, ReasonCode::Hold];
         let code = *self.rng.one_of(&codes)?;

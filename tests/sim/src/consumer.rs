@@ -75,7 +75,12 @@ impl SimConsumer {
 
     /// Acknowledges some events as enforced, in random order, and occasionally reports one as failed.
     async fn acknowledge_some(&mut self, node: &SimNode) {
-        let chosen: Vec<u64> = self.unenforced.iter().copied().filter(|_| self.rng.permille(600)).collect();
+        let mut chosen: Vec<u64> = Vec::new();
+        for revision in &self.unenforced {
+            if self.rng.permille(600) {
+                chosen.push(*revision);
+            }
+        }
         if chosen.is_empty() {
             return;
         }

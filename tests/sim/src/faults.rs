@@ -117,7 +117,9 @@ async fn crash_all_after_ack(world: &Arc<World>, rng: &mut SeededRng) {
 
 /// A node loses power right after it enters a new term, in which it may have voted. It restarts soon.
 async fn crash_after_a_vote(world: &Arc<World>, rng: &mut SeededRng) {
-    if let Some(leader) = leader(world).filter(|_| rng.permille(700)) {
+    if let Some(leader) = leader(world)
+        && rng.permille(700)
+    {
         let host_index = world.members.iter().position(|member| member.id == leader.id());
         host_index.into_iter().for_each(|host_index| power_off_for(world, rng, host_index, 2_000..=4_000));
     }
@@ -176,8 +178,12 @@ fn isolate(world: &Arc<World>, rng: &mut SeededRng) {
 /// Partitions the nodes into two groups.
 fn split(world: &Arc<World>, rng: &mut SeededRng) {
     world.record_fault("partition");
-    let first_group: BTreeSet<NodeId> =
-        world.members.iter().map(|member| member.id).filter(|_| rng.permille(500)).collect();
+    let mut first_group = BTreeSet::<NodeId>::new();
+    for member in &world.members {
+        if rng.permille(500) {
+            first_group.insert(member.id);
+        }
+    }
     let links: Vec<_> = all_links(world)
         .into_iter()
         .filter(|(from, to)| first_group.contains(from) != first_group.contains(to))
@@ -290,7 +296,10 @@ async fn interrupt_a_change(world: &Arc<World>, rng: &mut SeededRng) {
 
 /// Demotes one voter, or promotes all members again.
 fn change_membership(world: &Arc<World>, rng: &mut SeededRng) {
-    let Some(leader) = leader(world).filter(|_| !has_voter_with_lost_disk(world)) else { return };
+    let Some(leader) = leader(world) else { return };
+    if has_voter_with_lost_disk(world) {
+        return;
+    }
     world.record_fault("membership-change");
     let mut voters = leader.voters();
     let members = leader.membership().members;

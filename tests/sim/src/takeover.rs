@@ -96,7 +96,9 @@ async fn abort_after_prepare(world: &World, operator: &mut SimClient, credential
 
 /// Returns whether the command is known to have succeeded. Sends nothing once faults have ended.
 async fn send(world: &World, operator: &mut SimClient, command: Command) -> bool {
-    let node = any_node(&world.members, &mut operator.rng).filter(|_| !world.have_faults_ended());
-    let Some(node) = node else { return false };
+    let Some(node) = any_node(&world.members, &mut operator.rng) else { return false };
+    if world.have_faults_ended() {
+        return false;
+    }
     operator.propose(&node, command).await
 }

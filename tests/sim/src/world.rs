@@ -198,7 +198,9 @@ pub(crate) fn start_later(world: &Arc<World>, host_index: usize, pause: Duration
 fn prepare_target(target: &SimTarget, adopts_logins: bool) {
     target.add_user(setup::ADMIN, setup::ADMIN_SECRET);
     target.set_protected(setup::ADMIN, true);
-    for (user, secret) in setup::adopted_logins().filter(|_| adopts_logins) {
-        target.add_user(&user, secret);
+    if adopts_logins {
+        for (user, secret) in setup::adopted_logins() {
+            target.add_user(&user, secret);
+        }
     }
 }

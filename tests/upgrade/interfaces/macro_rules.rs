@@ -139,7 +139,9 @@ fn substitute(template: &[Pattern], bindings: &Bindings) -> TokenStream {
                     }
                 }
                 for (index, round) in rounds.iter().enumerate() {
-                    output.extend(separator.clone().filter(|_| index > 0));
+                    if index > 0 {
+                        output.extend(separator.clone());
+                    }
                     output.extend(substitute(body, round));
                 }
             }

@@ -75,7 +75,9 @@ impl Checker {
             let old_key = old.as_ref().and_then(|old| usage.signing_key(old));
             usage.token_expiry.extend(old_key.map(|key| (key, state.now().plus(policy.token_lifetime))));
             let mut data_keys = old.map(|old| old.data_keys).unwrap_or_default();
-            data_keys.extend(ring.current.filter(|_| policy.encrypts_data));
+            if policy.encrypts_data {
+                data_keys.extend(ring.current);
+            }
             let new = InstanceKeys { consumer: consumer.clone(), role, ring, data_keys };
             let switch = old_key.zip(usage.signing_key(&new)).filter(|(old, new)| old != new);
             usage.instances.insert(instance.to_owned(), new);
@@ -169,7 +171,7 @@ impl RingUsage {
 
     /// Returns the key that an instance signs with, unless an operator has chosen not to wait for the instance.
     fn signing_key(&self, instance: &InstanceKeys) -> Option<u32> {
-        instance.ring.current.filter(|_| instance.role.signs() && !self.is_waived(instance))
+        if instance.role.signs() && !self.is_waived(instance) { instance.ring.current } else { None }
     }
 
     /// A waiver excuses an instance only until it has caught up.

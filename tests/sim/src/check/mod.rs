@@ -229,7 +229,9 @@ impl Checker {
         loop {
             self.0.voter_change_started.notified().await;
             let history = lock(&self.0.history);
-            if let Some(leader) = history.voter_change_leader.filter(|_| history.voter_changes > before) {
+            if history.voter_changes > before
+                && let Some(leader) = history.voter_change_leader
+            {
                 return leader;
             }
         }

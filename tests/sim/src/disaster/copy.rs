@@ -265,7 +265,8 @@ impl ClusterCopy {
     fn wait(&mut self, site: &mut DisasterSite) -> bool {
         let timers = self.state.next_due().into_iter().chain(self.state.next_work_at(site.now));
         let checks = self.state.awaited_login_checks().map(|check| check.at.plus(caps::LOGIN_RECHECK_DELAY));
-        let next = timers.filter(|_| self.state.open_jobs().next().is_some()).chain(checks).min();
+        let has_open_jobs = self.state.open_jobs().next().is_some();
+        let next = if has_open_jobs { timers.chain(checks).min() } else { checks.min() };
         let Some(next) = next.filter(|at| *at < site.now.plus(HORIZON)) else { return false };
         site.now = site.now.max(next);
         self.accept(site, Tick {});

@@ -105,13 +105,14 @@ impl SimInstance {
                 self.take_turn(node, revision).await?;
                 self.check_restart();
             }
-            self.version = Some(wanted).filter(|_| !self.is_broken());
-            if self.version.is_none() {
+            if self.is_broken() {
+                self.version = None;
                 let failed = Receipt::Failed { detail: "it has exited".to_owned() };
                 self.acknowledge(node, failed, (revision, revision)).await?;
                 lock(&self.service.0).is_second_down = true;
                 return None;
             }
+            self.version = Some(wanted);
             lock(&self.service.0).is_second_down &= !self.is_second;
         }
         self.acknowledge(node, Receipt::Enforced, (self.enforced + 1, last)).await?;

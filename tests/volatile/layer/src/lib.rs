@@ -274,7 +274,10 @@ fn with_space_released(dir_fd: c_int, path: *const c_char, change: impl FnOnce()
 
 fn record_open(dir_fd: c_int, path: *const c_char, flags: c_int, open: impl FnOnce() -> c_int) -> c_int {
     let truncates = flags & libc::O_TRUNC != 0;
-    let freed = Disk::get().filter(|_| truncates).map_or(0, |disk| disk.freed_by(dir_fd, path));
+    let freed = match Disk::get() {
+        Some(disk) if truncates => disk.freed_by(dir_fd, path),
+        Some(_) | None => 0,
+    };
     let open = || {
         let fd = open();
         if let (0.., Some(disk), 1..) = (fd, Disk::get(), freed) {

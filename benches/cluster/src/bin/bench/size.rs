@@ -86,7 +86,10 @@ pub async fn run(options: SizeOptions) {
 async fn grow(admin: &Client, numbers: Range<usize>, deadline: Instant) -> usize {
     let end = numbers.end;
     let parts = numbers.step_by(BATCH_SIZE).map(|first| first..end.min(first + BATCH_SIZE));
-    let declared = stream::iter(parts.take_while(|_| Instant::now() < deadline)).map(|part| async move {
+    let declared = stream::iter(parts).map(|part| async move {
+        if Instant::now() >= deadline {
+            return 0;
+        }
         declare(admin, applications(part.clone())).await;
         part.len()
     });

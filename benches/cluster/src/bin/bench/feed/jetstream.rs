@@ -186,13 +186,14 @@ async fn read_all(
                 let mut body = vec![0; size.parse::<usize>().unwrap() + 2];
                 lines.read_exact(&mut body).await.unwrap();
                 body.truncate(body.len() - 2);
-                let reply = rest.first().filter(|_| rest.len() > usize::from(*kind == "HMSG"));
+                let header_length_fields = usize::from(*kind == "HMSG");
+                let has_reply_subject = rest.len() > header_length_fields;
                 if *subscription == "1" {
                     if let Some(sender) = pending.lock().unwrap().remove(*subject) {
                         drop(sender.send(body));
                     }
-                } else if let Some(reply) = reply {
-                    last = (*reply).to_owned();
+                } else if has_reply_subject {
+                    rest[0].clone_into(&mut last);
                     unacknowledged += 1;
                 }
             }
