@@ -2,6 +2,7 @@
 
 mod chain;
 mod log;
+mod write;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;

@@ -2,8 +2,8 @@
 
 pub use crate::actor::{actor_with_token, split_actor};
 use crate::{
-    Actor, State, access::scope::ChangeScope, apply::Apply, level::Level, outcome::CommandOutcome, stored,
-    time::Time,
+    Actor, State, access::scope::ChangeScope, access::token::Role, access::token::Token, apply::Apply,
+    level::Level, outcome::CommandOutcome, stored, time::Time,
 };
 
 /// The version of the encoding that [`StampedCommand::encode`] writes.
@@ -165,16 +165,16 @@ macro_rules! commands {
 
 // Persisted number, audit action and type of each command of the core. The resources and the features add theirs.
 // Never reuse a number; 80 is reserved.
-crate::features::hooks::commands_with_features! {
-    1 "clock.tick" Tick in apply;
+crate::hooks::commands_with_features! {
+    1 "clock.tick" Tick in engine;
     12 "schedule.pause" PauseSchedule in resource::schedule;
     13 "schedule.resume" ResumeSchedule in resource::schedule;
-    14 "schedule.trigger" TriggerSchedule in resource::schedule;
+    14 "schedule.trigger" TriggerSchedule in process::rotation;
     20 "attempt.begin" BeginAttempt in process::attempt;
     21 "attempt.finish" FinishAttempt in process::attempt;
     750 "attempt.prepare" RecordPrepared in process::attempt;
-    751 "attempt.finish" FinishSteps in process::attempt;
-    850 "attempt.batch" RecordAttempts in process::attempt;
+    751 "attempt.finish" FinishSteps in engine;
+    850 "attempt.batch" RecordAttempts in engine;
     800 "consumer.instance" ConnectInstance in feed::rollout::commands;
     801 "consumer.instance" ConfirmConnections in feed::rollout::commands;
     802 "consumer.turn" ReportInstanceState in feed::rollout::commands;
@@ -230,23 +230,23 @@ crate::features::hooks::commands_with_features! {
     147 "key.signing.rotate" RotateSigningKey in cluster::signing;
     620 "cluster.prune" PruneHistory in retention;
     650 "history.archive" RecordArchiveProgress in history;
-    150 "cluster.level" RaiseLevel in level;
+    150 "cluster.level" RaiseLevel in engine;
     151 "credential.release" ReleaseCredential in resource::credential;
     152 "cluster.zones" SetZones in cluster::zones;
     162 "notification.tell" RecordNotificationDelivery in resource::notification;
     630 "notification.stream" RecordAuditDelivery in resource::notification;
     170 "resource.label" SetLabels in resource::labels;
     830 "resource.teams" SetTeams in resource::teams;
-    171 "resource.update" IfGeneration in resource::generation;
-    720 "resource.update" IfUnchanged in resource::if_unchanged;
+    171 "resource.update" IfGeneration in engine;
+    720 "resource.update" IfUnchanged in engine;
     721 "resource.provenance" RecordProvenance in resource::provenance;
     722 "login.revived" RecordRevivedLogins in evidence;
     723 "access.expiry" RecordAccessExpiry in resource::access_expiry;
     820 "access.health" RecordHealth in resource::health;
     724 "history.backup" RecordBackupProgress in restore;
     540 "resource.source" RecordSources in resource::generation;
-    210 "identity.lock" LockIdentity in feed::lock;
-    211 "identity.unlock" UnlockIdentity in feed::lock;
+    210 "identity.lock" LockIdentity in revocation::lock;
+    211 "identity.unlock" UnlockIdentity in revocation::lock;
     212 "identity.review" ReviewIdentity in resource::activity;
     213 "identity.risk" SetRisk in resource::activity;
     215 "job.start" StartJob in process::consumer_job;
@@ -262,10 +262,23 @@ crate::features::hooks::commands_with_features! {
 pub use crate::{
     access::EdgeRefusal,
     cluster::{key::ResealedValue, membership::Invitation, node::ClusterChange},
+    engine::AuthorizationBasis,
     feed::receipt::{ConsumerAck, Receipt},
     resource::credential::AdoptedSecret,
     restore::{LoginCheckResult, StoreCheckResult},
 };
+
+impl State {
+    /// Says why the token's limits do not allow `command`. `roles` are the roles that may send it. The command itself
+    /// refuses unknown resources.
+    #[must_use]
+    pub fn scope_violation(&self, token: &Token, roles: &[Role], command: &Command) -> Option<String> {
+        if token.is_unlimited() {
+            return None;
+        }
+        self.find_violation(token, roles, &command.scopes(self))
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::table::group::owned_tables;
 use crate::{
     Actor, State,
     apply::{Apply, put_if_changed, refuse, truncate_str},
@@ -18,6 +19,12 @@ use crate::{
     table::Row,
     time::Time,
 };
+
+owned_tables! {
+    (history):
+    pub(crate) audit_origin: AuditOrigin;
+    pub(crate) archives: ArchiveProgress;
+}
 
 const MAX_LOSSES: usize = 64;
 
@@ -181,7 +188,7 @@ impl Apply for RecordArchiveProgress {
             }
             ArchiveStep::Archived(_) | ArchiveStep::Recovered => {}
         }
-        Ok(put_if_changed(&mut state.archives, self.chain, progress))
+        Ok(put_if_changed(&mut state.history.archives, self.chain, progress))
     }
 }
 
@@ -197,7 +204,7 @@ impl State {
 
     #[must_use]
     pub fn archive_progress(&self, chain: ChainKind) -> ArchiveProgress {
-        self.archives.get(&chain).cloned().unwrap_or_default()
+        self.archives().get(&chain).cloned().unwrap_or_default()
     }
 
     /// The sequence number after which nodes must keep a chain, even if it is archived. A node's ledger must reach back
@@ -214,14 +221,14 @@ impl State {
     /// The time of the first audit record, or [`Time`] 0 if there is none.
     #[must_use]
     pub fn founded_at(&self) -> Time {
-        let stored = self.audit_origin.get(&0).map(|origin| origin.at);
+        let stored = self.audit_origin().get(&0).map(|origin| origin.at);
         stored.or_else(|| self.audit.first_timestamp()).unwrap_or_default()
     }
 
     /// The hash of the first audit record, which differs for every cluster and survives a restore.
     #[must_use]
     pub fn cluster_hash(&self) -> [u8; 32] {
-        let stored = self.audit_origin.get(&0).map(|origin| origin.hash);
+        let stored = self.audit_origin().get(&0).map(|origin| origin.hash);
         stored.or_else(|| self.audit.get(1).map(|record| record.hash)).unwrap_or_default()
     }
 
@@ -247,7 +254,7 @@ impl State {
     }
 
     pub(crate) fn record_audit_origin(&mut self, first: &AuditRecord) {
-        self.audit_origin.put(0, AuditOrigin { at: first.at, hash: first.hash });
+        self.history.audit_origin.put(0, AuditOrigin { at: first.at, hash: first.hash });
     }
 
     /// Completes the audit log after loading. A snapshot from before feature level 4 may have supplied records that the

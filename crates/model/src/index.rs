@@ -1,5 +1,7 @@
 //! Secondary indexes, derived from the tables and never persisted. They let commands avoid scanning whole tables.
 
+mod derived;
+
 use std::{collections::BTreeSet, fmt};
 
 use imbl::{OrdMap, OrdSet};
@@ -7,8 +9,8 @@ use smol_str::SmolStr;
 
 use crate::{
     cluster::zones::zones_of,
-    features::hooks::FeatureIndex,
     feed::event::{ReasonCode, Revocation},
+    hooks::FeatureIndex,
     name::{CredentialName, IdentityName, RevocationId, RotationId, ScheduleName, StoreName, TargetName},
     process::rotation::Rotation,
     resource::{

@@ -4,15 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Actor, State,
-    apply::Apply,
-    features::hooks::{self, CoreEvent},
-    outcome::{CommandEffect, CommandOutcome},
-    stored,
-    table::Row,
-    time::Time,
-};
+use crate::{State, stored, table::Row, time::Time};
 pub use types::level::Level;
 
 /// The level of the cluster. There is no row at [`Level::FIRST`].
@@ -34,53 +26,12 @@ impl State {
     /// Whether a missing review refuses a break-glass request at a target that does not decide this itself.
     pub(crate) fn requires_reviews_by_default(&self) -> bool {
         let is_always_required = (Level::THIRD..Level::SIXTH).contains(&self.level());
-        is_always_required || self.levels.get(&0).is_some_and(|row| row.requires_reviews)
+        is_always_required || self.levels().get(&0).is_some_and(|row| row.requires_reviews)
     }
 
     /// The feature level that all members of the cluster support.
     #[must_use]
     pub fn level(&self) -> Level {
-        self.levels.get(&0).map(|row| row.level).unwrap_or_default()
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RaiseLevel {
-    /// The highest level that all members have reported to the leader.
-    pub to: Level,
-}
-
-impl Apply for RaiseLevel {
-    fn object(&self) -> String {
-        "cluster".to_owned()
-    }
-
-    fn detail(&self) -> String {
-        format!("feature level {}", self.to)
-    }
-
-    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
-        if self.to <= state.level() {
-            return Ok(CommandEffect::Unchanged);
-        }
-        if state.level() < Level::FOURTH && self.to >= Level::FOURTH {
-            hooks::announce(state, CoreEvent::FourthLevelReached);
-            state.start_generations();
-            state.detach_audit_log();
-        }
-        if state.level() < Level::FIFTH && self.to >= Level::FIFTH {
-            state.reserve_subscribed_names();
-        }
-        if state.level() < Level::SIXTH && self.to >= Level::SIXTH {
-            state.convert_turns_to_states();
-            state.record_effective_teams();
-        }
-        let requires_reviews = self.to >= Level::SIXTH && state.requires_reviews_by_default();
-        state.levels.put(0, FeatureLevel { level: self.to, since: state.now(), requires_reviews });
-        if self.to >= Level::SIXTH {
-            // Overlaps that are already running get watched too.
-            state.check_drains();
-        }
-        Ok(CommandEffect::Changed)
+        self.levels().get(&0).map(|row| row.level).unwrap_or_default()
     }
 }

@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::table::group::owned_tables;
 use crate::{
     Actor, State,
     access::token::{Role, Token, TokenTerms},
     apply::Apply,
     caps,
-    features::hooks,
     feed::event::{EventSubject, ReasonCode, Revocation, RevocationSubject},
+    hooks,
     level::Level,
     name::{CredentialName, RevocationId, RotationId, TokenName},
     outcome::{CommandEffect, CommandOutcome},
@@ -19,6 +20,11 @@ use crate::{
     table::Row,
     time::Time,
 };
+
+owned_tables! {
+    (retention):
+    pub(crate) pruned_rows: PrunedRows;
+}
 
 /// A list of rows from which old ones are pruned.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -61,7 +67,7 @@ impl Apply for PruneHistory {
     fn context(&self, state: &State) -> String {
         let count = |kind| state.pruned(&kind).map_or(0, |pruned| pruned.count);
         let is_versions = |kind: &HistoryKind| matches!(kind, HistoryKind::Versions(_));
-        let versions = state.pruned_rows.iter().filter(|(kind, _)| is_versions(kind));
+        let versions = state.pruned_rows().iter().filter(|(kind, _)| is_versions(kind));
         format!(
             "pruned so far: {} versions, {} revocations, {} tokens, {} rotations of removed credentials",
             versions.map(|(_, pruned)| pruned.count).sum::<u64>(),
@@ -77,20 +83,19 @@ impl Apply for PruneHistory {
         let mut pruned = Vec::new();
         // Rotations and revocations go first, because they keep the versions that they refer to.
         for id in state.prunable_rotations(now) {
-            let Some(rotation) = state.rotations.remove(&id) else { continue };
-            state.index.remove_ended_rotation(&rotation.credential, id);
+            let Some(rotation) = state.prune_rotation(id) else { continue };
             pruned.push((HistoryKind::Rotations, id.0, rotation.ended));
         }
         for id in state.prunable_revocations(now) {
-            let ended = state.revocations.remove(&id).map(|revocation| last_change(&revocation));
+            let ended = state.prune_revocation(id).map(|revocation| last_change(&revocation));
             pruned.push((HistoryKind::Revocations, id.0, ended));
         }
         for key in state.prunable_versions(now) {
-            let ended = state.versions.remove(&key).and_then(|version| version.refused);
+            let ended = state.prune_version(&key).and_then(|version| version.refused);
             pruned.push((HistoryKind::Versions(key.0), key.1.into(), ended));
         }
         for name in state.prunable_tokens(now) {
-            let ended = state.tokens.remove(&name).and_then(|token| token_end(&token));
+            let ended = state.prune_token(&name).and_then(|token| token_end(&token));
             pruned.push((HistoryKind::Tokens, 0, ended));
         }
         let mut totals = BTreeMap::new();
@@ -101,7 +106,7 @@ impl Apply for PruneHistory {
             total.highest = total.highest.max(number);
         }
         let effect = if totals.is_empty() { CommandEffect::Unchanged } else { CommandEffect::Changed };
-        totals.into_iter().for_each(|(kind, total)| state.pruned_rows.put(kind, total));
+        totals.into_iter().for_each(|(kind, total)| state.retention.pruned_rows.put(kind, total));
         Ok(effect)
     }
 }
@@ -110,7 +115,7 @@ impl State {
     /// What was pruned from a list. `None` means that nothing was.
     #[must_use]
     pub fn pruned(&self, kind: &HistoryKind) -> Option<PrunedRows> {
-        self.pruned_rows.get(kind).copied()
+        self.pruned_rows().get(kind).copied()
     }
 
     /// Whether [`PruneHistory`] would remove anything at `now`. This scans the tables.
@@ -128,27 +133,27 @@ impl State {
     pub(crate) fn is_version_pruned(&self, credential: &CredentialName, number: u32) -> bool {
         let pruned = self.pruned(&HistoryKind::Versions(credential.clone()));
         pruned.is_some_and(|pruned| (1..=pruned.highest).contains(&number.into()))
-            && !self.versions.contains(&(credential.clone(), number))
+            && !self.versions().contains(&(credential.clone(), number))
     }
 
     /// A declared credential keeps a fixed number of finished rotations instead.
     fn prunable_rotations(&self, now: Time) -> Vec<RotationId> {
-        let prunable = self.rotations.values().filter(|rotation| {
+        let prunable = self.rotations().values().filter(|rotation| {
             rotation.stage.is_terminal()
                 && rotation.ended.is_some_and(|ended| is_past_retention(ended, now))
-                && !self.credentials.contains(&rotation.credential)
+                && !self.credentials().contains(&rotation.credential)
         });
         prunable.map(|rotation| rotation.id).take(caps::MAX_PRUNED_ROWS).collect()
     }
 
     fn prunable_revocations(&self, now: Time) -> Vec<RevocationId> {
-        let unproven = self.versions.values().filter(|version| !is_proven_invalid(version, self.level()));
+        let unproven = self.versions().values().filter(|version| !is_proven_invalid(version, self.level()));
         let unproven: BTreeSet<u64> = unproven.filter_map(|version| version.revoked_revision).collect();
         let is_needed = hooks::needed_revocations(self);
         let withdrawals: BTreeSet<RevocationId> =
-            self.credentials.keys().filter_map(|name| self.withdrawal_of(name)).map(|it| it.id).collect();
-        let excess = self.revocations.len().saturating_sub(caps::MAX_KEPT_REVOCATIONS);
-        let prunable = self.revocations.values().enumerate().filter(|(index, revocation)| {
+            self.credentials().keys().filter_map(|name| self.withdrawal_of(name)).map(|it| it.id).collect();
+        let excess = self.revocations().len().saturating_sub(caps::MAX_KEPT_REVOCATIONS);
+        let prunable = self.revocations().values().enumerate().filter(|(index, revocation)| {
             (*index < excess || is_past_retention(last_change(revocation), now))
                 && !revocation.revisions.iter().any(|revision| unproven.contains(revision))
                 && !is_needed(revocation)
@@ -165,7 +170,7 @@ impl State {
         }
         match &revocation.subject {
             // A grant is pruned only after it has finished.
-            RevocationSubject::Grant(id) => self.grants.contains(id),
+            RevocationSubject::Grant(id) => self.grants().contains(id),
             // `was_revoked_entirely` reads the revocation of the last version.
             RevocationSubject::Version(name, number) => {
                 self.versions_of(name).next_back().map_or(0, |last| last.number) == *number
@@ -180,10 +185,10 @@ impl State {
         let (referenced, revisions) = self.referenced_versions();
         let after = |name: &CredentialName| {
             let rest = (std::ops::Bound::Excluded((name.clone(), u32::MAX)), std::ops::Bound::Unbounded);
-            self.versions.range(rest).next().map(|((name, _), _)| name)
+            self.versions().range(rest).next().map(|((name, _), _)| name)
         };
         let names =
-            std::iter::successors(self.versions.keys().next().map(|(name, _)| name), |name| after(name));
+            std::iter::successors(self.versions().keys().next().map(|(name, _)| name), |name| after(name));
         let prunable = names.flat_map(|name| self.expired_versions_of(name, now)).filter(|version| {
             !referenced.contains(&(&version.credential, version.number))
                 && !self.is_held(&version.credential, version.number)
@@ -198,16 +203,16 @@ impl State {
     /// The versions that rotations and revocations name, and the revisions of those revocations.
     fn referenced_versions(&self) -> (BTreeSet<(&CredentialName, u32)>, BTreeSet<u64>) {
         let (mut versions, mut revisions) = (BTreeSet::new(), BTreeSet::new());
-        for rotation in self.rotations.values() {
+        for rotation in self.rotations().values() {
             let numbers = rotation.from.iter().chain(&rotation.to).chain(&rotation.retiring);
             versions.extend(numbers.map(|number| (&rotation.credential, *number)));
         }
-        for revocation in self.revocations.values() {
+        for revocation in self.revocations().values() {
             revisions.extend(&revocation.revisions);
             if let RevocationSubject::Version(name, number) = &revocation.subject {
                 versions.insert((name, *number));
             }
-            for event in revocation.revisions.iter().filter_map(|revision| self.events.get(revision)) {
+            for event in revocation.revisions.iter().filter_map(|revision| self.events().get(revision)) {
                 if let EventSubject::Version { credential, version } = &event.about {
                     versions.insert((credential, *version));
                 }
@@ -220,7 +225,7 @@ impl State {
     /// the numbers; the first, which dates the credential; and each user's last, which shows that Revolve has set its
     /// password.
     fn expired_versions_of(&self, name: &CredentialName, now: Time) -> Vec<&Version> {
-        let credential = self.credentials.get(name);
+        let credential = self.credentials().get(name);
         let users = credential.map(|credential| credential.strategy.usernames()).unwrap_or_default();
         let always_kept = if credential.is_some() { caps::MIN_KEPT_VERSIONS } else { 1 };
         let first = self.versions_of(name).next().map(|version| version.number);
@@ -244,9 +249,9 @@ impl State {
 
     /// Whether every required consumer of `credential` has settled `revision`, even if that event was pruned.
     fn is_settled(&self, credential: &CredentialName, revision: u64) -> bool {
-        let event = self.events.get(&revision);
+        let event = self.events().get(&revision);
         let subject = RevocationSubject::Credential(credential.clone());
-        let mut behind = self.consumers.values().filter(|consumer| {
+        let mut behind = self.consumers().values().filter(|consumer| {
             consumer.required && revision > consumer.since && !consumer.has_settled(revision)
         });
         !behind.any(|consumer| match event {
@@ -256,13 +261,13 @@ impl State {
     }
 
     fn prunable_tokens(&self, now: Time) -> Vec<TokenName> {
-        let live = || self.tokens.values().filter(move |token| token.is_live(now));
+        let live = || self.tokens().values().filter(move |token| token.is_live(now));
         // Revoking an invitation is how its workers are revoked.
         let invitations: BTreeSet<&TokenName> = live().filter_map(|token| token.terms.invitation()).collect();
         // A person's earlier token shows that the principal of a live token is a person, whose departure revokes it.
         let principals: BTreeSet<String> = live().map(|token| token.principal.to_lowercase()).collect();
         let mut personal: Vec<&Token> = self
-            .tokens
+            .tokens()
             .values()
             .filter(|token| {
                 matches!(token.role, Role::Admin | Role::Operator | Role::Approver | Role::Auditor)
@@ -273,7 +278,7 @@ impl State {
         let last_of_person: BTreeMap<String, &TokenName> =
             personal.into_iter().map(|token| (token.principal.to_lowercase(), &token.name)).collect();
         let causes: BTreeSet<&TokenName> = self.last_needed_tokens().map(|token| &token.name).collect();
-        let prunable = self.tokens.values().filter(|token| {
+        let prunable = self.tokens().values().filter(|token| {
             token_end(token).is_some_and(|ended| is_past_retention(ended, now))
                 && !could_be_issued_again(token)
                 && !invitations.contains(&token.name)

@@ -39,10 +39,6 @@ pub trait Row: Clone + Serialize + DeserializeOwned + 'static {
 #[allow(dead_code, reason = "only its implementations matter")]
 pub(crate) trait HasTag<const TAG: u8> {}
 
-impl HasTag<{ <crate::audit::AuditRecord as Row>::TAG }> for crate::State {}
-impl HasTag<{ crate::audit::AUDIT_GROUPS_TAG }> for crate::State {}
-impl HasTag<{ crate::ledger::LedgerEntry::BACKUP_TAG }> for crate::State {}
-
 /// One row as it is persisted or sent in a snapshot, or the deletion of a row.
 ///
 /// In postcard, `serde_bytes` gives the same encoding as a list of numbers, but copies the bytes in one step.

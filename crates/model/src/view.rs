@@ -30,7 +30,7 @@ impl State {
     /// The last backup that was delivered completely.
     #[must_use]
     pub fn last_backup(&self) -> Option<&LastBackup> {
-        self.backups.get(&0)
+        self.backups().get(&0)
     }
 
     /// Model time: the latest command timestamp applied so far.
@@ -53,38 +53,38 @@ impl State {
     /// The active data key, which seals new values.
     #[must_use]
     pub fn active_data_key(&self) -> Option<&DataKey> {
-        self.data_keys.values().find(|key| key.state == DataKeyState::Active)
+        self.data_keys().values().find(|key| key.state == DataKeyState::Active)
     }
 
     #[must_use]
     pub fn retiring_data_key(&self) -> Option<&DataKey> {
-        self.data_keys.values().find(|key| key.state == DataKeyState::Retiring)
+        self.data_keys().values().find(|key| key.state == DataKeyState::Retiring)
     }
 
     /// The root key that wraps the data keys; `None` before it is known.
     #[must_use]
     pub fn active_root_key(&self) -> Option<&RootKey> {
-        self.root_keys.values().find(|key| key.state == RootKeyState::Active)
+        self.root_keys().values().find(|key| key.state == RootKeyState::Active)
     }
 
     /// The replaced root key that nodes may still use to authenticate each other.
     #[must_use]
     pub fn leaving_root_key(&self) -> Option<&RootKey> {
-        self.root_keys.values().find(|key| key.state == RootKeyState::Leaving)
+        self.root_keys().values().find(|key| key.state == RootKeyState::Leaving)
     }
 
     /// How many values are sealed under a data key.
     #[must_use]
     pub fn count_sealed_under(&self, key: u32) -> u64 {
-        self.targets.count_sealed_under(key)
-            + self.stores.count_sealed_under(key)
-            + self.versions.count_sealed_under(key)
-            + self.grants.count_sealed_under(key)
-            + self.notifications.count_sealed_under(key)
-            + self.consumers.count_sealed_under(key)
-            + self.signing_keys.count_sealed_under(key)
-            + self.sign_ins.count_sealed_under(key)
-            + self.fingerprint_keys.count_sealed_under(key)
+        self.targets().count_sealed_under(key)
+            + self.stores().count_sealed_under(key)
+            + self.versions().count_sealed_under(key)
+            + self.grants().count_sealed_under(key)
+            + self.notifications().count_sealed_under(key)
+            + self.consumers().count_sealed_under(key)
+            + self.signing_keys().count_sealed_under(key)
+            + self.sign_ins().count_sealed_under(key)
+            + self.fingerprint_keys().count_sealed_under(key)
     }
 
     /// All sealed values whose location sorts after `after`, in order.
@@ -92,10 +92,10 @@ impl State {
         &'a self,
         after: Option<&'a SecretLocation>,
     ) -> impl Iterator<Item = (SecretLocation, &'a Ciphertext)> + 'a {
-        let targets = self.targets.iter().filter_map(|(name, target)| {
+        let targets = self.targets().iter().filter_map(|(name, target)| {
             target.admin.as_ref().map(|sealed| (SecretLocation::Target(name.clone()), sealed))
         });
-        let stores = self.stores.iter().filter_map(|(name, store)| {
+        let stores = self.stores().iter().filter_map(|(name, store)| {
             store.access.as_ref().map(|sealed| (SecretLocation::Store(name.clone()), sealed))
         });
         let past_versions = after.is_some_and(|after| *after >= SecretLocation::Grant(GrantId(0)));
@@ -103,23 +103,23 @@ impl State {
             Some(SecretLocation::Version(name, number)) => Bound::Excluded((name.clone(), *number)),
             Some(_) | None => Bound::Unbounded,
         };
-        let versions = self.versions.range((versions, Bound::Unbounded));
+        let versions = self.versions().range((versions, Bound::Unbounded));
         let versions =
             versions.take_while(move |_| !past_versions).filter_map(|((name, number), version)| {
                 version.sealed.as_ref().map(|sealed| (SecretLocation::Version(name.clone(), *number), sealed))
             });
-        let grants = self.grants.iter().filter_map(|(id, grant)| {
+        let grants = self.grants().iter().filter_map(|(id, grant)| {
             grant.sealed.as_ref().map(|sealed| (SecretLocation::Grant(*id), sealed))
         });
-        let notifications = self.notifications.iter().filter_map(|(name, notification)| {
+        let notifications = self.notifications().iter().filter_map(|(name, notification)| {
             notification.access.as_ref().map(|sealed| (SecretLocation::Notification(name.clone()), sealed))
         });
-        let streams = self.consumers.iter().filter_map(|(name, consumer)| {
+        let streams = self.consumers().iter().filter_map(|(name, consumer)| {
             consumer.channel.sealed().map(|sealed| (SecretLocation::Stream(name.clone()), sealed))
         });
         let signing =
-            self.signing_keys.iter().map(|(id, key)| (SecretLocation::SigningKey(*id), &key.sealed));
-        let sign_ins = self.sign_ins.iter().filter_map(|(name, sign_in)| {
+            self.signing_keys().iter().map(|(id, key)| (SecretLocation::SigningKey(*id), &key.sealed));
+        let sign_ins = self.sign_ins().iter().filter_map(|(name, sign_in)| {
             sign_in.client_secret.as_ref().map(|sealed| (SecretLocation::SignIn(name.clone()), sealed))
         });
         targets
@@ -137,22 +137,22 @@ impl State {
     #[must_use]
     pub fn sealed_value_at(&self, location: &SecretLocation) -> Option<&Ciphertext> {
         match location {
-            SecretLocation::Target(name) => self.targets.get(name)?.admin.as_ref(),
-            SecretLocation::Store(name) => self.stores.get(name)?.access.as_ref(),
+            SecretLocation::Target(name) => self.targets().get(name)?.admin.as_ref(),
+            SecretLocation::Store(name) => self.stores().get(name)?.access.as_ref(),
             SecretLocation::Version(name, number) => {
-                self.versions.get(&(name.clone(), *number))?.sealed.as_ref()
+                self.versions().get(&(name.clone(), *number))?.sealed.as_ref()
             }
-            SecretLocation::Grant(id) => self.grants.get(id)?.sealed.as_ref(),
-            SecretLocation::Notification(name) => self.notifications.get(name)?.access.as_ref(),
-            SecretLocation::Stream(consumer) => self.consumers.get(consumer)?.channel.sealed(),
-            SecretLocation::SignIn(name) => self.sign_ins.get(name)?.client_secret.as_ref(),
-            SecretLocation::SigningKey(id) => self.signing_keys.get(id).map(|key| &key.sealed),
+            SecretLocation::Grant(id) => self.grants().get(id)?.sealed.as_ref(),
+            SecretLocation::Notification(name) => self.notifications().get(name)?.access.as_ref(),
+            SecretLocation::Stream(consumer) => self.consumers().get(consumer)?.channel.sealed(),
+            SecretLocation::SignIn(name) => self.sign_ins().get(name)?.client_secret.as_ref(),
+            SecretLocation::SigningKey(id) => self.signing_keys().get(id).map(|key| &key.sealed),
             SecretLocation::FingerprintKey => self.fingerprint_key(),
         }
     }
 
     pub fn revoked_serials(&self) -> impl Iterator<Item = &CertificateSerial> {
-        self.certificates
+        self.certificates()
             .values()
             .filter(|certificate| certificate.revoked.is_some())
             .map(|certificate| &certificate.serial)
@@ -160,7 +160,7 @@ impl State {
 
     /// The versions of a credential, oldest first.
     pub fn versions_of(&self, credential: &CredentialName) -> impl DoubleEndedIterator<Item = &Version> {
-        self.versions
+        self.versions()
             .range((credential.clone(), 0)..=(credential.clone(), u32::MAX))
             .map(|(_, version)| version)
     }
@@ -173,7 +173,7 @@ impl State {
     /// The revision after which all events are retained. A consumer whose cursor is below it needs a snapshot.
     #[must_use]
     pub fn history_starts_after(&self) -> u64 {
-        self.events.iter().next().map_or(self.revision(), |(first, _)| first - 1)
+        self.events().iter().next().map_or(self.revision(), |(first, _)| first - 1)
     }
 
     /// The retained events for `consumer` with a revision above `after`, oldest first.
@@ -183,7 +183,7 @@ impl State {
         after: u64,
     ) -> impl Iterator<Item = &'a Event> {
         let rest = (Bound::Excluded(after), Bound::Unbounded);
-        self.events.range(rest).map(|(_, event)| event).filter(|event| consumer.is_recipient_of(event))
+        self.events().range(rest).map(|(_, event)| event).filter(|event| consumer.is_recipient_of(event))
     }
 
     /// The retained events for `consumer` that are neither enforced nor waived, oldest first.
@@ -194,8 +194,8 @@ impl State {
 
     /// The required consumers for which `revision` is neither enforced nor waived.
     pub fn consumers_missing_receipt(&self, revision: u64) -> impl Iterator<Item = &Consumer> {
-        let event = self.events.get(&revision);
-        self.consumers.values().filter(move |consumer| {
+        let event = self.events().get(&revision);
+        self.consumers().values().filter(move |consumer| {
             consumer.required
                 && event.is_some_and(|event| consumer.is_recipient_of(event))
                 && !consumer.has_settled(revision)
@@ -204,7 +204,7 @@ impl State {
 
     #[must_use]
     pub fn schedule_of(&self, credential: &CredentialName) -> Option<&Schedule> {
-        self.schedules.get(self.index.schedule_of(credential)?)
+        self.schedules().get(self.index.schedule_of(credential)?)
     }
 
     /// The required consumers that have not settled the event announcing `rotation`'s new version, even if that event
@@ -228,10 +228,10 @@ impl State {
     /// The consumers that must acknowledge `rotation`'s new version: the required ones, or after an abort those that
     /// may have switched.
     pub fn required_consumers_of<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
-        let target = self.credentials.get(&rotation.credential).map(|credential| &credential.target);
+        let target = self.credentials().get(&rotation.credential).map(|credential| &credential.target);
         let published = rotation.published_revision.zip(target);
         published.into_iter().flat_map(move |(revision, target)| {
-            self.consumers.values().filter(move |consumer| {
+            self.consumers().values().filter(move |consumer| {
                 (consumer.required || rotation.reverting.is_some() && self.keeps_evidence())
                     && rotation.reverting.as_ref().is_none_or(|awaited| awaited.contains(&consumer.name))
                     && revision > consumer.since
@@ -256,8 +256,8 @@ impl State {
         revocation: &'a Revocation,
         revision: u64,
     ) -> impl Iterator<Item = &'a Consumer> {
-        let event = self.events.get(&revision);
-        self.consumers.values().filter(move |consumer| match event {
+        let event = self.events().get(&revision);
+        self.consumers().values().filter(move |consumer| match event {
             Some(event) => consumer.is_recipient_of(event),
             None => {
                 revision > consumer.since
@@ -276,16 +276,17 @@ impl State {
             |credential: &Credential| subscription.covers_credential(&credential.name, &credential.target);
         match subject {
             RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => {
-                self.credentials.get(name).is_some_and(covers)
+                self.credentials().get(name).is_some_and(covers)
             }
-            RevocationSubject::Identity(name) => {
-                self.credentials.values().any(|credential| &credential.identity == name && covers(credential))
-            }
+            RevocationSubject::Identity(name) => self
+                .credentials()
+                .values()
+                .any(|credential| &credential.identity == name && covers(credential)),
             RevocationSubject::Credentials(names) => {
-                names.iter().any(|name| self.credentials.get(name).is_some_and(covers))
+                names.iter().any(|name| self.credentials().get(name).is_some_and(covers))
             }
             RevocationSubject::Grant(id) => {
-                let target = self.grants.get(id).map(|grant| &grant.target);
+                let target = self.grants().get(id).map(|grant| &grant.target);
                 subscription.all || target.is_some_and(|target| subscription.targets.contains(target))
             }
         }
@@ -296,9 +297,9 @@ impl State {
     pub fn target_of(&self, about: &EventSubject) -> Option<&TargetName> {
         match about {
             EventSubject::Version { credential, .. } => {
-                self.credentials.get(credential).map(|credential| &credential.target)
+                self.credentials().get(credential).map(|credential| &credential.target)
             }
-            EventSubject::Grant(id) => self.grants.get(id).map(|grant| &grant.target),
+            EventSubject::Grant(id) => self.grants().get(id).map(|grant| &grant.target),
         }
     }
 
@@ -310,7 +311,7 @@ impl State {
 
     /// The newest active hold that covers this version.
     pub(crate) fn find_hold(&self, credential: &CredentialName, version: u32) -> Option<RevocationId> {
-        let identity = &self.credentials.get(credential)?.identity;
+        let identity = &self.credentials().get(credential)?.identity;
         let hold = self.active_holds().find(|revocation| match &revocation.subject {
             RevocationSubject::Credential(name) => name == credential,
             RevocationSubject::Version(name, number) => name == credential && *number == version,
@@ -323,7 +324,7 @@ impl State {
 
     /// The active holds, newest first.
     pub fn active_holds(&self) -> impl Iterator<Item = &Revocation> {
-        self.index.holds().filter_map(|id| self.revocations.get(id))
+        self.index.holds().filter_map(|id| self.revocations().get(id))
     }
 
     /// The number of the next version of `credential`. Numbers are never reused, even if a credential is removed and

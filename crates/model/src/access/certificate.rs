@@ -167,10 +167,10 @@ impl Apply for RecordCertificate {
         if self.expires <= state.now() {
             return refuse(Code::OutOfRange, "the certificate would have ended already");
         }
-        if state.certificates.contains(&self.serial) {
+        if state.certificates().contains(&self.serial) {
             return refuse(Code::AlreadyExists, format!("there is a certificate `{}` already", self.serial));
         }
-        let renewed = self.renews.as_ref().and_then(|serial| state.certificates.get(serial));
+        let renewed = self.renews.as_ref().and_then(|serial| state.certificates().get(serial));
         if let Some(renewed) = renewed.filter(|renewed| renewed.revoked.is_some()) {
             return refuse(Code::PermissionDenied, format!("certificate `{}` is revoked", renewed.serial));
         }
@@ -184,7 +184,7 @@ impl Apply for RecordCertificate {
             revoked: None,
             original,
         };
-        state.certificates.put(self.serial.clone(), certificate);
+        state.access.certificates.put(self.serial.clone(), certificate);
         Ok(CommandEffect::Changed)
     }
 }
@@ -213,13 +213,13 @@ impl Apply for RevokeCertificate {
                 Ok(if has_revoked_more { CommandEffect::Changed } else { effect })
             }
             CertificateSubject::Node(node) => {
-                if !state.nodes.contains(node) {
+                if !state.nodes().contains(node) {
                     return refuse(Code::UnknownNode, format!("there is no `{node}`"));
                 }
-                if state.revoked_nodes.contains(node) {
+                if state.revoked_nodes().contains(node) {
                     return Ok(CommandEffect::Unchanged);
                 }
-                state.revoked_nodes.put(*node, RevokedNode { node: *node, revoked });
+                state.access.revoked_nodes.put(*node, RevokedNode { node: *node, revoked });
                 Ok(CommandEffect::Changed)
             }
         }
@@ -230,7 +230,7 @@ impl State {
     /// When the active root key replaced another. Older certificates and backups belong to a former key.
     #[must_use]
     pub fn root_key_replaced_at(&self) -> Option<Time> {
-        let find = |state| self.root_keys.values().find(|key| key.state == state);
+        let find = |state| self.root_keys().values().find(|key| key.state == state);
         find(RootKeyState::Leaving).or_else(|| find(RootKeyState::Retired))?;
         find(RootKeyState::Active).map(|key| key.since)
     }
@@ -241,7 +241,7 @@ impl State {
         let Some(replaced_at) = self.root_key_replaced_at() else { return BTreeSet::new() };
         let names = |is_old: bool| -> BTreeSet<_> {
             let valid = self
-                .certificates
+                .certificates()
                 .values()
                 .filter(|certificate| certificate.revoked.is_none() && certificate.expires > Some(now));
             valid
@@ -253,7 +253,7 @@ impl State {
     }
 
     fn original_of(&self, serial: &CertificateSerial) -> CertificateSerial {
-        let original = self.certificates.get(serial).and_then(|certificate| certificate.original.as_ref());
+        let original = self.certificates().get(serial).and_then(|certificate| certificate.original.as_ref());
         original.unwrap_or(serial).clone()
     }
 
@@ -261,27 +261,29 @@ impl State {
     /// whether there were any.
     fn revoke_renewals(&mut self, serial: &CertificateSerial, revoked: &RevocationDetails) -> bool {
         let original = self.original_of(serial);
-        let related = self.certificates.values().filter(|certificate| {
+        let related = self.certificates().values().filter(|certificate| {
             *certificate.original.as_ref().unwrap_or(&certificate.serial) == original
                 && certificate.revoked.is_none()
                 && certificate.expires > Some(revoked.at)
         });
         let related: Vec<CertificateSerial> = related.map(|certificate| certificate.serial.clone()).collect();
         for serial in &related {
-            self.certificates.update(serial, |certificate| certificate.revoked = Some(revoked.clone()));
+            self.access
+                .certificates
+                .update(serial, |certificate| certificate.revoked = Some(revoked.clone()));
         }
         // An original that was issued offline has no row. If the table is full, it is left to expire.
-        let is_original_revoked =
-            !self.certificates.contains(&original) && self.revoke_serial(&original, revoked.clone()).is_ok();
+        let is_original_revoked = !self.certificates().contains(&original)
+            && self.revoke_serial(&original, revoked.clone()).is_ok();
         is_original_revoked || !related.is_empty()
     }
 
     /// An unrecorded certificate can be revoked too, because the holder of the root key can issue certificates offline.
     fn revoke_serial(&mut self, serial: &CertificateSerial, revoked: RevocationDetails) -> CommandOutcome {
-        match self.certificates.get(serial) {
+        match self.certificates().get(serial) {
             Some(certificate) if certificate.revoked.is_some() => return Ok(CommandEffect::Unchanged),
             Some(_) => {
-                self.certificates.update(serial, |certificate| certificate.revoked = Some(revoked));
+                self.access.certificates.update(serial, |certificate| certificate.revoked = Some(revoked));
             }
             None => {
                 self.make_room_for_certificate()?;
@@ -293,7 +295,7 @@ impl State {
                     revoked: Some(revoked),
                     original: None,
                 };
-                self.certificates.put(serial.clone(), certificate);
+                self.access.certificates.put(serial.clone(), certificate);
             }
         }
         Ok(CommandEffect::Changed)
@@ -301,7 +303,7 @@ impl State {
 
     /// At the limit, drops certificates that expired long ago. They are refused as expired anyway.
     fn make_room_for_certificate(&mut self) -> Result<(), Refusal> {
-        if self.certificates.len() < caps::MAX_CERTIFICATES {
+        if self.certificates().len() < caps::MAX_CERTIFICATES {
             return Ok(());
         }
         let now = self.now();
@@ -309,19 +311,27 @@ impl State {
             certificate.expires.is_some_and(|expires| expires.plus(caps::EXPIRED_CERTIFICATE_RETENTION) < now)
         };
         let expired: Vec<CertificateSerial> = self
-            .certificates
+            .certificates()
             .values()
             .filter(is_expired)
             .map(|certificate| certificate.serial.clone())
             .collect();
         for serial in &expired {
-            self.certificates.remove(serial);
+            self.access.certificates.remove(serial);
         }
-        if self.certificates.len() >= caps::MAX_CERTIFICATES {
+        if self.certificates().len() >= caps::MAX_CERTIFICATES {
             let message = format!("there are {} certificates, and no more are kept", caps::MAX_CERTIFICATES);
             return refuse(Code::TooLong, message);
         }
         Ok(())
+    }
+
+    pub(crate) fn write_restored_certificate(&mut self, certificate: Certificate) {
+        self.access.certificates.put(certificate.serial.clone(), certificate);
+    }
+
+    pub(crate) fn write_restored_node_revocation(&mut self, revoked: RevokedNode) {
+        self.access.revoked_nodes.put(revoked.node, revoked);
     }
 }
 

@@ -82,7 +82,7 @@ impl State {
     /// A hash of the policies, which changes whenever they do.
     #[must_use]
     pub fn policy_version(&self) -> u64 {
-        leading_u64(&self.policies.digest().to_bytes())
+        leading_u64(&self.policies().digest().to_bytes())
     }
 
     /// Records the request, so that new policies can be tested against it.
@@ -91,14 +91,14 @@ impl State {
         let hash: [u8; 32] = Sha256::digest(&decision.request).into();
         let key = (at.0 / HOUR_MS, leading_u64(&hash));
         let denied = matches!(decision.verdict, DecisionVerdict::Denied { .. });
-        if self.recorded_requests.get(&key).is_some_and(|recorded| recorded.denied == denied) {
+        if self.recorded_requests().get(&key).is_some_and(|recorded| recorded.denied == denied) {
             return;
         }
-        self.recorded_requests.put(key, RecordedRequest { at, request: decision.request, denied });
-        let surplus = self.recorded_requests.len().saturating_sub(caps::MAX_RECORDED_REQUESTS);
-        let oldest: Vec<_> = self.recorded_requests.keys().take(surplus).copied().collect();
+        self.access.recorded_requests.put(key, RecordedRequest { at, request: decision.request, denied });
+        let surplus = self.recorded_requests().len().saturating_sub(caps::MAX_RECORDED_REQUESTS);
+        let oldest: Vec<_> = self.recorded_requests().keys().take(surplus).copied().collect();
         for key in oldest {
-            self.recorded_requests.remove(&key);
+            self.access.recorded_requests.remove(&key);
         }
     }
 }

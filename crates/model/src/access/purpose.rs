@@ -35,7 +35,7 @@ impl State {
     /// The tokens that were issued and not revoked.
     pub(crate) fn tokens_by_purpose(&self) -> BTreeMap<TokenPurpose<'_>, Vec<&Token>> {
         let mut by_purpose = BTreeMap::<_, Vec<_>>::new();
-        for token in self.tokens.values().filter(|token| token.revoked.is_none() && !token.is_exchanged()) {
+        for token in self.tokens().values().filter(|token| token.revoked.is_none() && !token.is_exchanged()) {
             by_purpose.entry(TokenPurpose::of(token)).or_default().push(token);
         }
         by_purpose
@@ -45,14 +45,14 @@ impl State {
     /// the result, so a change needs a new feature level.
     pub(crate) fn is_access_still_needed(&self, purpose: TokenPurpose<'_>, expiry: Time) -> bool {
         match purpose {
-            TokenPurpose::Consumer(name) => self.consumers.contains(name),
+            TokenPurpose::Consumer(name) => self.consumers().contains(name),
             TokenPurpose::Identity(name) => {
-                let last_use = self.identity_activities.get(name).and_then(|activity| activity.used);
-                self.identities.contains(name) && last_use.is_none_or(|last_use| last_use <= expiry)
+                let last_use = self.identity_activities().get(name).and_then(|activity| activity.used);
+                self.identities().contains(name) && last_use.is_none_or(|last_use| last_use <= expiry)
             }
             TokenPurpose::Network(name) => {
-                self.networks.get(name).is_none_or(|network| network.workers.is_empty())
-                    && self.targets.values().any(|target| target.network.as_ref() == Some(name))
+                self.networks().get(name).is_none_or(|network| network.workers.is_empty())
+                    && self.targets().values().any(|target| target.network.as_ref() == Some(name))
             }
             TokenPurpose::Backup => self.last_backup().is_none_or(|backup| backup.at <= expiry),
             TokenPurpose::Person(..) => false,

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Actor, State,
     apply::Apply,
-    features::hooks,
+    hooks,
     name::{ConsumerName, CredentialName},
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
@@ -44,7 +44,7 @@ impl RecordSecretRead {
     /// Returns the version if the read is allowed. A repeated read is checked here too, without being proposed.
     pub(super) fn check<'a>(&self, state: &'a State) -> Result<&'a Version, Refusal> {
         let version = state.require_version(&self.credential, self.version)?;
-        if state.restoration.get(&0).is_some_and(|restore| restore.accepted_loss.is_some()) {
+        if state.restoration().get(&0).is_some_and(|restore| restore.accepted_loss.is_some()) {
             state.check_restore_confirmed("the secret may have been replaced by one that is lost")?;
         }
         if version.sealed.is_none() || !version.state.is_live() {
@@ -70,10 +70,10 @@ impl Apply for RecordSecretRead {
         self.check(state)?;
         let (principal, token) = (actor.principal.as_str(), actor.token.as_deref());
         if let Some(reader) = &self.reader {
-            let token = token.and_then(|name| state.tokens.get(&name.parse().ok()?)).cloned();
+            let token = token.and_then(|name| state.tokens().get(&name.parse().ok()?)).cloned();
             state.record_read_address(&self.credential, reader, &self.address, token.as_ref());
         }
-        if let Some(credential) = state.credentials.get(&self.credential) {
+        if let Some(credential) = state.credentials().get(&self.credential) {
             let identity = credential.identity.clone();
             state.record_identity_use(&identity);
         }

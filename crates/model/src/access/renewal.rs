@@ -190,9 +190,9 @@ impl RefreshedToken {
     /// Applies the refresh to a restored state. A revoked token stays revoked, and a missing one stays missing.
     pub(crate) fn replay(self, state: &mut State) {
         let Self { name, issued, secrets, expires, renewed } = self;
-        if let Some(token) = state.tokens.get(&name).filter(|token| token.issued == issued) {
+        if let Some(token) = state.tokens().get(&name).filter(|token| token.issued == issued) {
             let refreshed = Token { secrets, expires, renewed, ..token.clone() };
-            state.tokens.put(name, refreshed);
+            state.access.tokens.put(name, refreshed);
         }
     }
 }
@@ -206,12 +206,12 @@ impl Apply for RenewToken {
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let now = state.now();
-        let Some(token) = state.tokens.get(&self.name) else {
+        let Some(token) = state.tokens().get(&self.name) else {
             return refuse(Code::UnknownToken, format!("there is no token `{}`", self.name));
         };
         let Some(expiry) = token.renewed_expiry(now) else { return Ok(CommandEffect::Unchanged) };
         let renewed = Token { expires: Some(expiry), renewed: Some(now), ..token.clone() };
-        state.tokens.put(self.name.clone(), renewed);
+        state.access.tokens.put(self.name.clone(), renewed);
         Ok(CommandEffect::Changed)
     }
 }
@@ -224,17 +224,17 @@ impl Apply for RefreshToken {
     }
 
     fn context(&self, state: &State) -> String {
-        let is_replaced = self.successor.zip(state.tokens.get(&self.name));
+        let is_replaced = self.successor.zip(state.tokens().get(&self.name));
         let is_replaced = is_replaced.is_some_and(|(hash, token)| token.accepts_secret(&hash, state.now()));
         if is_replaced { "its holder got a new secret".to_owned() } else { String::new() }
     }
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
-        let Some(token) = state.tokens.get(&self.name) else {
+        let Some(token) = state.tokens().get(&self.name) else {
             return refuse(Code::UnknownToken, format!("there is no token `{}`", self.name));
         };
         let Some(refreshed) = self.refreshed(token, state.now()) else { return Ok(CommandEffect::Unchanged) };
-        state.tokens.put(self.name.clone(), refreshed);
+        state.access.tokens.put(self.name.clone(), refreshed);
         Ok(CommandEffect::Changed)
     }
 }

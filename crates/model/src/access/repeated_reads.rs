@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::RecordSecretRead;
 use crate::{
     Actor, State,
+    actor::split_actor,
     apply::Apply,
-    command::split_actor,
     level::Level,
     name::CredentialName,
     outcome::{CommandEffect, CommandOutcome},

@@ -6,7 +6,6 @@
 use crate::{
     State,
     access::token::{Role, ScopedRole, Token},
-    command::Command,
     feed::event::RevocationSubject,
     level::Level,
     name::{
@@ -77,17 +76,7 @@ fn matches_any(patterns: &[String], name: &str) -> bool {
 }
 
 impl State {
-    /// Says why the token's limits do not allow `command`. `roles` are the roles that may send it. The command itself
-    /// refuses unknown resources.
-    #[must_use]
-    pub fn scope_violation(&self, token: &Token, roles: &[Role], command: &Command) -> Option<String> {
-        if token.is_unlimited() {
-            return None;
-        }
-        self.find_violation(token, roles, &command.scopes(self))
-    }
-
-    /// Like [`Self::scope_violation`], for what a command would touch.
+    /// Says why the token's limits do not allow a change of `scopes`.
     #[must_use]
     pub fn find_violation(
         &self,
@@ -119,7 +108,7 @@ impl State {
     }
 
     pub(crate) fn scopes_of_freeze(&self, name: &FreezeName) -> Vec<ChangeScope<'_>> {
-        let freeze = self.freezes.get(name);
+        let freeze = self.freezes().get(name);
         Vec::from_iter(freeze.map(|it| ChangeScope::Freeze {
             name: &it.name,
             owner: &it.owner,
@@ -128,7 +117,7 @@ impl State {
     }
 
     pub(crate) fn scopes_of_schedule(&self, name: &ScheduleName) -> Vec<ChangeScope<'_>> {
-        self.schedules
+        self.schedules()
             .get(name)
             .map(|schedule| ChangeScope::Credential(&schedule.credential))
             .into_iter()
@@ -136,7 +125,7 @@ impl State {
     }
 
     pub(crate) fn scopes_of_rotation(&self, id: RotationId) -> Vec<ChangeScope<'_>> {
-        self.rotations
+        self.rotations()
             .get(&id)
             .map(|rotation| ChangeScope::Credential(&rotation.credential))
             .into_iter()
@@ -144,14 +133,14 @@ impl State {
     }
 
     pub(crate) fn scopes_of_grant(&self, id: GrantId) -> Vec<ChangeScope<'_>> {
-        Vec::from_iter(self.grants.get(&id).map(|grant| match &grant.lease {
+        Vec::from_iter(self.grants().get(&id).map(|grant| match &grant.lease {
             Some(lease) => ChangeScope::Identity(&lease.identity),
             None => ChangeScope::Target(&grant.target, TargetUse::BreakGlass(&grant.role)),
         }))
     }
 
     pub(crate) fn scopes_of_consumer(&self, name: &ConsumerName) -> Vec<ChangeScope<'_>> {
-        Vec::from_iter(self.consumers.get(name).map(|consumer| ChangeScope::Consumer(consumer.into())))
+        Vec::from_iter(self.consumers().get(name).map(|consumer| ChangeScope::Consumer(consumer.into())))
     }
 
     pub(crate) fn scopes_of_subject<'a>(&'a self, subject: &'a RevocationSubject) -> Vec<ChangeScope<'a>> {
@@ -180,11 +169,11 @@ impl ScopeCheck<'_> {
         }
         match *scope {
             ChangeScope::Identity(name) => {
-                self.owned_by(state.identities.get(name)?, "identity", name.as_str())
+                self.owned_by(state.identities().get(name)?, "identity", name.as_str())
             }
             ChangeScope::Declared(identity) => self.owned_by(identity, "identity", identity.name.as_str()),
             ChangeScope::Credential(name) => {
-                let identity = state.identities.get(&state.credentials.get(name)?.identity)?;
+                let identity = state.identities().get(&state.credentials().get(name)?.identity)?;
                 self.owned_by(identity, "credential", name.as_str())
             }
             ChangeScope::Target(name, usage) => self.target_use(name, usage),
@@ -241,7 +230,7 @@ impl ScopeCheck<'_> {
     }
 
     fn target_use(&self, name: &TargetName, usage: TargetUse<'_>) -> Option<String> {
-        self.state.targets.get(name)?;
+        self.state.targets().get(name)?;
         let identity = if let TargetUse::Declare(identity) | TargetUse::User(identity, _) = usage {
             identity
         } else {
@@ -275,7 +264,7 @@ impl ScopeCheck<'_> {
 
     fn store_use(&self, placement: &SecretPlacement, identity: Option<&Identity>) -> Option<String> {
         let SecretPlacement { store, path, .. } = placement;
-        self.state.stores.get(store)?;
+        self.state.stores().get(store)?;
         let teams = self.state.teams_at_store(store);
         match self.own_entries(&teams, identity, &format!("store `{store}`")) {
             Ok(own) if own.iter().any(|team| matches_any(&team.paths, path)) => None,

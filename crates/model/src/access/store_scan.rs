@@ -100,7 +100,7 @@ impl Apply for RecordScanLogin {
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("account", &self.account, Code::TextRequired)?;
         let now = state.now();
-        let mut row = state.scan_failures.get(&self.account).cloned().unwrap_or_default();
+        let mut row = state.scan_failures().get(&self.account).cloned().unwrap_or_default();
         row.attempts.retain(|(_, at)| is_recent(*at, now));
         row.refused.retain(|_, at| is_recent(*at, now));
         row.accepted.take_if(|(_, at)| !is_recent(*at, now));
@@ -116,7 +116,7 @@ impl Apply for RecordScanLogin {
                     );
                     return refuse(Code::OutOfRange, message);
                 }
-                if !state.scan_failures.contains(&self.account) && !state.make_room_for_scan_failure() {
+                if !state.scan_failures().contains(&self.account) && !state.make_room_for_scan_failure() {
                     return refuse(
                         Code::OutOfRange,
                         "too many accounts have recently failed a test login".to_owned(),
@@ -134,9 +134,9 @@ impl Apply for RecordScanLogin {
             (_, None) => return Ok(CommandEffect::Unchanged),
         }
         if row.attempts.is_empty() && row.accepted.is_none() {
-            state.scan_failures.remove(&self.account);
+            state.access.scan_failures.remove(&self.account);
         } else {
-            state.scan_failures.put(self.account.clone(), row);
+            state.access.scan_failures.put(self.account.clone(), row);
         }
         Ok(CommandEffect::Changed)
     }
@@ -146,7 +146,7 @@ impl State {
     /// When a recent scan found that the account refuses this password.
     #[must_use]
     pub fn scan_refusal(&self, account: &str, value_id: u64, now: Time) -> Option<Time> {
-        let refused = self.scan_failures.get(&account.to_owned())?.refused.get(&value_id);
+        let refused = self.scan_failures().get(&account.to_owned())?.refused.get(&value_id);
         refused.copied().filter(|at| is_recent(*at, now))
     }
 
@@ -165,16 +165,16 @@ impl State {
 
     /// Drops the rows without a recent failure if the table is full. Returns whether another row fits.
     fn make_room_for_scan_failure(&mut self) -> bool {
-        if self.scan_failures.len() >= caps::MAX_SCAN_ACCOUNTS {
+        if self.scan_failures().len() >= caps::MAX_SCAN_ACCOUNTS {
             let now = self.now();
-            let rows = self.scan_failures.iter();
+            let rows = self.scan_failures().iter();
             let expired = rows.filter(|(_, row)| !row.attempts.iter().any(|(_, at)| is_recent(*at, now)));
             let expired: Vec<String> = expired.map(|(account, _)| account.clone()).collect();
             for account in &expired {
-                self.scan_failures.remove(account);
+                self.access.scan_failures.remove(account);
             }
         }
-        self.scan_failures.len() < caps::MAX_SCAN_ACCOUNTS
+        self.scan_failures().len() < caps::MAX_SCAN_ACCOUNTS
     }
 }
 
@@ -194,7 +194,7 @@ mod tests {
         };
         let started = ScanLoginStage::Started { max_failures: 2 };
         assert!(record(&mut state, 1, started) && record(&mut state, 1, ScanLoginStage::Cleared));
-        assert!(state.scan_failures.is_empty());
+        assert!(state.scan_failures().is_empty());
         assert!(record(&mut state, 1, started) && record(&mut state, 1, ScanLoginStage::Accepted));
         assert!(record(&mut state, 2, started) && record(&mut state, 2, ScanLoginStage::Refused));
         assert!(record(&mut state, 3, started));

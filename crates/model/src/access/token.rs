@@ -10,8 +10,8 @@ use crate::{
     Actor, State,
     apply::{Apply, check, refuse},
     caps,
-    features::hooks,
     finding::Kind,
+    hooks,
     level::Level,
     name::{ConsumerName, IdentityName, NetworkName, TokenName},
     outcome::{CommandEffect, CommandOutcome},
@@ -236,7 +236,7 @@ impl Apply for IssueToken {
             state.prune_exchanged_tokens();
         }
         let replaces_worker = self.replaces_worker(state);
-        if state.tokens.contains(&self.name) && !replaces_worker {
+        if state.tokens().contains(&self.name) && !replaces_worker {
             return refuse(Code::AlreadyExists, format!("a token named `{}` exists or existed", self.name));
         }
         self.check_binding(state)?;
@@ -297,7 +297,7 @@ impl Apply for IssueToken {
             state.record_identity_use(identity);
         }
         state.detect_proof_reuse(&token);
-        state.tokens.put(self.name.clone(), token);
+        state.access.tokens.put(self.name.clone(), token);
         Ok(CommandEffect::Changed)
     }
 }
@@ -376,10 +376,10 @@ impl IssueToken {
 impl State {
     pub(crate) fn revoke_live_tokens(&mut self, is_affected: impl Fn(&Token) -> bool) {
         let now = self.now();
-        let affected = self.tokens.values().filter(|token| token.is_live(now) && is_affected(token));
+        let affected = self.tokens().values().filter(|token| token.is_live(now) && is_affected(token));
         let names: Vec<TokenName> = affected.map(|token| token.name.clone()).collect();
         for name in names {
-            self.tokens.update(&name, |token| token.revoked = Some(now));
+            self.access.tokens.update(&name, |token| token.revoked = Some(now));
         }
     }
 
@@ -389,8 +389,8 @@ impl State {
         else {
             return;
         };
-        let before = self.tokens.range(..token.name.clone()).rev().take(caps::EXCHANGED_TOKEN_SCAN_LIMIT);
-        let after = self.tokens.range(token.name.clone()..).take(caps::EXCHANGED_TOKEN_SCAN_LIMIT);
+        let before = self.tokens().range(..token.name.clone()).rev().take(caps::EXCHANGED_TOKEN_SCAN_LIMIT);
+        let after = self.tokens().range(token.name.clone()..).take(caps::EXCHANGED_TOKEN_SCAN_LIMIT);
         let other = before.chain(after).find_map(|(_, other_token)| match &other_token.terms {
             TokenTerms::Exchanged { proof: other_proof, from: other, .. }
                 if other_proof == proof && other != from =>
@@ -422,7 +422,7 @@ impl State {
         let now = self.now();
         let oldest_with_prefix = |prefix: &str| {
             let from: TokenName = prefix.parse().expect("the prefix is a valid name");
-            self.tokens.range(from..).take(caps::EXCHANGED_TOKEN_SCAN_LIMIT)
+            self.tokens().range(from..).take(caps::EXCHANGED_TOKEN_SCAN_LIMIT)
         };
         let expired: Vec<TokenName> = oldest_with_prefix(EXCHANGED_TOKEN_PREFIX)
             .chain(oldest_with_prefix(SIGN_IN_TOKEN_PREFIX))
@@ -430,8 +430,17 @@ impl State {
             .map(|(name, _)| name.clone())
             .collect();
         for name in expired {
-            self.tokens.remove(&name);
+            self.access.tokens.remove(&name);
         }
+    }
+
+    pub(crate) fn mark_token_revoked(&mut self, name: &TokenName) {
+        let now = self.now();
+        self.access.tokens.update(name, |token| token.revoked = token.revoked.or(Some(now)));
+    }
+
+    pub(crate) fn prune_token(&mut self, name: &TokenName) -> Option<Token> {
+        self.access.tokens.remove(name)
     }
 }
 
@@ -458,7 +467,7 @@ impl Apply for RecoverAdmin {
 
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
-        if state.tokens.get(&self.name).is_some_and(|token| token.hash == self.hash) {
+        if state.tokens().get(&self.name).is_some_and(|token| token.hash == self.hash) {
             return Ok(CommandEffect::Unchanged);
         }
         let Self { name, principal, hash, reason } = self.clone();
@@ -487,7 +496,7 @@ impl Apply for RevokeToken {
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let now = state.now();
-        let Some(token) = state.tokens.get(&self.name) else {
+        let Some(token) = state.tokens().get(&self.name) else {
             return refuse(Code::UnknownToken, format!("there is no token `{}`", self.name));
         };
         if token.revoked.is_some() {
@@ -495,7 +504,7 @@ impl Apply for RevokeToken {
         }
         let is_admin = |token: &Token| token.role == Role::Admin && token.is_live(now);
         let has_other_admin =
-            state.tokens.values().any(|other| other.name != self.name && other.is_non_expiring_admin(now));
+            state.tokens().values().any(|other| other.name != self.name && other.is_non_expiring_admin(now));
         // A session expires within a day, so keeping it would not prevent a lockout.
         let is_session = state.level() >= Level::FIFTH && token.is_exchanged();
         if is_admin(token) && !has_other_admin && !is_session {
@@ -505,7 +514,7 @@ impl Apply for RevokeToken {
         let replicas = state.replicas_of(&self.name).filter(|replica| replica.revoked.is_none());
         let replicas: Vec<TokenName> = replicas.map(|replica| replica.name.clone()).collect();
         for name in replicas.iter().chain([&self.name]) {
-            state.tokens.update(name, |token| token.revoked = Some(now));
+            state.access.tokens.update(name, |token| token.revoked = Some(now));
         }
         Ok(CommandEffect::Changed)
     }

@@ -8,8 +8,7 @@ use super::token::{IssueToken, RevokeToken, Role, Token, TokenTerms};
 use crate::{
     Actor, State,
     apply::{Apply, SYSTEM_ACTOR_NAME, join_with_spaces, refuse},
-    caps,
-    command::StampedCommand,
+    caps, hooks,
     level::Level,
     name::{NetworkName, NodeId, TokenName},
     outcome::{CommandEffect, CommandOutcome},
@@ -74,11 +73,11 @@ impl Apply for EnrollWorker {
         let now = state.now();
         if let Some((replica, invitation)) = self.replica_token(state) {
             state.make_room_for_replica(&invitation)?;
-            state.tokens.put(self.name.clone(), replica);
+            state.access.tokens.put(self.name.clone(), replica);
             return Ok(CommandEffect::Changed);
         }
         let Some(token @ Token { terms: TokenTerms::Invitation { network }, .. }) =
-            state.tokens.get(&self.name).filter(|token| token.is_live(now))
+            state.tokens().get(&self.name).filter(|token| token.is_live(now))
         else {
             return refuse(Code::TokenDead, format!("`{}` is no invitation that is still open", self.name));
         };
@@ -89,7 +88,7 @@ impl Apply for EnrollWorker {
             terms: TokenTerms::Worker { network: network.clone() },
             ..token.clone()
         };
-        state.tokens.put(self.name.clone(), enrolled);
+        state.access.tokens.put(self.name.clone(), enrolled);
         Ok(CommandEffect::Changed)
     }
 }
@@ -99,9 +98,9 @@ impl EnrollWorker {
     fn replica_token(&self, state: &State) -> Option<(Token, Token)> {
         let now = state.now();
         let (prefix, _) =
-            self.name.as_str().rsplit_once('.').filter(|_| !state.tokens.contains(&self.name))?;
+            self.name.as_str().rsplit_once('.').filter(|_| !state.tokens().contains(&self.name))?;
         let invitation =
-            state.tokens.get(&prefix.parse::<TokenName>().ok()?).filter(|token| token.is_live(now))?;
+            state.tokens().get(&prefix.parse::<TokenName>().ok()?).filter(|token| token.is_live(now))?;
         let TokenTerms::ReusableInvitation { network, .. } = &invitation.terms else { return None };
         let replica = Token {
             name: self.name.clone(),
@@ -135,9 +134,9 @@ impl Apply for ReportWorkers {
         }
         let now = state.now();
         let names: BTreeSet<NetworkName> =
-            state.networks.keys().chain(self.workers.keys()).cloned().collect();
+            state.networks().keys().chain(self.workers.keys()).cloned().collect();
         for name in names {
-            let old = state.networks.get(&name).cloned();
+            let old = state.networks().get(&name).cloned();
             let mut network = old.unwrap_or(WorkerNetwork { workers: BTreeMap::new(), changed: now });
             let had_workers = network.workers.remove(&self.node).is_some();
             let reported = self.workers.get(&name).filter(|workers| !workers.is_empty());
@@ -145,7 +144,7 @@ impl Apply for ReportWorkers {
             if had_workers != reported.is_some() {
                 network.changed = now;
             }
-            state.networks.put(name, network);
+            state.access.networks.put(name, network);
         }
         state.sync_networks(None);
         Ok(CommandEffect::Changed)
@@ -190,7 +189,7 @@ impl IssueToken {
         // A worker's name can be reused from level 4 on.
         state.level() >= Level::FOURTH
             && self.role == Role::Worker
-            && state.tokens.get(&self.name).is_some_and(|old| old.role == Role::Worker)
+            && state.tokens().get(&self.name).is_some_and(|old| old.role == Role::Worker)
     }
 }
 
@@ -198,7 +197,7 @@ impl State {
     /// The workers that `node` last reported.
     #[must_use]
     pub fn workers_at(&self, node: NodeId) -> BTreeMap<NetworkName, BTreeSet<TokenName>> {
-        let networks = self.networks.iter();
+        let networks = self.networks().iter();
         networks
             .filter_map(|(name, network)| Some((name.clone(), network.workers.get(&node)?.clone())))
             .collect()
@@ -206,11 +205,11 @@ impl State {
 
     /// The nodes that a worker is connected to. Unreachable nodes are omitted, because their reports may be stale.
     pub fn nodes_of_worker<'a>(&'a self, token: &'a Token) -> impl Iterator<Item = NodeId> + 'a {
-        let network = token.terms.network().and_then(|name| self.networks.get(name));
+        let network = token.terms.network().and_then(|name| self.networks().get(name));
         let connected = network.into_iter().flat_map(|network| &network.workers);
         connected
             .filter(|(node, workers)| {
-                workers.contains(&token.name) && self.nodes.get(node).is_some_and(|node| node.reachable)
+                workers.contains(&token.name) && self.nodes().get(node).is_some_and(|node| node.reachable)
             })
             .map(|(node, _)| *node)
     }
@@ -218,7 +217,7 @@ impl State {
     /// The workers that enrolled with a reusable invitation, including expired and revoked ones that are not pruned
     /// yet.
     pub fn replicas_of<'a>(&'a self, invitation: &'a TokenName) -> impl Iterator<Item = &'a Token> + 'a {
-        self.tokens.values().filter(move |token| token.terms.invitation() == Some(invitation))
+        self.tokens().values().filter(move |token| token.terms.invitation() == Some(invitation))
     }
 
     /// Revokes a token with a separate command, so that the ledger records it even if the row is overwritten next.
@@ -228,11 +227,11 @@ impl State {
         actor: &str,
         reason: &str,
     ) -> Result<(), Refusal> {
-        if self.tokens.get(name).is_none_or(|token| token.revoked.is_some()) {
+        if self.tokens().get(name).is_none_or(|token| token.revoked.is_some()) {
             return Ok(());
         }
-        let command = RevokeToken { name: name.clone(), reason: reason.to_owned() }.into();
-        self.apply_follow_up(&StampedCommand { at: self.now(), actor: actor.into(), command }).map(drop)
+        let command = RevokeToken { name: name.clone(), reason: reason.to_owned() };
+        hooks::apply_follow_up(self, actor, command).map(drop)
     }
 
     /// Prunes expired and revoked replicas. If the invitation is at its limit, first revokes the disconnected replica
@@ -261,26 +260,27 @@ impl State {
         }
         // A backup cannot bring these back: they have expired there too, or the ledger has their revocation.
         let invalid =
-            self.tokens.values().filter(|token| token.terms.invitation().is_some() && !token.is_live(now));
+            self.tokens().values().filter(|token| token.terms.invitation().is_some() && !token.is_live(now));
         for name in invalid.map(|token| token.name.clone()).collect::<Vec<_>>() {
-            self.tokens.remove(&name);
+            self.access.tokens.remove(&name);
         }
         Ok(())
     }
 
     /// Adds the network that a target refers to, and removes networks that have neither a target nor a worker.
     pub(crate) fn sync_networks(&mut self, referenced: Option<&NetworkName>) {
-        if let Some(name) = referenced.filter(|name| !self.networks.contains(name)) {
+        if let Some(name) = referenced.filter(|name| !self.networks().contains(name)) {
             let changed = self.now();
-            self.networks.put(name.clone(), WorkerNetwork { workers: BTreeMap::new(), changed });
+            self.access.networks.put(name.clone(), WorkerNetwork { workers: BTreeMap::new(), changed });
         }
-        let is_referenced = |name| self.targets.values().any(|target| target.network.as_ref() == Some(name));
+        let is_referenced =
+            |name| self.targets().values().any(|target| target.network.as_ref() == Some(name));
         let unused = self
-            .networks
+            .networks()
             .iter()
             .filter(|(name, network)| network.workers.is_empty() && !is_referenced(*name));
         for name in unused.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
-            self.networks.remove(&name);
+            self.access.networks.remove(&name);
         }
     }
 }

@@ -58,32 +58,32 @@ impl State {
         &self,
         name: &IdentityName,
     ) -> Result<&crate::resource::identity::Identity, Refusal> {
-        self.identities
+        self.identities()
             .get(name)
             .ok_or_else(|| Refusal::new(Code::UnknownIdentity, format!("there is no identity `{name}`")))
     }
 
     pub(crate) fn require_target(&self, name: &TargetName) -> Result<&Target, Refusal> {
-        self.targets
+        self.targets()
             .get(name)
             .ok_or_else(|| Refusal::new(Code::UnknownTarget, format!("there is no target `{name}`")))
     }
 
     pub(crate) fn require_store(&self, name: &StoreName) -> Result<(), Refusal> {
-        if self.stores.contains(name) {
+        if self.stores().contains(name) {
             return Ok(());
         }
         refuse(Code::UnknownStore, format!("there is no store `{name}`"))
     }
 
     pub(crate) fn require_credential(&self, name: &CredentialName) -> Result<&Credential, Refusal> {
-        self.credentials
+        self.credentials()
             .get(name)
             .ok_or_else(|| Refusal::new(Code::UnknownCredential, format!("there is no credential `{name}`")))
     }
 
     pub(crate) fn require_version(&self, name: &CredentialName, number: u32) -> Result<&Version, Refusal> {
-        self.versions.get(&(name.clone(), number)).ok_or_else(|| {
+        self.versions().get(&(name.clone(), number)).ok_or_else(|| {
             let message = if self.is_version_pruned(name, number) {
                 format!("version {number} of credential `{name}` is invalid and was pruned")
             } else {
@@ -97,7 +97,7 @@ impl State {
         &self,
         name: &ConsumerName,
     ) -> Result<&crate::resource::consumer::Consumer, Refusal> {
-        self.consumers
+        self.consumers()
             .get(name)
             .ok_or_else(|| Refusal::new(Code::UnknownConsumer, format!("there is no consumer `{name}`")))
     }

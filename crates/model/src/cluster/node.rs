@@ -113,7 +113,7 @@ impl Apply for AnnounceNode {
         if let Some(removal) = state.removal_of(self.id) {
             return refuse(Code::NodeRemoved, format!("`{}` was removed: {}", self.id, removal.reason));
         }
-        let old = state.nodes.get(&self.id);
+        let old = state.nodes().get(&self.id);
         let node = Node {
             id: self.id,
             client_address: self.client_address.clone(),
@@ -124,7 +124,7 @@ impl Apply for AnnounceNode {
         if old == Some(&node) {
             return Ok(CommandEffect::Unchanged);
         }
-        state.nodes.put(self.id, node);
+        state.cluster.nodes.put(self.id, node);
         Ok(CommandEffect::Changed)
     }
 }
@@ -140,7 +140,7 @@ impl Apply for ReportReachable {
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let changed: Vec<_> = state
-            .nodes
+            .nodes()
             .values()
             .filter(|node| node.reachable != self.nodes.contains(&node.id))
             .map(|node| node.id)
@@ -148,7 +148,7 @@ impl Apply for ReportReachable {
         // `silent_since` is stored from level 3 on.
         let now = (state.level() >= Level::THIRD).then(|| state.now());
         for id in &changed {
-            state.nodes.update(id, |node| {
+            state.cluster.nodes.update(id, |node| {
                 node.reachable = !node.reachable;
                 node.silent_since = now.filter(|_| !node.reachable);
             });
@@ -172,7 +172,7 @@ impl Apply for ChangeCluster {
     /// Only audits the request. The nodes carry it out.
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
-        if !state.nodes.contains(&self.node) && state.admission_of(self.node).is_none() {
+        if !state.nodes().contains(&self.node) && state.admission_of(self.node).is_none() {
             return refuse(Code::UnknownNode, format!("there is no `{}`", self.node));
         }
         Ok(match self.change {
@@ -194,7 +194,7 @@ impl Apply for RecordDebugCollection {
     /// Only audits the request.
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
-        if !state.nodes.contains(&self.node) {
+        if !state.nodes().contains(&self.node) {
             return refuse(Code::UnknownNode, format!("there is no `{}`", self.node));
         }
         Ok(CommandEffect::Unchanged)

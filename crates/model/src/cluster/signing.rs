@@ -46,12 +46,12 @@ impl Apply for AddSigningKey {
 
     /// If several nodes create a key at once, the first wins.
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
-        if !state.signing_keys.is_empty() {
+        if !state.signing_keys().is_empty() {
             return Ok(CommandEffect::Unchanged);
         }
         state.check_data_key_usable(Some(&self.sealed))?;
         let key = SigningKey { sealed: self.sealed.clone(), created: state.now() };
-        state.signing_keys.put(FIRST_SIGNING_KEY_ID, key);
+        state.cluster.signing_keys.put(FIRST_SIGNING_KEY_ID, key);
         Ok(CommandEffect::Changed)
     }
 }
@@ -83,11 +83,15 @@ impl Apply for RotateSigningKey {
             return refuse(Code::Conflict, "the signing key was replaced meanwhile");
         }
         let key_to_keep = state.active_signing_key().filter(|_| !self.immediately);
-        for id in state.signing_keys.keys().copied().filter(|id| Some(*id) != key_to_keep).collect::<Vec<_>>()
+        for id in
+            state.signing_keys().keys().copied().filter(|id| Some(*id) != key_to_keep).collect::<Vec<_>>()
         {
-            state.signing_keys.remove(&id);
+            state.cluster.signing_keys.remove(&id);
         }
-        state.signing_keys.put(self.id, SigningKey { sealed: self.sealed.clone(), created: state.now() });
+        state
+            .cluster
+            .signing_keys
+            .put(self.id, SigningKey { sealed: self.sealed.clone(), created: state.now() });
         Ok(CommandEffect::Changed)
     }
 }
@@ -95,7 +99,7 @@ impl Apply for RotateSigningKey {
 impl State {
     #[must_use]
     pub fn next_signing_key(&self) -> u32 {
-        self.signing_keys.keys().next_back().map_or(FIRST_SIGNING_KEY_ID, |id| id.saturating_add(1))
+        self.signing_keys().keys().next_back().map_or(FIRST_SIGNING_KEY_ID, |id| id.saturating_add(1))
     }
 
     #[must_use]
@@ -109,13 +113,13 @@ impl State {
 
     #[must_use]
     pub fn signing_key_age(&self) -> Option<Span> {
-        self.signing_keys.values().next_back().map(|key| self.now().since(key.created))
+        self.signing_keys().values().next_back().map(|key| self.now().since(key.created))
     }
 
     /// Returns the old key, if the newest is younger than `overlap`, followed by the newest.
     fn signing_keys_with_overlap(&self, overlap: Span) -> impl Iterator<Item = u32> {
         let superseded =
-            if self.signing_key_age() >= Some(overlap) { self.signing_keys.len() - 1 } else { 0 };
-        self.signing_keys.keys().copied().skip(superseded)
+            if self.signing_key_age() >= Some(overlap) { self.signing_keys().len() - 1 } else { 0 };
+        self.signing_keys().keys().copied().skip(superseded)
     }
 }

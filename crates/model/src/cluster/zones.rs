@@ -32,7 +32,7 @@ impl Row for ZoneRules {
 
 impl TimeZoneSource for State {
     fn rules(&self, zone: &str) -> Option<&[u8]> {
-        self.zones.get(&zone.to_owned()).map(|rules| rules.data.as_slice())
+        self.zones().get(&zone.to_owned()).map(|rules| rules.data.as_slice())
     }
 }
 
@@ -46,9 +46,9 @@ impl State {
     /// The zones of schedules and freezes for which the cluster has no rules of `release` or a later one.
     pub fn outdated_zones<'a>(&'a self, release: &'a str) -> impl Iterator<Item = &'a str> {
         let freeze_zones =
-            self.freezes.values().map(|freeze| freeze.zone.as_str()).filter(|zone| *zone != "UTC");
+            self.freezes().values().map(|freeze| freeze.zone.as_str()).filter(|zone| *zone != "UTC");
         self.index.zones().chain(freeze_zones).filter(move |zone| {
-            self.zones.get(&(*zone).to_owned()).is_none_or(|rules| rules.release.as_str() < release)
+            self.zones().get(&(*zone).to_owned()).is_none_or(|rules| rules.release.as_str() < release)
         })
     }
 }
@@ -84,7 +84,7 @@ impl Apply for SetZones {
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let (release, now) = (&self.release, state.now());
         let has_changed = |state: &State, zone: &String, data: &Vec<u8>| {
-            state.zones.get(zone).is_none_or(|old| old.release < *release && old.data != *data)
+            state.zones().get(zone).is_none_or(|old| old.release < *release && old.data != *data)
         };
         let mut affected_schedules = Vec::new();
         for (zone, data) in &self.rules {
@@ -92,12 +92,12 @@ impl Apply for SetZones {
                 affected_schedules.extend(state.index.schedules_in(zone).cloned());
             }
             let rules = ZoneRules { name: zone.clone(), release: release.clone(), data: data.clone() };
-            if state.zones.get(zone).is_none_or(|old| old.release < *release) {
-                state.zones.put(zone.clone(), rules);
+            if state.zones().get(zone).is_none_or(|old| old.release < *release) {
+                state.cluster.zones.put(zone.clone(), rules);
             }
         }
         for name in affected_schedules {
-            let Some(mut schedule) = state.schedules.get(&name).cloned() else { continue };
+            let Some(mut schedule) = state.schedules().get(&name).cloned() else { continue };
             if schedule.next.is_some_and(|next| next > now) {
                 schedule.next = schedule.next_nominal_time(state.cron_rules(), now);
                 state.write_schedule(schedule);

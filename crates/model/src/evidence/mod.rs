@@ -8,7 +8,7 @@
 //! Workers judge each test. This module stores their results, from feature level 5 on.
 
 mod exceptions;
-mod grant;
+
 mod revival;
 mod rights;
 mod switch;
@@ -20,7 +20,6 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::exceptions::is_refused_except_sessions;
 pub use self::{
     exceptions::{OPEN_SESSIONS, RefusalExceptions, UNSEEN_CLIENTS},
-    grant::{GrantEvidence, TestedPlaces},
     revival::{EndedLogin, RecordRevivedLogins},
     rights::KeyRights,
     switch::{AckBasis, SwitchEvidence, UseCheck, UseCheckResult, describe_login_use},
@@ -118,7 +117,7 @@ impl State {
         // Keys and certificates are verified even if no place has seen them.
         if !self.is_key_ring(name) && !self.is_certificate(name) {
             // Below level 5, the test just before the retirement cannot be stored.
-            let check = self.login_checks.get(&(name.clone(), version.number));
+            let check = self.login_checks().get(&(name.clone(), version.number));
             let check = check.filter(|check| check.found == Liveness::Live && !self.keeps_evidence());
             if let Some(at) = version.verified.max(check.map(|check| check.at)) {
                 accepted.entry(String::new()).or_insert(at);

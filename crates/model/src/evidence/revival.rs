@@ -98,12 +98,12 @@ impl State {
     /// The users and keys of a credential that must stay disabled: a rotation has ended them, and no version needs them.
     #[must_use]
     pub fn ended_logins_of(&self, credential: &Credential) -> Vec<EndedLogin> {
-        let is_testable = self.targets.get(&credential.target).is_some_and(|target| {
+        let is_testable = self.targets().get(&credential.target).is_some_and(|target| {
             !target.is_manual() && !target.profile().has_key_ring && !target.profile().is_certificate
         });
         // A rotation that the backup lacks may have taken up a user again.
-        let known_since = self.restoration.get(&0).map_or(Time(0), |restore| restore.at);
-        let (users, is_lost) = (credential.strategy.usernames(), self.lost.get(&credential.name).is_some());
+        let known_since = self.restoration().get(&0).map_or(Time(0), |restore| restore.at);
+        let (users, is_lost) = (credential.strategy.usernames(), self.lost().get(&credential.name).is_some());
         let was_ended = |version: &&Version| {
             let ended = version.evidence.as_ref().and_then(|known| known.retired.or(known.revived));
             // A deleted key may stay listed for a while, so only one that was proven refused counts.
@@ -119,22 +119,13 @@ impl State {
         ended.map(EndedLogin::from).collect()
     }
 
-    /// Call this when a credential leaves its target. Users of the same names are then no longer Revolve's to disable.
-    pub(crate) fn forget_ended_logins(&mut self, name: &CredentialName) {
-        let known = self.versions_of(name).filter(|version| version.evidence.is_some());
-        let ended = known.filter(|version| version.state == VersionState::Destroyed);
-        for number in Vec::from_iter(ended.map(|version| version.number)) {
-            self.versions.update(&(name.clone(), number), |version| version.evidence = None);
-        }
-    }
-
     /// Call this before a version is published. If it replaces a refused login, and has overwritten the password that came
     /// back, then the target had gone back in time and is now repaired. A user that was merely enabled needs a person.
     pub(crate) fn close_repaired_revival(&mut self, name: &CredentialName, published: u32) {
         if self.level() < Level::SIXTH || !self.refused_logins().any(|check| check.credential == *name) {
             return;
         }
-        if let Some(login) = self.versions.get(&(name.clone(), published)).map(EndedLogin::from) {
+        if let Some(login) = self.versions().get(&(name.clone(), published)).map(EndedLogin::from) {
             self.close_finding(Kind::EndOutstanding, &revival_object(&login));
         }
     }
@@ -142,7 +133,7 @@ impl State {
     /// Whether reporting that this login is enabled would change anything.
     #[must_use]
     pub fn is_revival_news(&self, login: &EndedLogin) -> bool {
-        let Some(credential) = self.credentials.get(&login.credential) else { return false };
+        let Some(credential) = self.credentials().get(&login.credential) else { return false };
         let is_reported = |object: &str| self.recorded_finding(Kind::EndOutstanding, object).is_some();
         self.ended_logins_of(credential).contains(login)
             // Revolve has already reported that it cannot disable this user.
@@ -153,7 +144,7 @@ impl State {
     /// Withdraws the proofs of the login's versions, because any of their values may be the one that came back. The login is
     /// ended at once, unless an open rotation may be about to use it. It is then reported again after that rotation.
     fn end_again(&mut self, login: &EndedLogin) {
-        let Some(credential) = self.credentials.get(&login.credential).cloned() else { return };
+        let Some(credential) = self.credentials().get(&login.credential).cloned() else { return };
         let (name, principal, now) = (&credential.name, &login.principal, self.now());
         let text = format!(
             "`{principal}` was enabled again at `{}` after Revolve had ended it, so a former value of `{name}` may have worked. \
@@ -183,7 +174,7 @@ impl State {
             )
         };
         for number in &numbers {
-            self.versions.update(&(name.clone(), *number), |version| {
+            self.update_version(&(name.clone(), *number), |version| {
                 (version.refused, version.places) = (None, vec![enabled.clone()]);
                 let evidence = version.evidence_mut();
                 (evidence.revived, evidence.retired) = (Some(now), None);
@@ -195,7 +186,7 @@ impl State {
         if credential.rotation.is_none() {
             let policy = self.rotation_policy_of(name);
             let id = self.start_rotation(name, RotationCause::Revoked, RotationOrder::RevokeOnly, policy);
-            let Some(rotation) = self.rotations.get(&id).cloned() else { return };
+            let Some(rotation) = self.rotations().get(&id).cloned() else { return };
             self.write_rotation(Rotation { from: None, retiring: numbers, ..rotation });
         }
     }

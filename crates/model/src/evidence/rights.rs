@@ -21,7 +21,7 @@ impl State {
     }
 
     pub(crate) fn report_other_rights(&mut self, rotation: &Rotation, difference: &str) {
-        let Some(credential) = self.credentials.get(&rotation.credential).cloned() else { return };
+        let Some(credential) = self.credentials().get(&rotation.credential).cloned() else { return };
         let text = format!(
             "`{}@{}` is published with other rights than expected, because there is no value to return to: {}. Later \
              values inherit from it, so declare the rights that it needs, and rotate again",
@@ -49,10 +49,10 @@ impl State {
             return;
         }
         for holder in holders {
-            self.versions.update(&(name.clone(), holder), |version| version.evidence_mut().rights = None);
+            self.update_version(&(name.clone(), holder), |version| version.evidence_mut().rights = None);
         }
         if rights.is_storable() {
-            self.versions.update(&(name.clone(), number), |version| {
+            self.update_version(&(name.clone(), number), |version| {
                 version.evidence_mut().rights = Some(rights.clone())
             });
         }

@@ -158,7 +158,7 @@ impl State {
             && rotation.use_check().is_none_or(|check| check.result == UseCheckResult::NotSeen)
             && rotation.reverting.is_none()
             && rotation.ring.is_none()
-            && self.credentials.get(&rotation.credential).is_some_and(|row| row.strategy.has_overlap())
+            && self.credentials().get(&rotation.credential).is_some_and(|row| row.strategy.has_overlap())
             && !self.was_seen_in_use(&rotation.credential)
     }
 
@@ -205,7 +205,7 @@ impl State {
     pub fn has_never_connected(&self, consumer: &Consumer) -> bool {
         let has_read = |name: &CredentialName| {
             let activity =
-                self.credentials.get(name).and_then(|row| self.identity_activities.get(&row.identity));
+                self.credentials().get(name).and_then(|row| self.identity_activities().get(&row.identity));
             activity.is_some_and(|activity| activity.readers.get(name) == Some(&consumer.name))
         };
         !consumer.channel.has_server_cursor()
@@ -222,7 +222,7 @@ impl State {
         consumer: &ConsumerName,
         basis: AckBasis,
     ) {
-        let open = self.credentials.get(credential).and_then(|row| self.rotations.get(&row.rotation?));
+        let open = self.credentials().get(credential).and_then(|row| self.rotations().get(&row.rotation?));
         let open = open.filter(|rotation| self.hold_on_new_version(rotation).is_none());
         let Some(rotation) = open.filter(|rotation| rotation.published_revision == Some(revision)) else {
             return;
@@ -235,8 +235,8 @@ impl State {
         if displaced.as_ref().is_some_and(|(strongest, _)| *strongest <= basis) {
             return;
         }
-        self.rotations.update(&id, |rotation| {
-            let kept = &mut rotation.switch.get_or_insert_default().acknowledgements;
+        self.update_switch_evidence(id, |switch| {
+            let kept = &mut switch.acknowledgements;
             if let Some((_, name)) = displaced {
                 kept.remove(&name);
             }

@@ -1,20 +1,16 @@
 //! The features around the core, and the lists of their tables, findings and commands.
 //!
-//! The core is everything outside of this folder: resources, schedules, rotations, temporary logins, revocations and
-//! the feed. These rules keep both apart:
-//!
-//! - A feature may read every table, and change the core's. Only its own folder can write its tables.
-//! - The core reaches features only through `hooks.rs`.
+//! A feature may read every table, and changes the core through its named methods. Only its own folder can write its
+//! tables. The core is everything outside of this folder, and reaches features only through `hooks.rs`.
 
 pub mod breakglass;
 pub mod gates;
-pub(crate) mod hooks;
+
 pub mod leaks;
 pub mod leases;
 pub mod misuse;
 pub mod people;
-#[cfg(test)]
-mod tests;
+
 pub mod usage;
 
 use crate::{finding::derive::FindingSource, table::group::table_group};
@@ -31,7 +27,7 @@ table_group! {
     }
 }
 
-const FINDINGS: &[&[FindingSource]] = &[
+pub(crate) const FINDINGS: &[&[FindingSource]] = &[
     breakglass::FINDINGS,
     gates::FINDINGS,
     usage::FINDINGS,

@@ -37,8 +37,8 @@ impl State {
     /// The consumers that have outstanding events, by name.
     pub fn consumers_behind(&self) -> impl Iterator<Item = &Consumer> {
         let mut index = self.backlog.clone();
-        index.catch_up(&self.consumers, &self.events);
-        let candidates = index.behind.into_iter().filter_map(|name| self.consumers.get(&name));
+        index.catch_up(self.consumers(), self.events());
+        let candidates = index.behind.into_iter().filter_map(|name| self.consumers().get(&name));
         candidates.filter(|consumer| self.outstanding_events(consumer).next().is_some())
     }
 }

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Actor, State,
     apply::{Apply, check},
-    caps,
+    caps, hooks,
+    hooks::CoreEvent,
     level::Level,
     name::{ConsumerName, CredentialName},
     outcome::{CommandEffect, CommandOutcome},
@@ -84,11 +85,12 @@ impl Apply for ReportDelivery {
         let expected = state.expected_reports(&consumer, &self.credential, &reports);
         let mut reports: DeliveryReports = expected.map(|(name, it)| (name.clone(), it.clone())).collect();
         reports.insert(self.instance.clone(), report);
-        consumer.delivery_reports.retain(|credential, _| state.credentials.contains(credential));
+        consumer.delivery_reports.retain(|credential, _| state.credentials().contains(credential));
         consumer.delivery_reports.insert(self.credential.clone(), reports);
-        state.consumers.put(self.consumer.clone(), consumer);
-        if let Some(id) = state.credentials.get(&self.credential).and_then(|credential| credential.rotation) {
-            state.update_delivery_check(id);
+        state.write_consumer_progress(consumer);
+        if let Some(id) = state.credentials().get(&self.credential).and_then(|credential| credential.rotation)
+        {
+            hooks::announce(state, CoreEvent::DeliveryReported(id));
         }
         Ok(CommandEffect::Changed)
     }
@@ -104,7 +106,7 @@ impl State {
     /// Whether a report says something new, or a rotation waits for it.
     #[must_use]
     pub fn needs_delivery_report(&self, report: &ReportDelivery) -> bool {
-        let consumer = self.consumers.get(&report.consumer);
+        let consumer = self.consumers().get(&report.consumer);
         consumer.and_then(|it| it.delivery_report(&report.credential, &report.instance)).is_none_or(|last| {
             last.problem != report.problem
                 || last.is_locked_out != report.is_locked_out
@@ -120,7 +122,7 @@ impl State {
         instance: &str,
         name: &CredentialName,
     ) -> bool {
-        let Some((consumer, credential)) = self.consumers.get(consumer).zip(self.credentials.get(name))
+        let Some((consumer, credential)) = self.consumers().get(consumer).zip(self.credentials().get(name))
         else {
             return false;
         };
@@ -152,7 +154,7 @@ impl State {
         reports: &'a DeliveryReports,
     ) -> impl Iterator<Item = (&'a String, &'a DeliveryReport)> + use<'a> {
         let instance = |name: &str| {
-            self.instances.get(&(consumer.name.clone(), name.to_owned())).filter(|it| it.is_running())
+            self.instances().get(&(consumer.name.clone(), name.to_owned())).filter(|it| it.is_running())
         };
         let follows = |name: &str| instance(name).is_some_and(|it| it.follows(credential));
         let (mut running, mut stopped): (Vec<_>, Vec<_>) =

@@ -7,10 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     name::{CredentialName, GrantId, IdentityName, RevocationId, TargetName},
     table::Row,
+    time::Span,
     time::Time,
 };
-
-pub use super::revocation::{CreateRevocation, LiftRevocation};
 
 /// One numbered entry of the feed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,4 +174,19 @@ impl std::fmt::Display for RevocationSubject {
             }
         }
     }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateRevocation {
+    pub subject: RevocationSubject,
+    pub code: ReasonCode,
+    pub reason: String,
+    /// How long required consumers have to enforce it.
+    pub ack_within: Span,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LiftRevocation {
+    pub id: RevocationId,
+    pub reason: String,
 }

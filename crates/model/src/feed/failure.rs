@@ -60,7 +60,7 @@ impl State {
     pub(super) fn update_failures(&self, consumer: &mut Consumer, ack: &ConsumerAck, instance: &str) {
         let covers =
             |revision: &u64| ack.ranges.iter().any(|(first, last)| (first..=last).contains(&revision));
-        let rotations = self.announced.iter().filter_map(|id| self.rotations.get(id));
+        let rotations = self.announced.iter().filter_map(|id| self.rotations().get(id));
         let awaited: Vec<u64> = rotations
             .filter(|rotation| self.is_overlapping(rotation))
             .filter_map(|rotation| self.awaited_revision(rotation, consumer))
@@ -84,9 +84,9 @@ impl State {
 
     /// The credential and the version of an event, from feature level 5 on.
     pub(super) fn version_in_event(&self, revision: u64) -> Option<(&Credential, u32)> {
-        let event = self.events.get(&revision).filter(|_| self.level() >= Level::FIFTH)?;
+        let event = self.events().get(&revision).filter(|_| self.level() >= Level::FIFTH)?;
         let EventSubject::Version { credential, version } = &event.about else { return None };
-        Some((self.credentials.get(credential)?, *version))
+        Some((self.credentials().get(credential)?, *version))
     }
 
     /// The failure of an instance on the credential of an event.
@@ -133,7 +133,7 @@ impl State {
             .filter(move |(revision, _)| uses_logins && !consumer.has_settled(**revision));
         failed.filter_map(move |(revision, detail)| {
             let (event, (credential, number)) =
-                (self.events.get(revision)?, self.version_in_event(*revision)?);
+                (self.events().get(revision)?, self.version_in_event(*revision)?);
             let has_other_version = credential.strategy.has_overlap()
                 && self.versions_of(&credential.name).any(|version| version.state == VersionState::Tainted);
             let is_locked_out =

@@ -22,6 +22,8 @@ use crate::{
         event::EventSubject,
         rollout::commands::ConnectInstance,
     },
+    hooks,
+    hooks::CoreEvent,
     level::Level,
     name::{ConsumerName, CredentialName},
     outcome::{CommandEffect, CommandOutcome},
@@ -115,20 +117,20 @@ impl Apply for ReportInstance {
         check::max_count("credentials", self.credentials.len(), caps::MAX_INSTANCE_CREDENTIALS)?;
         let consumer = state.require_consumer(&self.consumer)?;
         let key = (self.consumer.clone(), self.instance.clone());
-        let is_new = !state.instances.contains(&key);
+        let is_new = !state.instances().contains(&key);
         if is_new {
             let running = state.running_instances(&self.consumer).count() + 1;
             check::max_count("instances", running, caps::MAX_INSTANCES)?;
             let departed = consumer.departed.min(consumer.vacancies(running));
-            state.consumers.update(&self.consumer, |consumer| consumer.departed = departed);
+            state.update_consumer_progress(&self.consumer, |consumer| consumer.departed = departed);
         }
-        let is_changed = state.instances.get(&key).is_none_or(|old| old.credentials != self.credentials);
+        let is_changed = state.instances().get(&key).is_none_or(|old| old.credentials != self.credentials);
         state.refresh_instance(key, self.credentials.clone());
         if is_new {
             state.join_held_rollout(&self.consumer, &self.instance);
         }
         if is_changed {
-            state.update_delivery_checks();
+            hooks::announce(state, CoreEvent::InstancesChanged);
         }
         Ok(CommandEffect::Changed)
     }
@@ -149,7 +151,7 @@ impl Apply for RemoveInstance {
         check_instance_name(&self.instance)?;
         state.require_consumer(&self.consumer)?;
         let key = (self.consumer.clone(), self.instance.clone());
-        if state.instances.get(&key).is_none_or(|row| row.status.has_exited()) {
+        if state.instances().get(&key).is_none_or(|row| row.status.has_exited()) {
             return Ok(CommandEffect::Unchanged);
         }
         if state.has_restart_budget() {
@@ -199,7 +201,7 @@ impl State {
         consumer: &ConsumerName,
     ) -> impl Iterator<Item = (&'a str, &'a RunningInstance)> + use<'a> {
         let consumer = consumer.clone();
-        let instances = self.instances.range((consumer.clone(), String::new())..);
+        let instances = self.instances().range((consumer.clone(), String::new())..);
         instances
             .take_while(move |((owner, _), _)| *owner == consumer)
             .map(|((_, name), row)| (name.as_str(), row))
@@ -215,7 +217,7 @@ impl State {
     /// Whether a connected instance is due to be reported again.
     #[must_use]
     pub fn needs_instance_report(&self, report: &ReportInstance, now: Time) -> bool {
-        let running = self.instances.get(&(report.consumer.clone(), report.instance.clone()));
+        let running = self.instances().get(&(report.consumer.clone(), report.instance.clone()));
         let is_due = |instance: &RunningInstance| {
             instance.expires.plus(caps::INSTANCE_REPORT_INTERVAL) <= now.plus(caps::INSTANCE_TTL)
                 || instance.credentials != report.credentials
@@ -243,9 +245,9 @@ impl State {
 
     /// Whether an event concerns a running instance, which may follow only some of its consumer's credentials.
     pub(super) fn follows_event(&self, consumer: &Consumer, instance: &str, revision: u64) -> bool {
-        let subject = self.events.get(&revision).map(|event| &event.about);
+        let subject = self.events().get(&revision).map(|event| &event.about);
         let Some(EventSubject::Version { credential, .. }) = subject else { return true };
-        let running = self.instances.get(&(consumer.name.clone(), instance.to_owned()));
+        let running = self.instances().get(&(consumer.name.clone(), instance.to_owned()));
         running.is_none_or(|instance| instance.follows(credential))
     }
 
@@ -287,15 +289,14 @@ impl State {
             self.mark_enforced_if_complete(&mut consumer, revisions);
             self.advance_cursors(&mut consumer, &announced);
         }
-        self.consumers.put(consumer.name.clone(), consumer);
-        self.check_drains();
-        self.update_delivery_checks();
+        self.write_consumer_progress(consumer);
+        hooks::announce(self, CoreEvent::ConsumersChanged);
     }
 
     /// Expires an instance that was not reported in time. It may have crashed, so it is still expected, unlike one that
     /// shut down cleanly.
     pub(crate) fn expire_instance(&mut self, key: &InstanceKey) {
-        let Some(RunningInstance { expires, credentials, .. }) = self.instances.get(key).cloned() else {
+        let Some(RunningInstance { expires, credentials, .. }) = self.instances().get(key).cloned() else {
             return;
         };
         // A late timer means that the cluster was unavailable, so the instance could not have connected.
@@ -306,7 +307,7 @@ impl State {
             return self.expire_unless_needed(key);
         }
         self.drop_instance(key);
-        if let Some(consumer) = self.consumers.get(&key.0).cloned() {
+        if let Some(consumer) = self.consumers().get(&key.0).cloned() {
             self.recount_instances(consumer);
         }
     }
@@ -318,12 +319,12 @@ impl State {
     }
 
     pub(super) fn refresh_instance(&mut self, key: InstanceKey, credentials: Vec<CredentialName>) {
-        let old = self.instances.get(&key).cloned().unwrap_or_default();
+        let old = self.instances().get(&key).cloned().unwrap_or_default();
         let instance = RunningInstance { expires: self.now().plus(caps::INSTANCE_TTL), credentials, ..old };
-        self.write_with_timer(Timer::Instance(key.clone()), |state| state.instances.put(key, instance));
+        self.write_with_timer(Timer::Instance(key.clone()), |state| state.feed.instances.put(key, instance));
     }
 
     pub(super) fn drop_instance(&mut self, key: &InstanceKey) {
-        self.write_with_timer(Timer::Instance(key.clone()), |state| state.instances.remove(key));
+        self.write_with_timer(Timer::Instance(key.clone()), |state| state.feed.instances.remove(key));
     }
 }

@@ -6,10 +6,21 @@ pub mod delivery;
 pub mod event;
 pub mod failure;
 pub mod instance;
-pub mod lock;
+mod record;
+
 pub mod ranges;
 pub mod receipt;
-mod revocation;
+
 pub mod rollout;
 pub mod silence;
 pub mod turn;
+
+use crate::table::group::owned_tables;
+
+owned_tables! {
+    (feed):
+    /// The retained events, keyed by revision.
+    pub events: event::Event;
+    pub revocations: event::Revocation;
+    pub instances: instance::RunningInstance;
+}

@@ -18,6 +18,8 @@ use crate::{
     caps,
     evidence::AckBasis,
     feed::event::{Event, EventKind, EventSubject, ReasonCode},
+    hooks,
+    hooks::CoreEvent,
     level::Level,
     mutations::{Mutation, is_mutated},
     name::{ConsumerName, CredentialName, RevocationId, RotationId, TargetName},
@@ -96,8 +98,8 @@ impl Apply for RecordDelivery {
         }
         let mut has_changed = false;
         for (name, upto) in &self.upto {
-            if state.consumers.get(name).is_some_and(|consumer| consumer.delivered < *upto) {
-                state.consumers.update(name, |consumer| consumer.delivered = *upto);
+            if state.consumers().get(name).is_some_and(|consumer| consumer.delivered < *upto) {
+                state.update_consumer_progress(name, |consumer| consumer.delivered = *upto);
                 has_changed = true;
             }
         }
@@ -139,7 +141,7 @@ impl Apply for AcknowledgeEvents {
                 refused.push((index, refusal));
             }
         }
-        state.check_drains();
+        hooks::announce(state, CoreEvent::ConsumerProgressed);
         Ok(CommandEffect::Acknowledged { refused })
     }
 }
@@ -162,11 +164,14 @@ impl State {
         let event =
             Event { revision, at: now, kind, about, target, reason, revocation, deadline, escalated: false };
         self.require_reports_after(&event);
-        self.write_with_timer(Timer::Event(revision), |state| state.events.put(revision, event));
-        if let Some(old) = revision.checked_sub(caps::MAX_FEED_EVENTS).filter(|old| self.events.contains(old))
+        self.write_with_timer(Timer::Event(revision), |state| state.feed.events.put(revision, event));
+        if let Some(old) =
+            revision.checked_sub(caps::MAX_FEED_EVENTS).filter(|old| self.events().contains(old))
         {
             self.escalate_overdue_event(old);
-            if let Some(event) = self.write_with_timer(Timer::Event(old), |state| state.events.remove(&old)) {
+            if let Some(event) =
+                self.write_with_timer(Timer::Event(old), |state| state.feed.events.remove(&old))
+            {
                 self.require_snapshots_for_pruned(&event);
             }
         }
@@ -179,7 +184,7 @@ impl State {
     pub fn ranges_for_credentials(&self, ack: &ConsumerAck, followed: &[CredentialName]) -> Vec<(u64, u64)> {
         let is_valid = ack.ranges.iter().all(|(first, last)| first <= last && *last <= self.revision());
         // An invalid acknowledgement is refused when it is applied.
-        let Some(consumer) = self.consumers.get(&ack.consumer).filter(|_| is_valid) else {
+        let Some(consumer) = self.consumers().get(&ack.consumer).filter(|_| is_valid) else {
             return ack.ranges.clone();
         };
         let others = self.revisions_of_other_credentials(consumer, followed);
@@ -214,7 +219,7 @@ impl State {
 
     /// Whether a range names a single event, which is not for the consumer.
     fn is_unsubscribed(&self, consumer: &Consumer, (first, last): (u64, u64)) -> bool {
-        first == last && self.events.get(&first).is_some_and(|event| !consumer.is_recipient_of(event))
+        first == last && self.events().get(&first).is_some_and(|event| !consumer.is_recipient_of(event))
     }
 
     /// Audits each refused acknowledgement under the consumer that it claimed to come from.
@@ -242,8 +247,8 @@ impl State {
     /// The events that running rotations wait for. Consumers must acknowledge them even after they are pruned.
     pub(super) fn awaited_announcements(&self) -> Vec<(u64, CredentialName, TargetName)> {
         let announcement = |id: &RotationId| {
-            let rotation = self.rotations.get(id)?;
-            let credential = self.credentials.get(&rotation.credential)?;
+            let rotation = self.rotations().get(id)?;
+            let credential = self.credentials().get(&rotation.credential)?;
             let revisions = rotation.published_revision.into_iter().chain(self.verifier_revisions(rotation));
             Some(revisions.map(|revision| (revision, credential.name.clone(), credential.target.clone())))
         };
@@ -301,7 +306,7 @@ impl State {
                 Receipt::Enforced if !self.is_only_instance(&consumer, instance) => {
                     let awaited = announced.iter().map(|(revision, ..)| *revision);
                     let awaited_in_range = awaited.filter(|revision| (first..=last).contains(revision));
-                    let retained = self.events.range(first..=last).map(|(revision, _)| *revision);
+                    let retained = self.events().range(first..=last).map(|(revision, _)| *revision);
                     consumer.record_instance_enforced(instance, first, last);
                     self.mark_enforced_if_complete(&mut consumer, awaited_in_range.chain(retained));
                 }
@@ -313,7 +318,7 @@ impl State {
                     consumer.enforced = RevisionSet::default();
                 }
                 Receipt::Failed { detail } => {
-                    let events = self.events.range(first..=last).map(|(_, event)| event);
+                    let events = self.events().range(first..=last).map(|(_, event)| event);
                     let unsettled: Vec<u64> = events
                         .filter(|event| {
                             consumer.is_recipient_of(event) && !consumer.has_settled(event.revision)
@@ -337,11 +342,14 @@ impl State {
                 if ack.ranges.iter().any(|(first, last)| (first..=last).contains(&revision))
                     && consumer.subscription.covers_credential(credential, target)
                 {
-                    self.record_ack_basis((*revision, credential), &ack.consumer, ack.basis);
+                    hooks::announce(
+                        self,
+                        CoreEvent::VersionAcknowledged { revision: *revision, credential, ack },
+                    );
                 }
             }
         }
-        self.consumers.put(ack.consumer.clone(), consumer);
+        self.write_consumer_progress(consumer);
         Ok(())
     }
 
@@ -354,7 +362,7 @@ impl State {
         let snapshot = consumer.clone();
         let first_required = |from: u64, to: u64| {
             let retained = self
-                .events
+                .events()
                 .range(from..to)
                 .find(|(_, event)| snapshot.is_recipient_of(event))
                 .map(|(event_revision, _)| *event_revision);
@@ -372,7 +380,7 @@ impl State {
     /// Records how long the consumer took to acknowledge event `last`, unless it had already done so.
     fn record_ack_latency(&self, consumer: &mut Consumer, receipt: &Receipt, last: u64) {
         // Latencies are stored from level 2 on.
-        let Some(event) = self.events.get(&last).filter(|_| self.level() >= Level::SECOND) else { return };
+        let Some(event) = self.events().get(&last).filter(|_| self.level() >= Level::SECOND) else { return };
         let latency = self.now().since(event.at);
         if !consumer.received.contains(last) {
             consumer.received_after = latency;
@@ -408,14 +416,14 @@ impl State {
     /// Audits, once, the required consumers that have not enforced an event by its deadline or by the time it is
     /// pruned.
     pub(crate) fn escalate_overdue_event(&mut self, revision: u64) {
-        if self.events.get(&revision).is_none_or(|event| event.escalated) {
+        if self.events().get(&revision).is_none_or(|event| event.escalated) {
             return;
         }
         let overdue: Vec<String> =
             self.consumers_missing_receipt(revision).map(|consumer| consumer.name.to_string()).collect();
         let before = self.content_digest();
         self.write_with_timer(Timer::Event(revision), |state| {
-            state.events.update(&revision, |event| event.escalated = true)
+            state.feed.events.update(&revision, |event| event.escalated = true)
         });
         if !overdue.is_empty() {
             let detail = format!("not enforced in time by {}", overdue.join(", "));
@@ -437,7 +445,7 @@ fn check_instance(consumer: &Consumer, instance: &str, receipt: &Receipt) -> Res
     Ok(())
 }
 
-fn describe_acks(command: &crate::command::AcknowledgeEvents) -> String {
+fn describe_acks(command: &AcknowledgeEvents) -> String {
     let receipt = |receipt: &Receipt| match receipt {
         Receipt::Received => "received",
         Receipt::Enforced => "enforced",

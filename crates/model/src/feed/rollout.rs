@@ -125,7 +125,7 @@ impl State {
     /// version before it ends that doubt.
     #[must_use]
     pub fn is_lost_version(&self, name: &CredentialName, number: u32) -> bool {
-        !self.versions.contains(&(name.clone(), number))
+        !self.versions().contains(&(name.clone(), number))
             && self
                 .versions_of(name)
                 .any(|it| it.number < number && it.state.is_live() && !self.is_held(name, it.number))
@@ -144,7 +144,7 @@ impl State {
 
     /// Whether the rotation waits for consumers while the old version works.
     pub(super) fn is_overlapping(&self, rotation: &Rotation) -> bool {
-        let credential = self.credentials.get(&rotation.credential);
+        let credential = self.credentials().get(&rotation.credential);
         if rotation.ring.is_some() {
             return rotation.from.is_some() && credential.is_some_and(|it| it.current.is_some());
         }
@@ -162,11 +162,12 @@ impl State {
             // Leaving out those with nothing to discard keeps a mass revocation cheap.
             (row.status.state != InstanceState::Unknown || row.versions.contains_key(credential))
                 && row.follows(credential)
-                && self.consumers.get(consumer).is_some_and(|it| it.is_recipient_of(event))
+                && self.consumers().get(consumer).is_some_and(|it| it.is_recipient_of(event))
         };
-        let affected = Vec::from_iter(self.instances.iter().filter(is_affected).map(|(key, _)| key.clone()));
+        let affected =
+            Vec::from_iter(self.instances().iter().filter(is_affected).map(|(key, _)| key.clone()));
         for key in affected {
-            self.instances.update(&key, |row| {
+            self.feed.instances.update(&key, |row| {
                 row.status.require_new_report(event.at);
                 if is_mutated(Mutation::FailureForgotten) {
                     row.status.state = InstanceState::Serving;
@@ -183,7 +184,7 @@ impl State {
         // A fleet may shrink below its declared size, but one that is declared with replicas never counts as a single one.
         let minimum = consumer.expected_instances().max(if consumer.instances > 1 { 2 } else { 1 });
         let is_untracked =
-            |name: &&String| !self.instances.contains(&(consumer.name.clone(), (*name).clone()));
+            |name: &&String| !self.instances().contains(&(consumer.name.clone(), (*name).clone()));
         InstanceFleet {
             instances: instances.collect(),
             minimum: minimum.saturating_sub(consumer.instance_enforced.keys().filter(is_untracked).count()),
@@ -199,7 +200,7 @@ impl State {
         name: &ConsumerName,
         change: impl FnOnce(&mut InstanceFleet, &[String]),
     ) {
-        let Some(consumer) = self.consumers.get(name) else { return };
+        let Some(consumer) = self.consumers().get(name) else { return };
         let names = Vec::from_iter(self.instances_of(name).map(|(name, _)| name.to_owned()));
         let mut fleet = self.fleet_of(consumer, self.now());
         let before = Vec::from_iter(self.instances_of(name).map(|(_, row)| row.status));
@@ -212,7 +213,7 @@ impl State {
             }
             let key = (name.clone(), instance);
             self.write_with_timer(Timer::Instance(key.clone()), |state| {
-                state.instances.update(&key, |row| row.set_status(status))
+                state.feed.instances.update(&key, |row| row.set_status(status))
             });
             if status.role == FleetRole::Dismissed {
                 dismissed.push((key.1, status.has_exited()));
@@ -243,8 +244,8 @@ impl State {
         });
         if may_expire {
             self.release_instances(&key.0, &[(key.1.clone(), true)]);
-        } else if let Some(row) = self.instances.get(key) {
-            let stopped = self.consumers.get(&key.0).filter(|_| row.status.has_exited()).cloned();
+        } else if let Some(row) = self.instances().get(key) {
+            let stopped = self.consumers().get(&key.0).filter(|_| row.status.has_exited()).cloned();
             self.refresh_instance(key.clone(), row.credentials.clone());
             if let Some(consumer) = stopped {
                 self.recount_instances(consumer);
@@ -258,7 +259,7 @@ impl State {
         if instances.is_empty() {
             return;
         }
-        let Some(mut consumer) = self.consumers.get(name).cloned() else { return };
+        let Some(mut consumer) = self.consumers().get(name).cloned() else { return };
         for (instance, is_removed) in instances {
             consumer.retain_failures(|failed, _| failed != instance);
             if *is_removed {
@@ -274,8 +275,8 @@ impl State {
         // Rotations sort before grants.
         let open =
             self.open.iter().map_while(|job| if let Job::Rotation(id) = job { Some(id) } else { None });
-        open.filter_map(|id| self.rotations.get(id)).filter(move |rotation| {
-            let Some(credential) = self.credentials.get(&rotation.credential) else { return false };
+        open.filter_map(|id| self.rotations().get(id)).filter(move |rotation| {
+            let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
             let is_unsettled =
                 |revision| !consumer.has_settled(revision) || consumer.has_failed_instance(revision);
             // The new version was revoked or put on hold, and the old one is still in use.
@@ -287,13 +288,13 @@ impl State {
     }
 
     fn condition_of(&self, name: &CredentialName, number: u32) -> ValueCondition {
-        let Some(credential) = self.credentials.get(name) else { return ValueCondition::Working };
+        let Some(credential) = self.credentials().get(name) else { return ValueCondition::Working };
         let (is_replaced, is_ring) = (credential.current != Some(number), self.has_key_ring(credential));
         // Signers have no key until every verifier has the next one.
         if is_ring && credential.current.is_none() {
             return ValueCondition::Ended;
         }
-        let Some(version) = self.versions.get(&(name.clone(), number)) else {
+        let Some(version) = self.versions().get(&(name.clone(), number)) else {
             return match self.is_lost_version(name, number) {
                 _ if is_ring => ValueCondition::Working,
                 // A later rotation may have overwritten it.
@@ -316,7 +317,7 @@ impl State {
     /// Whether a replaced version works until it is retired.
     pub(crate) fn keeps_old_value(&self, credential: &Credential) -> bool {
         credential.strategy.has_overlap()
-            || self.targets.get(&credential.target).is_some_and(|target| target.keeps_replaced_password())
+            || self.targets().get(&credential.target).is_some_and(|target| target.keeps_replaced_password())
     }
 
     fn is_readable(&self, credential: &Credential) -> bool {

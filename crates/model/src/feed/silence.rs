@@ -16,6 +16,8 @@ use crate::{
     apply::{Apply, check, refuse},
     caps,
     feed::event::{Event, EventKind},
+    hooks,
+    hooks::CoreEvent,
     name::ConsumerName,
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
@@ -108,7 +110,7 @@ impl Apply for WaiveReceipt {
         // A temporary waiver can be given a new expiry, or made permanent.
         let temporary =
             consumer.waived_until.keys().filter(|revision| !consumer.enforced.contains(**revision));
-        let rotations = state.announced.iter().filter_map(|id| state.rotations.get(id));
+        let rotations = state.announced.iter().filter_map(|id| state.rotations().get(id));
         let held = rotations.filter(|rotation| state.holds_retiring_version(consumer, rotation));
         let held = Vec::from_iter(held.filter_map(|rotation| rotation.published_revision));
         let to_waive: Vec<u64> = if self.revision == 0 && self.lasts.0 > 0 {
@@ -133,7 +135,7 @@ impl Apply for WaiveReceipt {
         }
         let until = state.now().plus(self.lasts);
         state.write_with_timer(Timer::Waivers(self.consumer.clone()), |state| {
-            state.consumers.update(&self.consumer, |consumer| {
+            state.update_consumer_progress(&self.consumer, |consumer| {
                 consumer.waived.extend(&to_waive);
                 consumer.retain_failures(|_, failure| !to_waive.contains(&failure.revision));
                 consumer.waived_until.retain(|revision, _| !to_waive.contains(revision));
@@ -142,7 +144,7 @@ impl Apply for WaiveReceipt {
                 }
             })
         });
-        state.check_drains();
+        hooks::announce(state, CoreEvent::ConsumerProgressed);
         Ok(CommandEffect::Changed)
     }
 }
@@ -150,7 +152,7 @@ impl Apply for WaiveReceipt {
 impl State {
     /// Refuses a waiver from the consumer's owner, or from a principal that holds one of its tokens.
     fn check_not_own_waiver(&self, actor: &str, consumer: &Consumer) -> Result<(), Refusal> {
-        let holds_token = self.tokens.values().any(|token| {
+        let holds_token = self.tokens().values().any(|token| {
             token.consumer.as_ref() == Some(&consumer.name)
                 && token.principal == actor
                 && token.is_live(self.now())
@@ -163,7 +165,7 @@ impl State {
     }
 
     fn check_event_is_for_consumer(&self, consumer: &Consumer, revision: u64) -> Result<(), Refusal> {
-        let Some(event) = self.events.get(&revision) else {
+        let Some(event) = self.events().get(&revision) else {
             return refuse(
                 Code::UnknownRevision,
                 format!("there is no event {revision} in the kept history"),
@@ -181,7 +183,7 @@ impl State {
         let (before, now) = (self.content_digest(), self.now());
         let mut reopened = Vec::new();
         self.write_with_timer(Timer::Waivers(name.clone()), |state| {
-            state.consumers.update(name, |consumer| {
+            state.update_consumer_progress(name, |consumer| {
                 let expired = consumer.waived_until.iter().filter(|(_, until)| **until <= now);
                 let expired: Vec<u64> = expired.map(|(revision, _)| *revision).collect();
                 for revision in expired {

@@ -91,7 +91,7 @@ impl Apply for TakeTurn {
         let since = state.now();
         consumer.turns.retain(|_, turn| state.is_turn_held(turn) || state.is_interrupted(turn.revision));
         consumer.turns.insert(self.instance.clone(), Turn { revision: self.revision, since });
-        state.consumers.put(self.consumer.clone(), consumer);
+        state.write_consumer_progress(consumer);
         Ok(CommandEffect::Changed)
     }
 }
@@ -124,7 +124,7 @@ impl State {
                 && consumer.turns.values().any(|turn| is_for_event(turn) && turn.is_overdue(self.now()))
             || self.waits_for_stopped_instance(consumer, instance, revision)
             // Clients of earlier releases are not known to be running.
-            || self.instances.contains(&(consumer.name.clone(), instance.to_owned()))
+            || self.instances().contains(&(consumer.name.clone(), instance.to_owned()))
                 && self.failure_of(consumer, instance, revision).is_none()
                 && self.waits_for_missing_instance(consumer, revision);
         if is_halted && self.replaces_expiring_version(revision) {
@@ -191,7 +191,7 @@ impl State {
         // Failed instances are tracked from level 4 on.
         let is_rolling_out = |revision: &u64| self.level() >= Level::FOURTH && self.is_in_overlap(*revision);
         let consumer_name = consumer.name.clone();
-        let is_running = |name: &str| self.instances.contains(&(consumer_name.clone(), name.to_owned()));
+        let is_running = |name: &str| self.instances().contains(&(consumer_name.clone(), name.to_owned()));
         consumer.retain_failures(|name, failure| {
             is_rolling_out(&failure.revision)
                 || self.is_still_rotating(failure.revision)
@@ -223,7 +223,7 @@ impl State {
             } else if ack.receipt == Receipt::Enforced && !took_part && !self.is_interrupted(revision) {
                 // After an abort, the instances that never switched need no turn either.
                 let is_rollback = self
-                    .events
+                    .events()
                     .get(&revision)
                     .is_some_and(|event| event.kind == EventKind::CredentialRestored);
                 let is_replaced = |failure: &InstanceFailure| {
@@ -270,11 +270,11 @@ impl State {
     fn halts(&self, consumer: &Consumer, instance: &str, failure: &InstanceFailure, revision: u64) -> bool {
         let open = self
             .version_in_event(revision)
-            .and_then(|(credential, _)| self.rotations.get(&credential.rotation?));
+            .and_then(|(credential, _)| self.rotations().get(&credential.rotation?));
         self.precedes(failure, revision)
             && (failure.revision == revision
                 || open.is_some_and(|rotation| rotation.started <= failure.at)
-                || self.instances.contains(&(consumer.name.clone(), instance.to_owned())))
+                || self.instances().contains(&(consumer.name.clone(), instance.to_owned())))
     }
 
     /// Whether a failure is about this event or, from feature level 5 on, about an earlier one of its credential.
@@ -320,7 +320,7 @@ impl State {
     /// Whether the next rotation has taken over the event's rollout, and has not published its version, or was aborted.
     fn is_overtaken(&self, revision: u64) -> bool {
         self.version_in_event(revision).is_some_and(|(credential, number)| {
-            let open = credential.rotation.and_then(|id| self.rotations.get(&id));
+            let open = credential.rotation.and_then(|id| self.rotations().get(&id));
             let still_works = |old: &Version| match old.times.expires {
                 Some(expires) => expires > self.now(),
                 None => open.is_some(),
@@ -342,16 +342,16 @@ impl State {
 
     /// Whether the event announces a version that an abort is rolling back. A later event names the version to use.
     fn is_version_withdrawn(&self, revision: u64) -> bool {
-        let event = self.events.get(&revision).filter(|event| event.kind == EventKind::CredentialRotated);
+        let event = self.events().get(&revision).filter(|event| event.kind == EventKind::CredentialRotated);
         let Some(EventSubject::Version { credential, version }) = event.map(|event| &event.about) else {
             return false;
         };
         let Some(stored) =
-            self.credentials.get(credential).filter(|credential| credential.strategy.has_overlap())
+            self.credentials().get(credential).filter(|credential| credential.strategy.has_overlap())
         else {
             return false;
         };
-        let rotation = stored.rotation.and_then(|id| self.rotations.get(&id));
+        let rotation = stored.rotation.and_then(|id| self.rotations().get(&id));
         let is_rolling_back = rotation.is_some_and(|rotation| {
             rotation.stage == RotationStage::Rollback && rotation.to == Some(*version)
         });
@@ -362,7 +362,7 @@ impl State {
 
     /// Whether the event announces a version that has ended while an older one works. Its replacement needs a new turn.
     fn is_revoked_during_rollout(&self, revision: u64) -> bool {
-        self.events.get(&revision).is_some_and(|event| event.kind == EventKind::CredentialRotated)
+        self.events().get(&revision).is_some_and(|event| event.kind == EventKind::CredentialRotated)
             && self.version_in_event(revision).is_some_and(|(credential, number)| {
                 credential.strategy.has_overlap()
                     && !self.has_key_ring(credential)
@@ -376,11 +376,13 @@ impl State {
         if self.is_ring_rollout(revision) || self.is_overtaken(revision) {
             return true;
         }
-        let mut announced = self.announced.iter().filter_map(|id| self.rotations.get(id));
+        let mut announced = self.announced.iter().filter_map(|id| self.rotations().get(id));
         let Some(rotation) = announced.find(|rotation| rotation.published_revision == Some(revision)) else {
             return false;
         };
-        self.credentials.get(&rotation.credential).is_some_and(|credential| credential.strategy.has_overlap())
+        self.credentials()
+            .get(&rotation.credential)
+            .is_some_and(|credential| credential.strategy.has_overlap())
             && matches!(rotation.stage, RotationStage::Drain | RotationStage::Quarantined)
     }
 }

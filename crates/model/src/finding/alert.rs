@@ -56,7 +56,7 @@ impl FindingSearch<'_> {
     /// Sets the cause and the alert group of a finding about a rotation whose last attempt failed.
     pub(super) fn with_failure_cause(self, rotation: &Rotation, mut finding: Finding) -> Finding {
         let (Some(failure), Some(credential)) =
-            (&rotation.progress.retry.last_failure, self.state.credentials.get(&rotation.credential))
+            (&rotation.progress.retry.last_failure, self.state.credentials().get(&rotation.credential))
         else {
             return finding;
         };
@@ -99,9 +99,9 @@ impl FindingSearch<'_> {
 
     /// The alert group of a failure that affects everything at a target. `None` if it concerns only one login.
     pub(super) fn outage_group(self, target: &TargetName, class: FailureClass) -> Option<String> {
-        let network = self.state.targets.get(target)?.network.as_ref();
+        let network = self.state.targets().get(target)?.network.as_ref();
         let has_no_worker =
-            |name: &_| self.state.networks.get(name).is_some_and(|row| row.workers.is_empty());
+            |name: &_| self.state.networks().get(name).is_some_and(|row| row.workers.is_empty());
         match network {
             Some(name) if class.is_transient() && has_no_worker(name) => Some(format!("network/{name}")),
             Some(_) | None => outage_name(class).map(|outage| format!("target/{target}/{outage}")),

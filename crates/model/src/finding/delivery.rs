@@ -14,7 +14,7 @@ const RESPONSE_TIME: Span = Span::minutes(1);
 
 impl<'a> FindingSearch<'a> {
     pub(super) fn consumers_locked_out(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.consumers.marked().flat_map(move |(_, consumer)| {
+        self.state.consumers().marked().flat_map(move |(_, consumer)| {
             self.state.lockouts_of(consumer).filter_map(move |lockout| {
                 let (name, credential) = (&consumer.name, lockout.credential);
                 let text = format!(
@@ -30,9 +30,9 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn deliveries_failing(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.consumers.marked().flat_map(move |(_, consumer)| {
+        self.state.consumers().marked().flat_map(move |(_, consumer)| {
             let credentials =
-                consumer.delivery_reports.keys().filter_map(|name| self.state.credentials.get(name));
+                consumer.delivery_reports.keys().filter_map(|name| self.state.credentials().get(name));
             credentials.filter_map(move |credential| self.delivery_failing(consumer, credential))
         })
     }
@@ -43,7 +43,7 @@ impl<'a> FindingSearch<'a> {
             let since = rotation.delivery_wait_since()?.plus(RESPONSE_TIME);
             let silent = self.state.awaited_delivery(rotation).filter(|it| it.report.problem.is_empty())?;
             let finding =
-                self.describe_delivery(self.state.credentials.get(&rotation.credential)?, silent)?;
+                self.describe_delivery(self.state.credentials().get(&rotation.credential)?, silent)?;
             (since <= self.now).then_some(Finding { since, ..finding })
         })
     }
@@ -88,6 +88,6 @@ impl<'a> FindingSearch<'a> {
     }
 
     fn open_rotation_of(self, credential: &Credential) -> Option<&'a Rotation> {
-        self.state.rotations.get(&credential.rotation?)
+        self.state.rotations().get(&credential.rotation?)
     }
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::{Finding, Kind, sanitize_line};
 use crate::{
     State,
-    features::hooks,
     feed::event::{Event, EventSubject},
+    hooks,
     name::{CredentialName, GrantId, NodeId, TargetName},
     process::{
         attempt::{Job, Step},
@@ -189,9 +189,9 @@ impl<'a> FindingSearch<'a> {
             Some(failure) => sanitize_line(&failure.message),
             None => rotation.history.last().map(|last| sanitize_line(&last.note)).unwrap_or_default(),
         };
-        let current = self.state.credentials.get(credential).and_then(|credential| credential.current);
-        let expires =
-            current.and_then(|number| self.state.versions.get(&(credential.clone(), number))?.times.expires);
+        let current = self.state.credentials().get(credential).and_then(|credential| credential.current);
+        let expires = current
+            .and_then(|number| self.state.versions().get(&(credential.clone(), number))?.times.expires);
         let login = match current.is_some() {
             true if expires.is_some_and(|expires| expires <= self.now) => "its value has expired",
             true if self.may_have_lost_only_value(rotation) => "its login may no longer work",
@@ -220,10 +220,14 @@ impl<'a> FindingSearch<'a> {
     /// Whether the target may have replaced the only value with one that was never received.
     fn may_have_lost_only_value(self, rotation: &Rotation) -> bool {
         let candidate =
-            rotation.to.and_then(|to| self.state.versions.get(&(rotation.credential.clone(), to)));
+            rotation.to.and_then(|to| self.state.versions().get(&(rotation.credential.clone(), to)));
         rotation.target_change != TargetChange::NotYet
             && candidate.is_some_and(|version| version.sealed.is_none())
-            && self.state.credentials.get(&rotation.credential).is_some_and(|row| !row.strategy.has_overlap())
+            && self
+                .state
+                .credentials()
+                .get(&rotation.credential)
+                .is_some_and(|row| !row.strategy.has_overlap())
     }
 
     fn manual_step_waiting(self, rotation: &Rotation) -> Option<Finding> {
@@ -303,7 +307,8 @@ impl<'a> FindingSearch<'a> {
     fn nodes_unreachable(self) -> impl Iterator<Item = Finding> + 'a {
         let unreachable = self.selector.is_empty().then_some(self.unreachable_nodes).into_iter().flatten();
         unreachable.map(move |(node, noticed_at)| {
-            let since = self.state.nodes.get(node).and_then(|node| node.silent_since).unwrap_or(*noticed_at);
+            let since =
+                self.state.nodes().get(node).and_then(|node| node.silent_since).unwrap_or(*noticed_at);
             let text = format!("{node} has not responded since {}", format_to_second(since));
             let (object, next_step) = (format!("node/{node}"), "revolve help RevolveNodeDown".to_owned());
             Finding::new(Kind::NodeAway, object, since, text, next_step)
@@ -312,7 +317,7 @@ impl<'a> FindingSearch<'a> {
 
     pub(crate) fn open_rotations(self) -> impl Iterator<Item = &'a Rotation> {
         self.state.open_jobs().filter_map(move |job| match job {
-            Job::Rotation(id) => self.state.rotations.get(&id),
+            Job::Rotation(id) => self.state.rotations().get(&id),
             Job::Grant(_) => None,
         })
     }
@@ -320,7 +325,7 @@ impl<'a> FindingSearch<'a> {
     pub(crate) fn open_grants(self) -> impl Iterator<Item = &'a Grant> {
         let open = self.state.open.range(Job::Grant(GrantId(0))..);
         open.filter_map(move |job| match job {
-            Job::Grant(id) => self.state.grants.get(id),
+            Job::Grant(id) => self.state.grants().get(id),
             Job::Rotation(_) => None,
         })
     }
@@ -332,8 +337,8 @@ impl<'a> FindingSearch<'a> {
 
     /// The owner of a credential, if it is selected.
     pub(crate) fn selected_owner_of(self, name: &CredentialName) -> Option<String> {
-        let credential = self.state.credentials.get(name)?;
-        let identity = self.state.identities.get(&credential.identity)?;
+        let credential = self.state.credentials().get(name)?;
+        let identity = self.state.identities().get(&credential.identity)?;
         let is_selected = self.selector.matches_target(&credential.target) && self.selects_identity(identity);
         is_selected.then(|| identity.owner.clone())
     }
@@ -342,7 +347,7 @@ impl<'a> FindingSearch<'a> {
     pub(crate) fn selected_owners_at(self, target: &TargetName) -> Option<Vec<String>> {
         let credentials = self.state.index.credentials_at(target);
         let identities = credentials
-            .filter_map(|name| self.state.identities.get(&self.state.credentials.get(name)?.identity));
+            .filter_map(|name| self.state.identities().get(&self.state.credentials().get(name)?.identity));
         let mut owners: Vec<String> = identities
             .filter(|identity| self.selects_identity(identity))
             .map(|identity| identity.owner.clone())
@@ -359,9 +364,9 @@ impl<'a> FindingSearch<'a> {
         let is_in_environment = self.selector.environments.is_empty()
             || match &event.about {
                 EventSubject::Version { credential, .. } => {
-                    let stored = self.state.credentials.get(credential);
+                    let stored = self.state.credentials().get(credential);
                     let identity =
-                        stored.and_then(|credential| self.state.identities.get(&credential.identity));
+                        stored.and_then(|credential| self.state.identities().get(&credential.identity));
                     identity.is_some_and(|identity| self.selector.matches_environment(&identity.environment))
                 }
                 EventSubject::Grant(_) => self.selected_owners_at(&event.target).is_some(),

@@ -11,10 +11,10 @@ use crate::{
 impl<'a> FindingSearch<'a> {
     pub(super) fn destinations_unapproved(self) -> impl Iterator<Item = Finding> + 'a {
         let state = self.state;
-        let mut unapproved = state.provenances.marked().peekable();
+        let mut unapproved = state.provenances().marked().peekable();
         let mut exposed: BTreeMap<&StoreName, Vec<&Credential>> = BTreeMap::new();
         if unapproved.peek().is_some() {
-            for credential in state.credentials.values() {
+            for credential in state.credentials().values() {
                 let stores = credential.stores.iter().map(|placement| &placement.store);
                 for store in stores.filter(|store| !state.is_store_approved_for(store, &credential.target)) {
                     exposed.entry(store).or_default().push(credential);
@@ -41,7 +41,7 @@ impl<'a> FindingSearch<'a> {
                     self.selected_owners_at(&name.parse().ok()?)?,
                 ),
                 "credential" => {
-                    let credential = state.credentials.get(&name.parse().ok()?)?;
+                    let credential = state.credentials().get(&name.parse().ok()?)?;
                     let problem = match row.operator {
                         None => format!("an admin's credential `{name}` is at an operator's target"),
                         Some(_) => self.describe_unoffered_path(credential)?,
@@ -49,13 +49,13 @@ impl<'a> FindingSearch<'a> {
                     (problem, vec![self.selected_owner_of(&credential.name)?])
                 }
                 _ => {
-                    let signer = state.consumers.get(&name.parse().ok()?)?.channel.signing_credential()?;
+                    let signer = state.consumers().get(&name.parse().ok()?)?.channel.signing_credential()?;
                     let problem = format!("an operator's webhook `{name}` gets signatures by `{signer}`");
                     (problem, vec![self.selected_owner_of(signer)?])
                 }
             };
             let text = format!("{problem}, and no admin has approved that by applying its declaration");
-            let since = state.levels.get(&0)?.since;
+            let since = state.levels().get(&0)?.since;
             let next_step = format!("revolve {kind} get {name}");
             let finding = Finding::new(Kind::DestinationUnapproved, resource.clone(), since, text, next_step);
             Some(finding.with_owners(owners))
@@ -66,7 +66,7 @@ impl<'a> FindingSearch<'a> {
     fn describe_unoffered_path(self, credential: &Credential) -> Option<String> {
         let (state, target) = (self.state, &credential.target);
         let has_chosen_values =
-            state.target_operator(target).is_some() || state.targets.get(target)?.is_manual();
+            state.target_operator(target).is_some() || state.targets().get(target)?.is_manual();
         let SecretPlacement { store, path, .. } = credential.stores.iter().find(|placement| {
             (has_chosen_values || placement.has_templates())
                 && !state.have_same_operator(&placement.store, target)

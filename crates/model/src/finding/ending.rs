@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     evidence::describe_login_use,
-    features::hooks,
+    hooks,
     name::TargetName,
     process::{
         attempt::{FailureClass, PlaceObservation, PlaceStatus, RetryState, STILL_LIVE_PREFIX},
@@ -39,11 +39,11 @@ impl<'a> FindingSearch<'a> {
         let owner = ENDING_STAGES
             .contains(&rotation.stage)
             .then(|| self.selected_owner_of(&rotation.credential))??;
-        let version = |number: &u32| self.state.versions.get(&(rotation.credential.clone(), *number));
+        let version = |number: &u32| self.state.versions().get(&(rotation.credential.clone(), *number));
         let retiring = || rotation.retiring.iter().filter_map(version);
         let unreachable: BTreeSet<String> =
             retiring().flat_map(Version::unreachable_places).map(describe_place).collect();
-        let target = &self.state.credentials.get(&rotation.credential)?.target;
+        let target = &self.state.credentials().get(&rotation.credential)?.target;
         let is_server_down = !unreachable.is_empty() && rotation.order == RotationOrder::OverlapFirst;
         let alert_group =
             is_server_down.then(|| self.outage_group(target, FailureClass::Unreachable)).flatten();
@@ -78,7 +78,7 @@ impl<'a> FindingSearch<'a> {
         );
         let object = format!("rotation/{}/end", rotation.id);
         let finding = Finding::new(Kind::EndOutstanding, object, since, text, next_step).with_owners([owner]);
-        let mut events = retiring().filter_map(|version| self.state.events.get(&version.revoked_revision?));
+        let mut events = retiring().filter_map(|version| self.state.events().get(&version.revoked_revision?));
         let is_about_revocation =
             rotation.order == RotationOrder::RevokeFirst || events.any(|event| event.revocation.is_some());
         Some(self.with_failure_cause(rotation, Finding { is_about_revocation, alert_group, ..finding }))

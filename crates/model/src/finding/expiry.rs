@@ -54,7 +54,7 @@ impl<'a> FindingSearch<'a> {
         let access = LazyCell::new(move || (self.state.tokens_by_purpose(), self.latest_certificates()));
         findings.map(move |mut finding| {
             let name = finding.object.split('/').nth(1).and_then(|name| name.parse().ok());
-            let Some(consumer) = name.and_then(|name| self.state.consumers.get(&name)) else {
+            let Some(consumer) = name.and_then(|name| self.state.consumers().get(&name)) else {
                 return finding;
             };
             let (tokens, certificates) = &*access;
@@ -82,7 +82,7 @@ impl<'a> FindingSearch<'a> {
     fn latest_certificates(self) -> BTreeMap<&'a str, &'a Certificate> {
         let mut latest_by_name = BTreeMap::<&str, &Certificate>::new();
         for certificate in
-            self.state.certificates.values().filter(|certificate| certificate.revoked.is_none())
+            self.state.certificates().values().filter(|certificate| certificate.revoked.is_none())
         {
             if let Some(name) = &certificate.name {
                 let latest = latest_by_name.entry(name.as_str()).or_insert(certificate);
@@ -130,9 +130,9 @@ impl<'a> FindingSearch<'a> {
         let period = renewal_warning_period(expiry.since(certificate.recorded))?;
         let since = Some(Time(expiry.0.saturating_sub(period.0))).filter(|since| *since <= self.now)?;
         // A certificate is tied to its user only by its name.
-        let token = name.parse().ok().and_then(|name| self.state.tokens.get(&name));
+        let token = name.parse().ok().and_then(|name| self.state.tokens().get(&name));
         let consumer = token.and_then(|token| token.consumer.clone()).or_else(|| name.parse().ok());
-        let consumer = consumer.filter(|consumer| self.state.consumers.contains(consumer));
+        let consumer = consumer.filter(|consumer| self.state.consumers().contains(consumer));
         if consumer.is_none() && self.now.since(expiry) > caps::EXPIRED_ACCESS_REPORTED_FOR {
             return None;
         }
@@ -157,7 +157,7 @@ impl<'a> FindingSearch<'a> {
         let mut holder = self.holder(&token.principal, token.consumer.as_ref(), token.identity.as_ref());
         if let Some(network) = token.terms.network() {
             let targets =
-                self.state.targets.values().filter(|target| target.network.as_ref() == Some(network));
+                self.state.targets().values().filter(|target| target.network.as_ref() == Some(network));
             holder
                 .owners
                 .extend(targets.filter_map(|target| self.selected_owners_at(&target.name)).flatten());
@@ -171,8 +171,8 @@ impl<'a> FindingSearch<'a> {
         consumer: Option<&ConsumerName>,
         identity: Option<&IdentityName>,
     ) -> AccessHolder<'a> {
-        let consumer = consumer.and_then(|name| self.state.consumers.get(name));
-        let identity = identity.and_then(|name| self.state.identities.get(name));
+        let consumer = consumer.and_then(|name| self.state.consumers().get(name));
+        let identity = identity.and_then(|name| self.state.identities().get(name));
         let declared = consumer
             .map(|consumer| (&consumer.owner, consumer.settings.environment.as_str()))
             .or_else(|| identity.map(|identity| (&identity.owner, identity.environment.as_str())));

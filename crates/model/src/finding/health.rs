@@ -20,7 +20,7 @@ use crate::{
 impl FindingSearch<'_> {
     pub(super) fn systems_failing(self, kind: Kind) -> Vec<Finding> {
         let mut servers = BTreeMap::<_, Vec<_>>::new();
-        for (system, health) in self.state.health_records.marked() {
+        for (system, health) in self.state.health_records().marked() {
             if (health.status == HealthStatus::Refused) == (kind == Kind::AccessRefused)
                 && let Some(finding) = self.system_failing(kind, system, health)
             {
@@ -35,8 +35,8 @@ impl FindingSearch<'_> {
 
     /// Whether the finding about a target already explains why this rotation is being retried.
     pub(super) fn repeats_target_outage(self, rotation: &Rotation) -> bool {
-        let Some(credential) = self.state.credentials.get(&rotation.credential) else { return false };
-        let health = self.state.health_records.get(&ManagedSystem::Target(credential.target.clone()));
+        let Some(credential) = self.state.credentials().get(&rotation.credential) else { return false };
+        let health = self.state.health_records().get(&ManagedSystem::Target(credential.target.clone()));
         let failure = rotation.progress.retry.last_failure.as_ref();
         rotation.stage != RotationStage::Publish
             && failure.is_some_and(|failure| failure.class == FailureClass::Unreachable)
@@ -46,10 +46,10 @@ impl FindingSearch<'_> {
 
     /// Whether all stores of a credential have a finding, and were already failing at the time of its check.
     pub(super) fn repeats_store_outage(self, name: &CredentialName, checked_at: Time) -> bool {
-        let Some(credential) = self.state.credentials.get(name) else { return false };
+        let Some(credential) = self.state.credentials().get(name) else { return false };
         !credential.stores.is_empty()
             && credential.stores.iter().all(|placement| {
-                let health = self.state.health_records.get(&ManagedSystem::Store(placement.store.clone()));
+                let health = self.state.health_records().get(&ManagedSystem::Store(placement.store.clone()));
                 health.is_some_and(|health| health.needs_attention && health.since <= checked_at)
             })
     }
@@ -64,8 +64,8 @@ impl FindingSearch<'_> {
         };
         let (subject, owners, command) = match system {
             ManagedSystem::Target(name) => {
-                let network = self.state.targets.get(name)?.network.as_ref();
-                let network = network.and_then(|network| self.state.networks.get(network));
+                let network = self.state.targets().get(name)?.network.as_ref();
+                let network = network.and_then(|network| self.state.networks().get(network));
                 // A network without a worker has its own finding.
                 if class.is_transient() && network.is_some_and(|network| network.workers.is_empty()) {
                     return None;
@@ -104,7 +104,7 @@ impl FindingSearch<'_> {
     fn server_of_system(self, system: &ManagedSystem) -> Option<ServerKey> {
         let (kind, params, network) = match system {
             ManagedSystem::Target(name) => {
-                let target = self.state.targets.get(name)?;
+                let target = self.state.targets().get(name)?;
                 let has_server =
                     target.params.contains_key("host") || target.profile().is_identified_by_params;
                 if has_server && !target.params.contains_key("url") {
@@ -113,7 +113,7 @@ impl FindingSearch<'_> {
                 (&target.provider, &target.params, target.network.as_ref())
             }
             ManagedSystem::Store(name) => {
-                let store = self.state.stores.get(name)?;
+                let store = self.state.stores().get(name)?;
                 (&store.kind, &store.params, None)
             }
         };

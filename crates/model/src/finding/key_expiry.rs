@@ -18,7 +18,7 @@ use crate::{
 
 impl<'a> FindingSearch<'a> {
     pub(super) fn keys_expiring(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.versions.marked().filter_map(move |(_, version)| {
+        self.state.versions().marked().filter_map(move |(_, version)| {
             let expires = version.times.expires.filter(|_| version.state == VersionState::Active)?;
             let warn_from = Time(expires.0.saturating_sub(caps::KEY_EXPIRY_WARNING.0));
             let (name, number) = (&version.credential, version.number);
@@ -37,7 +37,7 @@ impl<'a> FindingSearch<'a> {
     pub(super) fn own_access_expiring(self) -> impl Iterator<Item = Finding> + 'a {
         let unrotated = self
             .state
-            .access_expiries
+            .access_expiries()
             .iter()
             .filter(move |(system, _)| self.state.access_credential(system).is_none());
         unrotated.filter_map(move |(system, row)| {
@@ -59,7 +59,7 @@ impl<'a> FindingSearch<'a> {
     /// Returns the reason and the next step, or `None` if the version will be replaced in time.
     fn why_not_replaced(self, version: &Version, expires: Time) -> Option<(String, String)> {
         let (state, name) = (self.state, &version.credential);
-        if let Some(rotation) = state.blocking_rotation(name).and_then(|id| state.rotations.get(&id)) {
+        if let Some(rotation) = state.blocking_rotation(name).and_then(|id| state.rotations().get(&id)) {
             let is_late = expires.since(self.now).0 <= version.expiry_margin(expires).0 / 2
                 || rotation.stage == RotationStage::Quarantined
                 || rotation.from == Some(version.number)

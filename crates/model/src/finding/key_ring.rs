@@ -23,7 +23,7 @@ impl<'a> FindingSearch<'a> {
         let awaited = if !consumers.is_empty() {
             patience = patience.min(rotation.policy.ack_within);
             let action = match rotation.phase()? {
-                1 if state.credentials.get(name)?.current.is_none() && rotation.to > Some(1) => {
+                1 if state.credentials().get(name)?.current.is_none() && rotation.to > Some(1) => {
                     patience = patience.min(crate::caps::KEYLESS_PATIENCE);
                     "accept the new key, and nothing can be signed until then"
                 }
@@ -53,15 +53,15 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn revoked_keys_trusted(self) -> impl Iterator<Item = Finding> + 'a {
-        let revisions = self.state.revocations.values().flat_map(|revocation| {
-            let events = revocation.revisions.iter().filter_map(|revision| self.state.events.get(revision));
+        let revisions = self.state.revocations().values().flat_map(|revocation| {
+            let events = revocation.revisions.iter().filter_map(|revision| self.state.events().get(revision));
             events.filter(|event| {
                 event.kind == EventKind::CredentialRevoked && event.revocation == Some(revocation.id)
             })
         });
         revisions.filter_map(move |event| {
             let EventSubject::Version { credential, version: number } = &event.about else { return None };
-            let version = self.state.versions.get(&(credential.clone(), *number));
+            let version = self.state.versions().get(&(credential.clone(), *number));
             let version = version.filter(|version| version.revoked_revision == Some(event.revision))?;
             let verifiers: Vec<&Consumer> = self.state.verifiers_trusting(version).collect();
             let next_step = format!("revolve consumer get {}", verifiers.first()?.name);

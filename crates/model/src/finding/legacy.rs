@@ -16,14 +16,14 @@ use crate::{
 impl State {
     #[must_use]
     pub fn lacks_schedule_and_exception(&self, name: &CredentialName) -> bool {
-        self.credentials.get(name).is_some_and(|row| self.is_legacy(row) && row.unrotated.is_none())
+        self.credentials().get(name).is_some_and(|row| self.is_legacy(row) && row.unrotated.is_none())
     }
 
     /// Warnings about what a credential without a schedule lacks. These are not refusals, because declarations written
     /// for earlier releases lack the same things.
     #[must_use]
     pub fn legacy_warnings(&self, name: &CredentialName) -> Vec<String> {
-        let Some(credential) = self.credentials.get(name).filter(|credential| self.is_legacy(credential))
+        let Some(credential) = self.credentials().get(name).filter(|credential| self.is_legacy(credential))
         else {
             return Vec::new();
         };
@@ -122,13 +122,13 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(crate) fn legacy_keys(self) -> impl Iterator<Item = LegacyKey<'a>> + 'a {
-        self.state.credentials.marked().filter_map(move |(_, credential)| self.legacy_key(credential))
+        self.state.credentials().marked().filter_map(move |(_, credential)| self.legacy_key(credential))
     }
 
     /// The credential, if it is a legacy key and selected by either of its owners.
     fn legacy_key(self, credential: &'a Credential) -> Option<LegacyKey<'a>> {
         let exception = credential.unrotated.as_deref().filter(|_| self.state.is_legacy(credential))?;
-        let identity = self.state.identities.get(&credential.identity)?;
+        let identity = self.state.identities().get(&credential.identity)?;
         let owners = [&exception.owner, &identity.owner];
         let is_selected = self.selector.matches_target(&credential.target)
             && self.selector.matches_environment(&identity.environment)

@@ -15,7 +15,7 @@ use crate::{
 impl<'a> FindingSearch<'a> {
     /// This includes a cluster's first token, which admins have a week to replace.
     pub(super) fn tokens_without_expiry(self) -> impl Iterator<Item = Finding> + 'a {
-        let live = self.state.tokens.values().filter(move |token| token.is_live(self.now));
+        let live = self.state.tokens().values().filter(move |token| token.is_live(self.now));
         live.filter_map(move |token| {
             let grace = if token.role == Role::Workload { Span(0) } else { caps::NON_EXPIRING_TOKEN_GRACE };
             let since = token.issued.plus(grace);
@@ -38,7 +38,7 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn exceptions_unbounded(self) -> impl Iterator<Item = Finding> + 'a {
-        let credentials = self.state.credentials.marked().flat_map(move |(_, credential)| {
+        let credentials = self.state.credentials().marked().flat_map(move |(_, credential)| {
             let exceptions = [("shared", &credential.shared), ("unrotated", &credential.unrotated)];
             exceptions.into_iter().filter_map(move |(field, exception)| {
                 let finding = self.exception_unbounded(
@@ -50,7 +50,7 @@ impl<'a> FindingSearch<'a> {
                 self.selected_owner_of(&credential.name).and(finding)
             })
         });
-        let templates = self.state.templates.values().filter_map(move |template| {
+        let templates = self.state.templates().values().filter_map(move |template| {
             let finding = self.exception_unbounded(
                 "template",
                 template.name.as_str(),

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::table::group::owned_tables;
 use crate::{
     State,
     apply::truncate_str,
@@ -40,6 +41,11 @@ pub use expiry::expiry_warning_period;
 pub use kind::{Kind, Severity, UnknownFindingKindError, UnknownSeverityError};
 pub use list::{FindingFilter, FindingPosition, FindingPositionError, abridge_findings};
 pub use recorded::*;
+
+owned_tables! {
+    (finding):
+    pub findings: RecordedFinding;
+}
 
 /// Longest external text quoted in a finding, in bytes.
 const EXTERNAL_TEXT_BYTES: usize = 240;

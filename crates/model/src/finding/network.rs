@@ -6,8 +6,8 @@ use crate::apply::join_with_spaces;
 impl<'a> FindingSearch<'a> {
     /// Every node needs a worker of each network, because every node takes a share of the steps.
     pub(super) fn workers_missing(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.networks.iter().filter_map(move |(name, worker_network)| {
-            let nodes = self.state.nodes.values().filter(|node| node.reachable).map(|node| node.id);
+        self.state.networks().iter().filter_map(move |(name, worker_network)| {
+            let nodes = self.state.nodes().values().filter(|node| node.reachable).map(|node| node.id);
             let (served, unserved): (Vec<_>, Vec<_>) =
                 nodes.partition(|node| worker_network.workers.contains_key(node));
             let text = match (served.is_empty(), unserved.is_empty()) {
@@ -18,7 +18,8 @@ impl<'a> FindingSearch<'a> {
                 (false, true) => return None,
             };
             // This visits every credential in the network, so it comes last.
-            let targets = self.state.targets.values().filter(|target| target.network.as_ref() == Some(name));
+            let targets =
+                self.state.targets().values().filter(|target| target.network.as_ref() == Some(name));
             let mut selected = targets.filter_map(|target| self.selected_owners_at(&target.name)).peekable();
             selected.peek()?;
             let owners: Vec<String> = selected.flatten().collect();

@@ -16,7 +16,7 @@ use crate::{
 
 impl<'a> FindingSearch<'a> {
     pub(super) fn single_admin(self) -> Option<Finding> {
-        let tokens = self.state.tokens.values();
+        let tokens = self.state.tokens().values();
         let mut admins = tokens
             .filter(|token| token.role == Role::Admin && token.is_live(self.now) && !token.is_exchanged());
         let only = admins.next().filter(|_| admins.next().is_none())?;
@@ -35,7 +35,7 @@ impl<'a> FindingSearch<'a> {
             Some(last) if Some(last.at) < key_replaced_at => {
                 (Kind::BackupOld, key_replaced_at?, "the last backup needs a former root key".to_owned())
             }
-            Some(_) | None if self.state.credentials.is_empty() => return None,
+            Some(_) | None if self.state.credentials().is_empty() => return None,
             Some(last) => (
                 Kind::BackupOld,
                 last.at.plus(caps::BACKUP_OLD_AFTER),
@@ -68,7 +68,7 @@ impl<'a> FindingSearch<'a> {
 
     /// One finding covers both chains, because they share the archive.
     pub(super) fn history_unarchived(self) -> impl Iterator<Item = Finding> + 'a {
-        let problems = self.state.archives.values().filter_map(|progress| progress.problem.as_ref());
+        let problems = self.state.archives().values().filter_map(|progress| progress.problem.as_ref());
         let finding = problems.min().and_then(|(since, reason)| {
             self.cluster_finding(
                 Kind::HistoryUnarchived,
@@ -81,7 +81,7 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn restore_unconfirmed(self) -> Option<Finding> {
-        let restore = self.state.restoration.get(&0).filter(|_| self.state.is_observing())?;
+        let restore = self.state.restoration().get(&0).filter(|_| self.state.is_observing())?;
         let (text, next_step) = if restore.is_rehearsal {
             (
                 "this is a rehearsal of a restore, which contacts no target and changes nothing",
@@ -97,15 +97,18 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn secrets_lost(self) -> impl Iterator<Item = Finding> + 'a {
-        let lost =
-            self.state.lost.keys().map(|name| (name, format!("the secret of `{name}` is not in the backup")));
+        let lost = self
+            .state
+            .lost()
+            .keys()
+            .map(|name| (name, format!("the secret of `{name}` is not in the backup")));
         // The first test follows the confirmation within moments.
         let untested = self.state.awaited_login_checks().filter(|check| check.at > Time(0)).map(|check| {
             let (name, cause) = (&check.credential, sanitize_line(&check.note));
             (name, format!("`{name}` is withheld until a test login or a rotation shows that the restore has its newest value: {cause}"))
         });
         lost.chain(untested).filter_map(move |(name, text)| {
-            let since = self.state.restoration.get(&0)?.at;
+            let since = self.state.restoration().get(&0)?.at;
             let schedule = self.state.index.schedule_of(name).map_or("NAME", |schedule| schedule.as_str());
             let next_step = format!("revolve schedule trigger {schedule}");
             Some(
@@ -164,7 +167,7 @@ impl<'a> FindingSearch<'a> {
     pub(super) fn consumers_gone(self) -> impl Iterator<Item = Finding> + 'a {
         let consumers = self
             .state
-            .consumers
+            .consumers()
             .marked()
             .map(|(_, consumer)| consumer)
             .filter(move |consumer| self.selector.matches_owner(&consumer.owner));
@@ -217,7 +220,7 @@ impl<'a> FindingSearch<'a> {
     pub(super) fn schedules_overdue(self) -> impl Iterator<Item = Finding> + 'a {
         let cutoff = Time(self.now.0.saturating_sub(caps::SCHEDULE_OVERDUE_AFTER.0));
         self.state.overdue_schedules(cutoff).filter_map(move |name| {
-            let schedule = self.state.schedules.get(name)?;
+            let schedule = self.state.schedules().get(name)?;
             let (text, next_step) = (
                 format!("schedule `{name}` has not started its rotation"),
                 format!("revolve schedule get {name}"),
@@ -234,7 +237,7 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn notifications_failing(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.notifications.values().filter_map(move |notification| {
+        self.state.notifications().values().filter_map(move |notification| {
             let (name, failure) =
                 (&notification.name, notification.failure.as_ref().filter(|_| self.selector.is_empty())?);
             let text = format!(

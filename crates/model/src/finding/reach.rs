@@ -13,9 +13,9 @@ use crate::{
 impl<'a> FindingSearch<'a> {
     /// Recorded findings that are still open.
     pub(super) fn recorded_findings(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
-        let findings = self.state.findings.values().filter(move |finding| finding.kind == kind);
+        let findings = self.state.findings().values().filter(move |finding| finding.kind == kind);
         findings.filter_map(move |recorded| {
-            let identity = recorded.identity.as_ref().and_then(|name| self.state.identities.get(name));
+            let identity = recorded.identity.as_ref().and_then(|name| self.state.identities().get(name));
             let is_selected = match (identity, &recorded.target) {
                 (Some(identity), Some(target)) => {
                     let mut owners = recorded.owners.iter().chain([&identity.owner]);
@@ -59,14 +59,14 @@ impl<'a> FindingSearch<'a> {
     /// Standing logins whose identity could use leases instead.
     pub(super) fn standing_access(self) -> impl Iterator<Item = Finding> + 'a {
         let mut leased: BTreeMap<&TargetName, BTreeMap<&IdentityName, &TemplateName>> = BTreeMap::new();
-        for template in self.state.templates.values() {
+        for template in self.state.templates().values() {
             let by_identity = leased.entry(&template.target).or_default();
             by_identity.extend(template.identities.iter().map(|identity| (identity, &template.name)));
         }
         leased.into_iter().flat_map(move |(target, identities)| {
             let credentials: BTreeSet<_> = self.state.index.credentials_at(target).collect();
             credentials.into_iter().filter_map(move |name| {
-                let credential = self.state.credentials.get(name)?;
+                let credential = self.state.credentials().get(name)?;
                 let template = identities.get(&credential.identity)?;
                 let identity = self.selected_identity(&credential.identity)?;
                 let since = self.state.versions_of(name).next()?.created;
@@ -86,10 +86,10 @@ impl<'a> FindingSearch<'a> {
         let mut by_consumer: BTreeMap<&ConsumerName, BTreeMap<String, (&CredentialName, Time)>> =
             BTreeMap::new();
         for credential in self.state.credentials_with_readers() {
-            let Some(identity) = self.state.identities.get(&credential.identity) else { continue };
+            let Some(identity) = self.state.identities().get(&credential.identity) else { continue };
             let since = self
                 .state
-                .identity_activities
+                .identity_activities()
                 .get(&credential.identity)
                 .map(|activity| activity.since)
                 .unwrap_or_default();
@@ -102,7 +102,7 @@ impl<'a> FindingSearch<'a> {
             move |(name, environments)| {
                 let consumer = self
                     .state
-                    .consumers
+                    .consumers()
                     .get(name)
                     .filter(|consumer| self.selector.matches_owner(&consumer.owner))?;
                 let logins = environments.iter().map(|(environment, (credential, _))| {
@@ -130,7 +130,7 @@ impl<'a> FindingSearch<'a> {
         let idle = last_uses.filter(move |(_, last_used)| *last_used <= cutoff);
         // A store or a running consumer holds the login, and has no reason to read it again before it rotates.
         let is_held = move |name: &CredentialName| {
-            self.state.credentials.get(name).is_some_and(|credential| {
+            self.state.credentials().get(name).is_some_and(|credential| {
                 let is_running =
                     |reader: &ConsumerName| self.state.running_instances(reader).next().is_some();
                 !credential.stores.is_empty() || self.state.readers_of(credential).into_iter().any(is_running)
@@ -153,7 +153,7 @@ impl<'a> FindingSearch<'a> {
 
     /// Logins with neither a schedule nor an exception.
     pub(super) fn never_rotated(self) -> impl Iterator<Item = Finding> + 'a {
-        self.state.index.unscheduled().filter_map(|name| self.state.credentials.get(name)).filter_map(
+        self.state.index.unscheduled().filter_map(|name| self.state.credentials().get(name)).filter_map(
             move |credential| {
                 let name = &credential.name;
                 let (since, text) = match &credential.unrotated {
@@ -177,7 +177,7 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(crate) fn selected_identity(self, name: &IdentityName) -> Option<&'a Identity> {
-        let identity = self.state.identities.get(name)?;
+        let identity = self.state.identities().get(name)?;
         (self.selects_identity(identity) && self.selector.targets.is_empty()).then_some(identity)
     }
 }

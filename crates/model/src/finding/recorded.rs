@@ -63,7 +63,7 @@ impl Apply for CloseFinding {
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
-        match state.findings.remove(&self.id) {
+        match state.finding.findings.remove(&self.id) {
             Some(_) => Ok(CommandEffect::Changed),
             None => refuse(Code::UnknownFinding, format!("there is no finding {}", self.id)),
         }
@@ -90,7 +90,7 @@ impl Apply for CloseMatchingFindings {
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
-        let closed = self.ids.iter().filter_map(|id| state.findings.remove(id)).count();
+        let closed = self.ids.iter().filter_map(|id| state.finding.findings.remove(id)).count();
         Ok(if closed == 0 { CommandEffect::Unchanged } else { CommandEffect::Changed })
     }
 }
@@ -98,13 +98,13 @@ impl Apply for CloseMatchingFindings {
 impl State {
     /// The newest finding of this kind about `object`.
     pub(crate) fn recorded_finding(&self, kind: Kind, object: &str) -> Option<&RecordedFinding> {
-        self.findings.values().rfind(|finding| finding.kind == kind && finding.object == object)
+        self.findings().values().rfind(|finding| finding.kind == kind && finding.object == object)
     }
 
     /// Closes a finding whose cause is resolved.
     pub(crate) fn close_finding(&mut self, kind: Kind, object: &str) {
         if let Some(id) = self.recorded_finding(kind, object).map(|finding| finding.id) {
-            self.findings.remove(&id);
+            self.finding.findings.remove(&id);
         }
     }
 
@@ -120,7 +120,8 @@ impl State {
     ) {
         let mut owners = self.owners_of(identity);
         if identity.is_none() {
-            let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials.get(name));
+            let credentials =
+                self.index.credentials_at(target).filter_map(|name| self.credentials().get(name));
             owners = [
                 self.owners_of(credentials.map(|credential| &credential.identity)),
                 self.consumer_owners_at(target),
@@ -132,7 +133,7 @@ impl State {
         }
         self.record_finding(kind, object.to_owned(), text, owners);
         if let Some(id) = self.recorded_finding(kind, object).map(|finding| finding.id) {
-            self.findings.update(&id, |finding| {
+            self.finding.findings.update(&id, |finding| {
                 (finding.target, finding.identity) = (Some(target.clone()), identity.cloned())
             });
         }
@@ -144,7 +145,7 @@ impl State {
             subscription.targets.contains(target)
                 || self.index.credentials_at(target).any(|name| subscription.covers_credential(name, target))
         };
-        self.consumers
+        self.consumers()
             .values()
             .filter(|consumer| reads(&consumer.subscription))
             .map(|consumer| consumer.owner.clone())
@@ -162,22 +163,22 @@ impl State {
         if let Some(existing) = existing
             && let Some(text) = self.merged_text(&existing, &text)
         {
-            self.findings.put(existing.id, RecordedFinding { text, count, ..existing });
+            self.finding.findings.put(existing.id, RecordedFinding { text, count, ..existing });
             return;
         }
         self.counters.findings += 1;
         let (id, since) = (FindingId(self.counters.findings), self.now());
-        self.findings.put(
+        self.finding.findings.put(
             id,
             RecordedFinding { id, kind, object, since, text, owners, count, target: None, identity: None },
         );
         if self.level() < Level::FOURTH {
-            let surplus = self.findings.len().saturating_sub(caps::MAX_RECORDED_FINDINGS_BELOW_LEVEL_4);
-            let oldest: Vec<_> = self.findings.keys().take(surplus).copied().collect();
+            let surplus = self.findings().len().saturating_sub(caps::MAX_RECORDED_FINDINGS_BELOW_LEVEL_4);
+            let oldest: Vec<_> = self.findings().keys().take(surplus).copied().collect();
             for id in oldest {
-                self.findings.remove(&id);
+                self.finding.findings.remove(&id);
             }
-        } else if kind != Kind::FindingsDropped && self.findings.len() > caps::MAX_RECORDED_FINDINGS {
+        } else if kind != Kind::FindingsDropped && self.findings().len() > caps::MAX_RECORDED_FINDINGS {
             self.drop_least_important_finding(id);
         }
     }
@@ -198,7 +199,8 @@ impl State {
     /// Drops the oldest finding of the most frequent kind, a critical one only if there is no other, and reports that.
     fn drop_least_important_finding(&mut self, newest: FindingId) {
         let mut kinds = BTreeMap::<Kind, (usize, FindingId)>::new();
-        for finding in self.findings.values().filter(|it| it.id != newest && it.kind != Kind::FindingsDropped)
+        for finding in
+            self.findings().values().filter(|it| it.id != newest && it.kind != Kind::FindingsDropped)
         {
             kinds.entry(finding.kind).or_insert((0, finding.id)).0 += 1;
         }
@@ -206,11 +208,15 @@ impl State {
             .into_iter()
             .min_by_key(|(kind, (count, _))| (kind.severity() == Severity::Critical, Reverse(*count)));
         let Some((kind, (_, oldest))) = least_important else { return };
-        self.findings.remove(&oldest);
+        self.finding.findings.remove(&oldest);
         let text = format!(
             "more than {} findings are open, so the oldest of kind `{kind}` was dropped: review and close the others",
             caps::MAX_RECORDED_FINDINGS
         );
         self.record_finding(Kind::FindingsDropped, format!("cluster/{kind}"), text, Vec::new());
+    }
+
+    pub(crate) fn set_finding_owners(&mut self, id: FindingId, owners: Vec<String>) {
+        self.finding.findings.update(&id, |finding| finding.owners = owners);
     }
 }

@@ -22,7 +22,7 @@ impl<'a> FindingSearch<'a> {
             ReviewSubject::Credential(name) => self.sharing_exception(name),
         });
         let templates =
-            self.state.templates.values().filter_map(move |template| self.template_exception(template));
+            self.state.templates().values().filter_map(move |template| self.template_exception(template));
         indexed.chain(templates).filter(move |finding| finding.kind == kind)
     }
 
@@ -40,7 +40,8 @@ impl<'a> FindingSearch<'a> {
             "revolve identity review {name} --next DATE --permissions TEXT --usage TEXT --expiry TEXT --owner TEXT --last-used TEXT"
         );
         let mut finding = self.dated_finding(format!("identity/{name}"), identity.review_by, text, next_step);
-        let has_leases = || self.state.templates.values().any(|template| template.identities.contains(name));
+        let has_leases =
+            || self.state.templates().values().any(|template| template.identities.contains(name));
         if finding.kind == Kind::ReviewOverdue && (identity.api_access.is_some() || has_leases()) {
             finding.severity = Severity::Critical;
         }
@@ -48,9 +49,9 @@ impl<'a> FindingSearch<'a> {
     }
 
     fn sharing_exception(self, name: &CredentialName) -> Option<Finding> {
-        let credential = self.state.credentials.get(name)?;
+        let credential = self.state.credentials().get(name)?;
         let (shared, identity) =
-            (credential.shared.as_ref()?, self.state.identities.get(&credential.identity)?);
+            (credential.shared.as_ref()?, self.state.identities().get(&credential.identity)?);
         let owners = [shared.owner.clone(), identity.owner.clone()];
         let is_selected = self.selector.matches_target(&credential.target)
             && self.selector.matches_environment(&identity.environment)
@@ -64,7 +65,7 @@ impl<'a> FindingSearch<'a> {
         let exception =
             template.exception.as_ref().filter(|it| it.ends.since(self.now) <= caps::EXPIRY_WARNING)?;
         let identities: Vec<_> =
-            template.identities.iter().filter_map(|name| self.state.identities.get(name)).collect();
+            template.identities.iter().filter_map(|name| self.state.identities().get(name)).collect();
         let owners = identities.iter().map(|identity| &identity.owner).chain([&exception.owner]);
         let is_selected = self.selector.matches_target(&template.target)
             && owners.clone().any(|owner| self.selector.matches_owner(owner))

@@ -53,7 +53,7 @@ impl FindingSearch<'_> {
 
     /// Reports the refused restarts that no rotation waits for, such as those after a restore or of an optional consumer.
     pub(super) fn restarts_halted(self) -> Vec<Finding> {
-        let rows = self.state.instances.iter().filter(|(_, row)| row.status.is_waiting);
+        let rows = self.state.instances().iter().filter(|(_, row)| row.status.is_waiting);
         let mut waiting = BTreeMap::from_iter(rows.map(|((consumer, _), row)| (consumer, row)));
         for rotation in self.open_rotations() {
             if waiting.is_empty() {
@@ -64,7 +64,7 @@ impl FindingSearch<'_> {
             }
         }
         let findings = waiting.into_iter().filter_map(|(name, row)| {
-            let consumer = self.state.consumers.get(name)?;
+            let consumer = self.state.consumers().get(name)?;
             let owner = row
                 .credentials
                 .iter()
@@ -91,7 +91,7 @@ impl FindingSearch<'_> {
         let failure = rotation.progress.retry.last_failure.as_ref().filter(|_| is_replacing)?;
         let credential = self
             .state
-            .credentials
+            .credentials()
             .get(&rotation.credential)
             .filter(|credential| credential.current.is_none())?;
         let text = format!(

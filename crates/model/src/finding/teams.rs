@@ -26,7 +26,7 @@ impl<'a> FindingSearch<'a> {
                 _ => (format!("consumer `{name}` receives the credentials of {}", owners(8)), "otherOwners"),
             };
             let text = format!("{problem}. The upgrade kept this access: apply the {kind} with the `{field}` that it should have");
-            let (since, next_step) = (self.state.levels.get(&0)?.since, format!("revolve {kind} get {name}"));
+            let (since, next_step) = (self.state.levels().get(&0)?.since, format!("revolve {kind} get {name}"));
             Some(Finding::new(Kind::TeamsUnreviewed, resource.to_string(), since, text, next_step))
         })
     }

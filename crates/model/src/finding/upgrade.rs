@@ -35,10 +35,10 @@ impl FindingSearch<'_> {
 
     /// When the cluster was upgraded, if that was recent. An upgrade that is under way counts as happening now.
     fn recent_upgrade(self) -> Option<Time> {
-        let level = self.state.levels.get(&0).filter(|row| row.level >= Level::NEWEST);
+        let level = self.state.levels().get(&0).filter(|row| row.level >= Level::NEWEST);
         let upgraded_at = level.map_or(self.now, |row| row.since);
         // A new cluster raises its level before it issues its first token.
-        let is_upgrade = || self.state.tokens.values().any(|token| token.issued < upgraded_at);
+        let is_upgrade = || self.state.tokens().values().any(|token| token.issued < upgraded_at);
         (self.now < upgraded_at.plus(caps::UPGRADE_GRACE) && is_upgrade()).then_some(upgraded_at)
     }
 }

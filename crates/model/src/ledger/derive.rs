@@ -2,14 +2,22 @@
 //! The same comparison updates the fingerprints.
 
 use super::{ConsumerCursor, LedgerEntry, LedgerFact, LedgerHead, LedgerStatement, ResourceKind};
+use crate::resource::generation::Generation;
 use crate::{
     State,
+    access::certificate::Certificate,
+    access::certificate::RevokedNode,
     access::renewal::RefreshedToken,
+    access::token::Token,
     caps,
     command::StampedCommand,
-    features::hooks::{self, LeakSubject, LedgerPoint},
+    feed::event::Event,
+    feed::event::Revocation,
+    hooks::{self, LeakSubject, LedgerPoint},
+    ledger::RestoreRecord,
     level::Level,
     process::{attempt::StepProgress, grant::Grant},
+    resource::credential::Credential,
     resource::{consumer::Consumer, credential::Version},
 };
 
@@ -21,7 +29,7 @@ impl State {
 
     #[must_use]
     pub fn ledger_head(&self) -> LedgerHead {
-        self.ledger.get(&0).copied().unwrap_or_default()
+        self.ledger().get(&0).copied().unwrap_or_default()
     }
 
     /// Appends the ledger entries of the last command. Most commands have none.
@@ -51,7 +59,7 @@ impl State {
             head = entry.head();
             self.pending_ledger_entries.push(entry);
         }
-        self.ledger.put(0, head);
+        self.ledger.ledger.put(0, head);
     }
 
     /// Discards the tracked row changes without creating entries, because the ledger already contains them.
@@ -61,26 +69,26 @@ impl State {
 
     fn take_ledger_facts(&mut self) -> Vec<LedgerFact> {
         let mut facts = Vec::new();
-        for (revision, old) in self.events.take_previous_rows() {
+        for (revision, old) in self.take_previous_rows::<Event>() {
             if old.is_none() {
-                facts.extend(self.events.get(&revision).cloned().map(LedgerFact::Event));
+                facts.extend(self.events().get(&revision).cloned().map(LedgerFact::Event));
             }
         }
-        for (key, old) in self.versions.take_previous_rows() {
+        for (key, old) in self.take_previous_rows::<Version>() {
             let old = old.as_deref();
-            let new = self.versions.get(&key).filter(|new| old.is_none_or(|old| old.state != new.state));
+            let new = self.versions().get(&key).filter(|new| old.is_none_or(|old| old.state != new.state));
             facts.extend(new.map(|new| LedgerFact::Version(Version { sealed: None, ..new.clone() })));
             let old_value = old.and_then(|old| old.sealed.as_ref());
             let subject = LeakSubject::Version(key.0, key.1);
             hooks::add_ledger_facts(self, LedgerPoint::Value(subject, old_value), &mut facts);
         }
         self.collect_credential_facts(&mut facts);
-        for (id, _) in self.revocations.take_previous_rows() {
-            facts.extend(self.revocations.get(&id).cloned().map(LedgerFact::Revocation));
+        for (id, _) in self.take_previous_rows::<Revocation>() {
+            facts.extend(self.revocations().get(&id).cloned().map(LedgerFact::Revocation));
         }
-        for (id, old) in self.grants.take_previous_rows() {
+        for (id, old) in self.take_previous_rows::<Grant>() {
             let old = old.as_deref();
-            let new = self.grants.get(&id).filter(|new| old.is_none_or(|old| old.stage != new.stage));
+            let new = self.grants().get(&id).filter(|new| old.is_none_or(|old| old.stage != new.stage));
             facts.extend(new.map(|new| LedgerFact::Grant(Box::new(without_secret(new)))));
             let old_value = old.and_then(|old| old.sealed.as_ref());
             hooks::add_ledger_facts(self, LedgerPoint::Value(LeakSubject::Grant(id), old_value), &mut facts);
@@ -95,9 +103,9 @@ impl State {
         self.collect_consumer_facts(&mut facts);
         self.collect_declarations(&mut facts);
         hooks::add_ledger_facts(self, LedgerPoint::AfterDeclarations, &mut facts);
-        for (key, old) in self.restoration.take_previous_rows() {
+        for (key, old) in self.take_previous_rows::<RestoreRecord>() {
             if let Some(restore) =
-                self.restoration.get(&key).filter(|restore| old.is_none_or(|old| old.at != restore.at))
+                self.restoration().get(&key).filter(|restore| old.is_none_or(|old| old.at != restore.at))
             {
                 facts.push(LedgerFact::Restored {
                     backup: restore.backup,
@@ -109,7 +117,7 @@ impl State {
     }
 
     fn collect_declarations(&mut self, facts: &mut Vec<LedgerFact>) {
-        let resources = self.generations.take_previous_rows();
+        let resources = self.take_previous_rows::<Generation>();
         if self.level() < Level::FIFTH {
             return;
         }
@@ -120,9 +128,9 @@ impl State {
     }
 
     fn collect_token_facts(&mut self, facts: &mut Vec<LedgerFact>) {
-        for (name, old) in self.tokens.take_previous_rows() {
+        for (name, old) in self.take_previous_rows::<Token>() {
             hooks::add_ledger_facts(self, LedgerPoint::Token(&name, old.as_deref().map(|old| &**old)), facts);
-            let Some(new) = self.tokens.get(&name) else { continue };
+            let Some(new) = self.tokens().get(&name) else { continue };
             if !new.secrets.is_empty() && old.as_ref().is_some_and(|old| old.secrets != new.secrets) {
                 facts.push(LedgerFact::TokenRefreshed(RefreshedToken::of(new)));
             }
@@ -135,21 +143,21 @@ impl State {
     /// Renewals are recorded so that revoking a certificate after a restore still revokes all of its series.
     fn collect_certificate_facts(&mut self, facts: &mut Vec<LedgerFact>) {
         let (serials, nodes) =
-            (self.certificates.take_previous_rows(), self.revoked_nodes.take_previous_rows());
+            (self.take_previous_rows::<Certificate>(), self.take_previous_rows::<RevokedNode>());
         if self.level() < Level::FOURTH {
             return;
         }
-        let changed = serials.iter().filter_map(|(serial, _)| self.certificates.get(serial));
+        let changed = serials.iter().filter_map(|(serial, _)| self.certificates().get(serial));
         let needed =
             changed.filter(|certificate| certificate.revoked.is_some() || certificate.original.is_some());
         facts.extend(needed.cloned().map(LedgerFact::Certificate));
-        let revoked = nodes.iter().filter_map(|(node, _)| self.revoked_nodes.get(node));
+        let revoked = nodes.iter().filter_map(|(node, _)| self.revoked_nodes().get(node));
         facts.extend(revoked.cloned().map(LedgerFact::NodeRevoked));
     }
 
     fn collect_credential_facts(&mut self, facts: &mut Vec<LedgerFact>) {
-        for (credential, old) in self.credentials.take_previous_rows() {
-            match self.credentials.get(&credential) {
+        for (credential, old) in self.take_previous_rows::<Credential>() {
+            match self.credentials().get(&credential) {
                 None if old.is_some() => facts.push(LedgerFact::Removed {
                     kind: ResourceKind::Credential,
                     name: credential.to_string(),
@@ -165,8 +173,8 @@ impl State {
     /// Records removed consumers, and one statement for all cursors that the command moved.
     fn collect_consumer_facts(&mut self, facts: &mut Vec<LedgerFact>) {
         let mut moved = Vec::new();
-        for (name, old) in self.consumers.take_previous_rows() {
-            match self.consumers.get(&name) {
+        for (name, old) in self.take_previous_rows::<Consumer>() {
+            match self.consumers().get(&name) {
                 None if old.is_some() => {
                     facts.push(LedgerFact::Removed { kind: ResourceKind::Consumer, name: name.to_string() });
                 }
@@ -179,6 +187,11 @@ impl State {
         if !moved.is_empty() {
             facts.push(LedgerFact::Cursors(moved));
         }
+    }
+
+    /// Continues the ledger after the last entry that a restore has replayed.
+    pub(crate) fn continue_ledger_after(&mut self, head: LedgerHead) {
+        self.ledger.ledger.put(0, head);
     }
 }
 

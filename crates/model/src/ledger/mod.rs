@@ -9,13 +9,14 @@ mod restoration;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use crate::table::group::owned_tables;
 use crate::{
     access::{
         certificate::{Certificate, RevokedNode},
         renewal::RefreshedToken,
     },
-    features::hooks::{Departure, DirectoryUser, LeakSubject},
     feed::event::{Event, ReasonCode, Revocation},
+    hooks::{Departure, DirectoryUser, LeakSubject},
     level::Level,
     name::{ConsumerName, CredentialName, TokenName},
     process::grant::Grant,
@@ -28,6 +29,11 @@ use crate::{
 
 pub use feed_record::{FeedRecord, FeedRecordError, RecordedSnapshot, RecordedState};
 pub use restoration::{LastBackup, LoginCheck, LostSecret, RestoreRecord};
+
+owned_tables! {
+    (ledger):
+    pub(crate) ledger: LedgerHead;
+}
 
 /// The last entry of the ledger, as stored in the state.
 pub type LedgerHead = crate::history::ChainHead;

@@ -68,7 +68,7 @@ impl State {
         let is_exempt = match job {
             Job::Rotation(id) => self.is_ending(job) || self.has_locked_readers_out(id),
             Job::Grant(id) => {
-                matches!(self.grants.get(&id).and_then(JobProcess::step), Some(Step::Retire | Step::Sever))
+                matches!(self.grants().get(&id).and_then(JobProcess::step), Some(Step::Retire | Step::Sever))
             }
         };
         !is_exempt
@@ -91,8 +91,8 @@ impl State {
             return WorkPriority::LockedOut;
         }
         let rotation =
-            self.rotations.get(&id).filter(|it| it.is_urgent() || it.order == RotationOrder::RevokeFirst);
-        let Some(credential) = rotation.and_then(|it| self.credentials.get(&it.credential)) else {
+            self.rotations().get(&id).filter(|it| it.is_urgent() || it.order == RotationOrder::RevokeFirst);
+        let Some(credential) = rotation.and_then(|it| self.credentials().get(&it.credential)) else {
             return WorkPriority::Routine;
         };
         let is_read = !credential.stores.is_empty() || !self.readers_of(credential).is_empty();
@@ -110,25 +110,9 @@ impl State {
     /// Whether the rotation may have overwritten the only password, and has neither published nor undone that yet.
     fn has_locked_readers_out(&self, id: RotationId) -> bool {
         use RotationStage::{Publish, Rollback, Uncertain, Verify};
-        self.rotations.get(&id).is_some_and(|rotation| {
+        self.rotations().get(&id).is_some_and(|rotation| {
             matches!(rotation.stage, Uncertain | Verify | Publish | Rollback)
-                && self.credentials.get(&rotation.credential).is_some_and(|it| !it.strategy.has_overlap())
+                && self.credentials().get(&rotation.credential).is_some_and(|it| !it.strategy.has_overlap())
         })
-    }
-
-    /// The job's entry in `untried_endings`, if it has one.
-    pub(super) fn untried_ending(&self, job: Job) -> Option<(TargetName, Time, Job)> {
-        let process = self.job_process(job)?;
-        let since = process.ending_since()?;
-        if !process.is_first_attempt() || self.step_ready_at(job).is_none() {
-            return None;
-        }
-        Some((self.target_of_job(job)?.name.clone(), since, job))
-    }
-
-    /// Must be called after loading, and after a credential has moved to another target.
-    pub(crate) fn rebuild_untried_endings(&mut self) {
-        self.untried_endings =
-            self.waiting_endings.iter().filter_map(|(.., job)| self.untried_ending(*job)).collect();
     }
 }

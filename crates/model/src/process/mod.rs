@@ -82,7 +82,6 @@ impl StepProgress {
 /// A job that workers carry out step by step.
 pub(crate) trait JobProcess {
     fn progress(&self) -> &StepProgress;
-    fn progress_mut(&mut self) -> &mut StepProgress;
     /// The step to perform now. `None` if the job is waiting for something else or has finished.
     fn step(&self) -> Option<Step>;
     /// The timeout of one attempt.
@@ -103,8 +102,8 @@ pub(crate) trait JobProcess {
 impl State {
     pub(crate) fn job_process(&self, job: Job) -> Option<&dyn JobProcess> {
         Some(match job {
-            Job::Rotation(id) => self.rotations.get(&id)?,
-            Job::Grant(id) => self.grants.get(&id)?,
+            Job::Rotation(id) => self.rotations().get(&id)?,
+            Job::Grant(id) => self.grants().get(&id)?,
         })
     }
 
@@ -116,8 +115,8 @@ impl State {
 
     fn update_progress(&mut self, job: Job, change: impl FnOnce(&mut StepProgress)) {
         self.write_with_timer(Timer::Job(job), |state| match job {
-            Job::Rotation(id) => state.rotations.update(&id, |rotation| change(rotation.progress_mut())),
-            Job::Grant(id) => state.grants.update(&id, |grant| change(grant.progress_mut())),
+            Job::Rotation(id) => state.update_rotation_progress(id, change),
+            Job::Grant(id) => state.update_grant_progress(id, change),
         });
     }
 
@@ -143,10 +142,10 @@ impl State {
     #[must_use]
     pub fn target_of_job(&self, job: Job) -> Option<&Target> {
         let name = match job {
-            Job::Rotation(id) => &self.credentials.get(&self.rotations.get(&id)?.credential)?.target,
-            Job::Grant(id) => &self.grants.get(&id)?.target,
+            Job::Rotation(id) => &self.credentials().get(&self.rotations().get(&id)?.credential)?.target,
+            Job::Grant(id) => &self.grants().get(&id)?.target,
         };
-        self.targets.get(name)
+        self.targets().get(name)
     }
 
     /// Handles a job's timer: expires a grant, times out an attempt, or rechecks what a rotation waits for.
@@ -154,7 +153,7 @@ impl State {
         if let Job::Grant(id) = job
             && !is_mutated(Mutation::GrantOutlives)
             && self
-                .grants
+                .grants()
                 .get(&id)
                 .is_some_and(|grant| grant.stage_expires_at().is_some_and(|end| end <= now))
         {

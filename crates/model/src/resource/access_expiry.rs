@@ -37,7 +37,7 @@ impl RecordAccessExpiry {
     #[must_use]
     pub fn changes_state(&self, state: &State) -> bool {
         state.has_system(&self.system)
-            && state.access_expiries.get(&self.system).map(|row| row.expires) != self.expires
+            && state.access_expiries().get(&self.system).map(|row| row.expires) != self.expires
     }
 
     /// Describes an expiry that is near.
@@ -72,7 +72,7 @@ impl Apply for RecordAccessExpiry {
         let recorded = state.now();
         match self.expires {
             Some(expires) => {
-                state.access_expiries.put(self.system.clone(), AccessExpiry { expires, recorded })
+                state.resource.access_expiries.put(self.system.clone(), AccessExpiry { expires, recorded })
             }
             None => state.forget_access_expiry(&self.system),
         }
@@ -83,8 +83,8 @@ impl Apply for RecordAccessExpiry {
 impl State {
     /// Call this when the system is removed or gets another secret.
     pub(super) fn forget_access_expiry(&mut self, system: &ManagedSystem) {
-        if self.access_expiries.contains(system) {
-            self.access_expiries.remove(system);
+        if self.access_expiries().contains(system) {
+            self.resource.access_expiries.remove(system);
         }
     }
 }

@@ -9,8 +9,8 @@ use crate::{
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
-    features::hooks,
     finding::Kind,
+    hooks,
     level::Level,
     name::{ConsumerName, CredentialName, IdentityName},
     outcome::{CommandEffect, CommandOutcome},
@@ -178,7 +178,7 @@ impl Apply for SetRisk {
 impl State {
     #[must_use]
     pub fn identity_activity(&self, identity: &IdentityName) -> IdentityActivity {
-        self.identity_activities.get(identity).cloned().unwrap_or_default()
+        self.identity_activities().get(identity).cloned().unwrap_or_default()
     }
 
     /// Returns until when an identity is confirmed as needed: its next review date, or earlier if its owner has left.
@@ -204,10 +204,10 @@ impl State {
     }
 
     pub(crate) fn write_activity(&mut self, name: &IdentityName, activity: Option<IdentityActivity>) {
-        self.index.update_activity(name, self.identity_activities.get(name), activity.as_ref());
+        self.index.update_activity(name, self.resource.identity_activities.get(name), activity.as_ref());
         match activity {
-            Some(activity) => self.identity_activities.put(name.clone(), activity),
-            None => drop(self.identity_activities.remove(name)),
+            Some(activity) => self.resource.identity_activities.put(name.clone(), activity),
+            None => drop(self.resource.identity_activities.remove(name)),
         }
     }
 
@@ -217,7 +217,7 @@ impl State {
         now: Time,
     ) -> impl Iterator<Item = (&IdentityName, &IdentityActivity)> {
         let names = self.index.idle_identities(now).into_iter();
-        names.filter_map(|name| Some((name, self.identity_activities.get(name)?)))
+        names.filter_map(|name| Some((name, self.identity_activities().get(name)?)))
     }
 
     /// Records that an identity was used, at most once a day.
@@ -230,14 +230,14 @@ impl State {
 
     /// Whether no use of the identity was recorded in the last day.
     pub(crate) fn is_use_unrecorded(&self, name: &IdentityName, now: Time) -> bool {
-        let last_use = self.identity_activities.get(name).and_then(|activity| activity.used);
+        let last_use = self.identity_activities().get(name).and_then(|activity| activity.used);
         last_use.is_none_or(|last_use| now.since(last_use) >= Span::days(1))
     }
 
     /// Records that a person has read a version, so that this is known when they leave.
     pub(crate) fn record_read_by_person(&mut self, credential: &CredentialName, version: u32, person: &str) {
         // Reads by people are recorded from level 3 on.
-        let Some(stored) = self.credentials.get(credential).filter(|_| self.level() >= Level::THIRD) else {
+        let Some(stored) = self.credentials().get(credential).filter(|_| self.level() >= Level::THIRD) else {
             return;
         };
         let oldest = self
@@ -260,7 +260,7 @@ impl State {
 
     /// Records which consumer reads a credential. Raises a finding if a different consumer has read it before.
     pub(crate) fn record_read_by_consumer(&mut self, credential: &CredentialName, reader: &ConsumerName) {
-        let Some(stored) = self.credentials.get(credential) else { return };
+        let Some(stored) = self.credentials().get(credential) else { return };
         let (identity, is_shared) =
             (stored.identity.clone(), stored.shared.is_some() || self.has_key_ring(stored));
         let previous_reader = self.identity_activity(&identity).readers.get(credential).cloned();
@@ -268,7 +268,7 @@ impl State {
             return;
         }
         if let Some(previous_reader) =
-            previous_reader.filter(|previous_reader| self.consumers.contains(previous_reader))
+            previous_reader.filter(|previous_reader| self.consumers().contains(previous_reader))
         {
             let text = format!(
                 "credential `{credential}` is read by consumer `{previous_reader}` and by `{reader}`"

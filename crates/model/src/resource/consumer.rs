@@ -16,7 +16,6 @@ use crate::{
     access::scope::{ChangeScope, TargetUse},
     apply::{Apply, check, put_if_changed, refuse},
     caps,
-    features::hooks::{self, CoreEvent},
     feed::{
         delivery::DeliveryReports,
         event::{Event, EventSubject},
@@ -24,6 +23,7 @@ use crate::{
         silence::SilencePolicy,
         turn::Turn,
     },
+    hooks::{self, CoreEvent},
     level::Level,
     name::{ConsumerName, CredentialName, TargetName},
     outcome::{CommandEffect, CommandOutcome},
@@ -314,7 +314,7 @@ impl Apply for PutConsumer {
         let mut scopes = state.scopes_of_consumer(&self.name);
         scopes.push(ChangeScope::Consumer(self.into()));
         scopes.extend(self.channel.signing_credential().map(ChangeScope::Credential));
-        let old = state.consumers.get(&self.name).map(|old| &old.subscription.targets);
+        let old = state.consumers().get(&self.name).map(|old| &old.subscription.targets);
         let added = self.subscription.targets.iter().filter(|name| old.is_none_or(|old| !old.contains(name)));
         scopes.extend(added.map(|name| ChangeScope::Target(name, TargetUse::Subscribe)));
         scopes
@@ -329,7 +329,7 @@ impl Apply for PutConsumer {
         } else {
             LabelSubscription { labels: self.labels.clone(), named: self.subscription.credentials.clone() }
         };
-        let old = state.consumers.get(&self.name);
+        let old = state.consumers().get(&self.name);
         // The receiver owns its stream, so declaring the consumer again keeps the stream.
         let with_stream = old.filter(|old| self.channel == Channel::Feed && old.channel.stream().is_some());
         let channel = with_stream.map_or(&self.channel, |old| &old.channel).clone();
@@ -372,9 +372,7 @@ impl Apply for PutConsumer {
             state.revoke_exchanged_consumer_tokens(|token| token.consumer.as_ref() == Some(&self.name));
         }
         consumer.settings.clone_from(&self.settings);
-        let rings = state.rings_with_changed_role(&consumer);
-        state.recount_instances(consumer);
-        state.announce_rings(rings);
+        hooks::announce(state, CoreEvent::ConsumerDeclaredAgain(Box::new(consumer)));
         Ok(CommandEffect::Changed)
     }
 }
@@ -399,7 +397,7 @@ impl Apply for RemoveConsumer {
                 && token.is_live(state.now())
                 && !token.is_exchanged_for_consumer()
         };
-        if let Some(token) = state.tokens.values().find(is_consumer_token) {
+        if let Some(token) = state.tokens().values().find(is_consumer_token) {
             let mut message = format!("token `{}` still speaks for consumer `{}`", token.name, self.name);
             // Refusals are stored in the audit log, so lower levels keep the old text.
             if state.level() >= Level::THIRD {
@@ -410,12 +408,12 @@ impl Apply for RemoveConsumer {
         if is_gate {
             hooks::announce(state, CoreEvent::GateClosed { gate: &self.name, actor });
         }
-        state.write_with_timer(Timer::Waivers(self.name.clone()), |state| state.consumers.remove(&self.name));
+        state.write_with_timer(Timer::Waivers(self.name.clone()), |state| {
+            state.resource.consumers.remove(&self.name)
+        });
         state.revoke_exchanged_consumer_tokens(|token| token.consumer.as_ref() == Some(&self.name));
         state.remove_reader(&self.name);
-        state.drop_instances_of(&self.name);
-        state.check_drains();
-        state.update_delivery_checks();
+        hooks::announce(state, CoreEvent::ConsumerRemoved(&self.name));
         Ok(CommandEffect::Changed)
     }
 }
@@ -456,7 +454,7 @@ impl Apply for ReplayConsumer {
         consumer.received = RevisionSet::up_to(after.max(consumer.since).min(received));
         consumer.needs_snapshot |= state.has_missed_pruned_events(&consumer);
         consumer.resume_delivery();
-        Ok(put_if_changed(&mut state.consumers, name.clone(), consumer))
+        Ok(put_if_changed(&mut state.resource.consumers, name.clone(), consumer))
     }
 }
 
@@ -468,7 +466,7 @@ impl State {
         consumer.needs_snapshot = consumer.channel.has_server_cursor();
         let is_added = |event: &Event| subscription.covers(event) && !consumer.subscription.covers(event);
         if self.level() >= Level::FIFTH
-            && (self.history_starts_after() > 0 || self.events.values().any(is_added))
+            && (self.history_starts_after() > 0 || self.events().values().any(is_added))
         {
             consumer.widened_at = self.revision();
         }
@@ -489,9 +487,9 @@ impl State {
                 && !consumer.received.contains(event.revision)
         };
         let missing: Vec<ConsumerName> =
-            self.consumers.values().filter(needs_snapshot).map(|consumer| consumer.name.clone()).collect();
+            self.consumers().values().filter(needs_snapshot).map(|consumer| consumer.name.clone()).collect();
         for name in missing {
-            self.consumers.update(&name, |consumer| consumer.needs_snapshot = true);
+            self.resource.consumers.update(&name, |consumer| consumer.needs_snapshot = true);
         }
     }
 
@@ -499,7 +497,7 @@ impl State {
     /// them outstanding.
     fn skip_unsubscribed_events(&self, consumer: &mut Consumer) {
         let unsubscribed: Vec<u64> = self
-            .events
+            .events()
             .range(consumer.since + 1..)
             .map(|(_, event)| event)
             .filter(|event| !consumer.is_recipient_of(event))

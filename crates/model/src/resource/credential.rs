@@ -18,14 +18,13 @@ use crate::{
     apply::{Apply, check, put_if_changed, refuse},
     caps,
     evidence::{KeyRights, VersionEvidence},
-    features::hooks::{self, CoreEvent},
-    feed::event::{EventKind, EventSubject, ReasonCode},
+    hooks::{self, CoreEvent},
     level::Level,
     name::{CredentialName, IdentityName, RotationId, StoreName, TargetName},
     outcome::CommandOutcome,
     process::attempt::PlaceholderKey,
     refusal::{Code, Refusal},
-    resource::{key_ring::KeyRingPolicy, schedule::RotationPolicy, target::Target},
+    resource::{key_ring::KeyRingPolicy, target::Target},
     sealed::Ciphertext,
     stored,
     table::Row,
@@ -188,7 +187,7 @@ impl Apply for PutCredential {
     }
 
     fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
-        let (old, identity) = (state.credentials.get(&self.name), state.identities.get(&self.identity));
+        let (old, identity) = (state.credentials().get(&self.name), state.identities().get(&self.identity));
         let mut scopes = vec![ChangeScope::Identity(&self.identity), ChangeScope::Credential(&self.name)];
         if old.is_none_or(|old| old.target != self.target) {
             scopes.push(ChangeScope::Target(&self.target, TargetUse::Declare(identity)));
@@ -200,7 +199,7 @@ impl Apply for PutCredential {
         };
         scopes.extend(self.stores.iter().filter(is_added).map(|it| ChangeScope::StorePath(it, identity)));
         if old.is_none() {
-            let waiting = state.consumers.values().filter(|consumer| consumer.lists_credential(&self.name));
+            let waiting = state.consumers().values().filter(|consumer| consumer.lists_credential(&self.name));
             scopes.extend(waiting.map(ChangeScope::ListedBy));
         }
         scopes
@@ -208,7 +207,7 @@ impl Apply for PutCredential {
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let workloads = state.check_credential(self)?;
-        let old = state.credentials.get(&self.name);
+        let old = state.resource.credentials.get(&self.name);
         if let Some(old) = old {
             state.check_immutable_fields(old, self)?;
         }
@@ -238,6 +237,7 @@ impl Apply for PutCredential {
             old.and_then(|old| old.settings.controls.as_ref()) != self.settings.controls.as_ref();
         if let Some(adopt) = &self.adopt {
             state
+                .resource
                 .versions
                 .put((self.name.clone(), adopt.version), adopted_version(self, adopt, state.counters.now));
         }
@@ -249,17 +249,15 @@ impl Apply for PutCredential {
             state.forget_ended_logins(&self.name);
         }
         state.index.add_credential(&credential);
-        let effect = put_if_changed(&mut state.credentials, self.name.clone(), credential);
+        let effect = put_if_changed(&mut state.resource.credentials, self.name.clone(), credential);
         if has_moved {
             state.rebuild_untried_endings();
         }
         hooks::announce(state, CoreEvent::CredentialWritten(self));
-        // A consumer whose selector starts to match gets a snapshot instead.
-        state.announce_adoption(self);
+
         state.reevaluate_selectors(&self.name);
         hooks::announce(state, CoreEvent::CredentialDeclared { put: self, controls_changed });
-        state.check_ring_wait_of(&self.name);
-        state.check_issuer_wait(old_issuer);
+        hooks::announce(state, CoreEvent::IssuerLeft(old_issuer));
         Ok(effect)
     }
 }
@@ -276,7 +274,7 @@ impl State {
         }
         strategy::check_strategy(&command.strategy)?;
         let stored =
-            self.credentials.get(&command.name).and_then(|credential| credential.unrotated.as_deref());
+            self.credentials().get(&command.name).and_then(|credential| credential.unrotated.as_deref());
         if let Some(exception) = command.unrotated.as_ref().filter(|exception| Some(*exception) != stored) {
             exception.check("unrotated", Code::ExceptionRequired, self)?;
         }
@@ -371,7 +369,7 @@ impl State {
     /// The identity is immutable, and the strategy can only gain a second user. The target may change only to another
     /// target for the same server.
     fn check_immutable_fields(&self, old: &Credential, command: &PutCredential) -> Result<(), Refusal> {
-        let server = |name| self.targets.get(name).map(Target::server_key);
+        let server = |name| self.targets().get(name).map(Target::server_key);
         // Changing the target needs level 2, and adding a second user needs level 4.
         let same_server = self.level() >= Level::SECOND && server(&old.target) == server(&command.target);
         let gains_user = self.level() >= Level::FOURTH && old.strategy.gains_second_user(&command.strategy);
@@ -403,31 +401,9 @@ impl State {
         }
     }
 
-    /// Consumers reject a version that the feed has not mentioned. From feature level 5 on, those whose subscription already
-    /// covers a new credential get an event for its adopted value.
-    fn announce_adoption(&mut self, command: &PutCredential) {
-        if let Some(adopt) = &command.adopt
-            && self.level() >= Level::FIFTH
-            && self
-                .consumers
-                .values()
-                .any(|it| it.subscription.covers_credential(&command.name, &command.target))
-        {
-            let subject = EventSubject::Version { credential: command.name.clone(), version: adopt.version };
-            let ack_within = RotationPolicy::default().ack_within;
-            self.append_event(
-                EventKind::CredentialRotated,
-                subject,
-                ReasonCode::Unspecified,
-                None,
-                ack_within,
-            );
-        }
-    }
-
     fn check_adoption(&self, command: &PutCredential, adopt: &AdoptedSecret) -> Result<(), Refusal> {
         self.check_data_key_usable(Some(&adopt.sealed))?;
-        if self.credentials.contains(&command.name) {
+        if self.credentials().contains(&command.name) {
             return refuse(
                 Code::AlreadyExists,
                 format!("credential `{}` is declared already; its value is not adopted anew", command.name),

@@ -72,7 +72,7 @@ impl Apply for ForgetOldServers {
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         state.require_target(&self.name)?;
-        let removed = state.former_servers.remove(&self.name);
+        let removed = state.resource.former_servers.remove(&self.name);
         Ok(if removed.is_some() { CommandEffect::Changed } else { CommandEffect::Unchanged })
     }
 }
@@ -84,7 +84,7 @@ impl State {
         target: &TargetName,
         created: Time,
     ) -> impl Iterator<Item = &'a FormerServer> + use<'a> {
-        let servers = self.former_servers.get(target).into_iter().flat_map(|servers| &servers.0);
+        let servers = self.former_servers().get(target).into_iter().flat_map(|servers| &servers.0);
         servers.filter(move |server| created <= server.until)
     }
 
@@ -95,7 +95,7 @@ impl State {
         let versions = versions
             .filter(|version| version.state != VersionState::Destroyed)
             .map(|version| version.created);
-        let grants = self.grants.values().filter(|grant| grant.target == *target && grant.sealed.is_some());
+        let grants = self.grants().values().filter(|grant| grant.target == *target && grant.sealed.is_some());
         versions.chain(grants.map(|grant| grant.requested)).min()
     }
 
@@ -104,7 +104,7 @@ impl State {
         let to = server_address(new);
         let left = server_left_by(old, new, self.level()).filter(|_| !old.is_manual());
         // Former servers are recorded from level 4 on.
-        if self.level() < Level::FOURTH || left.is_none() && !self.former_servers.contains(&old.name) {
+        if self.level() < Level::FOURTH || left.is_none() && !self.former_servers().contains(&old.name) {
             return Ok(());
         }
         let oldest = self.oldest_login_at(&old.name).unwrap_or(Time::MAX);
@@ -135,9 +135,9 @@ impl State {
             server.has_same_access &= old.admin == new.admin;
         }
         if servers.is_empty() {
-            self.former_servers.remove(&old.name);
+            self.resource.former_servers.remove(&old.name);
         } else {
-            self.former_servers.put(old.name.clone(), FormerServers(servers));
+            self.resource.former_servers.put(old.name.clone(), FormerServers(servers));
         }
         Ok(())
     }

@@ -6,7 +6,8 @@ use crate::{
     Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, put_if_changed, refuse},
-    caps,
+    caps, hooks,
+    hooks::CoreEvent,
     level::Level,
     name::{CredentialName, FreezeName},
     outcome::{CommandEffect, CommandOutcome},
@@ -93,16 +94,16 @@ impl Apply for PutFreeze {
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         self.check()?;
-        if !state.freezes.contains(&self.name) {
-            check::max_count("freezes", state.freezes.len() + 1, caps::MAX_FREEZES)?;
+        if !state.freezes().contains(&self.name) {
+            check::max_count("freezes", state.freezes().len() + 1, caps::MAX_FREEZES)?;
         }
         let periods = resolve_periods(&self.dates, &self.zone, state)
             .map_err(|error| Refusal::new(Code::InvalidRequest, error.to_string()))?;
         let Self { name, owner, reason, dates, zone, selector, labels } = self.clone();
         let freeze = Freeze { name, owner, reason, dates, zone, selector, labels, periods };
-        let effect = put_if_changed(&mut state.freezes, self.name.clone(), freeze);
+        let effect = put_if_changed(&mut state.resource.freezes, self.name.clone(), freeze);
         if effect == CommandEffect::Changed {
-            state.reevaluate_deferrals();
+            hooks::announce(state, CoreEvent::StartLimitsChanged(None));
         }
         Ok(effect)
     }
@@ -140,10 +141,10 @@ impl Apply for RemoveFreeze {
     }
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
-        if state.freezes.remove(&self.name).is_none() {
+        if state.resource.freezes.remove(&self.name).is_none() {
             return refuse(Code::UnknownFreeze, format!("there is no freeze `{}`", self.name));
         }
-        state.reevaluate_deferrals();
+        hooks::announce(state, CoreEvent::StartLimitsChanged(None));
         Ok(CommandEffect::Changed)
     }
 }
@@ -152,8 +153,8 @@ impl State {
     /// Whether the selector of `freeze` matches a credential.
     #[must_use]
     pub fn freeze_applies_to(&self, freeze: &Freeze, credential: &CredentialName) -> bool {
-        let Some(stored) = self.credentials.get(credential) else { return false };
-        let Some(identity) = self.identities.get(&stored.identity) else { return false };
+        let Some(stored) = self.credentials().get(credential) else { return false };
+        let Some(identity) = self.identities().get(&stored.identity) else { return false };
         freeze.selector.matches_target(&stored.target)
             && freeze.selector.matches_environment(&identity.environment)
             && freeze.selector.matches_owner(&identity.owner)
@@ -162,18 +163,18 @@ impl State {
 
     /// Returns the freezes that select a credential and have not ended at `now`.
     pub(crate) fn freezes_of(&self, credential: &CredentialName, now: Time) -> Vec<&Freeze> {
-        let unexpired = self.freezes.values().filter(|freeze| freeze.periods_from(now).next().is_some());
+        let unexpired = self.freezes().values().filter(|freeze| freeze.periods_from(now).next().is_some());
         unexpired.filter(|freeze| self.freeze_applies_to(freeze, credential)).collect()
     }
 
     /// Resolves the dates of all freezes again after the time zone rules have changed.
     pub(crate) fn recompute_freeze_periods(&mut self) {
-        for mut freeze in self.freezes.values().cloned().collect::<Vec<_>>() {
+        for mut freeze in self.freezes().values().cloned().collect::<Vec<_>>() {
             // Keep the old periods if the new rules would make one empty.
             freeze.periods = resolve_periods(&freeze.dates, &freeze.zone, self).unwrap_or(freeze.periods);
-            put_if_changed(&mut self.freezes, freeze.name.clone(), freeze);
+            put_if_changed(&mut self.resource.freezes, freeze.name.clone(), freeze);
         }
-        self.reevaluate_deferrals();
+        hooks::announce(self, CoreEvent::StartLimitsChanged(None));
     }
 }
 

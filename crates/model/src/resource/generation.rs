@@ -10,7 +10,6 @@ use crate::{
     Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check},
-    command::Command,
     level::Level,
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
@@ -64,45 +63,16 @@ impl Apply for RecordSources {
         self.sources.values().try_for_each(|source| check::optional_text("source", source))?;
         for (resource, source) in self.sources.iter().filter(|(resource, _)| *resource != REMOVED_KEY) {
             // The resource may have been removed since it was applied.
-            if let Some(number) = state.generations.get_by_text(resource).map(|generation| generation.number)
+            if let Some(number) =
+                state.generations().get_by_text(resource).map(|generation| generation.number)
             {
-                state.generations.put(resource.into(), Generation { number, source: source.clone() });
+                state
+                    .resource
+                    .generations
+                    .put(resource.into(), Generation { number, source: source.clone() });
             }
         }
         Ok(CommandEffect::Changed)
-    }
-}
-
-/// Applies `command` only if the resource has this generation. Generation 0 means that it must not exist.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IfGeneration {
-    /// The kind and name, such as `credential/orders-db`.
-    pub resource: String,
-    pub generation: u64,
-    #[serde(with = "inner_command")]
-    pub command: Box<Command>,
-}
-
-impl IfGeneration {
-    pub(crate) fn check(&self, state: &State) -> Result<(), Refusal> {
-        state.check_generation(&self.resource, self.generation)
-    }
-}
-
-impl Apply for IfGeneration {
-    const SINCE: Level = Level::FOURTH;
-
-    fn level(&self) -> Level {
-        Self::SINCE.max(self.command.level())
-    }
-
-    fn object(&self) -> String {
-        self.resource.clone()
-    }
-
-    /// Reached only when the check fails. Otherwise the inner command is applied and audited in place of this one.
-    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
-        Err(state.generation_conflict(&self.resource, self.generation))
     }
 }
 
@@ -110,13 +80,13 @@ impl State {
     /// The generation of `kind/name`. It is 0 if the resource does not exist, and below feature level 4.
     #[must_use]
     pub fn generation_of(&self, resource: &str) -> u64 {
-        self.generations.get_by_text(resource).map_or(0, |generation| generation.number)
+        self.generations().get_by_text(resource).map_or(0, |generation| generation.number)
     }
 
     /// The Git repository and file from which `kind/name` was last applied, or an empty string.
     #[must_use]
     pub fn source_of(&self, resource: &str) -> &str {
-        self.generations.get_by_text(resource).map_or("", |generation| &generation.source)
+        self.generations().get_by_text(resource).map_or("", |generation| &generation.source)
     }
 
     /// Refuses with [`Code::Conflict`] unless the resource has the `expected` generation.
@@ -127,7 +97,7 @@ impl State {
         Err(self.generation_conflict(resource, expected))
     }
 
-    fn generation_conflict(&self, resource: &str, expected: u64) -> Refusal {
+    pub(crate) fn generation_conflict(&self, resource: &str, expected: u64) -> Refusal {
         let message = match (self.generation_of(resource), expected) {
             (0, _) => format!("`{resource}` does not exist, but generation {expected} was expected"),
             (actual, 0) => format!("`{resource}` already exists, at generation {actual}"),
@@ -138,8 +108,8 @@ impl State {
 
     /// The resources, as `kind/name`, that were created, changed or removed since the `earlier` state.
     pub fn resources_changed_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a str> {
-        self.generations
-            .changed_keys(&earlier.generations)
+        self.generations()
+            .changed_keys(earlier.generations())
             .map(SmolStr::as_str)
             .filter(|key| *key != REMOVED_KEY)
     }
@@ -147,64 +117,34 @@ impl State {
     /// Gives every existing resource its first generation when the cluster reaches feature level 4.
     pub(crate) fn start_generations(&mut self) {
         for resource in self.resource_ids() {
-            self.generations.put(resource.into(), Generation { number: 1, source: String::new() });
+            self.resource.generations.put(resource.into(), Generation { number: 1, source: String::new() });
         }
     }
 
     pub(crate) fn advance_generation(&mut self, resource: String) {
         if self.level() >= Level::FOURTH {
-            let previous = self.generations.get_by_text(&resource);
-            let previous = previous.or_else(|| self.generations.get_by_text(REMOVED_KEY));
+            let previous = self.generations().get_by_text(&resource);
+            let previous = previous.or_else(|| self.generations().get_by_text(REMOVED_KEY));
             let Generation { number, source } = previous.cloned().unwrap_or_default();
-            self.generations.put(resource.into(), Generation { number: number + 1, source });
+            self.resource.generations.put(resource.into(), Generation { number: number + 1, source });
         }
     }
 
     pub(crate) fn remove_generation(&mut self, resource: &str) {
-        let removed = self.generations.remove(&resource.into());
+        let removed = self.resource.generations.remove(&resource.into());
         if let Some(generation) =
             removed.filter(|generation| generation.number > self.generation_of(REMOVED_KEY))
         {
-            self.generations.put(REMOVED_KEY.into(), Generation { source: String::new(), ..generation });
+            self.resource
+                .generations
+                .put(REMOVED_KEY.into(), Generation { source: String::new(), ..generation });
         }
     }
-}
 
-/// Encodes a command within a command as its number and its bytes.
-pub(super) mod inner_command {
-    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer, de::Error as _};
-    use serde_bytes::ByteBuf;
-
-    use crate::command::Command;
-
-    /// The numbers of the commands that contain others. Nesting them freely would allow unbounded recursion.
-    const IF_GENERATION_TAG: u16 = 171;
-    const IF_UNCHANGED_TAG: u16 = 720;
-
-    pub(crate) fn serialize<S: Serializer>(command: &Command, to: S) -> Result<S::Ok, S::Error> {
-        (command.tag(), ByteBuf::from(command.encode_body())).serialize(to)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Box<Command>, D::Error> {
-        deserialize_except(from, &[IF_GENERATION_TAG, IF_UNCHANGED_TAG])
-    }
-
-    /// Also accepts an [`super::IfGeneration`].
-    pub(crate) fn deserialize_conditional<'de, D: Deserializer<'de>>(
-        from: D,
-    ) -> Result<Box<Command>, D::Error> {
-        deserialize_except(from, &[IF_UNCHANGED_TAG])
-    }
-
-    fn deserialize_except<'de, D: Deserializer<'de>>(
-        from: D,
-        refused: &[u16],
-    ) -> Result<Box<Command>, D::Error> {
-        let (tag, body) = <(u16, ByteBuf)>::deserialize(from)?;
-        if refused.contains(&tag) {
-            return Err(D::Error::custom("conditional commands cannot be nested"));
-        }
-        Command::decode_body(tag, &body).map(Box::new).map_err(D::Error::custom)
+    /// Changes whenever a resource is declared, changed or removed.
+    #[must_use]
+    pub fn declarations_digest(&self) -> [u8; 32] {
+        self.generations().digest().to_bytes()
     }
 }
 
@@ -212,7 +152,7 @@ pub(super) mod inner_command {
 mod tests {
     use super::*;
     use crate::{
-        command::{PutStore, RaiseLevel, RemoveStore, SetLabels, StampedCommand},
+        command::{Command, IfGeneration, PutStore, RaiseLevel, RemoveStore, SetLabels, StampedCommand},
         outcome::CommandEffect,
         time::Time,
     };

@@ -90,7 +90,7 @@ impl RecordHealth {
             recovery: sanitize_line_up_to(&self.recovery, RECOVERY_BYTES),
             needs_attention: self.status == HealthStatus::Refused,
         };
-        let Some(old) = state.health_records.get(&self.system) else { return Some(new) };
+        let Some(old) = state.health_records().get(&self.system) else { return Some(new) };
         match (old.status, new.status) {
             // An outage does not show that the access works again.
             (HealthStatus::Refused, HealthStatus::Unreachable) => None,
@@ -119,7 +119,7 @@ impl Apply for RecordHealth {
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let Some(row) = self.changed_row(state, state.now()) else { return Ok(CommandEffect::Unchanged) };
-        state.health_records.put(self.system.clone(), row);
+        state.resource.health_records.put(self.system.clone(), row);
         Ok(CommandEffect::Changed)
     }
 }
@@ -132,7 +132,7 @@ impl State {
 
     #[must_use]
     pub fn health_of(&self, system: &ManagedSystem) -> SystemHealth {
-        self.health_records.get(system).cloned().unwrap_or_else(|| {
+        self.health_records().get(system).cloned().unwrap_or_else(|| {
             let cause = if self.is_observing() {
                 "the restore has not been confirmed"
             } else if self.level() < Level::SIXTH {
@@ -146,15 +146,15 @@ impl State {
 
     /// All targets and stores.
     pub fn managed_systems(&self) -> impl Iterator<Item = ManagedSystem> {
-        let targets = self.targets.keys().cloned().map(ManagedSystem::Target);
-        targets.chain(self.stores.keys().cloned().map(ManagedSystem::Store))
+        let targets = self.targets().keys().cloned().map(ManagedSystem::Target);
+        targets.chain(self.stores().keys().cloned().map(ManagedSystem::Store))
     }
 
     #[must_use]
     pub fn has_system(&self, system: &ManagedSystem) -> bool {
         match system {
-            ManagedSystem::Target(name) => self.targets.contains(name),
-            ManagedSystem::Store(name) => self.stores.contains(name),
+            ManagedSystem::Target(name) => self.targets().contains(name),
+            ManagedSystem::Store(name) => self.stores().contains(name),
         }
     }
 
@@ -167,20 +167,20 @@ impl State {
             ManagedSystem::Target(name) => Box::new(self.index.credentials_at(name)),
             ManagedSystem::Store(name) => Box::new(self.index.credentials_in_store(name)),
         };
-        names.filter_map(move |name| self.credentials.get(name))
+        names.filter_map(move |name| self.credentials().get(name))
     }
 
     /// Call this when the address or the access changes. A finding stays until a check has succeeded.
     pub(super) fn invalidate_health(&mut self, system: &ManagedSystem) {
-        if self.health_records.get(system).is_some_and(|row| !row.needs_attention) {
-            self.health_records.remove(system);
+        if self.health_records().get(system).is_some_and(|row| !row.needs_attention) {
+            self.resource.health_records.remove(system);
         }
     }
 
     pub(crate) fn clear_health(&mut self) {
-        let systems: Vec<_> = self.health_records.keys().cloned().collect();
+        let systems: Vec<_> = self.health_records().keys().cloned().collect();
         for system in &systems {
-            self.health_records.remove(system);
+            self.resource.health_records.remove(system);
         }
     }
 }

@@ -12,8 +12,8 @@ use crate::{
     },
     apply::{Apply, check, refuse},
     caps,
-    features::hooks::{self, CoreEvent},
     finding::Kind,
+    hooks::{self, CoreEvent},
     level::Level,
     name::IdentityName,
     outcome::{CommandEffect, CommandOutcome},
@@ -210,7 +210,7 @@ impl Apply for PutIdentity {
         if self.validate(state, state.now())? == CommandEffect::Unchanged {
             return Ok(CommandEffect::Unchanged);
         }
-        let old = state.identities.get(&self.name);
+        let old = state.identities().get(&self.name);
         match old.map(|old| self.describe_widening(old, state)) {
             None => state.start_tracking_activity(&self.name),
             // Widened identities raise a finding from level 3 on.
@@ -257,7 +257,7 @@ impl Identity {
         self.keys_from.as_deref().map_or(Ok(()), KeySource::check)?;
         self.declared_tasks.as_ref().map_or(Ok(()), |tasks| tasks.check(&self.name))?;
         self.api_access.as_ref().map_or(Ok(()), |access| access.check(self))?;
-        if state.identities.get(&self.name) == Some(self) {
+        if state.identities().get(&self.name) == Some(self) {
             return Ok(CommandEffect::Unchanged);
         }
         if self.review_by <= now {
@@ -268,21 +268,22 @@ impl Identity {
 
     /// Revokes the tokens of workloads that this declaration no longer describes. Call it before the row is written.
     fn revoke_unmatched_tokens(&self, state: &mut State) {
-        let old = state.identities.get(&self.name).and_then(|old| old.authentication.clone());
+        let old = state.identities().get(&self.name).and_then(|old| old.authentication.clone());
         if old == self.authentication {
             return;
         }
         let change = self.authentication.as_ref().zip(old.as_ref());
-        state.revoke_live_tokens(|token| {
+        let is_affected = |token: &Token| {
             token.is_exchanged()
                 && token.identity.as_ref() == Some(&self.name)
                 && change.is_none_or(|(new, old)| !new.still_matches(old, token))
-        });
+        };
+        hooks::announce(state, CoreEvent::TokensInvalidated(&is_affected));
     }
 
     /// Whether this declaration may exclude a workload that the stored one describes.
     fn narrows_authentication(&self, state: &State) -> bool {
-        let Some(stored) = state.identities.get(&self.name) else { return false };
+        let Some(stored) = state.identities().get(&self.name) else { return false };
         let Some(old) = &stored.authentication else { return false };
         self.key_url() != stored.key_url() || self.authentication.as_ref().is_none_or(|new| !new.covers(old))
     }
@@ -427,20 +428,23 @@ impl Apply for RemoveIdentity {
         let lists_as_author = |identity: &&Identity| {
             identity.declared_tasks.as_ref().is_some_and(|tasks| tasks.from.contains(&self.name))
         };
-        if let Some(other) = state.identities.values().find(lists_as_author) {
+        if let Some(other) = state.identities().values().find(lists_as_author) {
             return refuse(
                 Code::InUse,
                 format!("identity `{}` is in `tasksFrom` of `{}`", self.name, other.name),
             );
         }
-        if let Some(removed) = state.identities.remove(&self.name) {
+        if let Some(removed) = state.resource.identities.remove(&self.name) {
             state.index.remove_identity(&removed);
         }
         state.write_activity(&self.name, None);
         hooks::announce(state, CoreEvent::IdentityRemoved(&self.name));
         state.detach_consumers_of(&self.name);
         if state.level() >= Level::FIFTH {
-            state.revoke_live_tokens(|token| token.identity.as_ref() == Some(&self.name));
+            hooks::announce(
+                state,
+                CoreEvent::TokensInvalidated(&|token| token.identity.as_ref() == Some(&self.name)),
+            );
         }
         Ok(CommandEffect::Changed)
     }
@@ -450,7 +454,7 @@ impl State {
     /// The API access of an identity, unless the identity is locked or its review is overdue.
     #[must_use]
     pub fn usable_api_access(&self, name: &IdentityName) -> Option<&ApiAccess> {
-        let identity = self.identities.get(name)?;
+        let identity = self.identities().get(name)?;
         identity.api_access.as_deref().filter(|_| !self.is_locked(name) && identity.review_by > self.now())
     }
 
@@ -470,7 +474,7 @@ impl State {
     }
 
     pub(crate) fn write_identity(&mut self, identity: Identity) {
-        let old = self.identities.get(&identity.name);
+        let old = self.resource.identities.get(&identity.name);
         let has_moved = old.is_some_and(|old| !old.has_same_team(&identity));
         if old.map(|old| old.review_by) != Some(identity.review_by) {
             if let Some(old) = old {
@@ -479,17 +483,17 @@ impl State {
             self.index.add_identity(&identity);
         }
         let name = identity.name.clone();
-        self.identities.put(name.clone(), identity);
+        self.resource.identities.put(name.clone(), identity);
         if has_moved && self.level() >= Level::SIXTH {
             self.reevaluate_identity_selectors(&name);
         }
-        if has_moved && !self.freezes.is_empty() {
-            self.reevaluate_deferrals();
+        if has_moved && !self.freezes().is_empty() {
+            hooks::announce(self, CoreEvent::StartLimitsChanged(None));
         }
     }
 
     pub(crate) fn owners_of<'a>(&self, names: impl IntoIterator<Item = &'a IdentityName>) -> Vec<String> {
-        let identities = names.into_iter().filter_map(|name| self.identities.get(name));
+        let identities = names.into_iter().filter_map(|name| self.identities().get(name));
         identities.map(|identity| identity.owner.clone()).collect()
     }
 }

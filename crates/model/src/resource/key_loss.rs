@@ -18,9 +18,9 @@ impl State {
     /// The protections of encrypted data that `earlier` had, and that this state lacks.
     #[must_use]
     pub fn key_losses_since(&self, earlier: &Self) -> Vec<KeyLoss> {
-        let unprotected = self.credentials.changed_keys(&earlier.credentials).filter_map(|name| {
-            let old = earlier.credentials.get(name)?;
-            let (keys, policy) = (earlier.describe_data_keys(old)?, self.credentials.get(name)?.key_ring_policy());
+        let unprotected = self.credentials().changed_keys(earlier.credentials()).filter_map(|name| {
+            let old = earlier.credentials().get(name)?;
+            let (keys, policy) = (earlier.describe_data_keys(old)?, self.credentials().get(name)?.key_ring_policy());
             let description = if !policy.encrypts_data {
                 format!(
                     "without `keyRing.encryptsData`, a rotation destroys {keys} without waiting for re-encryption, and \
@@ -36,11 +36,11 @@ impl State {
             };
             Some(KeyLoss { resource: format!("credential/{name}"), description, is_imminent: old.rotation.is_some() })
         });
-        let consumers = self.consumers.changed_keys(&earlier.consumers);
-        let unawaited = consumers.filter_map(|name| earlier.consumers.get(name)).flat_map(|old| {
+        let consumers = self.consumers().changed_keys(earlier.consumers());
+        let unawaited = consumers.filter_map(|name| earlier.consumers().get(name)).flat_map(|old| {
             let is_dropped = move |ring: &&Credential| {
-                let ring = self.credentials.get(&ring.name);
-                !self.consumers.get(&old.name).zip(ring).is_some_and(|(new, ring)| reads_key(new, ring))
+                let ring = self.credentials().get(&ring.name);
+                !self.consumers().get(&old.name).zip(ring).is_some_and(|(new, ring)| reads_key(new, ring))
             };
             earlier.data_key_rings_of(old).filter(is_dropped).filter_map(move |ring| {
                 let description = format!(
@@ -61,7 +61,7 @@ impl State {
         let subscription = &consumer.subscription;
         let at_targets = subscription.targets.iter().flat_map(|target| self.index.credentials_at(target));
         let names = subscription.credentials.iter().chain(consumer.settings.keys.keys()).chain(at_targets);
-        let credentials = names.filter_map(|name| self.credentials.get(name));
+        let credentials = names.filter_map(|name| self.credentials().get(name));
         credentials.filter(move |ring| ring.key_ring_policy().encrypts_data && reads_key(consumer, ring))
     }
 

@@ -1,20 +1,17 @@
 //! Key rings: credentials whose consumers verify the values themselves, and so hold several versions at once.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use crate::{
     State,
     apply::{check, refuse},
     caps,
-    command::{CreateRevocation, PutConsumer, PutCredential},
-    feed::event::{EventKind, EventSubject, ReasonCode, RevocationSubject},
-    finding::Kind,
     level::Level,
-    name::{CredentialName, RevocationId},
-    process::rotation::{RotationCause, RotationStage},
+    name::CredentialName,
+    process::rotation::RotationStage,
     refusal::{Code, Refusal},
+    resource::consumer::PutConsumer,
+    resource::credential::PutCredential,
     resource::{
         consumer::Consumer,
         credential::{Credential, Strategy, Version, VersionState},
@@ -111,13 +108,13 @@ impl Credential {
 impl State {
     /// The key rings in which `changed` has another role than the stored consumer, with their current versions. They are
     /// announced from feature level 5 on.
-    pub(super) fn rings_with_changed_role(&self, changed: &Consumer) -> Vec<(CredentialName, u32)> {
+    pub(crate) fn rings_with_changed_role(&self, changed: &Consumer) -> Vec<(CredentialName, u32)> {
         let has_other_roles = |old: &&Consumer| {
             (old.settings.key_role, &old.settings.keys) != (changed.settings.key_role, &changed.settings.keys)
         };
-        let old = self.consumers.get(&changed.name).filter(has_other_roles);
+        let old = self.consumers().get(&changed.name).filter(has_other_roles);
         let Some(old) = old.filter(|_| self.level() >= Level::FIFTH) else { return Vec::new() };
-        let rings = self.credentials.values().filter(|ring| {
+        let rings = self.credentials().values().filter(|ring| {
             old.key_role(&ring.name) != changed.key_role(&ring.name)
                 && self.has_key_ring(ring)
                 && changed.subscription.covers_credential(&ring.name, &ring.target)
@@ -125,34 +122,19 @@ impl State {
         rings.filter_map(|ring| Some((ring.name.clone(), ring.current?))).collect()
     }
 
-    /// Makes consumers read these rings again, so that a former signer drops the private key and a new one gets it.
-    pub(super) fn announce_rings(&mut self, rings: Vec<(CredentialName, u32)>) {
-        for (credential, version) in rings {
-            let ack_within = self.rotation_policy_of(&credential).ack_within;
-            let subject = EventSubject::Version { credential, version };
-            self.append_event(
-                EventKind::CredentialStaged,
-                subject,
-                ReasonCode::Unspecified,
-                None,
-                ack_within,
-            );
-        }
-    }
-
     #[must_use]
     pub fn has_key_ring(&self, credential: &Credential) -> bool {
-        self.targets.get(&credential.target).is_some_and(|target| target.profile().has_key_ring)
+        self.targets().get(&credential.target).is_some_and(|target| target.profile().has_key_ring)
     }
 
     pub(crate) fn is_key_ring(&self, name: &CredentialName) -> bool {
-        self.credentials.get(name).is_some_and(|credential| self.has_key_ring(credential))
+        self.credentials().get(name).is_some_and(|credential| self.has_key_ring(credential))
     }
 
     /// The versions that verifiers must accept: the current one first, then the others from the newest to the oldest.
     #[must_use]
     pub fn key_ring(&self, credential: &Credential) -> Vec<&Version> {
-        let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
+        let rotation = credential.rotation.and_then(|id| self.rotations().get(&id));
         let staged = rotation.and_then(|rotation| rotation.staged_version());
         let is_member = |version: &&Version| {
             version.state.is_live()
@@ -160,7 +142,7 @@ impl State {
                 && !self.is_held(&credential.name, version.number)
         };
         let versions =
-            self.versions.range((credential.name.clone(), 0)..=(credential.name.clone(), u32::MAX));
+            self.versions().range((credential.name.clone(), 0)..=(credential.name.clone(), u32::MAX));
         let mut ring: Vec<&Version> = versions.rev().map(|(_, version)| version).filter(is_member).collect();
         ring.sort_by_key(|version| credential.current != Some(version.number));
         ring
@@ -170,8 +152,8 @@ impl State {
         &'a self,
         name: &'a CredentialName,
     ) -> impl Iterator<Item = &'a Consumer> {
-        self.credentials.get(name).into_iter().flat_map(move |credential| {
-            self.consumers.values().filter(move |consumer| consumer.holds_key_ring(credential))
+        self.credentials().get(name).into_iter().flat_map(move |credential| {
+            self.consumers().values().filter(move |consumer| consumer.holds_key_ring(credential))
         })
     }
 
@@ -183,7 +165,7 @@ impl State {
 
     /// The verifiers that have not confirmed that they dropped a key. A waiver does not count as confirmation.
     pub fn verifiers_trusting<'a>(&'a self, version: &'a Version) -> impl Iterator<Item = &'a Consumer> {
-        let credential = self.credentials.get(&version.credential).filter(|row| self.has_key_ring(row));
+        let credential = self.credentials().get(&version.credential).filter(|row| self.has_key_ring(row));
         credential.zip(version.revoked_revision).into_iter().flat_map(move |(credential, revision)| {
             self.verifiers_of(credential).filter(move |consumer| !consumer.enforced.contains(revision))
         })
@@ -191,8 +173,8 @@ impl State {
 
     /// Whether stored data may still be encrypted with this version.
     pub(crate) fn protects_data(&self, version: &Version) -> bool {
-        self.credentials.get(&version.credential).is_some_and(|credential| {
-            let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
+        self.credentials().get(&version.credential).is_some_and(|credential| {
+            let rotation = credential.rotation.and_then(|id| self.rotations().get(&id));
             let is_reencrypted = rotation.is_some_and(|rotation| {
                 rotation.stage == RotationStage::Retire && rotation.retiring.contains(&version.number)
             });
@@ -215,51 +197,6 @@ impl State {
             version.credential, version.number
         );
         refuse(Code::InUse, message)
-    }
-
-    /// Refuses to revoke keys that protect data. Locking an identity must not fail, so it leaves them on hold instead.
-    /// From feature level 5 on, a revocation that covers other credentials too goes ahead, and this returns what it spares.
-    pub(crate) fn spare_encryption_keys(
-        &self,
-        command: &CreateRevocation,
-        versions: &mut BTreeMap<CredentialName, Vec<u32>>,
-    ) -> Result<Vec<CredentialName>, Refusal> {
-        if command.code == ReasonCode::Hold {
-            return Ok(Vec::new());
-        }
-        let has_data =
-            |name: &CredentialName| self.versions_of(name).any(|version| self.protects_data(version));
-        if command.code == ReasonCode::PrivilegeWithdrawn
-            && matches!(&command.subject, RevocationSubject::Identity(name) if self.is_locked(name))
-        {
-            versions.retain(|name, _| !has_data(name));
-        }
-        if self.level() >= Level::FIFTH && !versions.keys().all(has_data) {
-            let spared = versions.keys().filter(|name| has_data(name)).cloned().collect();
-            versions.retain(|name, _| !has_data(name));
-            return Ok(spared);
-        }
-        let mut revoked = versions.iter().flat_map(|(name, numbers)| {
-            self.versions_of(name).filter(|version| numbers.contains(&version.number))
-        });
-        revoked.try_for_each(|version| self.check_protects_no_data(version)).map(|()| Vec::new())
-    }
-
-    /// Names a key that revocation `id` has spared in a finding, and replaces it for new data.
-    pub(crate) fn replace_spared_key(&mut self, name: &CredentialName, id: RevocationId, code: ReasonCode) {
-        let Some(credential) = self.credentials.get(name).cloned() else { return };
-        let can_rotate =
-            self.rotation_blocking_request(name).is_none() && !self.is_held(name, self.next_version(name));
-        let next_step = if code.needs_replacement() && can_rotate {
-            let rotation =
-                self.start_requested_rotation(name, RotationCause::Leak, self.rotation_policy_of(name));
-            format!("{rotation} replaces it for new data, and ends it once the data is re-encrypted")
-        } else {
-            "rotate it and re-encrypt the data".to_owned()
-        };
-        let text = format!("{id} has spared `{name}`, because stored data needs that key: {next_step}");
-        let (target, object) = (&credential.target, format!("credential/{name}/spared"));
-        self.record_finding_at(target, Some(&credential.identity), Kind::EndOutstanding, &object, text);
     }
 
     pub(super) fn check_key_settings(&self, command: &PutCredential) -> Result<(), Refusal> {

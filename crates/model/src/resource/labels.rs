@@ -8,7 +8,8 @@ use crate::{
     Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
-    caps,
+    caps, hooks,
+    hooks::CoreEvent,
     level::Level,
     name::{CredentialName, IdentityName},
     outcome::{CommandEffect, CommandOutcome},
@@ -98,7 +99,7 @@ pub(crate) fn check_labels(labels: &Labels) -> Result<(), Refusal> {
 impl State {
     #[must_use]
     pub fn labels_of(&self, resource: &str) -> &Labels {
-        self.labels.get_by_text(resource).map_or(&NO_LABELS, |row| &row.labels)
+        self.labels().get_by_text(resource).map_or(&NO_LABELS, |row| &row.labels)
     }
 
     pub(crate) fn remove_labels(&mut self, resource: &str) {
@@ -109,9 +110,11 @@ impl State {
 
     fn put_labels(&mut self, resource: &str, labels: Labels) {
         if labels.is_empty() {
-            self.labels.remove(&resource.into());
+            self.resource.labels.remove(&resource.into());
         } else {
-            self.labels.put(resource.into(), ResourceLabels { resource: resource.to_owned(), labels });
+            self.resource
+                .labels
+                .put(resource.into(), ResourceLabels { resource: resource.to_owned(), labels });
         }
         match resource.split_once('/') {
             Some(("credential", name)) => {
@@ -131,7 +134,7 @@ impl State {
 
     /// Whether the credential has all of these labels, either directly or through its identity.
     pub(crate) fn has_labels(&self, credential: &CredentialName, labels: &Labels) -> bool {
-        let Some(stored) = self.credentials.get(credential) else { return false };
+        let Some(stored) = self.credentials().get(credential) else { return false };
         let direct = self.labels_of(&format!("credential/{credential}"));
         let inherited = self.labels_of(&format!("identity/{}", stored.identity));
         labels.iter().all(|(key, value)| direct.get(key).or_else(|| inherited.get(key)) == Some(value))
@@ -139,7 +142,7 @@ impl State {
 
     /// Re-evaluates which subscriptions cover a credential, and which freezes apply to it.
     pub(crate) fn reevaluate_selectors(&mut self, credential: &CredentialName) {
-        self.reevaluate_deferral(credential);
+        hooks::announce(self, CoreEvent::StartLimitsChanged(Some(credential)));
         self.update_subscriptions_to(credential);
     }
 }

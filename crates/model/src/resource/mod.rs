@@ -2,6 +2,7 @@
 
 pub mod access_expiry;
 pub mod activity;
+mod changes;
 pub mod consumer;
 pub mod credential;
 mod exception;
@@ -10,7 +11,7 @@ pub mod freeze;
 pub mod generation;
 pub mod health;
 pub mod identity;
-pub mod if_unchanged;
+
 pub mod key_loss;
 pub mod key_ring;
 pub mod labels;
@@ -30,6 +31,7 @@ mod version;
 
 use serde::{Deserialize, Serialize};
 
+use crate::table::group::owned_tables;
 use crate::{State, access::scope::ChangeScope, apply::Apply, table::Row};
 
 /// Defines `ResourceKind` and the macros that add each kind to the lists of tables and commands.
@@ -60,26 +62,26 @@ macro_rules! kinds {
             /// Returns the names of the resources of this kind that the last command removed.
             pub(crate) fn take_removals(&mut self, kind: ResourceKind) -> Vec<String> {
                 match kind {$(ResourceKind::$kind => {
-                    let written = self.$table.take_previous_rows().into_iter();
-                    let removed = written.filter(|(name, old)| old.is_some() && !self.$table.contains(name));
+                    let written = self.resource.$table.take_previous_rows().into_iter();
+                    let removed = written.filter(|(name, old)| old.is_some() && !self.$table().contains(name));
                     removed.map(|(name, _)| name.to_string()).collect()
                 })*}
             }
 
             /// Every resource, as `kind/name`.
             pub(crate) fn resource_ids(&self) -> Vec<String> {
-                std::iter::empty()$(.chain(self.$table.keys().map(|name| format!("{}/{name}", $noun))))*.collect()
+                std::iter::empty()$(.chain(self.$table().keys().map(|name| format!("{}/{name}", $noun))))*.collect()
             }
 
             pub(crate) fn remove_row(&mut self, kind: ResourceKind, name: &str) {
                 match kind {
-                    $(ResourceKind::$kind => if let Ok(name) = name.parse() { self.$table.remove(&name); },)*
+                    $(ResourceKind::$kind => if let Ok(name) = name.parse() { self.resource.$table.remove(&name); },)*
                 }
             }
         }
 
         macro_rules! tables_with_resources {
-            ($d($d others:tt)*) => { tables! { $d($d others)* $(pub $table: crate::resource::$module::$row;)* } };
+            ($d($d others:tt)*) => { owned_tables! { (resource): $(pub $table: $module::$row;)* $d($d others)* } };
         }
         macro_rules! commands_with_resources {
             ($d($d others:tt)*) => { commands! { $d($d others)* $(
@@ -87,7 +89,7 @@ macro_rules! kinds {
                 $remove_tag (concat!($noun, ".remove")) $remove in resource::$module;
             )* } };
         }
-        pub(crate) use {commands_with_resources, tables_with_resources};
+        pub(crate) use commands_with_resources;
     };
 }
 
@@ -107,48 +109,72 @@ kinds! { $
     Freeze "freeze", freezes: freeze::Freeze, 208 PutFreeze, 209 RemoveFreeze;
 }
 
+tables_with_resources! {
+    /// Keyed by credential and version number.
+    pub versions: credential::Version;
+    pub(crate) labels: labels::ResourceLabels;
+    /// By `kind/name`.
+    pub teams: teams::ResourceTeams;
+    /// The activity of each identity: last use, risk level, last review and readers.
+    pub identity_activities: activity::IdentityActivity;
+    /// Keyed by notification and the key of the finding.
+    pub(crate) sent_findings: notification::SentFinding;
+    pub(crate) audit_stream_positions: notification::AuditStreamProgress;
+    pub(crate) readers: consumer::CredentialReaders;
+    /// By `kind/name`.
+    pub(crate) generations: generation::Generation;
+    pub(crate) former_servers: former_server::FormerServers;
+    pub(crate) access_expiries: access_expiry::AccessExpiry;
+    pub health_records: health::SystemHealth;
+    /// By `kind/name`.
+    pub provenances: provenance::Provenance;
+    /// By `kind/name`.
+    pub reservations: provenance::Reservation;
+}
+
 impl State {
     /// Returns the access scopes of a resource such as `credential/orders-db`, or `None` if it does not exist.
     pub(crate) fn resource_scopes(&self, resource: &str) -> Option<Vec<ChangeScope<'_>>> {
         let (kind, name) = resource.split_once('/')?;
         match ResourceKind::named(kind)? {
             ResourceKind::Identity => self
-                .identities
+                .identities()
                 .get(&name.parse().ok()?)
                 .map(|identity| vec![ChangeScope::Identity(&identity.name)]),
             ResourceKind::Target => {
-                self.targets.get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a target")])
+                self.targets().get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a target")])
             }
             ResourceKind::Store => {
-                self.stores.get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a store")])
+                self.stores().get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a store")])
             }
             ResourceKind::Credential => self
-                .credentials
+                .credentials()
                 .get(&name.parse().ok()?)
                 .map(|credential| vec![ChangeScope::Credential(&credential.name)]),
             ResourceKind::Schedule => self
-                .schedules
+                .schedules()
                 .get(&name.parse().ok()?)
                 .map(|schedule| vec![ChangeScope::Credential(&schedule.credential)]),
             ResourceKind::Consumer => {
-                let consumer = self.consumers.get(&name.parse().ok()?)?;
+                let consumer = self.consumers().get(&name.parse().ok()?)?;
                 Some(self.scopes_of_consumer(&consumer.name))
             }
             ResourceKind::Notification => self
-                .notifications
+                .notifications()
                 .get(&name.parse().ok()?)
                 .map(|_| vec![ChangeScope::Shared("a notification")]),
             ResourceKind::Policy => {
-                self.policies.get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a policy")])
+                self.policies().get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a policy")])
             }
-            ResourceKind::SignIn => {
-                self.sign_ins.get(&name.parse().ok()?).map(|_| vec![ChangeScope::Shared("a way to sign in")])
-            }
+            ResourceKind::SignIn => self
+                .sign_ins()
+                .get(&name.parse().ok()?)
+                .map(|_| vec![ChangeScope::Shared("a way to sign in")]),
             ResourceKind::Freeze => {
-                self.freezes.get(&name.parse().ok()?).map(|freeze| self.scopes_of_freeze(&freeze.name))
+                self.freezes().get(&name.parse().ok()?).map(|freeze| self.scopes_of_freeze(&freeze.name))
             }
             ResourceKind::Template => {
-                self.templates.get(&name.parse().ok()?).map(|template| Apply::scopes(template, self))
+                self.templates().get(&name.parse().ok()?).map(|template| Apply::scopes(template, self))
             }
         }
     }

@@ -270,7 +270,7 @@ impl Apply for PutNotification {
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.check_notification(self)?;
-        let (now, old) = (state.now(), state.notifications.get(&self.name));
+        let (now, old) = (state.now(), state.resource.notifications.get(&self.name));
         // A new destination has received nothing yet.
         let same_destination = old.filter(|old| old.params == self.params && self.access.is_none());
         let notification = Notification {
@@ -292,12 +292,12 @@ impl Apply for PutNotification {
         }
         if old.is_none() {
             // A restore that replays a removal leaves the position behind.
-            state.audit_stream_positions.remove(&self.name);
+            state.resource.audit_stream_positions.remove(&self.name);
         }
         if same_destination.is_none() {
             state.forget_sent_findings(&self.name);
         }
-        state.notifications.put(self.name.clone(), Notification { failure: None, ..notification });
+        state.resource.notifications.put(self.name.clone(), Notification { failure: None, ..notification });
         Ok(CommandEffect::Changed)
     }
 }
@@ -316,8 +316,8 @@ impl Apply for RemoveNotification {
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.require_notification(&self.name)?;
-        state.notifications.remove(&self.name);
-        state.audit_stream_positions.remove(&self.name);
+        state.resource.notifications.remove(&self.name);
+        state.resource.audit_stream_positions.remove(&self.name);
         state.forget_sent_findings(&self.name);
         Ok(CommandEffect::Changed)
     }
@@ -372,7 +372,7 @@ impl Apply for RecordNotificationDelivery {
             error: truncate_str(error, caps::TEXT_BYTES).to_owned(),
             not_before: now.plus((*wait).min(caps::RETRY_MAX)),
         });
-        state.notifications.put(self.name.clone(), notification);
+        state.resource.notifications.put(self.name.clone(), notification);
         Ok(CommandEffect::Changed)
     }
 }
@@ -396,17 +396,19 @@ impl State {
         if let Some(every) = put.repeat_every {
             check::span_in_range("repeatEvery", every, caps::REPEAT_MIN, caps::REPEAT_MAX)?;
         }
-        match self.notifications.get(&put.name) {
+        match self.notifications().get(&put.name) {
             Some(old) if old.kind != put.kind => {
                 refuse(Code::Immutable, format!("notification `{}` is of kind `{}`", put.name, old.kind))
             }
             Some(_) => Ok(()),
-            None => check::max_count("notifications", self.notifications.len() + 1, caps::MAX_NOTIFICATIONS),
+            None => {
+                check::max_count("notifications", self.notifications().len() + 1, caps::MAX_NOTIFICATIONS)
+            }
         }
     }
 
     fn require_notification(&self, name: &NotificationName) -> Result<&Notification, Refusal> {
-        self.notifications.get(name).ok_or_else(|| {
+        self.notifications().get(name).ok_or_else(|| {
             Refusal::new(Code::UnknownNotification, format!("there is no notification `{name}`"))
         })
     }

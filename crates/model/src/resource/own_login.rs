@@ -82,13 +82,13 @@ impl Credential {
 impl State {
     #[must_use]
     pub fn access_credential(&self, system: &ManagedSystem) -> Option<&Credential> {
-        self.credentials.get(self.index.own_login(system)?)
+        self.credentials().get(self.index.own_login(system)?)
     }
 
     /// The targets that a credential names in `accessFor`.
     pub fn targets_with_rotated_access(&self) -> impl Iterator<Item = &Target> {
         self.index.systems_with_own_login().filter_map(|system| match system {
-            ManagedSystem::Target(name) => self.targets.get(name),
+            ManagedSystem::Target(name) => self.targets().get(name),
             ManagedSystem::Store(_) => None,
         })
     }
@@ -104,7 +104,7 @@ impl State {
     pub fn targets_with_same_admin<'a>(&'a self, target: &'a Target) -> impl Iterator<Item = &'a Target> {
         let admin = |target: &'a Target| target.params.get("admin_user").map(|user| user.trim());
         let others = self.index.targets_on_same_server(target).filter(move |name| **name != target.name);
-        let others = others.filter_map(move |name| self.targets.get(name));
+        let others = others.filter_map(move |name| self.targets().get(name));
         others.filter(move |other| admin(target).is_some() && admin(other) == admin(target))
     }
 

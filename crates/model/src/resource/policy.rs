@@ -59,14 +59,14 @@ impl Apply for PutPolicy {
             return refuse(Code::TextRequired, "`policy` is empty");
         }
         check::max_length("policy", &self.text, caps::POLICY_BYTES)?;
-        if !state.policies.contains(&self.name) {
-            check::max_count("policies", state.policies.len() + 1, caps::MAX_POLICIES)?;
+        if !state.policies().contains(&self.name) {
+            check::max_count("policies", state.policies().len() + 1, caps::MAX_POLICIES)?;
         }
         if self.may_widen(state) {
-            let before = state.policies.get(&self.name).map(|old| old.text.clone()).unwrap_or_default();
+            let before = state.policies().get(&self.name).map(|old| old.text.clone()).unwrap_or_default();
             state.report_policy_change(&self.name, actor, &before, &self.text);
         }
-        Ok(put_if_changed(&mut state.policies, self.name.clone(), self.clone()))
+        Ok(put_if_changed(&mut state.resource.policies, self.name.clone(), self.clone()))
     }
 }
 
@@ -84,10 +84,10 @@ impl Apply for RemovePolicy {
 
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         let actor = actor.principal.as_str();
-        let Some(before) = state.policies.get(&self.name).map(|old| old.text.clone()) else {
+        let Some(before) = state.policies().get(&self.name).map(|old| old.text.clone()) else {
             return refuse(Code::UnknownPolicy, format!("there is no policy `{}`", self.name));
         };
-        state.policies.remove(&self.name);
+        state.resource.policies.remove(&self.name);
         state.report_policy_change(&self.name, actor, &before, "");
         Ok(CommandEffect::Changed)
     }
@@ -99,7 +99,7 @@ impl Policy {
     /// decided. `execute` is the exception: it is denied until a `permit` names it.
     fn may_widen(&self, state: &State) -> bool {
         let permits = |text: &str| text.contains("permit");
-        let before = state.policies.get(&self.name).map_or("", |old| old.text.trim());
+        let before = state.policies().get(&self.name).map_or("", |old| old.text.trim());
         let added = self.text.trim().strip_prefix(before);
         // A Cedar string can also spell the action with escapes.
         let may_name_execute = |text: &str| {
@@ -107,7 +107,7 @@ impl Policy {
             state.level() >= Level::FOURTH
                 && (text.contains("execute") || text.contains("\\u") || text.contains("\\x"))
         };
-        let has_permit = state.policies.values().any(|policy| permits(&policy.text));
+        let has_permit = state.policies().values().any(|policy| permits(&policy.text));
         added.is_none_or(|added| permits(added) && (has_permit || may_name_execute(added)))
     }
 }

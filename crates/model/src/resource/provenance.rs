@@ -17,10 +17,10 @@ use crate::{
     access::token::Role,
     apply::{Apply, check},
     caps,
-    command::Command,
     level::Level,
     name::{CredentialName, StoreName, TargetName},
     outcome::{CommandEffect, CommandOutcome},
+    resource::ResourceKind,
     resource::{store::Store, target::Target, teams::matches_pattern},
     table::{Row, Table},
 };
@@ -86,13 +86,22 @@ impl Apply for RecordProvenance {
         let mut effect = CommandEffect::Unchanged;
         for (resource, (generation, provenance)) in &self.resources {
             let is_unchanged = *generation > 0 && state.generation_of(resource) == *generation;
-            if is_unchanged && !state.provenances.contains(resource) {
-                state.provenances.put(resource.clone(), provenance.clone());
+            if is_unchanged && !state.provenances().contains(resource) {
+                state.resource.provenances.put(resource.clone(), provenance.clone());
                 effect = CommandEffect::Changed;
             }
         }
         Ok(effect)
     }
+}
+
+/// A declaration that can change a provenance.
+#[derive(Clone, Copy)]
+pub(crate) enum Declaration<'a> {
+    Target(&'a Target),
+    Store(&'a Store),
+    Credential(&'a CredentialName),
+    Consumer,
 }
 
 /// What a command does to the provenance if it succeeds. It is computed from the state before the command.
@@ -122,7 +131,7 @@ impl State {
     }
 
     fn operator_of(&self, resource: String) -> Option<&str> {
-        self.provenances.get(&resource)?.operator.as_deref()
+        self.provenances().get(&resource)?.operator.as_deref()
     }
 
     /// Whether a store needs no approval, or belongs to the same operator as the target.
@@ -133,7 +142,7 @@ impl State {
 
     fn is_store_approved(&self, store: &StoreName) -> bool {
         // Nothing can be recorded until all nodes are upgraded, and pipelines must keep working meanwhile.
-        let row = self.provenances.get(&format!("store/{store}"));
+        let row = self.provenances().get(&format!("store/{store}"));
         row.map_or(self.level() < Level::FIFTH, |row| !row.needs_approval)
     }
 
@@ -141,7 +150,10 @@ impl State {
     #[must_use]
     pub fn have_same_operator(&self, store: &StoreName, target: &TargetName) -> bool {
         self.store_operator(store).is_some_and(|operator| self.target_operator(target) == Some(operator))
-            && self.targets.get(target).is_some_and(|target| self.credential_rotating_admin(target).is_none())
+            && self
+                .targets()
+                .get(target)
+                .is_some_and(|target| self.credential_rotating_admin(target).is_none())
     }
 
     /// The value of a store's [`OPERATOR_PATHS_LABEL`].
@@ -161,39 +173,34 @@ impl State {
 
     /// Reserves the names of removed credentials that consumers still subscribe to, when the cluster reaches level 5.
     pub(crate) fn reserve_subscribed_names(&mut self) {
-        let subscribed = self.consumers.values().flat_map(|consumer| &consumer.subscription.credentials);
-        let removed = subscribed.filter(|name| !self.credentials.contains(name));
+        let subscribed = self.consumers().values().flat_map(|consumer| &consumer.subscription.credentials);
+        let removed = subscribed.filter(|name| !self.credentials().contains(name));
         for resource in removed.map(|name| format!("credential/{name}")).collect::<Vec<_>>() {
-            self.reservations.put(resource, Reservation { target: None });
+            self.resource.reservations.put(resource, Reservation { target: None });
         }
     }
 
-    /// `actor` includes the token, whose role distinguishes an operator from an admin.
-    pub(crate) fn plan_provenance(&self, command: &Command, actor: &Actor) -> Option<ProvenanceUpdate> {
-        if command.removes() {
-            return Some(self.plan_removal(command.object()));
-        }
-        let old = || self.provenances.get(&command.object()).cloned();
-        let row = if let Command::PutTarget(put) = command {
-            self.target_provenance(put, self.operator_behind(actor), old())
-        } else if let Command::PutStore(put) = command {
-            self.store_provenance(put, self.operator_behind(actor), old())
-        } else if let Command::PutCredential(put) = command {
-            match (self.credentials.contains(&put.name), self.operator_behind(actor)) {
-                (false, operator) => {
-                    operator.is_some().then_some(Provenance { operator, needs_approval: false })
-                }
-                (true, None) => old()
-                    .filter(|row| row.operator.is_some())
-                    .map(|row| Provenance { needs_approval: false, ..row }),
-                (true, Some(_)) => old(),
+    pub(crate) fn plan_declaration(
+        &self,
+        resource: String,
+        declaration: Declaration<'_>,
+        actor: &Actor,
+    ) -> ProvenanceUpdate {
+        let (old, operator) = (self.provenances().get(&resource).cloned(), self.operator_behind(actor));
+        let row = match declaration {
+            Declaration::Target(put) => self.target_provenance(put, operator, old),
+            Declaration::Store(put) => self.store_provenance(put, operator, old),
+            Declaration::Credential(name) if !self.credentials().contains(name) => {
+                operator.is_some().then_some(Provenance { operator, needs_approval: false })
             }
-        } else if let Command::PutConsumer(_) = command {
-            old().filter(|_| self.operator_behind(actor).is_some())
-        } else {
-            return None;
+            Declaration::Credential(_) | Declaration::Consumer if operator.is_some() => old,
+            // An admin approves a resource by applying it.
+            Declaration::Credential(_) => old
+                .filter(|row| row.operator.is_some())
+                .map(|row| Provenance { needs_approval: false, ..row }),
+            Declaration::Consumer => None,
         };
-        Some(ProvenanceUpdate { resource: command.object(), row, reservation: None })
+        ProvenanceUpdate { resource, row, reservation: None }
     }
 
     pub(crate) fn plan_removal(&self, resource: String) -> ProvenanceUpdate {
@@ -203,7 +210,7 @@ impl State {
             }
             Some(("credential", name)) => {
                 let target =
-                    name.parse().ok().and_then(|name| self.credentials.get(&name)).map(|row| &row.target);
+                    name.parse().ok().and_then(|name| self.credentials().get(&name)).map(|row| &row.target);
                 let target = target.filter(|target| self.target_operator(target).is_none());
                 target.map(|target| Reservation { target: Some(target.clone()) })
             }
@@ -220,8 +227,8 @@ impl State {
                 None => drop(table.remove(key)),
             }
         }
-        set(&mut self.provenances, &update.resource, update.row);
-        set(&mut self.reservations, &update.resource, update.reservation);
+        set(&mut self.resource.provenances, &update.resource, update.row);
+        set(&mut self.resource.reservations, &update.resource, update.reservation);
     }
 
     fn target_provenance(
@@ -231,7 +238,7 @@ impl State {
         old: Option<Provenance>,
     ) -> Option<Provenance> {
         let is_admin = operator.is_none();
-        let stored = self.targets.get(&put.name);
+        let stored = self.targets().get(&put.name);
         if put.admin.is_some() || stored.is_none_or(|stored| is_admin && stored.admin.is_none()) {
             return Some(Provenance { operator, needs_approval: false });
         }
@@ -245,7 +252,7 @@ impl State {
         old: Option<Provenance>,
     ) -> Option<Provenance> {
         let needs_approval = operator.is_some();
-        let Some(stored) = self.stores.get(&put.name).filter(|_| put.access.is_none()) else {
+        let Some(stored) = self.stores().get(&put.name).filter(|_| put.access.is_none()) else {
             return Some(Provenance { operator, needs_approval });
         };
         // The state machine does not know the kinds of stores, so every parameter but a timeout counts as the address.
@@ -259,7 +266,23 @@ impl State {
 
     /// The principal of an actor whose token is not an admin's.
     fn operator_behind(&self, actor: &Actor) -> Option<String> {
-        let token = actor.token.as_ref()?.parse().ok().and_then(|name| self.tokens.get(&name));
+        let token = actor.token.as_ref()?.parse().ok().and_then(|name| self.tokens().get(&name));
         token.is_none_or(|token| token.role != Role::Admin).then(|| actor.principal.to_lowercase())
+    }
+
+    /// The restore must not count as an admin's approval of what an operator had declared. Consumers subscribe by the
+    /// labels of credentials and identities, and those of a store offer paths to operators, so these stay as they are.
+    pub(crate) fn copy_metadata(&mut self, kind: ResourceKind, resource: &str, earlier: &Self) {
+        let resource = resource.to_owned();
+        match earlier.provenances().get(&resource) {
+            Some(provenance) => self.resource.provenances.put(resource.clone(), provenance.clone()),
+            None => drop(self.resource.provenances.remove(&resource)),
+        }
+        if !matches!(kind, ResourceKind::Credential | ResourceKind::Store | ResourceKind::Identity) {
+            match earlier.labels().get_by_text(&resource) {
+                Some(labels) => self.resource.labels.put(resource.into(), labels.clone()),
+                None => drop(self.resource.labels.remove(&resource.into())),
+            }
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Schedules: when a credential must rotate, and by which policy.
 
-mod constraints;
-mod due;
+pub(crate) mod constraints;
+
 mod early_run;
 mod forecast;
 
@@ -11,10 +11,10 @@ use crate::{
     Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
-    caps,
+    caps, hooks,
+    hooks::CoreEvent,
     name::{CredentialName, ScheduleName},
     outcome::{CommandEffect, CommandOutcome},
-    process::rotation::RotationCause,
     refusal::{Code, Refusal},
     state::Timer,
     stored,
@@ -127,7 +127,7 @@ impl Schedule {
     }
 
     /// The nominal time of the next run plus this schedule's jitter, or the time of an early run. `None` while paused.
-    fn due_at(&self) -> Option<Time> {
+    pub(crate) fn due_at(&self) -> Option<Time> {
         if self.paused.is_some() {
             return None;
         }
@@ -146,7 +146,7 @@ impl Schedule {
     }
 
     /// Runs missed during a pause are dropped. A run that was deferred before the pause is still due.
-    fn next_after_pause(&self, rules: CronRules<'_>, end: Time) -> Option<Time> {
+    pub(crate) fn next_after_pause(&self, rules: CronRules<'_>, end: Time) -> Option<Time> {
         self.active_deferral()
             .map(|deferral| deferral.nominal)
             .or_else(|| self.next_nominal_time(rules, Time(end.0.saturating_sub(1))))
@@ -246,11 +246,6 @@ pub struct ResumeSchedule {
     pub name: ScheduleName,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TriggerSchedule {
-    pub name: ScheduleName,
-}
-
 impl Apply for PutSchedule {
     fn object(&self) -> String {
         format!("schedule/{}", self.name)
@@ -277,7 +272,7 @@ impl Apply for PutSchedule {
             let message = format!("credential `{}` is rotated by schedule `{other}`", self.credential);
             return refuse(Code::CredentialHasSchedule, message);
         }
-        let old = state.schedules.get(&self.name);
+        let old = state.schedules().get(&self.name);
         if let Some(old) = old.filter(|old| old.credential != self.credential) {
             return refuse(
                 Code::Immutable,
@@ -313,8 +308,7 @@ impl Apply for PutSchedule {
         }
         state.write_schedule(schedule);
         state.plan_early_run(&self.credential);
-        state.reevaluate_deferral(&self.credential);
-        state.recheck_job_wait(&self.credential);
+        hooks::announce(state, CoreEvent::ScheduleDeclared(&self.credential));
         Ok(CommandEffect::Changed)
     }
 }
@@ -355,11 +349,12 @@ impl Apply for RemoveSchedule {
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.require_schedule(&self.name)?;
-        let removed = state
-            .write_with_timer(Timer::Schedule(self.name.clone()), |state| state.schedules.remove(&self.name));
+        let removed = state.write_with_timer(Timer::Schedule(self.name.clone()), |state| {
+            state.resource.schedules.remove(&self.name)
+        });
         if let Some(schedule) = removed {
             state.index.remove_schedule(&schedule);
-            state.reevaluate_deferral(&schedule.credential);
+            hooks::announce(state, CoreEvent::StartLimitsChanged(Some(&schedule.credential)));
         }
         Ok(CommandEffect::Changed)
     }
@@ -418,50 +413,31 @@ impl Apply for ResumeSchedule {
     }
 }
 
-impl Apply for TriggerSchedule {
-    fn object(&self) -> String {
-        format!("schedule/{}", self.name)
-    }
-
-    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
-        state.scopes_of_schedule(&self.name)
-    }
-
-    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
-        state.check_restore_confirmed("rotate")?;
-        let schedule = state.require_schedule(&self.name)?;
-        let credential = state.require_credential(&schedule.credential)?;
-        if let Some(rotation) = state.rotation_blocking_request(&credential.name) {
-            return refuse(
-                Code::RotationInFlight,
-                format!("credential `{}` is being rotated by {rotation}", credential.name),
-            );
-        }
-        if let Some(identity) = state.locked_identity_of(&credential.name) {
-            let message = format!("identity `{identity}` is locked: it gets no new login");
-            return refuse(Code::IdentityLocked, message);
-        }
-        state.check_rotation_can_wait_for_hold(credential)?;
-        let (credential, policy) = (schedule.credential.clone(), schedule.policy.clone());
-        let cause = RotationCause::Triggered { schedule: self.name.clone() };
-        Ok(CommandEffect::Started(state.start_requested_rotation(&credential, cause, policy)))
-    }
-}
-
 impl State {
-    fn require_schedule(&self, name: &ScheduleName) -> Result<&Schedule, Refusal> {
-        self.schedules
+    pub(crate) fn require_schedule(&self, name: &ScheduleName) -> Result<&Schedule, Refusal> {
+        self.schedules()
             .get(name)
             .ok_or_else(|| Refusal::new(Code::UnknownSchedule, format!("there is no schedule `{name}`")))
     }
 
     pub(crate) fn write_schedule(&mut self, schedule: Schedule) {
         let timer = Timer::Schedule(schedule.name.clone());
-        if let Some(old) = self.schedules.get(&schedule.name) {
+        if let Some(old) = self.resource.schedules.get(&schedule.name) {
             self.index.remove_schedule(old);
         }
         self.index.add_schedule(&schedule);
-        self.write_with_timer(timer, |state| state.schedules.put(schedule.name.clone(), schedule));
+        self.write_with_timer(timer, |state| state.resource.schedules.put(schedule.name.clone(), schedule));
+    }
+
+    /// What the confirmation of a restore does below feature level 6.
+    pub(crate) fn skip_missed_runs(&mut self) {
+        let now = self.now();
+        let missed =
+            self.schedules().values().filter(|schedule| schedule.fires_at().is_some_and(|at| at <= now));
+        for mut schedule in missed.cloned().collect::<Vec<_>>() {
+            schedule.next = schedule.next_nominal_time(self.cron_rules(), now);
+            self.resource.schedules.put(schedule.name.clone(), schedule);
+        }
     }
 }
 

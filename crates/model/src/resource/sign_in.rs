@@ -11,7 +11,8 @@ use crate::{
         token::{IssueToken, Role, ScopedRole, Token, TokenTerms},
     },
     apply::{Apply, check, put_if_changed, refuse},
-    caps,
+    caps, hooks,
+    hooks::CoreEvent,
     level::Level,
     name::SignInName,
     outcome::{CommandEffect, CommandOutcome},
@@ -92,7 +93,7 @@ impl SignIn {
     /// Returns the stored secret, unless the issuer or client id has changed. It is never sent to another issuer.
     #[must_use]
     pub fn stored_secret<'a>(&self, state: &'a State) -> Option<&'a Ciphertext> {
-        let old = state.sign_ins.get(&self.name)?;
+        let old = state.sign_ins().get(&self.name)?;
         old.client_secret.as_ref().filter(|_| old.issuer == self.issuer && old.client_id == self.client_id)
     }
 
@@ -177,9 +178,9 @@ impl SignIn {
             })
         };
         let issued_by = self.object();
-        state.revoke_live_tokens(|token| {
-            token.is_exchanged() && token.issued_by == issued_by && !keeps_role(token)
-        });
+        let is_affected =
+            |token: &Token| token.is_exchanged() && token.issued_by == issued_by && !keeps_role(token);
+        hooks::announce(state, CoreEvent::TokensInvalidated(&is_affected));
     }
 }
 
@@ -199,7 +200,7 @@ impl State {
         if self.level() < Level::SIXTH {
             return Ok(Vec::new());
         }
-        match name.parse().ok().and_then(|name| self.sign_ins.get(&name)) {
+        match name.parse().ok().and_then(|name| self.sign_ins().get(&name)) {
             Some(sign_in) if sign_in.limits.is_empty() => Ok(Vec::new()),
             Some(sign_in)
                 if sign_in.role_for_groups(groups.iter().map(String::as_str)) == Some(session.role) =>
@@ -274,10 +275,14 @@ impl Apply for PutSignIn {
         self.check_limits()?;
         state.check_data_key_usable(self.client_secret.as_ref())?;
         let client_secret = self.client_secret.as_ref().or(self.stored_secret(state)).cloned();
-        if let Some(old) = state.sign_ins.get(&self.name).cloned() {
+        if let Some(old) = state.sign_ins().get(&self.name).cloned() {
             old.revoke_sessions(state, Some(self));
         }
-        Ok(put_if_changed(&mut state.sign_ins, self.name.clone(), Self { client_secret, ..self.clone() }))
+        Ok(put_if_changed(
+            &mut state.resource.sign_ins,
+            self.name.clone(),
+            Self { client_secret, ..self.clone() },
+        ))
     }
 }
 
@@ -294,7 +299,7 @@ impl Apply for RemoveSignIn {
     }
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
-        match state.sign_ins.remove(&self.name) {
+        match state.resource.sign_ins.remove(&self.name) {
             Some(removed) => {
                 removed.revoke_sessions(state, None);
                 Ok(CommandEffect::Changed)

@@ -186,7 +186,7 @@ impl Apply for ChangeStream {
                 }
             }
         }
-        Ok(put_if_changed(&mut state.consumers, self.consumer.clone(), consumer))
+        Ok(put_if_changed(&mut state.resource.consumers, self.consumer.clone(), consumer))
     }
 }
 

@@ -50,7 +50,7 @@ impl Apply for PutStore {
         check::required_text("kind", &self.kind, Code::TextRequired)?;
         check::params(state.level(), &self.params)?;
         state.check_data_key_usable(self.access.as_ref())?;
-        let old = state.stores.get(&self.name);
+        let old = state.stores().get(&self.name);
         if let Some(old) = old.filter(|old| old.kind != self.kind) {
             return refuse(Code::Immutable, format!("store `{}` is of kind `{}`", self.name, old.kind));
         }
@@ -63,10 +63,10 @@ impl Apply for PutStore {
         if old.is_some_and(|old| old.access != store.access) {
             state.forget_access_expiry(&ManagedSystem::Store(self.name.clone()));
         }
-        if state.stores.get(&self.name) != Some(&store) {
+        if state.stores().get(&self.name) != Some(&store) {
             state.invalidate_health(&ManagedSystem::Store(self.name.clone()));
         }
-        Ok(put_if_changed(&mut state.stores, self.name.clone(), store))
+        Ok(put_if_changed(&mut state.resource.stores, self.name.clone(), store))
     }
 }
 
@@ -86,14 +86,14 @@ impl Apply for RemoveStore {
         state.check_has_no_access_credential(&ManagedSystem::Store(self.name.clone()))?;
         let uses_store =
             |credential: &&Credential| credential.stores.iter().any(|placement| placement.store == self.name);
-        if let Some(credential) = state.credentials.values().find(uses_store) {
+        if let Some(credential) = state.credentials().values().find(uses_store) {
             return refuse(
                 Code::InUse,
                 format!("store `{}` holds the credential `{}`", self.name, credential.name),
             );
         }
-        state.stores.remove(&self.name);
-        state.health_records.remove(&ManagedSystem::Store(self.name.clone()));
+        state.resource.stores.remove(&self.name);
+        state.resource.health_records.remove(&ManagedSystem::Store(self.name.clone()));
         state.forget_access_expiry(&ManagedSystem::Store(self.name.clone()));
         Ok(CommandEffect::Changed)
     }

@@ -7,8 +7,8 @@ use crate::{
     access::scope::ChangeScope,
     apply::{Apply, check, put_if_changed, refuse},
     caps,
-    features::hooks::{self, CoreEvent},
     finding::Kind,
+    hooks::{self, CoreEvent},
     level::Level,
     name::TargetName,
     outcome::{CommandEffect, CommandOutcome},
@@ -59,7 +59,7 @@ impl Apply for PutTarget {
         state.check_data_key_usable(self.admin.as_ref())?;
         check_break_glass(self)?;
         check_secret_policy(&self.secrets)?;
-        let old = state.targets.get(&self.name).cloned();
+        let old = state.targets().get(&self.name).cloned();
         let old = old.as_ref();
         if let Some(old) = old.filter(|old| old.provider != self.provider) {
             return refuse(
@@ -103,8 +103,8 @@ impl Apply for PutTarget {
             let text = format!("{actor} allows {policy} at `{}`", self.name);
             state.record_finding(Kind::PrivilegeGrown, self.object(), text, Vec::new());
         }
-        let effect = put_if_changed(&mut state.targets, self.name.clone(), target);
-        state.sync_networks(self.network.as_ref());
+        let effect = put_if_changed(&mut state.resource.targets, self.name.clone(), target);
+        hooks::announce(state, CoreEvent::TargetNetworksChanged { added: self.network.as_ref() });
         Ok(effect)
     }
 }
@@ -123,7 +123,8 @@ impl Apply for RemoveTarget {
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         state.require_target(&self.name)?;
         state.check_has_no_access_credential(&ManagedSystem::Target(self.name.clone()))?;
-        if let Some(credential) = state.credentials.values().find(|credential| credential.target == self.name)
+        if let Some(credential) =
+            state.credentials().values().find(|credential| credential.target == self.name)
         {
             return refuse(
                 Code::InUse,
@@ -132,18 +133,18 @@ impl Apply for RemoveTarget {
         }
         state.check_no_template_refers_to(|template| template.target == self.name)?;
         if let Some(grant) =
-            state.grants.values().find(|grant| grant.target == self.name && !grant.stage.is_terminal())
+            state.grants().values().find(|grant| grant.target == self.name && !grant.stage.is_terminal())
         {
             return refuse(Code::InUse, format!("grant `{}` is for target `{}`", grant.id, self.name));
         }
-        if let Some(removed) = state.targets.remove(&self.name) {
+        if let Some(removed) = state.resource.targets.remove(&self.name) {
             state.index.remove_target(&removed);
         }
         hooks::announce(state, CoreEvent::TargetRemoved(&self.name));
-        state.former_servers.remove(&self.name);
-        state.health_records.remove(&ManagedSystem::Target(self.name.clone()));
+        state.resource.former_servers.remove(&self.name);
+        state.resource.health_records.remove(&ManagedSystem::Target(self.name.clone()));
         state.forget_access_expiry(&ManagedSystem::Target(self.name.clone()));
-        state.sync_networks(None);
+        hooks::announce(state, CoreEvent::TargetNetworksChanged { added: None });
         Ok(CommandEffect::Changed)
     }
 }
@@ -185,10 +186,10 @@ fn check_break_glass(target: &Target) -> Result<(), Refusal> {
 fn added_break_glass_roles<'a>(target: &'a Target, state: &State) -> Vec<&'a str> {
     // Targets on the same server are compared from level 4 on.
     let is_comparable = state.level() >= Level::FOURTH && target.params.contains_key("host");
-    let before: Vec<&Target> = match state.targets.get(&target.name) {
+    let before: Vec<&Target> = match state.targets().get(&target.name) {
         Some(old) => vec![old],
         None if is_comparable && !target.break_glass_roles.is_empty() => {
-            state.index.targets_on_same_server(target).filter_map(|name| state.targets.get(name)).collect()
+            state.index.targets_on_same_server(target).filter_map(|name| state.targets().get(name)).collect()
         }
         None => Vec::new(),
     };

@@ -193,10 +193,10 @@ impl Apply for SetTeams {
         self.teams.iter().try_for_each(|team| team.check(kind))?;
         let key = SmolStr::from(&self.resource);
         let effect = if self.teams.is_empty() {
-            state.teams.remove(&key).map_or(CommandEffect::Unchanged, |_| CommandEffect::Changed)
+            state.resource.teams.remove(&key).map_or(CommandEffect::Unchanged, |_| CommandEffect::Changed)
         } else {
             put_if_changed(
-                &mut state.teams,
+                &mut state.resource.teams,
                 key,
                 ResourceTeams { teams: self.teams.clone(), needs_review: false },
             )
@@ -214,17 +214,17 @@ impl State {
     /// The teams that are declared for `kind/name`.
     #[must_use]
     pub fn teams_of(&self, resource: &str) -> &[TeamAccess] {
-        self.teams.get_by_text(resource).map_or(&[], |row| &row.teams)
+        self.teams().get_by_text(resource).map_or(&[], |row| &row.teams)
     }
 
     #[must_use]
     pub fn teams_need_review(&self, resource: &str) -> bool {
-        self.teams.get_by_text(resource).is_some_and(|row| row.needs_review)
+        self.teams().get_by_text(resource).is_some_and(|row| row.needs_review)
     }
 
     pub(crate) fn remove_teams(&mut self, resource: &str) {
-        if self.teams.get_by_text(resource).is_some() {
-            self.teams.remove(&resource.into());
+        if self.teams().get_by_text(resource).is_some() {
+            self.resource.teams.remove(&resource.into());
         }
     }
 
@@ -260,8 +260,8 @@ impl State {
     }
 
     fn identities_at(&self, target: &TargetName) -> impl Iterator<Item = &Identity> {
-        let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials.get(name));
-        credentials.filter_map(|credential| self.identities.get(&credential.identity))
+        let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials().get(name));
+        credentials.filter_map(|credential| self.identities().get(&credential.identity))
     }
 
     /// Records the access that exists just before the cluster reaches feature level 6.
@@ -272,7 +272,7 @@ impl State {
             Vec::from_iter(used.cloned())
         };
         let mut rows = Vec::new();
-        for target in self.targets.values().filter(|_| !limits.is_empty()) {
+        for target in self.targets().values().filter(|_| !limits.is_empty()) {
             let teams = in_use(self.teams_at_target(&target.name));
             let neighbours =
                 || self.index.targets_on_same_server(target).flat_map(|name| self.identities_at(name));
@@ -281,17 +281,18 @@ impl State {
             let needs_review = teams.iter().any(reaches_others);
             rows.push((format!("target/{}", target.name), ResourceTeams { teams, needs_review }));
         }
-        for store in self.stores.keys() {
+        for store in self.stores().keys() {
             let credentials =
-                self.credentials.values().filter(|row| row.stores.iter().any(|it| it.store == *store));
+                self.credentials().values().filter(|row| row.stores.iter().any(|it| it.store == *store));
             let owners: BTreeSet<_> =
                 self.owners_of(credentials.map(|row| &row.identity)).into_iter().collect();
             let teams = in_use(self.teams_at_store(store));
             rows.push((format!("store/{store}"), ResourceTeams { teams, needs_review: owners.len() > 1 }));
         }
         // A consumer's owner may be a contact or a third party. Only one with identities of its own is another team.
-        let team_names: BTreeSet<_> = self.identities.values().map(|row| row.owner.to_lowercase()).collect();
-        for consumer in self.consumers.values() {
+        let team_names: BTreeSet<_> =
+            self.identities().values().map(|row| row.owner.to_lowercase()).collect();
+        for consumer in self.consumers().values() {
             let owners = self.foreign_owners_selected_by(consumer);
             let needs_review = team_names.contains(&consumer.owner.to_lowercase())
                 && owners.iter().any(|owner| !is_same_name(owner, &consumer.owner));
@@ -302,14 +303,14 @@ impl State {
             rows.push((format!("consumer/{}", consumer.name), ResourceTeams { teams, needs_review }));
         }
         for (resource, row) in rows.into_iter().filter(|(_, row)| !row.teams.is_empty()) {
-            self.teams.put(resource.into(), row);
+            self.resource.teams.put(resource.into(), row);
         }
     }
 
     /// An expired token counts, because it may be issued again.
     fn limits_in_use(&self) -> BTreeSet<ScopedRole> {
-        let tokens = self.tokens.values().filter(|token| token.revoked.is_none());
-        let pipelines = self.identities.values().filter_map(|identity| identity.api_access.as_deref());
+        let tokens = self.tokens().values().filter(|token| token.revoked.is_none());
+        let pipelines = self.identities().values().filter_map(|identity| identity.api_access.as_deref());
         let pipelines = pipelines.map(|access| ScopedRole {
             role: access.role,
             environments: access.environments.clone(),

@@ -12,8 +12,8 @@ use crate::{
     access::scope::{ChangeScope, TargetUse},
     apply::{Apply, check, put_if_changed, refuse, truncate_str},
     caps,
-    features::hooks::{self, CoreEvent},
     finding::Kind,
+    hooks::{self, CoreEvent},
     level::Level,
     name::{ConsumerName, IdentityName, TargetName, TemplateName},
     outcome::{CommandEffect, CommandOutcome},
@@ -109,7 +109,7 @@ impl LeaseTemplate {
                 && other.name != self.name
                 && (other.may.is_some() || self.may.is_some())
         };
-        state.templates.values().find(conflicts).map_or(Ok(()), |template| {
+        state.templates().values().find(conflicts).map_or(Ok(()), |template| {
             let message = format!(
                 "template `{}` is leased as `{}/{}` already: with `may`, each template needs a `role` name of its own",
                 template.name, template.target, template.role
@@ -224,7 +224,7 @@ impl Apply for PutLeaseTemplate {
         }
         check::max_count("identities", self.identities.len(), caps::MAX_LIST_ENTRIES)?;
         self.check_gates(state)?;
-        let old = state.templates.get(&self.name);
+        let old = state.templates().get(&self.name);
         if old == Some(self) {
             return Ok(CommandEffect::Unchanged);
         }
@@ -235,7 +235,7 @@ impl Apply for PutLeaseTemplate {
         self.check_unambiguous(state)?;
         self.identities.iter().try_for_each(|name| self.check_identity(state, name))?;
         if old.is_none() {
-            check::max_count("templates", state.templates.len() + 1, caps::MAX_TEMPLATES)?;
+            check::max_count("templates", state.templates().len() + 1, caps::MAX_TEMPLATES)?;
         }
         let widening = old.map_or_else(
             || self.describe_new_access(state),
@@ -254,7 +254,7 @@ impl Apply for PutLeaseTemplate {
             );
         }
         hooks::announce(state, CoreEvent::TemplateDeclared { template: self, actor });
-        Ok(put_if_changed(&mut state.templates, self.name.clone(), self.clone()))
+        Ok(put_if_changed(&mut state.resource.templates, self.name.clone(), self.clone()))
     }
 }
 
@@ -267,12 +267,12 @@ impl Apply for RemoveLeaseTemplate {
     }
 
     fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
-        state.templates.get(&self.name).map_or_else(Vec::new, |template| template.scopes(state))
+        state.templates().get(&self.name).map_or_else(Vec::new, |template| template.scopes(state))
     }
 
     /// The template's leases are revoked when the leader next evaluates them.
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
-        match state.templates.remove(&self.name) {
+        match state.resource.templates.remove(&self.name) {
             Some(_) => Ok(CommandEffect::Changed),
             None => refuse(Code::UnknownTemplate, format!("there is no template `{}`", self.name)),
         }
@@ -285,13 +285,13 @@ impl State {
         &self,
         refers_to: impl Fn(&LeaseTemplate) -> bool,
     ) -> Result<(), Refusal> {
-        match self.templates.values().find(|template| refers_to(template)) {
+        match self.templates().values().find(|template| refers_to(template)) {
             Some(template) => refuse(Code::InUse, format!("template `{}` speaks of it", template.name)),
             None => Ok(()),
         }
     }
 
     pub(crate) fn has_lease_template(&self, identity: &IdentityName) -> bool {
-        self.templates.values().any(|template| template.identities.contains(identity))
+        self.templates().values().any(|template| template.identities.contains(identity))
     }
 }

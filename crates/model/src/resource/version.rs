@@ -94,8 +94,17 @@ impl State {
             times: KeyTimes::default(),
             evidence: None,
         };
-        self.versions.put((credential.clone(), number), version);
+        self.resource.versions.put((credential.clone(), number), version);
         number
+    }
+
+    /// Call this when a credential leaves its target. Users of the same names are then no longer Revolve's to disable.
+    pub(crate) fn forget_ended_logins(&mut self, name: &CredentialName) {
+        let known = self.versions_of(name).filter(|version| version.evidence.is_some());
+        let ended = known.filter(|version| version.state == VersionState::Destroyed);
+        for number in Vec::from_iter(ended.map(|version| version.number)) {
+            self.resource.versions.update(&(name.clone(), number), |version| version.evidence = None);
+        }
     }
 }
 

@@ -42,7 +42,9 @@ impl State {
         }
         self.advance_revision_to(record.revision().saturating_add(1));
         for (consumer, upto) in record.delivered() {
-            self.consumers.update(consumer, |consumer| consumer.delivered = consumer.delivered.max(*upto));
+            self.update_consumer_progress(consumer, |consumer| {
+                consumer.delivered = consumer.delivered.max(*upto)
+            });
         }
         replayed
     }
@@ -133,30 +135,24 @@ impl State {
             .map(|version| version.number)
             .collect();
         for other in others {
-            self.versions
-                .update(&(credential.clone(), other), |version| version.state = VersionState::Tainted);
+            self.update_version(&(credential.clone(), other), |version| {
+                version.state = VersionState::Tainted
+            });
         }
-        self.versions.update(key, |version| version.state = VersionState::Active);
-        self.credentials.update(credential, |credential| credential.current = Some(*number));
+        self.update_version(key, |version| version.state = VersionState::Active);
+        self.set_current_version(credential, Some(*number));
     }
 
     pub(super) fn replay_revocation(&mut self, key: &VersionKey, revision: Option<u64>) {
         if !self.ensure_version_row(key).state.is_live() {
             return;
         }
-        let now = self.now();
-        self.versions.update(key, |version| {
-            version.state = VersionState::Revoked;
-            version.revoked = Some(now);
-            version.revoked_revision = revision;
-        });
-        self.credentials.update(&key.0, |credential| {
-            credential.current = credential.current.filter(|current| *current != key.1)
-        });
+        self.mark_version_revoked(key, revision);
+        self.withdraw_current_version(&key.0, key.1);
     }
 
     fn replay_hold(&mut self, key: VersionKey, event: &Event, holds: &mut RecordedHolds) {
-        if !self.credentials.contains(&key.0) || self.is_held(&key.0, key.1) {
+        if !self.credentials().contains(&key.0) || self.is_held(&key.0, key.1) {
             return;
         }
         let id = self.write_revocation_of_event(&key, event);
@@ -164,7 +160,7 @@ impl State {
     }
 
     fn write_revocation_of_event(&mut self, key: &VersionKey, event: &Event) -> RevocationId {
-        let unused_id = event.revocation.filter(|id| !self.revocations.contains(id));
+        let unused_id = event.revocation.filter(|id| !self.revocations().contains(id));
         let id = unused_id.unwrap_or_else(|| self.next_revocation_id());
         let revocation = Revocation {
             id,
@@ -193,24 +189,24 @@ impl State {
     fn replay_grant_end(&mut self, id: GrantId, event: &Event) {
         self.counters.reserve_grant_id(id);
         let now = self.now();
-        let Some(grant) = self.grants.get(&id).filter(|grant| grant.ended.is_none()) else { return };
+        let Some(grant) = self.grants().get(&id).filter(|grant| grant.ended.is_none()) else { return };
         let Ok(stage) = transition(grant.stage, GrantEvent::Ended) else { return };
-        self.grants.update(&id, |grant| {
-            grant.stage = stage;
-            grant.progress.cancel_attempt();
-            grant.ended = Some((GrantEnd::Ended { by: RESTORE_ACTOR.to_owned() }, now));
-            grant.ended_revision = Some(event.revision);
-        });
+        let mut grant = grant.clone();
+        grant.stage = stage;
+        grant.progress.cancel_attempt();
+        grant.ended = Some((GrantEnd::Ended { by: RESTORE_ACTOR.to_owned() }, now));
+        grant.ended_revision = Some(event.revision);
+        self.write_restored_grant(grant);
     }
 
     /// Returns the version, or a placeholder that reserves its number. A pruned version stays destroyed and absent.
     fn ensure_version_row(&mut self, key: &VersionKey) -> Version {
-        if let Some(version) = self.versions.get(key) {
+        if let Some(version) = self.versions().get(key) {
             return version.clone();
         }
         let (credential, number) = key;
         let previous_user = self.versions_of(credential).next_back().map(|version| version.principal.clone());
-        let strategy = self.credentials.get(credential).map(|credential| &credential.strategy);
+        let strategy = self.credentials().get(credential).map(|credential| &credential.strategy);
         let version = Version {
             credential: credential.clone(),
             number: *number,
@@ -231,7 +227,7 @@ impl State {
         if self.is_version_pruned(credential, *number) {
             return Version { state: VersionState::Destroyed, ..version };
         }
-        self.versions.put(key.clone(), version.clone());
+        self.write_version(version.clone());
         version
     }
 }

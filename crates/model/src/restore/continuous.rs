@@ -132,7 +132,7 @@ impl Apply for RecordBackupProgress {
         match &self.step {
             BackupStep::Started => {}
             BackupStep::Stopped => {
-                state.backup_progress_rows.remove(&0);
+                state.restore.backup_progress_rows.remove(&0);
                 return Ok(CommandEffect::Changed);
             }
             // A former leader may report late.
@@ -166,7 +166,7 @@ impl Apply for RecordBackupProgress {
                 progress.upkeep_problem = failure(progress.upkeep_problem.take(), reason)
             }
         }
-        Ok(put_if_changed(&mut state.backup_progress_rows, 0, progress))
+        Ok(put_if_changed(&mut state.restore.backup_progress_rows, 0, progress))
     }
 }
 
@@ -182,7 +182,7 @@ pub enum ArchiveWait {
 impl State {
     #[must_use]
     pub fn backup_progress(&self) -> Option<&BackupProgress> {
-        self.backup_progress_rows.get(&0)
+        self.backup_progress_rows().get(&0)
     }
 
     /// Describes this state, which includes the log up to `index`.
@@ -202,7 +202,7 @@ impl State {
     /// Distinguishes a restored cluster, whose log begins again, from the original. It is the time of the last restore.
     #[must_use]
     pub fn timeline(&self) -> u64 {
-        self.restoration.get(&0).map_or(0, |restore| restore.at.0)
+        self.restoration().get(&0).map_or(0, |restore| restore.at.0)
     }
 
     /// Whether a restore would know the attempt with this fencing number.
@@ -217,19 +217,19 @@ impl State {
         let (Job::Rotation(id), Some(progress)) = (job, self.backup_progress()) else {
             return ArchiveWait::Never;
         };
-        let Some(rotation) = self.rotations.get(&id) else { return ArchiveWait::Never };
+        let Some(rotation) = self.rotations().get(&id) else { return ArchiveWait::Never };
         let is_revocation = rotation.order != RotationOrder::OverlapFirst;
         let needs_archive = matches!(step, Step::Install | Step::Publish | Step::Rollback)
             || step == Step::Retire && !is_revocation;
         if !needs_archive || is_mutated(Mutation::ArchiveSkipped) {
             return ArchiveWait::Never;
         }
-        let current = self.credentials.get(&rotation.credential).and_then(|credential| credential.current);
-        let current = current.and_then(|number| self.versions.get(&(rotation.credential.clone(), number)));
+        let current = self.credentials().get(&rotation.credential).and_then(|credential| credential.current);
+        let current = current.and_then(|number| self.versions().get(&(rotation.credential.clone(), number)));
         // Only the cluster has a key that the target has just issued, and the old one works meanwhile.
         let has_only_copy = step == Step::Publish
             && rotation.issued_at.is_some_and(|at| at >= progress.archived.at)
-            && self.credentials.get(&rotation.credential).is_some_and(|it| it.strategy.has_overlap());
+            && self.credentials().get(&rotation.credential).is_some_and(|it| it.strategy.has_overlap());
         let follows_install = self.level() >= Level::SIXTH && step != Step::Install && !has_only_copy;
         let is_urgent = is_revocation
             || follows_install
@@ -278,7 +278,7 @@ impl State {
         if self.last_backup().is_none_or(|last| last.at <= point.at) {
             let (by, reason) = ("continuous backup".to_owned(), String::new());
             let BackupPoint { at, index: applied, revision, ledger, .. } = *point;
-            self.backups.put(0, LastBackup { at, by, reason, applied, revision, ledger });
+            self.restore.backups.put(0, LastBackup { at, by, reason, applied, revision, ledger });
         }
     }
 }

@@ -38,7 +38,7 @@ impl State {
         if self.level() < Level::SIXTH || !self.may_lack_replacements() {
             return None;
         }
-        let credential = self.credentials.get(name)?;
+        let credential = self.credentials().get(name)?;
         if self.current_login_check(credential)?.is_awaited {
             return Some(ReplacementDoubt::Untested);
         }
@@ -62,11 +62,11 @@ impl State {
     #[must_use]
     pub fn former_user(&self, rotation: &Rotation) -> Option<&str> {
         let name = &rotation.credential;
-        let user_of = |number: u32| Some(self.versions.get(&(name.clone(), number))?.principal.as_str());
+        let user_of = |number: u32| Some(self.versions().get(&(name.clone(), number))?.principal.as_str());
         if let Some(from) = rotation.from {
             return user_of(from);
         }
-        let lost_user = user_of(self.lost.get(name)?.version)?;
+        let lost_user = user_of(self.lost().get(name)?.version)?;
         // A second user that has never had a value may not exist yet.
         let has_other_user = self.versions_of(name).any(|version| version.principal != lost_user);
         (self.level() >= Level::SIXTH && has_other_user).then_some(lost_user)
@@ -74,7 +74,7 @@ impl State {
 
     /// Makes the open rotations test their candidates again. It is called when a restore is confirmed.
     pub(super) fn retest_interrupted_candidates(&mut self) {
-        let open = self.credentials.values().filter_map(|it| self.rotations.get(&it.rotation?));
+        let open = self.credentials().values().filter_map(|it| self.rotations().get(&it.rotation?));
         let interrupted = Vec::from_iter(open.filter(|it| self.has_unpublished_candidate(it)).cloned());
         for mut rotation in interrupted {
             let completed = rotation.completed_stages;
@@ -114,7 +114,7 @@ impl State {
         self.add_history_entry(rotation, note.to_owned());
         rotation.completed_stages = rotation.completed_stages.without(RotationStage::Prepare);
         // Here, no new value overwrites one that may have replaced the candidate.
-        let credential = self.credentials.get(&rotation.credential).filter(|it| issues_keys(it)).cloned();
+        let credential = self.credentials().get(&rotation.credential).filter(|it| issues_keys(it)).cloned();
         if let Some(credential) = credential
             && (rotation.target_change != TargetChange::NotYet || rotation.is_urgent())
         {
@@ -127,7 +127,7 @@ impl State {
     /// lack later changes.
     fn has_unpublished_candidate(&self, rotation: &Rotation) -> bool {
         let name = &rotation.credential;
-        let Some(candidate) = rotation.to.and_then(|to| self.versions.get(&(name.clone(), to))) else {
+        let Some(candidate) = rotation.to.and_then(|to| self.versions().get(&(name.clone(), to))) else {
             return false;
         };
         let is_manual = self.target_of_job(Job::Rotation(rotation.id)).is_some_and(Target::is_manual);
@@ -142,14 +142,14 @@ impl State {
     /// Whether this step would end an old login, while applications and stores cannot get the current one.
     pub(crate) fn awaits_test_of_successor(&self, job: Job, step: Step) -> bool {
         let (Job::Rotation(id), Step::Retire) = (job, step) else { return false };
-        self.rotations.get(&id).is_some_and(|rotation| {
+        self.rotations().get(&id).is_some_and(|rotation| {
             self.replacement_doubt(&rotation.credential).is_some() && self.retires_without_haste(rotation)
         })
     }
 
     /// The rotation that keeps its old login until the next one has replaced a lost value.
     pub(crate) fn rotation_kept_for_lost_value(&self, name: &CredentialName) -> Option<&Rotation> {
-        let rotation = self.rotations.get(&self.credentials.get(name)?.rotation?)?;
+        let rotation = self.rotations().get(&self.credentials().get(name)?.rotation?)?;
         let next_stage = rotation.order.next_stage(rotation.completed_stages);
         let is_kept = self.replacement_doubt(name) == Some(ReplacementDoubt::Lost)
             && matches!(next_stage, RotationStage::Drain | RotationStage::Retire)
@@ -168,13 +168,14 @@ impl State {
     /// Keeps the finding open if this rotation retires nothing of the user that has the lost value.
     pub(crate) fn report_unretired_lost_value(&mut self, rotation: &Rotation, published: u32) {
         let name = &rotation.credential;
-        let Some(credential) = self.credentials.get(name).filter(|_| rotation.follows_lost_value) else {
+        let Some(credential) = self.credentials().get(name).filter(|_| rotation.follows_lost_value) else {
             return;
         };
         let Strategy::AlternatingUsers { usernames } = &credential.strategy else { return };
         let has_version = |user: &String| {
             let mut numbers = rotation.retiring.iter().chain([&published]);
-            numbers.any(|it| self.versions.get(&(name.clone(), *it)).is_some_and(|it| it.principal == *user))
+            numbers
+                .any(|it| self.versions().get(&(name.clone(), *it)).is_some_and(|it| it.principal == *user))
         };
         if let Some(user) = usernames.iter().find(|user| !has_version(user)) {
             let text = format!(

@@ -102,7 +102,7 @@ impl Apply for RecordBackupCompleted {
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         let actor = actor.principal.as_str();
         check::required_text("reason", &self.reason, Code::TextRequired)?;
-        if state.backups.get(&0).is_some_and(|last| last.at >= self.at) {
+        if state.backups().get(&0).is_some_and(|last| last.at >= self.at) {
             return Ok(CommandEffect::Unchanged);
         }
         let backup = LastBackup {
@@ -113,7 +113,7 @@ impl Apply for RecordBackupCompleted {
             revision: self.revision,
             ledger: self.ledger,
         };
-        state.backups.put(0, backup);
+        state.restore.backups.put(0, backup);
         Ok(CommandEffect::Changed)
     }
 }
@@ -160,11 +160,11 @@ impl Apply for RecordLoginChecks {
         let now = state.now();
         for result in &self.login_checks {
             let key = (result.credential.clone(), result.version);
-            if !state.versions.contains(&key) {
+            if !state.versions().contains(&key) {
                 continue;
             }
             state.record_key_times(&key, result.times);
-            let is_current = state.credentials.get(&key.0).is_some_and(|row| row.current == Some(key.1));
+            let is_current = state.credentials().get(&key.0).is_some_and(|row| row.current == Some(key.1));
             if let Some(rights) = result.rights.as_ref().filter(|_| is_current) {
                 state.record_rights(&key.0, key.1, rights);
             }
@@ -179,12 +179,13 @@ impl Apply for RecordLoginChecks {
                 .unwrap_or_default();
             let (credential, version) = key.clone();
             let (found, note) = (result.found, truncate(&result.note));
-            let was_awaited = state.login_checks.get(&key).is_some_and(|last| last.is_awaited);
-            let row = state.credentials.get(&key.0).filter(|_| was_awaited && is_current).cloned();
+            let was_awaited = state.login_checks().get(&key).is_some_and(|last| last.is_awaited);
+            let row = state.credentials().get(&key.0).filter(|_| was_awaited && is_current).cloned();
             let is_explained = row.as_ref().is_some_and(|row| state.is_being_overwritten(row));
             let is_awaited =
                 was_awaited && (found == Liveness::Unknown || found != Liveness::Live && is_explained);
             state
+                .restore
                 .login_checks
                 .put(key, LoginCheck { credential, version, at: now, found, note, stores, is_awaited });
             if let Some(row) = row.filter(|row| !is_awaited && state.is_current_refused(row)) {
@@ -225,7 +226,7 @@ impl State {
         };
         // Periodic checks need level 2.
         let is_enabled = (self.is_observing() || self.level() >= Level::SECOND) && !self.is_rehearsal();
-        let versions = is_enabled.then(|| self.versions.range(range));
+        let versions = is_enabled.then(|| self.versions().range(range));
         versions.into_iter().flatten().map(|(_, version)| version).filter(move |version| {
             if self.is_observing() {
                 self.is_restore_check_due(version, now)
@@ -239,14 +240,14 @@ impl State {
     fn is_periodic_check_due(&self, version: &Version, now: Time) -> bool {
         let is_rotating = |credential: &Credential| credential.rotation.is_some();
         let is_used = version.state == VersionState::Active && version.sealed.is_some();
-        let last_check = self.login_checks.get(&(version.credential.clone(), version.number));
+        let last_check = self.login_checks().get(&(version.credential.clone(), version.number));
         if let Some(check) = last_check.filter(|check| is_used && check.is_awaited) {
             // A rollback has just restored the version that was refused.
-            let is_at_rest = self.credentials.get(&version.credential).is_some_and(|it| !is_rotating(it));
+            let is_at_rest = self.credentials().get(&version.credential).is_some_and(|it| !is_rotating(it));
             return check.at.plus(caps::LOGIN_RECHECK_DELAY) <= now
                 || check.found != Liveness::Unknown && is_at_rest;
         }
-        if !is_used || self.credentials.get(&version.credential).is_none_or(is_rotating) {
+        if !is_used || self.credentials().get(&version.credential).is_none_or(is_rotating) {
             return false;
         }
         if self.ended_without_store_check(&version.credential)
@@ -255,7 +256,7 @@ impl State {
             return true;
         }
         let lacks_servers =
-            self.credentials.get(&version.credential).is_some_and(|it| self.lacks_first_servers(it));
+            self.credentials().get(&version.credential).is_some_and(|it| self.lacks_first_servers(it));
         let due = match last_check {
             _ if lacks_servers => last_check.map(|it| it.at.plus(caps::REFUSED_LOGIN_CHECK_INTERVAL)),
             Some(result) if result.found == Liveness::Live && result.stores.is_empty() => {
@@ -270,11 +271,11 @@ impl State {
     /// The checks of active versions whose last test login failed.
     pub fn refused_logins(&self) -> impl Iterator<Item = &LoginCheck> {
         let is_active = |result: &&LoginCheck| {
-            let version = self.versions.get(&(result.credential.clone(), result.version));
+            let version = self.versions().get(&(result.credential.clone(), result.version));
             version.is_some_and(|version| version.state == VersionState::Active)
         };
         let is_refused = |result: &&LoginCheck| matches!(result.found, Liveness::Refused | Liveness::Absent);
-        self.login_checks
+        self.login_checks()
             .marked()
             .map(|(_, row)| row)
             .filter(is_refused)
@@ -285,10 +286,10 @@ impl State {
     /// The checks of active versions that are missing from a store, or whose stores are not writable.
     pub fn failed_store_checks(&self) -> impl Iterator<Item = &LoginCheck> {
         let is_active = |result: &&LoginCheck| {
-            let version = self.versions.get(&(result.credential.clone(), result.version));
+            let version = self.versions().get(&(result.credential.clone(), result.version));
             version.is_some_and(|version| version.state == VersionState::Active)
         };
-        self.login_checks
+        self.login_checks()
             .marked()
             .map(|(_, row)| row)
             .filter(|result| !result.stores.is_empty())
@@ -296,9 +297,13 @@ impl State {
     }
 
     fn record_key_times(&mut self, key: &(CredentialName, u32), reported: KeyTimes) {
-        let Some(version) = self.versions.get(key) else { return };
-        let tested_at =
-            self.login_checks.get(key).map(|check| check.at).max(version.verified).unwrap_or(version.created);
+        let Some(version) = self.versions().get(key) else { return };
+        let tested_at = self
+            .login_checks()
+            .get(key)
+            .map(|check| check.at)
+            .max(version.verified)
+            .unwrap_or(version.created);
         let last_used = reported.last_used.filter(|used_at| *used_at > tested_at.plus(caps::TEST_LOGIN_SKEW));
         // Some targets report the expiry only when they issue a key.
         let times = KeyTimes {
@@ -307,25 +312,25 @@ impl State {
             renew_at: reported.renew_at.or(version.times.renew_at),
         };
         if times != version.times {
-            self.versions.update(key, |version| version.times = times);
+            self.update_version(key, |version| version.times = times);
             self.plan_early_run(&key.0);
         }
     }
 
     fn remove_inactive_login_checks(&mut self) {
         let is_active = |key: &(CredentialName, u32)| {
-            self.versions.get(key).is_some_and(|version| version.state == VersionState::Active)
+            self.versions().get(key).is_some_and(|version| version.state == VersionState::Active)
         };
         let inactive: Vec<_> =
-            self.login_checks.iter().map(|(key, _)| key).filter(|key| !is_active(key)).cloned().collect();
+            self.login_checks().iter().map(|(key, _)| key).filter(|key| !is_active(key)).cloned().collect();
         for key in inactive {
-            self.login_checks.remove(&key);
+            self.restore.login_checks.remove(&key);
         }
     }
 
     fn is_restore_check_due(&self, version: &Version, now: Time) -> bool {
         needs_restore_check(version)
-            && match self.login_checks.get(&(version.credential.clone(), version.number)) {
+            && match self.login_checks().get(&(version.credential.clone(), version.number)) {
                 None => true,
                 Some(result) => {
                     result.found == Liveness::Unknown && result.at.plus(caps::LOGIN_RECHECK_DELAY) <= now
@@ -336,13 +341,16 @@ impl State {
     /// How many versions a restored cluster checks in total.
     #[must_use]
     pub fn restore_check_count(&self) -> usize {
-        self.versions.values().filter(|version| needs_restore_check(version) && !self.is_rehearsal()).count()
+        self.versions()
+            .values()
+            .filter(|version| needs_restore_check(version) && !self.is_rehearsal())
+            .count()
     }
 
     pub(crate) fn clear_login_checks(&mut self) {
-        let keys: Vec<_> = self.login_checks.iter().map(|(key, _)| key.clone()).collect();
+        let keys: Vec<_> = self.login_checks().iter().map(|(key, _)| key.clone()).collect();
         for key in keys {
-            self.login_checks.remove(&key);
+            self.restore.login_checks.remove(&key);
         }
     }
 }

@@ -30,9 +30,9 @@ impl State {
     /// Records a finding for each loss that needs a person, and drops from the summary what no longer matters.
     pub(super) fn record_losses(&mut self, summary: &mut ReplaySummary) {
         for (name, number) in summary.lost.iter().chain(&summary.unproven) {
-            let credential = self.credentials.get(name);
+            let credential = self.credentials().get(name);
             let principal =
-                self.versions.get(&(name.clone(), *number)).map_or("", |it| it.principal.as_str());
+                self.versions().get(&(name.clone(), *number)).map_or("", |it| it.principal.as_str());
             let advice = match credential {
                 Some(credential) if credential.key_ring_policy().encrypts_data => {
                     "Applications may have the only copy. They keep their keys, and rotations wait, until you close this finding"
@@ -86,12 +86,12 @@ impl State {
                 RevocationSubject::Credential(name) => is_of(name),
                 RevocationSubject::Credentials(names) => names.iter().any(is_of),
                 RevocationSubject::Identity(name) => {
-                    self.credentials.values().any(|it| it.identity == *name && is_of(&it.name))
+                    self.credentials().values().any(|it| it.identity == *name && is_of(&it.name))
                 }
                 RevocationSubject::Grant(_) => false,
             }
         };
-        let lost = self.findings.values().rfind(|it| it.kind == Kind::SecretLost && is_covered(&it.object));
+        let lost = self.findings().values().rfind(|it| it.kind == Kind::SecretLost && is_covered(&it.object));
         match lost.filter(|_| self.keeps_evidence()) {
             Some(finding) => {
                 refuse(Code::NothingToRevoke, format!("cannot revoke {subject}: {}", finding.text))
@@ -103,11 +103,11 @@ impl State {
     /// Closes the findings of lost versions that the published one has overwritten at the target.
     pub(crate) fn close_replaced_losses(&mut self, name: &CredentialName, published: u32) {
         let Some(credential) =
-            self.credentials.get(name).filter(|_| self.keeps_evidence() && self.timeline() > 0)
+            self.credentials().get(name).filter(|_| self.keeps_evidence() && self.timeline() > 0)
         else {
             return;
         };
-        let user = self.versions.get(&(name.clone(), published)).map(|version| &version.principal);
+        let user = self.versions().get(&(name.clone(), published)).map(|version| &version.principal);
         let is_replaced = |principal: &String| match credential.strategy {
             _ if self.has_key_ring(credential) => !credential.key_ring_policy().encrypts_data,
             Strategy::Overlapping { .. } => false,
@@ -125,7 +125,7 @@ impl State {
     /// Ends the test logins of a restore. A replacement does not wait for the archive, so a value that is refused after a
     /// restore from there may have a lost one. So may a target that issues keys, if a replacement had begun.
     pub(super) fn conclude_restore_checks(&mut self) {
-        let restored_at = self.restoration.get(&0).filter(|_| self.may_lack_replacements()).map(|it| it.at);
+        let restored_at = self.restoration().get(&0).filter(|_| self.may_lack_replacements()).map(|it| it.at);
         let was_replacing = |rotation: &Rotation| {
             Some(rotation.started) < restored_at
                 && (rotation.is_urgent() || rotation.order == RotationOrder::RevokeFirst)
@@ -133,7 +133,7 @@ impl State {
                 && !rotation.completed_stages.contains(RotationStage::Install)
         };
         let may_be_replaced = |credential: &&Credential| {
-            let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
+            let rotation = credential.rotation.and_then(|id| self.rotations().get(&id));
             restored_at.is_some()
                 && !self.has_key_ring(credential)
                 && !(self.level() >= Level::SIXTH && self.is_being_overwritten(credential))
@@ -141,15 +141,16 @@ impl State {
                     && rotation.is_none_or(|it| !it.completed_stages.contains(RotationStage::Install))
                     || issues_keys(credential) && rotation.is_some_and(was_replacing))
         };
-        let replaced: Vec<Credential> = self.credentials.values().filter(may_be_replaced).cloned().collect();
+        let replaced: Vec<Credential> =
+            self.credentials().values().filter(may_be_replaced).cloned().collect();
         let refused = replaced.iter().filter(|credential| self.is_current_refused(credential));
         let refusals = refused.filter_map(|credential| self.current_login_check(credential)).cloned();
         // A refusal takes the place of the awaited check.
-        let awaited = self.credentials.values().filter_map(|credential| self.awaited_check(credential));
+        let awaited = self.credentials().values().filter_map(|credential| self.awaited_check(credential));
         let kept: Vec<_> = awaited.chain(refusals).collect();
         self.clear_login_checks();
         for check in kept {
-            self.login_checks.put((check.credential.clone(), check.version), check);
+            self.restore.login_checks.put((check.credential.clone(), check.version), check);
         }
         for credential in replaced {
             self.record_lost_replacement(&credential);
@@ -159,7 +160,7 @@ impl State {
     /// The check that keeps a version withheld until it has passed a test after the confirmation, because the original may
     /// have replaced it since an earlier one. Only a person can test a manual target.
     fn awaited_check(&self, credential: &Credential) -> Option<LoginCheck> {
-        let is_manual = self.targets.get(&credential.target).is_some_and(Target::is_manual);
+        let is_manual = self.targets().get(&credential.target).is_some_and(Target::is_manual);
         if self.level() < Level::SIXTH
             || !self.may_lack_replacements()
             || is_manual
@@ -167,7 +168,7 @@ impl State {
         {
             return None;
         }
-        let version = self.versions.get(&(credential.name.clone(), credential.current?))?;
+        let version = self.versions().get(&(credential.name.clone(), credential.current?))?;
         (version.state == VersionState::Active).then(|| LoginCheck {
             credential: credential.name.clone(),
             version: version.number,
@@ -181,14 +182,14 @@ impl State {
 
     /// Whether an open rotation explains why the target refuses the current version. It will publish or roll back.
     pub(super) fn is_being_overwritten(&self, credential: &Credential) -> bool {
-        let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
+        let rotation = credential.rotation.and_then(|id| self.rotations().get(&id));
         !credential.strategy.has_overlap()
             && rotation.is_some_and(|it| it.to.is_some() && it.to != credential.current)
     }
 
     /// A complete ledger names every replacement, but the archive and a data directory may lack the last moments.
     pub(super) fn may_lack_replacements(&self) -> bool {
-        self.restoration.get(&0).is_some_and(|restore| {
+        self.restoration().get(&0).is_some_and(|restore| {
             restore.is_from_archive || restore.accepted_loss.is_some() && self.level() >= Level::SIXTH
         })
     }
@@ -212,12 +213,12 @@ impl State {
     ) -> Option<&CredentialName> {
         let name =
             finding.object.strip_prefix("version/")?.strip_suffix("@lost")?.parse::<CredentialName>().ok()?;
-        let credential = self.credentials.get(&name)?;
+        let credential = self.credentials().get(&name)?;
         (!issues_keys(credential) || self.has_lost_replacement(credential)).then_some(&credential.name)
     }
 
     pub(super) fn current_login_check(&self, credential: &Credential) -> Option<&LoginCheck> {
-        self.login_checks.get(&(credential.name.clone(), credential.current?))
+        self.login_checks().get(&(credential.name.clone(), credential.current?))
     }
 
     pub(super) fn is_current_refused(&self, credential: &Credential) -> bool {
@@ -227,10 +228,10 @@ impl State {
 
     /// The number that follows a credential's last version. Applications must never see two values with one number.
     pub(crate) fn version_after(&self, last: &Version) -> u32 {
-        let restore = self.restoration.get(&0);
+        let restore = self.restoration().get(&0);
         // A lost key is recorded when an application reports it.
         let is_lost = self.level() >= Level::SIXTH
-            && self.lost.get(&last.credential).is_some_and(|it| it.version == last.number);
+            && self.lost().get(&last.credential).is_some_and(|it| it.version == last.number);
         let may_lack_later =
             restore.is_some_and(|it| it.is_from_archive && (last.created <= it.at || is_lost));
         last.number.saturating_add(1 + if may_lack_later { SKIPPED_VERSIONS } else { 0 })
@@ -242,15 +243,19 @@ impl State {
             return None;
         }
         let prefix = format!("version/{}@", credential.name);
-        let mut findings = self.findings.values();
+        let mut findings = self.findings().values();
         findings.find(|it| it.kind == Kind::SecretLost && it.object.starts_with(&prefix)).map(|it| it.id)
     }
 
     /// Whether this job could remove the last copy of a lost key from a store.
     pub(crate) fn is_awaiting_key_recovery(&self, job: Job) -> bool {
         let Job::Rotation(id) = job else { return false };
-        let credential = self.rotations.get(&id).and_then(|it| self.credentials.get(&it.credential));
+        let credential = self.rotations().get(&id).and_then(|it| self.credentials().get(&it.credential));
         credential.is_some_and(|credential| self.lost_data_key(credential).is_some())
+    }
+
+    pub(crate) fn forget_lost_secret(&mut self, credential: &CredentialName) {
+        self.restore.lost.remove(credential);
     }
 }
 

@@ -27,9 +27,9 @@ impl ReportLostKey {
     #[must_use]
     pub fn is_news(&self, state: &State) -> bool {
         let (name, number) = (&self.credential, self.version);
-        let ring = state.credentials.get(name).filter(|it| state.has_key_ring(it));
+        let ring = state.credentials().get(name).filter(|it| state.has_key_ring(it));
         let is_holder =
-            state.consumers.get(&self.consumer).zip(ring).is_some_and(|(it, ring)| it.holds_key_ring(ring));
+            state.consumers().get(&self.consumer).zip(ring).is_some_and(|(it, ring)| it.holds_key_ring(ring));
         if !is_holder || state.level() < Level::SIXTH || !state.may_lack_replacements() {
             return false;
         }
@@ -43,9 +43,9 @@ impl ReportLostKey {
                 |it: &Version| it.state == VersionState::Tainted && it.number < last_restored.number;
             return is_signing
                 && !state.is_held(name, number)
-                && state.versions.get(&(name.clone(), number)).is_some_and(is_kept);
+                && state.versions().get(&(name.clone(), number)).is_some_and(is_kept);
         }
-        match state.versions.get(&(name.clone(), number)) {
+        match state.versions().get(&(name.clone(), number)) {
             // Its number was reserved, but its value was not archived.
             Some(known) => known == last_restored && known.sealed.is_none() && !known.is_destroyed(),
             None => number > last_restored.number && number - last_restored.number <= SKIPPED_VERSIONS,

@@ -13,8 +13,9 @@ use crate::{
 
 impl State {
     pub(super) fn record_possibly_lost_users(&mut self) {
-        let leased = self.templates.values().map(|template| &template.target);
-        let granted = self.targets.values().filter(|it| !it.break_glass_roles.is_empty()).map(|it| &it.name);
+        let leased = self.templates().values().map(|template| &template.target);
+        let granted =
+            self.targets().values().filter(|it| !it.break_glass_roles.is_empty()).map(|it| &it.name);
         for target in BTreeSet::from_iter(leased.chain(granted).cloned()) {
             let text = format!(
                 "a restore may have lost leases or grants at `{target}`. If this finding stays, the leader's log names the \
@@ -27,7 +28,7 @@ impl State {
     /// The open finding that says that the target may have temporary users that this state does not know.
     #[must_use]
     pub fn lost_users_finding(&self, target: &TargetName) -> Option<FindingId> {
-        self.restoration.get(&0)?;
+        self.restoration().get(&0)?;
         self.recorded_finding(Kind::SecretLost, &users_object(target)).map(|finding| finding.id)
     }
 
@@ -35,7 +36,7 @@ impl State {
     #[must_use]
     pub fn known_temporary_users(&self) -> BTreeSet<&str> {
         let known = self
-            .grants
+            .grants()
             .values()
             .filter(|grant| grant.stage == GrantStage::Active || grant.stage.step().is_some());
         known.filter_map(|grant| grant.principal.as_deref()).collect()

@@ -13,20 +13,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::table::group::owned_tables;
 use crate::{
     Actor, State,
     apply::{Apply, check, refuse},
-    caps,
+    command::RaiseLevel,
     command::StampedCommand,
-    features::hooks::{self, CoreEvent},
     feed::event::{Event, ReasonCode},
+    hooks::{self, CoreEvent},
+    ledger::LastBackup,
+    ledger::LoginCheck,
     ledger::{
         ConsumerCursor, FeedRecord, LedgerChainError, LedgerEntry, LedgerFact, LedgerHead, LedgerStatement,
         LostSecret, RestoreRecord,
     },
-    level::{Level, RaiseLevel},
+    level::Level,
     name::CredentialName,
     outcome::{CommandEffect, CommandOutcome},
+    process::rotation::Rotation,
     process::{
         attempt::StepProgress,
         grant::{Grant, GrantEnd, GrantStage},
@@ -60,6 +64,18 @@ pub use login_check::{
 pub use lost_keys::ReportLostKey;
 pub use undo::{ResealRequest, UndoParams, UndoSummary};
 pub use withholding::SecretReader;
+
+owned_tables! {
+    (restore):
+    /// Has a row under key 0 if the state was restored from a backup.
+    pub restoration: RestoreRecord;
+    /// Credentials whose current secret was lost in a restore.
+    pub lost: LostSecret;
+    pub(crate) backups: LastBackup;
+    pub(crate) backup_progress_rows: BackupProgress;
+    /// Results of test logins, keyed by credential and version.
+    pub login_checks: LoginCheck;
+}
 
 /// How many numbers a restore skips, so that those issued after the backup are not reused.
 const SKIPPED_NUMBERS: u64 = 1_000;
@@ -168,7 +184,7 @@ impl Apply for RecordRestore {
             is_from_archive: self.is_from_archive,
             is_rehearsal: self.is_rehearsal,
         };
-        state.restoration.put(0, restoration);
+        state.restore.restoration.put(0, restoration);
         state.clear_health();
         state.clear_login_checks();
         state.flush_and_rebuild_derived();
@@ -195,7 +211,7 @@ impl Apply for ConfirmRestore {
         state.check_not_rehearsal()?;
         let now = state.now();
         let confirmed = Some((now, actor.to_owned(), self.reason.clone()));
-        state.restoration.update(&0, |restore| restore.confirmed = confirmed);
+        state.restore.restoration.update(&0, |restore| restore.confirmed = confirmed);
         state.conclude_restore_checks();
         if state.level() >= Level::SIXTH {
             state.record_possibly_lost_users();
@@ -240,8 +256,8 @@ impl State {
         }
         self.counters.now = now;
         self.add_surviving_secrets(&options.surviving_secrets);
-        self.backup_progress_rows.remove(&0);
-        self.ledger.put(0, head);
+        self.restore.backup_progress_rows.remove(&0);
+        self.continue_ledger_after(head);
         self.flush_and_rebuild_derived();
         // The changes so far are already in the ledger. Those that follow are not.
         self.discard_ledger_changes();
@@ -281,7 +297,7 @@ impl State {
 
     #[must_use]
     pub fn is_rehearsal(&self) -> bool {
-        self.restoration.get(&0).is_some_and(|restore| restore.is_rehearsal)
+        self.restoration().get(&0).is_some_and(|restore| restore.is_rehearsal)
     }
 
     pub fn check_not_rehearsal(&self) -> Result<(), crate::refusal::Refusal> {
@@ -295,21 +311,10 @@ impl State {
         Ok(())
     }
 
-    /// What a confirmation does below feature level 6.
-    fn skip_missed_runs(&mut self) {
-        let now = self.now();
-        let missed =
-            self.schedules.values().filter(|schedule| schedule.fires_at().is_some_and(|at| at <= now));
-        for mut schedule in missed.cloned().collect::<Vec<_>>() {
-            schedule.next = schedule.next_nominal_time(self.cron_rules(), now);
-            self.schedules.put(schedule.name.clone(), schedule);
-        }
-    }
-
     /// Whether this state is from an unconfirmed restore. Probes run, but nothing is changed at targets or stores.
     #[must_use]
     pub fn is_observing(&self) -> bool {
-        self.restoration.get(&0).is_some_and(|restore| restore.confirmed.is_none())
+        self.restoration().get(&0).is_some_and(|restore| restore.confirmed.is_none())
     }
 
     fn add_surviving_secrets(&mut self, secrets: &BTreeMap<(CredentialName, u32, Time), Ciphertext>) {
@@ -317,8 +322,8 @@ impl State {
             let key = (name.clone(), *number);
             let lacks_secret =
                 |it: &Version| it.sealed.is_none() && it.created == *created && !it.is_destroyed();
-            if self.credentials.contains(name) && self.versions.get(&key).is_some_and(lacks_secret) {
-                self.versions.update(&key, |version| version.sealed = Some(sealed.clone()));
+            if self.credentials().contains(name) && self.versions().get(&key).is_some_and(lacks_secret) {
+                self.update_version(&key, |version| version.sealed = Some(sealed.clone()));
             }
         }
     }
@@ -329,12 +334,12 @@ impl State {
             LedgerFact::Version(version) => {
                 affected.credentials.insert(version.credential.clone());
                 let key = (version.credential.clone(), version.number);
-                let existing_secret = self.versions.get(&key).and_then(|old| old.sealed.clone());
+                let existing_secret = self.versions().get(&key).and_then(|old| old.sealed.clone());
                 let sealed = existing_secret.filter(|_| version.state != VersionState::Destroyed);
-                self.versions.put(key, Version { sealed, ..version });
+                self.write_version(Version { sealed, ..version });
             }
             LedgerFact::Current { credential, version } => {
-                self.credentials.update(&credential, |credential| credential.current = version);
+                self.set_current_version(&credential, version);
                 affected.credentials.insert(credential);
             }
             LedgerFact::Revocation(revocation) => {
@@ -344,15 +349,12 @@ impl State {
             }
             LedgerFact::Grant(grant) => {
                 self.counters.reserve_grant_id(grant.id);
-                let existing_secret = self.grants.get(&grant.id).and_then(|old| old.sealed.clone());
+                let existing_secret = self.grants().get(&grant.id).and_then(|old| old.sealed.clone());
                 affected.grants.insert(grant.id);
                 let sealed = existing_secret.filter(|_| grant.refused_at.is_none());
-                self.grants.put(grant.id, Grant { sealed, ..*grant });
+                self.write_restored_grant(Grant { sealed, ..*grant });
             }
-            LedgerFact::TokenRevoked(name) => {
-                let now = self.counters.now;
-                self.tokens.update(&name, |token| token.revoked.get_or_insert(now).to_owned());
-            }
+            LedgerFact::TokenRevoked(name) => self.mark_token_revoked(&name),
             LedgerFact::TokenRefreshed(token) => token.replay(self),
             LedgerFact::Removed { kind, name } => {
                 summary.declarations.remove(&format!("{}/{name}", kind.as_str()));
@@ -362,34 +364,12 @@ impl State {
             LedgerFact::Leaked(subject) => drop(summary.leaks.insert(subject.to_string())),
             LedgerFact::Cursors(cursors) => cursors.iter().for_each(|cursor| self.replay_cursor(cursor)),
             LedgerFact::Restored { next_revision, .. } => self.advance_revision_to(next_revision),
-            LedgerFact::Certificate(certificate) => {
-                self.certificates.put(certificate.serial.clone(), certificate)
-            }
-            LedgerFact::NodeRevoked(revoked) => self.revoked_nodes.put(revoked.node, revoked),
+            LedgerFact::Certificate(certificate) => self.write_restored_certificate(certificate),
+            LedgerFact::NodeRevoked(revoked) => self.write_restored_node_revocation(revoked),
             fact @ (LedgerFact::Departure(_)
             | LedgerFact::Returned { .. }
             | LedgerFact::DirectoryUser(_)
             | LedgerFact::Fingerprints { .. }) => hooks::replay_ledger_fact(self, fact),
-        }
-    }
-
-    pub(crate) fn reinsert_event(&mut self, event: Event) {
-        self.advance_revision_to(event.revision);
-        self.counters.revision = event.revision;
-        if let Some(old) = event.revision.checked_sub(caps::MAX_FEED_EVENTS) {
-            self.events.remove(&old);
-        }
-        self.events.put(event.revision, event);
-    }
-
-    /// Makes `revision` the next event's revision. If that skips revisions, the older events are dropped.
-    pub(crate) fn advance_revision_to(&mut self, revision: u64) {
-        if revision > self.counters.revision + 1 {
-            let revisions: Vec<u64> = self.events.iter().map(|(revision, _)| *revision).collect();
-            for old in revisions {
-                self.events.remove(&old);
-            }
-            self.counters.revision = revision - 1;
         }
     }
 
@@ -420,7 +400,7 @@ impl State {
     }
 
     fn replay_cursor(&mut self, cursor: &ConsumerCursor) {
-        self.consumers.update(&cursor.consumer, |consumer| {
+        self.update_consumer_progress(&cursor.consumer, |consumer| {
             consumer.delivered = consumer.delivered.max(cursor.delivered);
             consumer.received.insert_range(1, cursor.received);
             consumer.enforced.insert_range(1, cursor.enforced);
@@ -435,7 +415,7 @@ impl State {
     fn reconcile_restored_credential(&mut self, credential: &CredentialName, summary: &mut ReplaySummary) {
         self.abort_open_rotations(credential);
         let now = self.now();
-        let current = self.credentials.get(credential).and_then(|credential| credential.current);
+        let current = self.credentials().get(credential).and_then(|credential| credential.current);
         let mut retiring = Vec::new();
         let versions: Vec<Version> = self.versions_of(credential).cloned().collect();
         for version in versions {
@@ -455,22 +435,22 @@ impl State {
                     VersionState::Destroyed
                 }
             };
-            self.versions.update(&(credential.clone(), number), |version| {
+            self.update_version(&(credential.clone(), number), |version| {
                 version.state = state;
                 version.revoked.get_or_insert(now);
             });
             if is_current && live {
-                self.credentials.update(credential, |credential| credential.current = None);
+                self.set_current_version(credential, None);
                 let lost = LostSecret { credential: credential.clone(), version: number, since: now };
-                self.lost.put(credential.clone(), lost);
+                self.restore.lost.put(credential.clone(), lost);
             }
         }
         let is_active = |number: u32| {
-            let version = self.versions.get(&(credential.clone(), number));
+            let version = self.versions().get(&(credential.clone(), number));
             version.is_some_and(|version| version.state == VersionState::Active)
         };
         if current.is_some_and(|number| !is_active(number)) {
-            self.credentials.update(credential, |credential| credential.current = None);
+            self.set_current_version(credential, None);
         }
         summary.to_retire.extend(retiring.iter().map(|number| (credential.clone(), *number)));
         if !self.resume_ring_drain(credential, &retiring) {
@@ -481,7 +461,7 @@ impl State {
     /// Aborts the rotations that were in progress in the backup. They have since advanced or been reversed.
     fn abort_open_rotations(&mut self, credential: &CredentialName) {
         let open: Vec<_> = self
-            .rotations
+            .rotations()
             .values()
             .filter(|rotation| rotation.credential == *credential && !rotation.stage.is_terminal())
             .cloned()
@@ -494,37 +474,40 @@ impl State {
             (rotation.stage, rotation.ended) = (RotationStage::Aborted, Some(self.now()));
             rotation.progress = StepProgress::default();
             (rotation.job_wait_until, rotation.deferred_until) = (None, None);
-            self.rotations.put(rotation.id, rotation);
+            self.write_restored_rotation(rotation);
         }
-        self.credentials
-            .update(credential, |credential| (credential.rotation, credential.owed) = (None, None));
+        self.detach_rotations(credential, |_| true);
     }
 
     fn restart_retirement(&mut self, credential: &CredentialName, retiring: Vec<u32>) {
-        let Some(stored) = self.credentials.get(credential).filter(|_| !retiring.is_empty()) else { return };
+        let Some(stored) = self.credentials().get(credential).filter(|_| !retiring.is_empty()) else {
+            return;
+        };
         let needs_repair = |number: &u32| self.revocation_reason_of(credential, *number).needs_replacement();
         let needs_new_version = stored.current.is_none()
             && !self.is_withdrawn(credential)
-            && (self.lost.contains(credential) || retiring.iter().any(needs_repair));
+            && (self.lost().contains(credential) || retiring.iter().any(needs_repair));
         let order = if needs_new_version { RotationOrder::RevokeFirst } else { RotationOrder::RevokeOnly };
         let policy = self.rotation_policy_of(credential);
         let id = self.start_rotation(credential, RotationCause::Revoked, order, policy);
-        self.rotations.update(&id, |rotation| rotation.retiring = retiring);
+        if let Some(rotation) = self.rotations().get(&id).cloned() {
+            self.write_restored_rotation(Rotation { retiring, ..rotation });
+        }
     }
 
     /// The reason code from the feed.
     fn revocation_reason_of(&self, credential: &CredentialName, version: u32) -> ReasonCode {
         let revoked_revision =
-            self.versions.get(&(credential.clone(), version)).and_then(|version| version.revoked_revision);
+            self.versions().get(&(credential.clone(), version)).and_then(|version| version.revoked_revision);
         revoked_revision
-            .and_then(|revision| self.events.get(&revision))
+            .and_then(|revision| self.events().get(&revision))
             .map_or(ReasonCode::Superseded, |event| event.reason)
     }
 
     /// Ends a grant named in the ledger if its secret is not in the backup.
     fn reconcile_restored_grant(&mut self, id: crate::name::GrantId, summary: &mut ReplaySummary) {
         let now = self.now();
-        let Some(grant) = self.grants.get(&id).filter(|grant| grant.refused_at.is_none()).cloned() else {
+        let Some(grant) = self.grants().get(&id).filter(|grant| grant.refused_at.is_none()).cloned() else {
             return;
         };
         let may_have_login = match grant.stage {
@@ -547,10 +530,8 @@ impl State {
             return;
         }
         summary.temporary_users.extend(grant.principal.clone());
-        self.grants.update(&id, |grant| {
-            grant.stage = GrantStage::Retire;
-            grant.ended.get_or_insert((GrantEnd::Ended { by: "restore".into() }, now));
-        });
+        let ended = grant.ended.clone().or_else(|| Some((GrantEnd::Ended { by: "restore".into() }, now)));
+        self.write_restored_grant(Grant { stage: GrantStage::Retire, ended, ..grant });
     }
 
     /// Writes the counters back to their row, which otherwise happens once per command, and rebuilds the derived state.

@@ -117,7 +117,7 @@ impl State {
                 self.copy_metadata(kind, &resource, earlier);
             }
             let has_other_labels =
-                is_old && earlier.labels.get_by_text(&resource) != self.labels.get_by_text(&resource);
+                is_old && earlier.labels().get_by_text(&resource) != self.labels().get_by_text(&resource);
             let has_other_teams = is_old && earlier.teams_of(&resource) != self.teams_of(&resource);
             match result {
                 Ok(None) if has_other_teams => summary.kept.push((resource, PARTLY.to_owned())),
@@ -142,11 +142,11 @@ impl State {
         };
         Some(match kind {
             ResourceKind::Identity => {
-                Ok(self.identity_without_former_access(earlier.identities.get(&name.parse().ok()?)?))
+                Ok(self.identity_without_former_access(earlier.identities().get(&name.parse().ok()?)?))
             }
             ResourceKind::Target => {
-                let old = earlier.targets.get(&name.parse().ok()?)?;
-                let current = self.targets.get(&old.name);
+                let old = earlier.targets().get(&name.parse().ok()?)?;
+                let current = self.targets().get(&old.name);
                 let mut put = old.clone();
                 put.break_glass_roles
                     .retain(|role| current.is_some_and(|it| it.break_glass_roles.contains(role)));
@@ -160,11 +160,11 @@ impl State {
                     .map(|admin| (Target { admin, ..put }.into(), remainder))
             }
             ResourceKind::Store => {
-                let old = earlier.stores.get(&name.parse().ok()?)?;
+                let old = earlier.stores().get(&name.parse().ok()?)?;
                 let kept =
-                    self.stores.get(&old.name).filter(|it| it.params == old.params).map(|it| &it.access);
+                    self.stores().get(&old.name).filter(|it| it.params == old.params).map(|it| &it.access);
                 let is_used = |it: &Credential| it.stores.iter().any(|placement| placement.store == old.name);
-                if kept.is_none() && self.credentials.values().any(is_used) {
+                if kept.is_none() && self.credentials().values().any(is_used) {
                     return Some(Err(RECEIVES_DATA.to_owned()));
                 }
                 secret(kept, &old.access, associated::store(&old.name)).map(|access| {
@@ -172,16 +172,16 @@ impl State {
                 })
             }
             ResourceKind::Credential => {
-                self.credential_with_current_value(earlier.credentials.get(&name.parse().ok()?)?, params)
+                self.credential_with_current_value(earlier.credentials().get(&name.parse().ok()?)?, params)
             }
             ResourceKind::Schedule => {
-                Ok((declaration_of(earlier.schedules.get(&name.parse().ok()?)?).into(), None))
+                Ok((declaration_of(earlier.schedules().get(&name.parse().ok()?)?).into(), None))
             }
             ResourceKind::Notification => {
-                self.notification_with_current_recipient(earlier.notifications.get(&name.parse().ok()?)?)
+                self.notification_with_current_recipient(earlier.notifications().get(&name.parse().ok()?)?)
             }
             ResourceKind::Freeze => {
-                let old = earlier.freezes.get(&name.parse().ok()?)?.clone();
+                let old = earlier.freezes().get(&name.parse().ok()?)?.clone();
                 let (name, owner, reason, dates) = (old.name, old.owner, old.reason, old.dates);
                 let (zone, selector, labels) = (old.zone, old.selector, old.labels);
                 Ok((PutFreeze { name, owner, reason, dates, zone, selector, labels }.into(), None))
@@ -194,7 +194,7 @@ impl State {
 
     fn notification_with_current_recipient(&self, old: &Notification) -> Undo {
         let current =
-            self.notifications.get(&old.name).filter(|it| it.params == old.params && it.kind == old.kind);
+            self.notifications().get(&old.name).filter(|it| it.params == old.params && it.kind == old.kind);
         // The address of many kinds is part of their secret.
         let access = current.ok_or(RECEIVES_DATA)?.access.clone();
         let Notification { name, owner, settings, kind, params, repeat_every, .. } = old.clone();
@@ -203,7 +203,7 @@ impl State {
 
     fn identity_without_former_access(&self, old: &Identity) -> (Command, Option<&'static str>) {
         // Limited tokens and policies depend on the owner, the environment and most other fields.
-        let put = match self.identities.get(&old.name).cloned() {
+        let put = match self.identities().get(&old.name).cloned() {
             Some(current) => {
                 Identity { purpose: old.purpose.clone(), workload: old.workload.clone(), ..current }
             }
@@ -216,18 +216,18 @@ impl State {
     /// A credential that was released gets back the value that it had then. A store that was taken from it stays away.
     fn credential_with_current_value(&self, old: &Credential, params: &UndoParams<'_>) -> Undo {
         let name = &old.name;
-        let source = params.before_removal.get(name).filter(|_| !self.credentials.contains(name));
-        let latest = source.unwrap_or(self).credentials.get(name);
+        let source = params.before_removal.get(name).filter(|_| !self.credentials().contains(name));
+        let latest = source.unwrap_or(self).credentials().get(name);
         let mut stores = old.stores.clone();
         stores.retain(|placement| latest.is_some_and(|it| it.stores.contains(placement)));
         let value = source.and_then(|source| {
-            let version = source.versions.get(&(name.clone(), latest?.current?))?;
+            let version = source.versions().get(&(name.clone(), latest?.current?))?;
             let is_usable = version.state == VersionState::Active && !source.is_held(name, version.number);
             Some((source, version, version.sealed.as_ref().filter(|_| is_usable)?))
         });
         // A credential that never had a value has withdrawn nothing.
         let had_no_value = source.is_some_and(|source| source.versions_of(name).next().is_none());
-        if !self.credentials.contains(name) && value.is_none() && !had_no_value {
+        if !self.credentials().contains(name) && value.is_none() && !had_no_value {
             return Err(WITHDRAWN.to_owned());
         }
         let adopt = value.map(|(source, version, sealed)| {
@@ -271,8 +271,8 @@ impl State {
             ResourceKind::SignIn => RemoveSignIn { name: name.parse().ok()? }.into(),
             ResourceKind::Freeze => RemoveFreeze { name: name.parse().ok()? }.into(),
             ResourceKind::Schedule => {
-                let schedule = self.schedules.get(&name.parse().ok()?)?;
-                if !earlier.credentials.contains(&schedule.credential) {
+                let schedule = self.schedules().get(&name.parse().ok()?)?;
+                if !earlier.credentials().contains(&schedule.credential) {
                     return Some(Err("it rotates a newer credential".to_owned()));
                 }
                 RemoveSchedule { name: schedule.name.clone() }.into()
@@ -283,22 +283,6 @@ impl State {
             ResourceKind::Consumer | ResourceKind::Policy => return Some(Err(DECIDES_ACCESS.to_owned())),
         };
         Some(Ok((command, None)))
-    }
-
-    /// The restore must not count as an admin's approval of what an operator had declared. Consumers subscribe by the
-    /// labels of credentials and identities, and those of a store offer paths to operators, so these stay as they are.
-    fn copy_metadata(&mut self, kind: ResourceKind, resource: &str, earlier: &Self) {
-        let resource = resource.to_owned();
-        match earlier.provenances.get(&resource) {
-            Some(provenance) => self.provenances.put(resource.clone(), provenance.clone()),
-            None => drop(self.provenances.remove(&resource)),
-        }
-        if !matches!(kind, ResourceKind::Credential | ResourceKind::Store | ResourceKind::Identity) {
-            match earlier.labels.get_by_text(&resource) {
-                Some(labels) => self.labels.put(resource.into(), labels.clone()),
-                None => drop(self.labels.remove(&resource.into())),
-            }
-        }
     }
 }
 

@@ -26,8 +26,8 @@ impl State {
 
     #[must_use]
     pub fn reason_to_withhold_from(&self, reader: SecretReader, credential: &Credential) -> Option<String> {
-        let restore = self.restoration.get(&0)?;
-        let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
+        let restore = self.restoration().get(&0)?;
+        let rotation = credential.rotation.and_then(|id| self.rotations().get(&id));
         if self.has_key_ring(credential) {
             return self.reason_to_withhold_ring(restore, credential, rotation);
         }
@@ -65,15 +65,19 @@ impl State {
     /// The checks of the current versions that a confirmed restore withholds until a test is conclusive.
     pub fn awaited_login_checks(&self) -> impl Iterator<Item = &LoginCheck> {
         let is_current = |check: &&LoginCheck| {
-            self.credentials.get(&check.credential).is_some_and(|row| row.current == Some(check.version))
+            self.credentials().get(&check.credential).is_some_and(|row| row.current == Some(check.version))
         };
-        self.login_checks.marked().map(|(_, check)| check).filter(|check| check.is_awaited).filter(is_current)
+        self.login_checks()
+            .marked()
+            .map(|(_, check)| check)
+            .filter(|check| check.is_awaited)
+            .filter(is_current)
     }
 
     /// The steps after `install` do not wait for the archive, so applications may have the candidate although the old
     /// version still works.
     fn may_have_published(&self, credential: &Credential, rotation: &Rotation) -> bool {
-        let is_manual = self.targets.get(&credential.target).is_some_and(Target::is_manual);
+        let is_manual = self.targets().get(&credential.target).is_some_and(Target::is_manual);
         // A rotation that is back in `prepare` has discarded a candidate.
         let is_installing = matches!(
             rotation.stage,
@@ -98,7 +102,7 @@ impl State {
         }
         let is_replacing = !self.is_observing()
             && rotation.is_some_and(|it| it.completed_stages.contains(RotationStage::Install));
-        if self.lost.contains(name) && !is_replacing {
+        if self.lost().contains(name) && !is_replacing {
             return Some(format!("a restore lost the key of `{name}`: rotate the credential"));
         }
         let may_lack_keys = restore.is_from_archive || restore.accepted_loss.is_some();

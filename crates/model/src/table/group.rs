@@ -5,8 +5,14 @@
 macro_rules! table_group {
     ($(#[$doc:meta])* struct $name:ident { $($member:ident: $type:ty,)* }) => {
         $(#[$doc])*
+        #[cfg(not(test))]
         #[derive(Clone, Default)]
         pub(crate) struct $name { $($member: $type,)* }
+
+        // Tests may write any row without a command.
+        #[cfg(test)]
+        #[derive(Clone, Default)]
+        pub(crate) struct $name { $(pub(crate) $member: $type,)* }
 
         impl $name {
             pub(crate) fn len(&self) -> usize {
@@ -53,10 +59,11 @@ macro_rules! table_group {
     };
 }
 
-/// Declares the tables of a feature. Only its own folder can write them, as `state.features.FEATURE.TABLE`. The method
-/// `state.TABLE()` reads one.
-macro_rules! feature_tables {
-    ($feature:ident: $($(#[$doc:meta])* $vis:vis $table:ident: $row:ty;)*) => {
+/// Declares the tables of a part, after the path of its field in the state. Only the part's own folder can write them, as
+/// `state.PART.TABLE`. The method `state.TABLE()` reads one.
+macro_rules! owned_tables {
+    (@group $state:ident ($($field:ident).+)) => { $state.$($field).+ };
+    ($path:tt: $($(#[$doc:meta])* $vis:vis $table:ident: $row:ty;)*) => {
         $crate::table::group::table_group! {
             struct Tables { $($table: $crate::table::Table<$row>,)* }
         }
@@ -65,25 +72,23 @@ macro_rules! feature_tables {
             $($(#[$doc])*
             #[must_use]
             $vis const fn $table(&self) -> &$crate::table::Table<$row> {
-                &self.features.$feature.$table
+                &$crate::table::group::owned_tables!(@group self $path).$table
             })*
         }
 
         $(impl $crate::table::HasTag<{ <$row as $crate::table::Row>::TAG }> for $crate::State {})*
 
-        $(#[cfg(test)]
-        impl $crate::table::group::PutRow<$row> for $crate::State {
-            fn put_row(&mut self, key: <$row as $crate::table::Row>::Key, row: $row) {
-                self.features.$feature.$table.put(key, row);
+        $(impl $crate::table::group::HasTable<$row> for $crate::State {
+            fn take_changed(&mut self) -> Vec<$crate::table::PreviousRow<$row>> {
+                $crate::table::group::owned_tables!(@group self $path).$table.take_previous_rows()
             }
         })*
     };
 }
 
-/// Lets a test write to a feature's table without a command.
-#[cfg(test)]
-pub(crate) trait PutRow<V: super::Row> {
-    fn put_row(&mut self, key: V::Key, row: V);
+/// Lets the ledger learn which rows of a table have changed, without the right to write them.
+pub(crate) trait HasTable<V: super::Row> {
+    fn take_changed(&mut self) -> Vec<super::PreviousRow<V>>;
 }
 
-pub(crate) use {feature_tables, table_group};
+pub(crate) use {owned_tables, table_group};

@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use model::{
     Actor, State,
     access::token::Role,
+    command::AuthorizationBasis,
     command::{Command, IfGeneration, IfUnchanged, actor_with_token},
     level::Level,
     outcome::CommandEffect,
     refusal::Code,
-    resource::if_unchanged::AuthorizationBasis,
     time::Time,
 };
 use tokio::sync::OwnedSemaphorePermit;

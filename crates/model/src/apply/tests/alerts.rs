@@ -89,7 +89,7 @@ fn a_finding_after_many_open_ones_is_sent_and_listed_first() {
     }
 
     machine.ok(RemoveNotification { name: name("ops") });
-    assert!(machine.state.sent_findings.is_empty());
+    assert!(machine.state.sent_findings().is_empty());
 }
 
 #[test]

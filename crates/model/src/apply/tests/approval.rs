@@ -17,7 +17,6 @@ use crate::{
     outcome::CommandEffect,
     refusal::Code,
     resource::notification::ResourceSelector,
-    table::group::PutRow as _,
     time::{Span, Time},
 };
 
@@ -130,7 +129,7 @@ fn one_identity_cannot_crowd_out_the_others() {
     let closed =
         Approval { stage: ApprovalStage::Closed, ..machine.state.approvals().get(&id).unwrap().clone() };
     for id in (0..caps::MAX_APPROVALS as u64).map(ApprovalId) {
-        machine.state.put_row(id, Approval { id, ..closed.clone() });
+        machine.state.features.gates.approvals.put(id, Approval { id, ..closed.clone() });
     }
     machine.refused(Code::TooManyApprovals, others("2"));
     machine.wait(caps::APPROVAL_TTL);
@@ -189,7 +188,7 @@ pub(super) fn write_golden_rows(machine: &mut Machine) {
     let RequestApproval { gate, call } = request("{}");
     let (id, stage, decided_by, reason) = (ApprovalId(3), ApprovalStage::Denied, "ann".into(), "why".into());
     let row = Approval { id, call, gate, stage, requested: Time(4), expires: Time(5), decided_by, reason };
-    machine.state.put_row(id, row);
+    machine.state.features.gates.approvals.put(id, row);
 }
 
 /// A move of the property tests.

@@ -82,7 +82,7 @@ fn a_new_address_keeps_the_position_and_ignores_the_batch_in_flight() {
     assert_eq!(machine.state.audit_streamed_through(), Some(3));
 
     machine.ok(RemoveNotification { name: name("siem") });
-    assert!(machine.state.audit_stream_positions.is_empty());
+    assert!(machine.state.audit_stream_positions().is_empty());
 }
 
 #[test]

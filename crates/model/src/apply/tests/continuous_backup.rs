@@ -61,7 +61,11 @@ fn a_rotation_waits_for_the_archive_and_a_revocation_does_not() {
 fn an_earlier_revocation_does_not_stand_for_a_lost_value() {
     let mut machine = at_level_5(overlapping());
     // A lost password would end with its user, but an issued key has a name of its own.
-    machine.state.versions.update(&(name("orders-db"), 1), |version| version.principal = "key-1".into());
+    machine
+        .state
+        .resource
+        .versions
+        .update(&(name("orders-db"), 1), |version| version.principal = "key-1".into());
     let before = backup(&mut machine);
     let revocation = revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise);
     machine.ok(revocation.clone());
@@ -299,7 +303,7 @@ fn after_the_install_only_a_key_that_the_archive_lacks_waits_for_it() {
         assert_eq!(machine.state.archive_wait(Job::Rotation(id), Step::Install), ArchiveWait::UntilArchived);
         machine.perform(id, &[Step::Install]);
         let issued_at = is_issued.then_some(machine.now);
-        machine.state.rotations.update(&id, |rotation| rotation.issued_at = issued_at);
+        machine.state.rotation.rotations.update(&id, |rotation| rotation.issued_at = issued_at);
         let waits = |step| machine.state.archive_wait(Job::Rotation(id), step) != ArchiveWait::Never;
         assert_eq!((waits(Step::Publish), waits(Step::Retire)), (must_wait, false));
     }
@@ -322,7 +326,11 @@ fn a_lost_change_of_a_declaration_is_a_finding() {
         Some(Box::new(ApiAccess { role: Role::Admin, environments: Vec::new(), owners: Vec::new() }));
     let pipeline = PutIdentity { owner: "platform".into(), ..identity("deployer") };
     machine.ok(pipeline.clone());
-    machine.state.identities.put(pipeline.name.clone(), PutIdentity { api_access, ..pipeline.clone() });
+    machine
+        .state
+        .resource
+        .identities
+        .put(pipeline.name.clone(), PutIdentity { api_access, ..pipeline.clone() });
     let before = backup(&mut machine);
     machine.ok(pipeline);
     machine.ok(identity("newer"));

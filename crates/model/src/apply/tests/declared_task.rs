@@ -22,7 +22,6 @@ use crate::{
     outcome::CommandEffect,
     refusal::Code,
     resource::identity::{DeclaredTasks, WorkloadAuthentication},
-    table::group::PutRow as _,
     time::Span,
 };
 
@@ -172,8 +171,13 @@ pub(super) fn write_golden_rows(machine: &mut Machine) {
     source.ok_by(&report, enter("declared", "read"));
     let id = issue_as(&mut source, &report, issue("declared"));
     machine.state.write_identity(report_with(&["queue"]));
-    machine.state.put_row(name("declared"), source.state.tasks().get(&name("declared")).unwrap().clone());
-    machine.state.put_row(id, source.state.origin_of(id).unwrap().clone());
+    machine
+        .state
+        .features
+        .leases
+        .tasks
+        .put(name("declared"), source.state.tasks().get(&name("declared")).unwrap().clone());
+    machine.state.features.leases.origins.put(id, source.state.origin_of(id).unwrap().clone());
 }
 
 /// A move of the property tests.

@@ -96,7 +96,7 @@ pub(super) fn check_invariants(before: &State, after: &State) {
     for (location, sealed) in after.sealed_values_after(None) {
         assert!(sealed.fingerprints().all(|it| after.find_by_fingerprint(it).next().is_some()), "{location}");
     }
-    assert!(after.tokens.values().all(|token| after.find_by_token_hash(&token.hash).next().is_some()));
+    assert!(after.tokens().values().all(|token| after.find_by_token_hash(&token.hash).next().is_some()));
     assert!(before.fingerprints().keys().all(|subject| after.fingerprints().contains(subject)));
 }
 
@@ -137,17 +137,17 @@ fn a_value_is_found_after_its_erasure_and_after_the_restore_of_an_earlier_backup
 fn a_stream_of_leases_evicts_only_the_oldest_pruned_leases() {
     let mut machine = with_key(Machine::alternating());
     machine.ok(backfill(&machine.state, 0));
-    machine.state.versions.remove(&(name("orders-db"), 1));
+    machine.state.resource.versions.remove(&(name("orders-db"), 1));
     let mut other = lease::machine();
     let id = lease::issue_lease(&mut other, lease::issue("nightly"));
     let (template, state) = (lease::lease(&other, id), &mut machine.state);
     // Lease 1 stays, and the others are pruned at once. Commands would take too long.
     for number in 1..=caps::MAX_PRUNED_FINGERPRINTS + 3 {
         let id = GrantId::lease(number);
-        state.grants.put(id, Grant { id, sealed: Some(value(number)), ..template.clone() });
+        state.grant.grants.put(id, Grant { id, sealed: Some(value(number)), ..template.clone() });
         state.discard_ledger_changes();
         if number > 1 {
-            state.grants.remove(&id);
+            state.grant.grants.remove(&id);
             state.discard_ledger_changes();
         }
     }
@@ -212,7 +212,7 @@ fn stored_forms_keep_their_numbers_and_fields() {
     assert_eq!(tags, [230, 231, 232]);
     let mut machine = with_key(Machine::alternating());
     machine.ok(backfill(&machine.state, 1));
-    machine.state.versions.remove(&(name("orders-db"), 1));
+    machine.state.resource.versions.remove(&(name("orders-db"), 1));
     machine.state.discard_ledger_changes();
     let commands = &machine.sent[machine.sent.len() - 2..];
     assert!(commands.iter().all(|sent| sent.command.level() == Level::FOURTH));

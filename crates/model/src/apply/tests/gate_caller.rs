@@ -28,7 +28,6 @@ use crate::{
         consumer::{ConsumerSettings, Subscription},
         identity::{KeySource, WorkloadAuthentication},
     },
-    table::group::PutRow as _,
     time::{Span, Time},
     timing::Timing,
 };
@@ -323,7 +322,12 @@ fn an_identity_with_too_many_tasks_loses_only_its_own_oldest() {
     let row =
         machine.state.gate_callers().get(&(name("report"), "next".into(), name("gate-1"))).unwrap().clone();
     for number in 2..caps::MAX_GATE_CALLERS {
-        machine.state.put_row((name("report"), format!("task-{number}"), name("gate-1")), row.clone());
+        machine
+            .state
+            .features
+            .gates
+            .gate_callers
+            .put((name("report"), format!("task-{number}"), name("gate-1")), row.clone());
     }
     enter_gate(&mut machine, "report", "next");
     assert_eq!(end_reason(&machine, "oldest", oldest), None);
@@ -341,12 +345,13 @@ pub(super) fn write_golden_rows(into: &mut Machine) {
     let key = (name("report"), "chat".to_owned(), name("gate-1"));
     let mut caller = source.state.gate_callers().get(&key).unwrap().clone();
     (caller.run, caller.ended) = (Some((Time(3), 2)), Some(GrantEnd::Revoked));
-    into.state.put_row(key, caller);
-    into.state.consumers.put(name("gate-1"), source.consumer("gate-1"));
+    into.state.features.gates.gate_callers.put(key, caller);
+    into.state.resource.consumers.put(name("gate-1"), source.consumer("gate-1"));
     into.state
+        .resource
         .templates
         .put(name("gated"), PutLeaseTemplate { name: name("gated"), ..gated_template(&["gate-1"]) });
-    into.state.put_row(GrantId::lease(2), source.state.origin_of(id).unwrap().clone());
+    into.state.features.leases.origins.put(GrantId::lease(2), source.state.origin_of(id).unwrap().clone());
 }
 
 /// A move of the property tests.

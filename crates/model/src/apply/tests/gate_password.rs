@@ -233,7 +233,7 @@ fn compromise(machine: &mut Machine) {
 }
 
 fn evidence(machine: &Machine) -> Vec<(Option<&str>, PlaceStatus)> {
-    let all = machine.state.password_evidence(machine.state.revocations.get(&FIRST).unwrap());
+    let all = machine.state.password_evidence(machine.state.revocations().get(&FIRST).unwrap());
     all.into_iter().map(|entry| (entry.listener, entry.status)).collect()
 }
 

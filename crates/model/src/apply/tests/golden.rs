@@ -217,7 +217,7 @@ fn rows_keep_their_fields_and_their_order() {
     machine.ok(add_data_key(2));
     machine.ok(announce_keys(2, &[OLD, NEW]));
     let lost = LostSecret { credential: name("orders-db"), version: 2, since: Time(3) };
-    machine.state.lost.put(lost.credential.clone(), lost);
+    machine.state.restore.lost.put(lost.credential.clone(), lost);
     machine.ok(restore(LedgerHead::default(), "why"));
     machine.ok(ConfirmRestore { reason: "seen".into() });
     machine.ok(backup_completed(7));
@@ -287,11 +287,11 @@ fn put_rows_directly(machine: &mut Machine) {
         ttl: Span(5),
         expires: Time(9),
     };
-    machine.state.consumer_jobs.put((name("orders-db"), "import".into()), job);
+    machine.state.consumer_job.consumer_jobs.put((name("orders-db"), "import".into()), job);
     let network = crate::access::worker::WorkerNetwork {
         workers: [(NodeId(2), [name("one")].into())].into(),
         changed: Time(4),
     };
-    machine.state.networks.put(name("dmz"), network);
-    machine.state.login_checks.put((login_check.credential.clone(), 1), login_check);
+    machine.state.access.networks.put(name("dmz"), network);
+    machine.state.restore.login_checks.put((login_check.credential.clone(), 1), login_check);
 }

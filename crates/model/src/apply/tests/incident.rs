@@ -32,7 +32,7 @@ use crate::{
         LeakAction::{self, Alert, ReplaceFirst, Revoke},
         VersionState::{Active, Revoked, Tainted},
     },
-    table::{Row, group::PutRow as _},
+    table::Row,
     time::{Span, Time},
 };
 
@@ -89,11 +89,11 @@ impl Machine {
 }
 
 pub(super) fn any_move(state: &State, a: u8, b: u8) -> Command {
-    let versions = state.versions.keys().map(|(name, number)| LeakSubject::Version(name.clone(), *number));
+    let versions = state.versions().keys().map(|(name, number)| LeakSubject::Version(name.clone(), *number));
     let grants =
-        state.grants.values().filter(|row| row.principal.is_some()).map(|row| LeakSubject::Grant(row.id));
+        state.grants().values().filter(|row| row.principal.is_some()).map(|row| LeakSubject::Grant(row.id));
     let tokens =
-        state.tokens.values().map(|row| LeakSubject::Token { name: row.name.clone(), created: row.issued });
+        state.tokens().values().map(|row| LeakSubject::Token { name: row.name.clone(), created: row.issued });
     let matches: Vec<_> = versions.chain(grants).chain(tokens).collect();
     let action = [None, Some(ReplaceFirst), Some(ReplaceFirst), Some(Revoke)][usize::from(b % 4)];
     match matches.get(usize::from(a) % (matches.len() + 1)) {
@@ -153,7 +153,7 @@ fn the_timeline_outlives_the_rows_that_it_came_from() {
     machine.wait(Span(1));
     machine.run(rotation);
     assert_eq!(machine.leak_progress().awaited_consumers, [name("edge")]);
-    machine.state.versions.remove(&(name("orders-db"), 1));
+    machine.state.resource.versions.remove(&(name("orders-db"), 1));
     machine.state.prune_event(machine.state.revision());
     machine.wait(Span(1));
     machine.switch_consumer();
@@ -367,7 +367,7 @@ fn only_closed_incidents_are_evicted() {
     let gone = |number| LeakSubject::Token { name: name("gone"), created: Time(number) };
     let oldest = machine.report_leak(gone(1), None);
     for id in (3..).map(LeakId).take(caps::MAX_CLOSED_LEAKS) {
-        machine.state.put_row(id, Leak { id, ..machine.newest_leak().clone() });
+        machine.state.features.leaks.incidents.put(id, Leak { id, ..machine.newest_leak().clone() });
     }
     let count = machine.state.incidents().len();
     machine.report_leak(gone(2), None);

@@ -229,7 +229,7 @@ fn leases_and_break_glass_grants_are_pruned_separately() {
     let limit = u64::try_from(caps::MAX_ENDED_GRANTS).unwrap();
     for number in (first.number() + 1)..(first.number() + limit) {
         let id = GrantId::lease(number);
-        machine.state.grants.put(id, Grant { id, ..lease(&machine, first) });
+        machine.state.grant.grants.put(id, Grant { id, ..lease(&machine, first) });
         machine.state.counters.leases = number;
     }
     end_one(&mut machine);

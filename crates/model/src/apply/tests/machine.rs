@@ -424,6 +424,6 @@ impl Machine {
 impl State {
     /// Removes an event from the history.
     pub(super) fn prune_event(&mut self, revision: u64) {
-        self.write_with_timer(Timer::Event(revision), |state| state.events.remove(&revision));
+        self.write_with_timer(Timer::Event(revision), |state| state.feed.events.remove(&revision));
     }
 }

@@ -199,9 +199,10 @@ pub(super) fn write_golden_rows(machine: &mut Machine) {
     let permissions = LeasePermissions { write: ["shop.items".to_owned()].into(), ..read };
     let grant =
         Grant { id: GrantId(9), may: Some(Box::new(permissions.clone())), ..lease(machine, GrantId(1)) };
-    machine.state.grants.put(grant.id, grant);
+    machine.state.grant.grants.put(grant.id, grant);
     machine
         .state
+        .resource
         .templates
         .put(name("shop"), PutLeaseTemplate { name: name("shop"), ..template_with(permissions) });
 }

@@ -109,7 +109,11 @@ fn too_many_versions_are_pruned_regardless_of_their_age() {
     let proven = machine.version(2);
     let last = u32::try_from(caps::MAX_KEPT_VERSIONS).unwrap() + 10;
     for number in 4..=last {
-        machine.state.versions.put((name("orders-db"), number), Version { number, ..proven.clone() });
+        machine
+            .state
+            .resource
+            .versions
+            .put((name("orders-db"), number), Version { number, ..proven.clone() });
     }
     machine.prune_after(Span(0));
     assert_eq!(machine.missing_versions(), [4, 5, 6, 7, 8, 9, 10], "rotations still name the first three");
@@ -119,14 +123,14 @@ fn too_many_versions_are_pruned_regardless_of_their_age() {
 fn unproven_held_and_unacknowledged_versions_stay() {
     let mut machine = machine();
     machine.rotate_times(ROTATIONS);
-    machine.state.versions.update(&(name("orders-db"), 2), |version| version.refused = None);
+    machine.state.resource.versions.update(&(name("orders-db"), 2), |version| version.refused = None);
     machine.ok(revoke(whole_credential(), ReasonCode::Hold));
     machine.prune_after(caps::HISTORY_RETENTION);
     assert_eq!((machine.missing_versions(), machine.revocation_numbers()), (vec![], vec![1]));
     machine.ok(LiftRevocation { id: RevocationId(1), reason: "a false alarm".into() });
 
     machine.ok(consumer("edge", true));
-    machine.state.consumers.update(&name("edge"), |consumer| {
+    machine.state.resource.consumers.update(&name("edge"), |consumer| {
         (consumer.since, consumer.enforced, consumer.received) = Default::default();
     });
     machine.deliver("edge");
@@ -272,7 +276,7 @@ fn an_ended_token_stays_while_a_live_one_depends_on_it() {
     let reusable = TokenTerms::ReusableInvitation { network: network.clone(), max_workers: 1 };
     let replica = TokenTerms::WorkerReplica { network, invitation: name("pool") };
     for token in [worker("pool", Some(machine.now), reusable), worker("pool.a", None, replica)] {
-        machine.state.tokens.put(token.name.clone(), token);
+        machine.state.access.tokens.put(token.name.clone(), token);
     }
     machine.prune_after(Span::days(1_000));
     assert_eq!(machine.token_names(), ["ann-2", "job", "pool", "pool.a"]);

@@ -10,13 +10,13 @@ use crate::{
     audit::AuditRecord,
     caps,
     command::{IssueLease, PutLeaseTemplate, StartTask},
-    evidence::TestedPlaces,
     features::leases::{
         receipt_batch::decode_batch,
         task::TaskStep,
         task_receipt::{ArchivedRecord, LoginRecord, ReceiptRetention, TaskRecord},
     },
     name::GrantId,
+    process::grant::TestedPlaces,
     process::{
         attempt::{Job, PlaceObservation, PlaceStatus, Step, StepOutcome, VersionObservation},
         grant::{Grant, GrantEnd, Lease},
@@ -60,7 +60,7 @@ fn prune_earlier_leases(machine: &mut Machine) {
     let first = use_once(machine, issue("filler"), Vec::new());
     for number in (first.number() + 1)..(first.number() + caps::MAX_ENDED_GRANTS as u64 - 1) {
         let id = GrantId::lease(number);
-        machine.state.grants.put(id, Grant { id, ..lease(machine, first) });
+        machine.state.grant.grants.put(id, Grant { id, ..lease(machine, first) });
         machine.state.counters.leases = number;
     }
     use_once(machine, issue("filler"), Vec::new());
@@ -76,7 +76,7 @@ fn the_record_of_a_login_outlasts_its_lease_unchanged() {
     assert_eq!((&before[0].places, before[0].is_over, before[0].refused_at.is_some()), (&places, true, true));
     assert!(before[0].origin.is_some());
     prune_earlier_leases(&mut machine);
-    assert!(!machine.state.grants().contains(&id) && !machine.state.tested_places.contains(&id));
+    assert!(!machine.state.grants().contains(&id) && !machine.state.tested_places().contains(&id));
     assert_eq!(logins_of(&machine, "nightly"), before);
     assert_eq!(machine.state.receipts_evicted_until(&name("report")), None);
 }

@@ -65,11 +65,11 @@ fn below_the_third_level_nothing_is_measured() {
 fn sums_outlive_grants_and_end_with_their_identity() {
     let mut machine = machine();
     let first = run(&mut machine, fully_measured(&["s.a"], &[("s.a", 2)]));
-    let ended = machine.state.grants.get(&first).unwrap().clone();
+    let ended = machine.state.grants().get(&first).unwrap().clone();
     for _ in 0..caps::MAX_ENDED_GRANTS {
         machine.state.counters.leases += 1;
         let id = GrantId::lease(machine.state.counters.leases);
-        machine.state.grants.put(id, crate::process::grant::Grant { id, ..ended.clone() });
+        machine.state.grant.grants.put(id, crate::process::grant::Grant { id, ..ended.clone() });
     }
     run(&mut machine, fully_measured(&["s.a"], &[("s.a", 3)]));
     assert!(machine.state.usage_of(first).is_none());

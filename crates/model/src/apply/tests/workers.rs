@@ -44,7 +44,7 @@ fn an_invitation_is_used_once_and_becomes_a_renewable_token() {
     machine.wait(Span::days(60));
     machine.refused(Code::TokenDead, enroll("late"));
     machine.ok(RenewToken { name: name("one") });
-    let row = machine.state.tokens.get(&name("one")).unwrap();
+    let row = machine.state.tokens().get(&name("one")).unwrap();
     assert_eq!((row.hash, &row.terms), ([9; 32], &TokenTerms::Worker { network: name("dmz") }));
     assert_eq!(row.expires, Some(machine.state.now().plus(caps::TOKEN_IDLE_TIMEOUT)));
 }
@@ -59,7 +59,7 @@ fn enroll(worker: &str) -> EnrollWorker {
 }
 
 fn live_tokens(state: &State) -> Vec<&str> {
-    let live = state.tokens.values().filter(|token| token.is_live(state.now()));
+    let live = state.tokens().values().filter(|token| token.is_live(state.now()));
     live.map(|token| token.name.as_str()).collect()
 }
 
@@ -102,7 +102,7 @@ fn a_worker_is_invited_again_from_level_4_and_no_backup_revives_its_old_token() 
 
     let before = backup(&mut machine);
     machine.ok(IssueToken { hash: [1; 32], ..invite });
-    assert_eq!(machine.state.tokens.get(&name("one")).unwrap().hash, [1; 32]);
+    assert_eq!(machine.state.tokens().get(&name("one")).unwrap().hash, [1; 32]);
     machine.ok(enroll("one"));
     assert_eq!(live_tokens(&machine.state), ["ci", "one"]);
     assert_eq!(live_tokens(&restored(before, &mut machine)), ["ci"]);
@@ -141,7 +141,7 @@ fn a_reusable_invitation_is_bounded_and_gives_the_place_of_a_disconnected_worker
     machine.refused(Code::TokenDead, enroll("pods.d"));
     machine.ok(reusable(&machine, "next", 2));
     machine.ok(enroll("next.a"));
-    assert!(!machine.state.tokens.contains(&name("pods.c")), "dead workers are removed");
+    assert!(!machine.state.tokens().contains(&name("pods.c")), "dead workers are removed");
 }
 
 #[test]
@@ -205,5 +205,5 @@ fn a_network_is_a_finding_until_every_reachable_node_has_a_worker_in_it() {
     machine.ok(target("db"));
     assert!(finding_texts(&machine).is_empty());
     machine.ok(ReportWorkers { node: NodeId(1), workers: BTreeMap::new() });
-    assert!(machine.state.networks.is_empty());
+    assert!(machine.state.networks().is_empty());
 }

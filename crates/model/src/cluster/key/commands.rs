@@ -9,6 +9,7 @@ use crate::{
     Actor, State,
     apply::{Apply, check, join_with_spaces, refuse},
     caps,
+    cluster::key::FingerprintKey,
     cluster::key::{DataKey, DataKeyState, RootKey, RootKeyId, RootKeyState},
     level::Level,
     name::NodeId,
@@ -97,14 +98,14 @@ impl Apply for AddDataKey {
             let message = format!("data key {} is still being replaced", old.id);
             return refuse(Code::KeyRotationInFlight, message);
         }
-        let next = state.data_keys.keys().next_back().map_or(Some(1), |last| last.checked_add(1));
+        let next = state.data_keys().keys().next_back().map_or(Some(1), |last| last.checked_add(1));
         if next != Some(self.id) {
             return refuse(Code::Conflict, format!("data key {} is not the next one", self.id));
         }
         state.check_active_root_key(self.root)?;
         let (now, fence) = (state.now(), state.counters.fence);
         if let Some(old) = state.active_data_key().map(|key| key.id) {
-            state.data_keys.update(&old, |key| {
+            state.cluster.data_keys.update(&old, |key| {
                 (key.state, key.since, key.fence) = (DataKeyState::Retiring, now, fence);
             });
         }
@@ -117,7 +118,7 @@ impl Apply for AddDataKey {
             since: now,
             fence: 0,
         };
-        state.data_keys.put(self.id, data_key);
+        state.cluster.data_keys.put(self.id, data_key);
         state.set_root_key_state(self.root, RootKeyState::Active);
         Ok(CommandEffect::Changed)
     }
@@ -177,7 +178,7 @@ impl Apply for DestroyDataKey {
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let id = self.id;
-        let Some(key) = state.data_keys.get(&id) else {
+        let Some(key) = state.data_keys().get(&id) else {
             return refuse(Code::Conflict, format!("data key {id} is not being replaced"));
         };
         match key.state {
@@ -195,7 +196,7 @@ impl Apply for DestroyDataKey {
             return refuse(Code::InUse, format!("an attempt under way may seal under data key {id}"));
         }
         let now = state.now();
-        state.data_keys.update(&id, |key| {
+        state.cluster.data_keys.update(&id, |key| {
             key.wrapped.clear();
             (key.state, key.since) = (DataKeyState::Destroyed, now);
         });
@@ -224,7 +225,7 @@ impl Apply for RewrapDataKeys {
             return refuse(Code::Conflict, format!("{} is the root key already", self.to));
         }
         state.check_not_retired(self.to)?;
-        let live_ids = state.data_keys.values().filter(|key| key.state != DataKeyState::Destroyed);
+        let live_ids = state.data_keys().values().filter(|key| key.state != DataKeyState::Destroyed);
         let live_ids: BTreeSet<u32> = live_ids.map(|key| key.id).collect();
         let given: BTreeSet<u32> = self.keys.iter().map(|(id, _)| *id).collect();
         if live_ids.is_empty() || given != live_ids || given.len() != self.keys.len() {
@@ -232,7 +233,7 @@ impl Apply for RewrapDataKeys {
         }
         state.check_root_key_held(self.to, &self.nodes)?;
         for (id, wrapped) in &self.keys {
-            state.data_keys.update(id, |key| {
+            state.cluster.data_keys.update(id, |key| {
                 key.wrapped.clone_from(wrapped);
                 key.root = Some(self.to);
             });
@@ -254,7 +255,7 @@ impl Apply for AnnounceKeys {
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::max_count("held", self.held.len(), caps::MAX_ROOT_KEYS)?;
-        let stored = state.root_keys.iter().map(|(id, _)| *id).collect::<BTreeSet<_>>();
+        let stored = state.root_keys().iter().map(|(id, _)| *id).collect::<BTreeSet<_>>();
         let mut effect = CommandEffect::Unchanged;
         for id in stored.union(&self.held) {
             let holds = self.held.contains(id);
@@ -270,9 +271,9 @@ impl Apply for AnnounceKeys {
             }
             // Drop a key that wraps nothing and that no node holds.
             if root_key.state == RootKeyState::Held && root_key.holders.is_empty() {
-                state.root_keys.remove(id);
+                state.cluster.root_keys.remove(id);
             } else {
-                state.root_keys.put(*id, root_key);
+                state.cluster.root_keys.put(*id, root_key);
             }
         }
         Ok(effect)
@@ -306,7 +307,7 @@ impl Apply for FinishRootKey {
 impl State {
     /// Refuses a secret that is sealed under a destroyed data key, because it could never be decrypted.
     pub(crate) fn check_data_key_usable(&self, sealed: Option<&Ciphertext>) -> Result<(), Refusal> {
-        let key = sealed.and_then(Ciphertext::data_key_id).and_then(|id| self.data_keys.get(&id));
+        let key = sealed.and_then(Ciphertext::data_key_id).and_then(|id| self.data_keys().get(&id));
         match key.filter(|key| key.state == DataKeyState::Destroyed) {
             Some(key) => refuse(Code::StaleKey, format!("data key {} is destroyed", key.id)),
             None => Ok(()),
@@ -336,28 +337,19 @@ impl State {
 
     /// Overwrites the ciphertext at a location. Returns `false` if there is no such row.
     pub(crate) fn write_sealed(&mut self, location: &SecretLocation, resealed: &Ciphertext) -> bool {
-        let sealed = Some(resealed.clone());
         match location {
-            SecretLocation::Target(name) => self.targets.update(name, |target| target.admin = sealed),
-            SecretLocation::Store(name) => self.stores.update(name, |store| store.access = sealed),
-            SecretLocation::Version(name, number) => {
-                self.versions.update(&(name.clone(), *number), |version| version.sealed = sealed)
-            }
-            SecretLocation::Grant(id) => self.grants.update(id, |grant| grant.sealed = sealed),
-            SecretLocation::Notification(name) => {
-                self.notifications.update(name, |notification| notification.access = sealed)
-            }
-            SecretLocation::Stream(consumer) => {
-                self.consumers.update(consumer, |consumer| consumer.channel.replace_sealed(resealed))
-            }
-            SecretLocation::SignIn(name) => {
-                self.sign_ins.update(name, |sign_in| sign_in.client_secret = sealed)
-            }
+            SecretLocation::Target(_)
+            | SecretLocation::Store(_)
+            | SecretLocation::Version(..)
+            | SecretLocation::Notification(_)
+            | SecretLocation::Stream(_)
+            | SecretLocation::SignIn(_) => self.reseal_resource(location, resealed),
+            SecretLocation::Grant(id) => self.reseal_grant(*id, resealed),
             SecretLocation::SigningKey(id) => {
-                self.signing_keys.update(id, |key| key.sealed = resealed.clone())
+                self.cluster.signing_keys.update(id, |key| key.sealed = resealed.clone())
             }
             SecretLocation::FingerprintKey => {
-                self.fingerprint_keys.update(&0, |key| key.sealed = resealed.clone())
+                self.cluster.fingerprint_keys.update(&0, |key| key.sealed = resealed.clone())
             }
         }
         .is_some()
@@ -373,7 +365,7 @@ impl State {
     }
 
     fn check_not_retired(&self, id: RootKeyId) -> Result<(), Refusal> {
-        match self.root_keys.get(&id) {
+        match self.root_keys().get(&id) {
             Some(key) if key.state == RootKeyState::Retired => {
                 refuse(Code::StaleKey, format!("root key {id} was retired"))
             }
@@ -395,14 +387,18 @@ impl State {
     fn root_key_or_default(&self, id: RootKeyId) -> RootKey {
         let unknown =
             || RootKey { id, state: RootKeyState::Held, since: self.now(), holders: BTreeSet::new() };
-        self.root_keys.get(&id).cloned().unwrap_or_else(unknown)
+        self.root_keys().get(&id).cloned().unwrap_or_else(unknown)
     }
 
     fn set_root_key_state(&mut self, id: RootKeyId, state: RootKeyState) {
         let root_key = self.root_key_or_default(id);
         if root_key.state != state {
-            self.root_keys.put(id, RootKey { state, since: self.now(), ..root_key });
+            self.cluster.root_keys.put(id, RootKey { state, since: self.now(), ..root_key });
         }
+    }
+
+    pub(crate) fn store_fingerprint_key(&mut self, sealed: Ciphertext) {
+        self.cluster.fingerprint_keys.put(0, FingerprintKey { sealed });
     }
 }
 

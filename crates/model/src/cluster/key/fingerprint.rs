@@ -24,6 +24,6 @@ impl State {
     /// The key, sealed for [`crate::sealed::SecretLocation::FingerprintKey`].
     #[must_use]
     pub fn fingerprint_key(&self) -> Option<&Ciphertext> {
-        self.fingerprint_keys.get(&0).map(|key| &key.sealed)
+        self.fingerprint_keys().get(&0).map(|key| &key.sealed)
     }
 }

@@ -81,7 +81,7 @@ impl Apply for AdmitNode {
             membership.admission.as_ref().is_some_and(|admission| admission.storage == self.storage)
         };
         let existing = state
-            .memberships
+            .memberships()
             .values()
             .find(has_same_storage)
             .map(|membership| (membership.id, membership.removal.is_some()));
@@ -102,9 +102,9 @@ impl Apply for AdmitNode {
             learner: self.learner,
             token: token.clone(),
         };
-        state.memberships.put(id, Membership { id, admission: Some(admission), removal: None });
+        state.cluster.memberships.put(id, Membership { id, admission: Some(admission), removal: None });
         if let Some(token) = token {
-            state.join_tokens.update(&token, |token| token.used_by = Some(id));
+            state.cluster.join_tokens.update(&token, |token| token.used_by = Some(id));
         }
         Ok(CommandEffect::Admitted(id))
     }
@@ -126,14 +126,14 @@ impl Apply for RemoveNode {
         if id == NodeId(0) || id > state.highest_node_id(self.highest) {
             return refuse(Code::UnknownNode, format!("there is no `{id}`"));
         }
-        let membership = state.memberships.get(&id).cloned();
+        let membership = state.memberships().get(&id).cloned();
         let mut membership = membership.unwrap_or(Membership { id, admission: None, removal: None });
         if membership.removal.is_some() {
             return Ok(CommandEffect::Unchanged);
         }
         membership.removal = Some(NodeRemoval { at: state.now(), reason: self.reason.clone() });
-        state.memberships.put(id, membership);
-        state.nodes.remove(&id);
+        state.cluster.memberships.put(id, membership);
+        state.cluster.nodes.remove(&id);
         Ok(CommandEffect::Changed)
     }
 }
@@ -151,7 +151,7 @@ impl Apply for CreateJoinToken {
         let actor = actor.principal.as_str();
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         check::span_in_range("expires", self.ttl, caps::JOIN_TOKEN_MIN, caps::JOIN_TOKEN_MAX)?;
-        if state.join_tokens.contains(&self.name) {
+        if state.join_tokens().contains(&self.name) {
             let message = format!("a join token named `{}` exists or existed", self.name);
             return refuse(Code::AlreadyExists, message);
         }
@@ -165,7 +165,7 @@ impl Apply for CreateJoinToken {
             used_by: None,
             revoked: None,
         };
-        state.join_tokens.put(self.name.clone(), token);
+        state.cluster.join_tokens.put(self.name.clone(), token);
         Ok(CommandEffect::Changed)
     }
 }
@@ -182,7 +182,7 @@ impl Apply for RevokeJoinToken {
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let now = state.now();
-        let Some(token) = state.join_tokens.get(&self.name) else {
+        let Some(token) = state.join_tokens().get(&self.name) else {
             return refuse(Code::JoinToken, format!("there is no join token `{}`", self.name));
         };
         if let Some(node) = token.used_by {
@@ -192,7 +192,7 @@ impl Apply for RevokeJoinToken {
         if token.revoked.is_some() {
             return Ok(CommandEffect::Unchanged);
         }
-        state.join_tokens.update(&self.name, |token| token.revoked = Some(now));
+        state.cluster.join_tokens.update(&self.name, |token| token.revoked = Some(now));
         Ok(CommandEffect::Changed)
     }
 }
@@ -200,15 +200,15 @@ impl Apply for RevokeJoinToken {
 impl State {
     /// At the limit, drops the oldest used, revoked or expired token.
     fn make_room_for_join_token(&mut self) -> Result<(), Refusal> {
-        if self.join_tokens.len() < caps::MAX_JOIN_TOKENS {
+        if self.join_tokens().len() < caps::MAX_JOIN_TOKENS {
             return Ok(());
         }
         let now = self.now();
-        let invalid = self.join_tokens.values().filter(|token| !token.is_live(now));
+        let invalid = self.join_tokens().values().filter(|token| !token.is_live(now));
         let Some(oldest) = invalid.min_by_key(|token| token.issued).map(|token| token.name.clone()) else {
             return refuse(Code::TooLong, format!("{} join tokens are open already", caps::MAX_JOIN_TOKENS));
         };
-        self.join_tokens.remove(&oldest);
+        self.cluster.join_tokens.remove(&oldest);
         Ok(())
     }
 
@@ -219,12 +219,12 @@ impl State {
         }
         if let Some(Invitation { token, hash }) = &command.invitation {
             let is_used_by_node = |token: &JoinToken| token.hash == *hash && token.used_by == Some(id);
-            if !self.join_tokens.get(token).is_some_and(is_used_by_node) {
+            if !self.join_tokens().get(token).is_some_and(is_used_by_node) {
                 self.check_invitation(&Invitation { token: token.clone(), hash: *hash })?;
             }
         }
         if self.admission_of(id).is_some_and(|admission| admission.peer_address != command.peer_address) {
-            self.memberships.update(&id, |membership| {
+            self.cluster.memberships.update(&id, |membership| {
                 if let Some(admission) = membership.admission.as_mut() {
                     admission.peer_address.clone_from(&command.peer_address);
                 }
@@ -237,7 +237,7 @@ impl State {
         let reject =
             |reason: String| refuse(Code::JoinToken, format!("join token `{}` {reason}", invitation.token));
         let Some(token) =
-            self.join_tokens.get(&invitation.token).filter(|token| token.hash == invitation.hash)
+            self.join_tokens().get(&invitation.token).filter(|token| token.hash == invitation.hash)
         else {
             return refuse(Code::JoinToken, unknown_join_token(&invitation.token));
         };
@@ -251,8 +251,8 @@ impl State {
 
     /// The highest node id ever used, including removed nodes and `member`, the highest id in Raft's membership.
     pub(super) fn highest_node_id(&self, member: NodeId) -> NodeId {
-        let announced = self.nodes.iter().next_back().map(|(id, _)| *id);
-        let admitted_or_removed = self.memberships.iter().next_back().map(|(id, _)| *id);
+        let announced = self.nodes().iter().next_back().map(|(id, _)| *id);
+        let admitted_or_removed = self.memberships().iter().next_back().map(|(id, _)| *id);
         member.max(announced.unwrap_or_default()).max(admitted_or_removed.unwrap_or_default())
     }
 
@@ -261,7 +261,7 @@ impl State {
         if !self.admission_of(node).is_some_and(|admission| admission.learner) {
             return CommandEffect::Unchanged;
         }
-        self.memberships.update(&node, |membership| {
+        self.cluster.memberships.update(&node, |membership| {
             if let Some(admission) = membership.admission.as_mut() {
                 admission.learner = false;
             }

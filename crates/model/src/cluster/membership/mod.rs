@@ -77,27 +77,29 @@ impl State {
     /// Removal is permanent, and the ids are never reused.
     #[cfg(test)]
     pub(crate) fn removed_nodes(&self) -> impl Iterator<Item = (NodeId, &NodeRemoval)> {
-        self.memberships.values().filter_map(|membership| Some((membership.id, membership.removal.as_ref()?)))
+        self.memberships()
+            .values()
+            .filter_map(|membership| Some((membership.id, membership.removal.as_ref()?)))
     }
 
     #[must_use]
     pub fn removal_of(&self, node: NodeId) -> Option<&NodeRemoval> {
-        self.memberships.get(&node)?.removal.as_ref()
+        self.memberships().get(&node)?.removal.as_ref()
     }
 
     /// The id for the first node after a restore: `wanted`, unless that is 0 or the cluster would refuse it.
     #[must_use]
     pub fn usable_node_id(&self, wanted: NodeId) -> NodeId {
         let is_usable =
-            wanted.0 > 0 && self.removal_of(wanted).is_none() && !self.revoked_nodes.contains(&wanted);
-        let highest_revoked = self.revoked_nodes.keys().next_back().copied().unwrap_or_default();
+            wanted.0 > 0 && self.removal_of(wanted).is_none() && !self.revoked_nodes().contains(&wanted);
+        let highest_revoked = self.revoked_nodes().keys().next_back().copied().unwrap_or_default();
         if is_usable { wanted } else { NodeId(self.highest_node_id(highest_revoked).0.saturating_add(1)) }
     }
 
     /// `None` for founding and removed nodes.
     #[must_use]
     pub fn admission_of(&self, node: NodeId) -> Option<&NodeAdmission> {
-        let membership = self.memberships.get(&node)?;
+        let membership = self.memberships().get(&node)?;
         membership.admission.as_ref().filter(|_| membership.removal.is_none())
     }
 }

@@ -111,7 +111,7 @@ impl Apply for ApproveGrant {
     }
 
     fn context(&self, state: &State) -> String {
-        let starts = state.grants.get(&self.id).and_then(|grant| grant.starts);
+        let starts = state.grants().get(&self.id).and_then(|grant| grant.starts);
         starts.map(|at| format!("starts at {at}")).unwrap_or_default()
     }
 

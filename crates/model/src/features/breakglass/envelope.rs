@@ -251,7 +251,7 @@ impl State {
         let non_leases = self.open.range(Job::Grant(GrantId(0))..Job::Grant(GrantId::FIRST_LEASE));
         non_leases.filter_map(|job| {
             let Job::Grant(id) = job else { return None };
-            let grant = self.grants.get(id)?;
+            let grant = self.grants().get(id)?;
             Some((grant, grant.envelope.as_deref()?))
         })
     }

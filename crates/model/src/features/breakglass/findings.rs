@@ -125,7 +125,7 @@ impl<'a> FindingSearch<'a> {
         let mut requests: BTreeMap<(&TargetName, &str), Vec<Time>> = BTreeMap::new();
         for grant in self
             .state
-            .grants
+            .grants()
             .values()
             .filter(|grant| grant.lease.is_none() && grant.requested >= window_start)
         {
@@ -173,7 +173,7 @@ impl<'a> FindingSearch<'a> {
         let is_later = |other: &&Grant| {
             other.requested >= due && self.state.is_same_person(&other.requester, &grant.requester)
         };
-        let requests = self.state.grants.values().take_while(|other| !other.id.is_lease());
+        let requests = self.state.grants().values().take_while(|other| !other.id.is_lease());
         let later = Vec::from_iter(requests.filter(is_later).map(|other| other.id));
         if let Some(last) = later.last() {
             text = format!(

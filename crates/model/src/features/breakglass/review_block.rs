@@ -27,7 +27,7 @@ impl State {
     }
 
     pub(super) fn has_target_that_requires_review(&self) -> bool {
-        self.targets.values().any(|it| !it.break_glass_roles.is_empty() && self.requires_review(it))
+        self.targets().values().any(|it| !it.break_glass_roles.is_empty() && self.requires_review(it))
     }
 
     pub(super) fn check_reviews(&self, request: &RequestGrant, actor: &str) -> Result<(), Refusal> {
@@ -44,7 +44,7 @@ impl State {
         let is_overdue = |grant: &&Grant| {
             grant.envelope.is_none() && grant.review_due_at().is_some_and(|at| at <= self.now())
         };
-        let mut overdue = self.grants.values().filter(is_overdue);
+        let mut overdue = self.grants().values().filter(is_overdue);
         overdue.find(|grant| self.is_same_person(&grant.requester, actor)).map_or(Ok(()), |grant| {
             let message = format!("{} was yours and has ended, and nobody has reviewed it", grant.id);
             refuse(Code::ReviewMissing, message)
@@ -57,7 +57,7 @@ impl State {
                 && !grant.stage.is_terminal()
                 && self.may_be_same_person(&grant.requester, person)
         };
-        self.grants
+        self.grants()
             .values()
             .take_while(|grant| !grant.id.is_lease())
             .filter(is_unreviewed)

@@ -43,7 +43,7 @@ impl State {
     /// Cancels every grant that waits for its start.
     pub(crate) fn cancel_scheduled_grants(&mut self, reason: &str) {
         let is_scheduled = |grant: &&Grant| grant.stage == GrantStage::Scheduled;
-        let scheduled: Vec<Grant> = self.grants.values().filter(is_scheduled).cloned().collect();
+        let scheduled: Vec<Grant> = self.grants().values().filter(is_scheduled).cloned().collect();
         for grant in scheduled {
             self.cancel_scheduled_grant(grant, reason);
         }

@@ -123,7 +123,7 @@ impl State {
         let Some(id) = lease else {
             return self.gate_callers().contains(&(identity.clone(), task.to_owned(), gate.clone()));
         };
-        let lease = self.grants.get(&id).and_then(|grant| grant.lease.as_ref());
+        let lease = self.grants().get(&id).and_then(|grant| grant.lease.as_ref());
         self.gate_of(id) == Some(gate)
             && lease.is_some_and(|lease| lease.identity == *identity && lease.task == task)
     }
@@ -140,7 +140,7 @@ impl State {
             Some(GrantEnd::Ended { by }) => format!("task `{task}` was ended by {by}"),
             Some(_) if self.is_locked(identity) => format!("identity `{identity}` is locked"),
             Some(_) => format!("identity `{identity}` was revoked"),
-            None if self.restoration.get(&0).is_some_and(|restored| admitted_at < restored.at) => {
+            None if self.restoration().get(&0).is_some_and(|restored| admitted_at < restored.at) => {
                 "the cluster was restored from a backup".to_owned()
             }
             None if now.since(admitted_at.min(caller.last_admitted_at)) >= caps::LEASE_LIFETIME_MAX => {

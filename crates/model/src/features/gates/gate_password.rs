@@ -307,7 +307,7 @@ impl State {
             .revisions
             .iter()
             .filter(|_| has_effect)
-            .filter_map(|revision| self.events.get(revision));
+            .filter_map(|revision| self.events().get(revision));
         let listeners = events.flat_map(|event| match &event.about {
             EventSubject::Version { credential, version } => {
                 self.listeners_accepting(&LeakSubject::Version(credential.clone(), *version))
@@ -411,12 +411,12 @@ impl State {
         let last_report = self.gate_passwords().get(gate).and_then(|row| row.reported);
         // A restore replays revocations from the ledger, but not the reports between them.
         let restore =
-            self.restoration.get(&0).filter(|restore| last_report.is_some_and(|at| at < restore.at));
+            self.restoration().get(&0).filter(|restore| last_report.is_some_and(|at| at < restore.at));
         // A gate on standard input had reported the listener's password by then, unless a restore lost that report.
         let has_ended_earlier = |id: RevocationId| {
             let mut gate_passwords =
                 self.gate_passwords().get(gate).into_iter().flat_map(|row| &row.passwords);
-            self.restoration.is_empty()
+            self.restoration().is_empty()
                 && gate_passwords.any(|password| {
                     password.listener == reported.listener && password.status.ended_by() == Some(id)
                 })
@@ -426,10 +426,10 @@ impl State {
                 && (last_report.is_none() && !has_ended_earlier(revocation.id)
                     || restore
                         .is_some_and(|restore| (restore.backup_at..=restore.at).contains(&revocation.at)))
-                && self.consumers.get(gate).is_some_and(|consumer| existed_at(consumer, revocation))
+                && self.consumers().get(gate).is_some_and(|consumer| existed_at(consumer, revocation))
                 && self.subject_covers_credential(&revocation.subject, &reported.credential)
         };
-        let missed = self.revocations.values().rev().find(is_missed);
+        let missed = self.revocations().values().rev().find(is_missed);
         missed.map_or(PasswordStatus::Accepted, |revocation| PasswordStatus::Unverified(revocation.id))
     }
 
@@ -439,7 +439,7 @@ impl State {
         let has_reported = |gate: &Consumer| {
             self.gate_passwords().get(&gate.name).is_some_and(|row| row.reported.is_some() || !gate.required)
         };
-        self.consumers.values().filter(move |consumer| {
+        self.consumers().values().filter(move |consumer| {
             consumer.settings.gate
                 && !has_reported(consumer)
                 && existed_at(consumer, revocation)
@@ -464,14 +464,14 @@ impl State {
             RevocationSubject::Credential(name) | RevocationSubject::Version(name, _) => name == credential,
             RevocationSubject::Credentials(names) => names.contains(credential),
             RevocationSubject::Identity(name) => {
-                self.credentials.get(credential).is_some_and(|row| row.identity == *name)
+                self.credentials().get(credential).is_some_and(|row| row.identity == *name)
             }
             RevocationSubject::Grant(_) => false,
         }
     }
 
     fn raise_open_gate_finding(&mut self, gate: &ConsumerName, part: &str, text: String) {
-        let owners = self.consumers.get(gate).map(|consumer| consumer.owner.clone()).into_iter().collect();
+        let owners = self.consumers().get(gate).map(|consumer| consumer.owner.clone()).into_iter().collect();
         self.record_finding(Kind::EndOutstanding, format!("consumer/{gate}/{part}"), text, owners);
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     finding::{Kind, derive::FindingSource},
-    table::group::feature_tables,
+    table::group::owned_tables,
 };
 
 pub mod approval;
@@ -11,8 +11,8 @@ pub mod gate_caller;
 pub mod gate_password;
 pub mod limits;
 
-feature_tables! {
-    gates:
+owned_tables! {
+    (features.gates):
     pub(crate) gate_callers: gate_caller::GateCaller;
     pub(crate) gate_passwords: gate_password::GatePasswords;
     pub(crate) limit_counters: limits::LimitCounters;

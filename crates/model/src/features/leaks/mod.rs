@@ -2,7 +2,7 @@
 
 use crate::{
     finding::{Kind, derive::FindingSource},
-    table::group::feature_tables,
+    table::group::owned_tables,
 };
 
 mod findings;
@@ -12,8 +12,8 @@ mod index;
 
 pub(crate) use index::LeakIndex;
 
-feature_tables! {
-    leaks:
+owned_tables! {
+    (features.leaks):
     pub(crate) fingerprints: fingerprint::SubjectFingerprints;
     pub(crate) removed_subjects: fingerprint::RemovedSubject;
     pub incidents: incident::Leak;

@@ -10,10 +10,11 @@ use crate::{
     access::scope::ChangeScope,
     apply::{Apply, SYSTEM_ACTOR_NAME, check, refuse},
     caps,
-    command::{StampedCommand, split_actor},
+    command::split_actor,
     features::leases::{origin::Requester, task::TaskLogin},
     feed::event::{CreateRevocation, ReasonCode, RevocationSubject},
     finding::Kind,
+    hooks,
     level::Level,
     name::{ConsumerName, GrantId, IdentityName, TargetName, TaskName},
     outcome::{CommandEffect, CommandOutcome},
@@ -276,7 +277,7 @@ impl Apply for EndLeases {
         }
         let requester = Requester::from_actor(state, actor);
         // One run must not end the work of another.
-        let leases = ending.iter().filter_map(|id| state.grants.get(id)?.lease.as_ref());
+        let leases = ending.iter().filter_map(|id| state.grants().get(id)?.lease.as_ref());
         let names = leases.map(|lease| &lease.task).chain(callers.iter().map(|(_, task, _)| task));
         for name in names.map(String::as_str).chain(task.as_ref().map(TaskName::as_str)) {
             if state
@@ -327,7 +328,7 @@ impl EndLeases {
 impl State {
     /// Whether any current or past lease matches `predicate`.
     pub fn has_lease_matching(&self, predicate: impl Fn(&Lease) -> bool) -> bool {
-        let leases = self.grants.range(GrantId::FIRST_LEASE..);
+        let leases = self.grants().range(GrantId::FIRST_LEASE..);
         leases.into_iter().any(|(_, grant)| grant.lease.as_ref().is_some_and(&predicate))
     }
 
@@ -339,26 +340,25 @@ impl State {
             reason: reason.to_owned(),
             ack_within: RotationPolicy::default().ack_within,
         };
-        let stamped =
-            StampedCommand { at: self.now(), actor: SYSTEM_ACTOR_NAME.into(), command: command.into() };
+
         // Either the identity has at least one lease to end, or it is already on hold.
-        drop(self.apply_follow_up(&stamped));
+        drop(hooks::apply_follow_up(self, SYSTEM_ACTOR_NAME, command));
     }
 
     /// Open leases requested before `cutoff` whose login was never returned, because the serving node stopped.
     pub fn unrevealed_leases(&self, cutoff: Time) -> impl Iterator<Item = GrantId> {
         self.open_leases().map(|(id, _)| id).filter(move |id| {
-            self.grants.get(id).is_some_and(|grant| grant.revealed.is_none() && grant.requested < cutoff)
+            self.grants().get(id).is_some_and(|grant| grant.revealed.is_none() && grant.requested < cutoff)
         })
     }
 
     fn known_lease(&self, id: GrantId) -> Result<(Grant, Lease), Refusal> {
-        let grant = self.grants.get(&id).and_then(|grant| Some((grant.clone(), grant.lease.clone()?)));
+        let grant = self.grants().get(&id).and_then(|grant| Some((grant.clone(), grant.lease.clone()?)));
         grant.ok_or_else(|| Refusal::new(Code::UnknownLease, format!("there is no lease {id}")))
     }
 
     fn scopes_of_lease(&self, id: GrantId) -> Vec<ChangeScope<'_>> {
-        let lease = self.grants.get(&id).and_then(|grant| grant.lease.as_ref());
+        let lease = self.grants().get(&id).and_then(|grant| grant.lease.as_ref());
         lease.map(|lease| ChangeScope::Identity(&lease.identity)).into_iter().collect()
     }
 }

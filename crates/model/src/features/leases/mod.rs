@@ -1,6 +1,6 @@
 //! Leases and tasks: temporary logins for workloads, and the records from which their receipts are built.
 
-use crate::table::group::feature_tables;
+use crate::table::group::owned_tables;
 
 pub mod lease;
 pub mod origin;
@@ -9,8 +9,8 @@ pub mod task;
 pub mod task_receipt;
 mod template;
 
-feature_tables! {
-    leases:
+owned_tables! {
+    (features.leases):
     pub tasks: task::Task;
     /// Records of pruned tasks and leases, for task receipts.
     pub(crate) archived_records: task_receipt::ArchivedRecord;

@@ -79,7 +79,7 @@ pub(crate) struct Requester<'a> {
 
 impl<'a> Requester<'a> {
     pub(crate) fn from_actor(state: &State, actor: &'a Actor) -> Self {
-        let token = actor.token.as_ref().and_then(|name| state.tokens.get(&name.parse().ok()?)).cloned();
+        let token = actor.token.as_ref().and_then(|name| state.tokens().get(&name.parse().ok()?)).cloned();
         let decision = actor.decision.as_deref();
         Self { principal: &actor.principal, has_token: actor.token.is_some(), token, decision }
     }

@@ -111,7 +111,7 @@ impl State {
             ArchivedRecord::Login(login) => predicate(&login.lease).then_some(Cow::Borrowed(&**login)),
             ArchivedRecord::Task(_) => None,
         });
-        let current = self.grants.values().filter(|grant| grant.lease.as_ref().is_some_and(&predicate));
+        let current = self.grants().values().filter(|grant| grant.lease.as_ref().is_some_and(&predicate));
         let mut logins: Vec<_> =
             archived.chain(current.filter_map(|grant| self.login_record(grant).map(Cow::Owned))).collect();
         logins.sort_by_key(|login| login.id);
@@ -147,10 +147,8 @@ impl State {
 
     /// Archives a lease's login. Must be called before the grant or any of its related rows is removed.
     pub(crate) fn archive_login(&mut self, id: GrantId) {
-        let Some(login) = self.grants.get(&id).and_then(|grant| self.login_record(grant)) else { return };
-        if self.tested_places.contains(&id) {
-            self.tested_places.remove(&id);
-        }
+        let Some(login) = self.grants().get(&id).and_then(|grant| self.login_record(grant)) else { return };
+        self.forget_tested_places(id);
         self.archive_record(ArchivedRecord::Login(Box::new(login)));
     }
 
@@ -177,7 +175,7 @@ impl State {
             ended: grant.ended.clone(),
             refused_at: grant.refused_at,
             places: self
-                .tested_places
+                .tested_places()
                 .get(&grant.id)
                 .map_or(grant.tested_places(), |row| &row.places)
                 .to_vec(),
@@ -222,7 +220,7 @@ impl State {
             let Some(ReceiptBatch { bytes, until }) = self.evict_oldest(&identity) else { return };
             retention.bytes = retention.bytes.saturating_sub(bytes);
             retention.forgotten_until = retention.forgotten_until.max(Some(until));
-            if retention.bytes == 0 && !self.identities.contains(&identity) {
+            if retention.bytes == 0 && !self.identities().contains(&identity) {
                 self.features.leases.receipt_retentions.remove(&identity);
             } else {
                 self.features.leases.receipt_retentions.put(identity, retention);

@@ -17,10 +17,10 @@ impl LeaseTemplate {
         };
         // From level 3 on, removing an exception also revokes the leases that needed it.
         let had_exception = state.level() >= Level::THIRD
-            && state.templates.get(&self.name).is_some_and(|old| old.has_valid_exception(state.now()));
+            && state.templates().get(&self.name).is_some_and(|old| old.has_valid_exception(state.now()));
         let is_wider = |(id, lease): &(GrantId, &Lease)| {
             let matching =
-                state.grants.get(id).filter(|grant| grant.target == self.target && grant.role == self.role);
+                state.grants().get(id).filter(|grant| grant.target == self.target && grant.role == self.role);
             let loses_exception = had_exception
                 && lease.template == self.name
                 && state.requires_narrow_role(self, &lease.identity);
@@ -35,7 +35,7 @@ impl LeaseTemplate {
             !self.allows_gate(state.gate_of(*id))
                 && self.identities.contains(&lease.identity)
                 && state
-                    .grants
+                    .grants()
                     .get(id)
                     .is_some_and(|grant| grant.target == self.target && grant.role == self.role)
         };

@@ -189,10 +189,7 @@ impl State {
             return;
         };
         if self.level() >= Level::SIXTH && !account.clients.is_empty() {
-            let used = (self.now(), Vec::from_iter(account.clients.iter().map(String::as_str)).join(", "));
-            self.grants.update(&id, |grant| {
-                grant.history_mut().first_use.get_or_insert(used);
-            });
+            self.record_first_use(id, Vec::from_iter(account.clients.iter().map(String::as_str)).join(", "));
         }
     }
 
@@ -201,7 +198,7 @@ impl State {
     fn expected_client_count(&self, owner: LoginOwner<'_>) -> u32 {
         let LoginOwner::Credential(credential) = owner else { return 1 };
         let readers = self
-            .consumers
+            .consumers()
             .values()
             .filter(|consumer| consumer.subscription.covers_credential(&credential.name, &credential.target));
         let declared = readers.map(|consumer| self.instance_count(consumer)).fold(0, u32::saturating_add);
@@ -216,7 +213,7 @@ impl State {
 
     pub(super) fn login_owner(&self, target: &TargetName, user: &str) -> Option<LoginOwner<'_>> {
         let credential =
-            self.index.credential_with_user(target, user).and_then(|name| self.credentials.get(name));
+            self.index.credential_with_user(target, user).and_then(|name| self.credentials().get(name));
         credential.map(LoginOwner::Credential).or_else(|| {
             self.open_grants_at(target)
                 .find(|grant| grant.principal.as_deref() == Some(user))
@@ -227,14 +224,14 @@ impl State {
     pub(super) fn open_grants_at(&self, target: &TargetName) -> impl Iterator<Item = &Grant> + use<'_> {
         let target = target.clone();
         self.open.range(Job::Grant(GrantId(0))..).filter_map(move |job| match job {
-            Job::Grant(id) => self.grants.get(id).filter(|grant| grant.target == target),
+            Job::Grant(id) => self.grants().get(id).filter(|grant| grant.target == target),
             Job::Rotation(_) => None,
         })
     }
 
     /// Whether a credential manages the user through another target for the same server.
     fn is_managed_via_other_target(&self, target: &TargetName, user: &str) -> bool {
-        self.targets.get(target).is_some_and(|target| {
+        self.targets().get(target).is_some_and(|target| {
             self.index
                 .targets_on_same_server(target)
                 .any(|other| self.index.credential_with_user(other, user).is_some())

@@ -54,7 +54,7 @@ impl State {
     ) -> Vec<ControlReport> {
         let credentials = self.index.credentials_at(target).collect::<BTreeSet<_>>();
         let report = |name: &CredentialName| {
-            let credential = self.credentials.get(name)?;
+            let credential = self.credentials().get(name)?;
             let controls = credential.watched_controls()?;
             if self.is_being_tested(LoginOwner::Credential(credential)) {
                 return None;
@@ -104,7 +104,7 @@ impl State {
     pub(super) fn record_controls(&mut self, target: &TargetName, report: &ControlReport) {
         let (name, now) = (&report.credential, self.now());
         let Some(credential) =
-            self.credentials.get(name).filter(|credential| credential.target == *target).cloned()
+            self.credentials().get(name).filter(|credential| credential.target == *target).cloned()
         else {
             return;
         };
@@ -140,14 +140,14 @@ impl State {
         if let Some(id) = self.recorded_finding(kind, &object).map(|finding| finding.id) {
             let mut owners = self.owners_of([&credential.identity]);
             owners.extend(credential.unrotated.as_ref().map(|exception| exception.owner.clone()));
-            self.findings.update(&id, |finding| finding.owners = owners);
+            self.set_finding_owners(id, owners);
         }
         self.audit_system_change(before, "target.watch", object, text);
     }
 
     /// Discards the observations, because those of earlier controls prove nothing about the current ones.
     pub(crate) fn restart_control_watch(&mut self, name: &CredentialName) {
-        if self.credentials.get(name).and_then(Credential::watched_controls).is_some() {
+        if self.credentials().get(name).and_then(Credential::watched_controls).is_some() {
             let since = self.now();
             self.features
                 .misuse

@@ -58,7 +58,7 @@ impl State {
     }
 
     pub(crate) fn is_off_hours(&self, identity: &IdentityName, at: Time) -> bool {
-        let hours = self.identities.get(identity).and_then(|identity| identity.hours.as_ref());
+        let hours = self.identities().get(identity).and_then(|identity| identity.hours.as_ref());
         hours.is_some_and(|hours| !hours.matches_minute(self.cron_rules(), at))
     }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     finding::{Kind, derive::FindingSource},
-    table::group::feature_tables,
+    table::group::owned_tables,
 };
 
 mod account;
@@ -16,8 +16,8 @@ pub use control::{ControlReport, ControlWatch};
 pub use lease_rate::LeaseRate;
 pub use survey::{TargetAccounts, TargetSession, TargetSurvey};
 
-feature_tables! {
-    misuse:
+owned_tables! {
+    (features.misuse):
     /// The accounts observed at targets, keyed by target and account name.
     pub accounts: WatchedAccount;
     /// The lease rate of each identity.

@@ -50,17 +50,17 @@ impl State {
     /// grants. A lease with `may` has no role, so its own login is watched.
     #[must_use]
     pub fn watched_principals_at(&self, target: &TargetName) -> BTreeSet<String> {
-        let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials.get(name));
+        let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials().get(name));
         let users = credentials.flat_map(|credential| credential.strategy.usernames()).map(str::to_owned);
         let templates =
-            self.templates.values().filter(|template| template.target == *target && template.may.is_none());
+            self.templates().values().filter(|template| template.target == *target && template.may.is_none());
         let active_leases = self
             .open_grants_at(target)
             .filter(|grant| grant.may.is_some() && grant.stage == GrantStage::Active);
         let leased = templates
             .map(|template| &template.role)
             .chain(active_leases.filter_map(|grant| grant.principal.as_ref()));
-        let break_glass = self.targets.get(target).into_iter().flat_map(|target| &target.break_glass_roles);
+        let break_glass = self.targets().get(target).into_iter().flat_map(|target| &target.break_glass_roles);
         users.chain(leased.chain(break_glass).cloned()).collect()
     }
 
@@ -132,7 +132,7 @@ impl State {
         match owner {
             LoginOwner::Credential(credential) => credential
                 .rotation
-                .and_then(|id| self.rotations.get(&id))
+                .and_then(|id| self.rotations().get(&id))
                 .is_some_and(|rotation| rotation.stage.step().is_some()),
             // Envelopes are monitored separately, by a check that accounts for drills.
             LoginOwner::Grant(grant) => grant.stage != GrantStage::Active || grant.is_sealed(),

@@ -208,12 +208,12 @@ impl State {
 
     fn rotate_exposed(&mut self) {
         let exposed =
-            self.credentials.values().filter(|credential| self.exposing_departure(credential).is_some());
+            self.credentials().values().filter(|credential| self.exposing_departure(credential).is_some());
         // Leave a rotation for an earlier departure alone, so that it keeps its overlap.
         let is_idle = |credential: &&Credential| {
             credential
                 .rotation
-                .and_then(|id| self.rotations.get(&id))
+                .and_then(|id| self.rotations().get(&id))
                 .is_none_or(|rotation| rotation.cause != RotationCause::Departure)
         };
         for name in exposed.filter(is_idle).map(|credential| credential.name.clone()).collect::<Vec<_>>() {
@@ -256,13 +256,13 @@ impl State {
         let (to_revoke, to_keep) = self.partition_leaver_tokens(leaver, departure);
         let is_permanent_admin = |token: &Token| token.is_non_expiring_admin(now);
         let admin_remains =
-            self.tokens.values().any(|token| is_permanent_admin(token) && !to_revoke.contains(&token.name));
-        if !admin_remains && self.tokens.values().any(is_permanent_admin) {
+            self.tokens().values().any(|token| is_permanent_admin(token) && !to_revoke.contains(&token.name));
+        if !admin_remains && self.tokens().values().any(is_permanent_admin) {
             let message = format!("`{person}` has the last admin token that does not expire");
             return refuse(Code::LastAdmin, message);
         }
         for name in &to_revoke {
-            self.tokens.update(name, |token| token.revoked = Some(now));
+            self.mark_token_revoked(name);
         }
         // The person who sealed an envelope has never seen its login.
         let is_requested_by_leaver = |grant: &&Grant| {
@@ -270,7 +270,7 @@ impl State {
                 && !grant.is_sealed()
                 && leaver.acted_as(self, &grant.requester, grant.requested)
         };
-        let grants: Vec<Grant> = self.grants.values().filter(is_requested_by_leaver).cloned().collect();
+        let grants: Vec<Grant> = self.grants().values().filter(is_requested_by_leaver).cloned().collect();
         let end = GrantEnd::Ended { by: departure.by.clone() };
         // Fails only if the grant has already ended.
         let ended_grants =
@@ -278,7 +278,7 @@ impl State {
         let is_issued_by_leaver =
             |token: &&Token| token.is_live(now) && leaver.acted_as(self, &token.issued_by, token.issued);
         let issued_tokens: Vec<&str> =
-            self.tokens.values().filter(is_issued_by_leaver).map(|token| token.name.as_str()).collect();
+            self.tokens().values().filter(is_issued_by_leaver).map(|token| token.name.as_str()).collect();
         if to_revoke.len() + ended_grants > 0 || is_new && to_keep.len() + issued_tokens.len() > 0 {
             let mut text = format!(
                 "{person} has left; tokens ended: {}, break-glass grants ended: {ended_grants}",
@@ -308,8 +308,8 @@ impl State {
         if self.departures().is_empty() || self.level() < Level::THIRD {
             return None;
         }
-        let version = |number: u32| self.versions.get(&(credential.name.clone(), number));
-        let activity = self.identity_activities.get(&credential.identity);
+        let version = |number: u32| self.versions().get(&(credential.name.clone(), number));
+        let activity = self.identity_activities().get(&credential.identity);
         let latest =
             activity.and_then(|activity| activity.read_by.get(&credential.name)).into_iter().flatten();
         let earlier = activity.into_iter().flat_map(|activity| &activity.also_read);
@@ -322,7 +322,7 @@ impl State {
             live.filter_map(|(person, _)| self.departures().get(person)).min_by_key(|departure| departure.at);
         reader.or_else(|| {
             let owner =
-                self.departures().get(&self.identities.get(&credential.identity)?.owner.to_lowercase())?;
+                self.departures().get(&self.identities().get(&credential.identity)?.owner.to_lowercase())?;
             let is_adopted = self.versions_of(&credential.name).any(|version| {
                 version.verified.is_none()
                     && matches!(version.state, VersionState::Active | VersionState::Tainted)
@@ -347,7 +347,7 @@ impl State {
     /// exception; the finding `secret-exposed` reports those cases.
     pub(crate) fn rotate_if_exposed(&mut self, name: &CredentialName) {
         let Some(credential) =
-            self.credentials.get(name).filter(|credential| self.exposing_departure(credential).is_some())
+            self.credentials().get(name).filter(|credential| self.exposing_departure(credential).is_some())
         else {
             return;
         };

@@ -8,7 +8,7 @@ use crate::{
 impl<'a> FindingSearch<'a> {
     /// Working secrets that a person who has left still knows.
     pub(crate) fn secrets_exposed(self) -> impl Iterator<Item = Finding> + 'a {
-        let credentials = (!self.state.departures().is_empty()).then(|| self.state.credentials.values());
+        let credentials = (!self.state.departures().is_empty()).then(|| self.state.credentials().values());
         credentials.into_iter().flatten().filter_map(move |credential| {
             let (departure, name) = (self.state.exposing_departure(credential)?, &credential.name);
             let (status, next_step) = match credential.rotation {
@@ -25,7 +25,7 @@ impl<'a> FindingSearch<'a> {
 
     pub(crate) fn owners_gone(self) -> impl Iterator<Item = Finding> + 'a {
         let departures = self.state.departures();
-        let all = (!departures.is_empty()).then(|| self.state.identities.values()).into_iter().flatten();
+        let all = (!departures.is_empty()).then(|| self.state.identities().values()).into_iter().flatten();
         all.filter_map(move |orphaned| {
             let departure = departures.get(&orphaned.owner.to_lowercase())?;
             let (name, until) = (&orphaned.name, departure.at.plus(caps::ORPHANED_IDENTITY_GRACE));

@@ -35,7 +35,7 @@ impl DepartedPerson {
         let belongs_to_leaver = |token: &&Token| {
             token.is_live(state.now()) && self.acted_as(state, &token.principal, token.issued)
         };
-        state.tokens.values().filter(belongs_to_leaver).collect()
+        state.tokens().values().filter(belongs_to_leaver).collect()
     }
 }
 
@@ -52,7 +52,7 @@ impl State {
     pub(super) fn live_tokens_of(&self, principal: &str) -> Vec<&Token> {
         let belongs_to_principal =
             |token: &&Token| token.is_live(self.now()) && is_same_name(&token.principal, principal);
-        self.tokens.values().filter(belongs_to_principal).collect()
+        self.tokens().values().filter(belongs_to_principal).collect()
     }
 
     /// Collects all names of the person called `name`, from their sign-ins and the renames of their directory user.
@@ -103,7 +103,7 @@ impl State {
                     || self.level() >= Level::FIFTH && token.expires.is_some() && token.reason.is_empty()
                     || token.terms != TokenTerms::Fixed
                     || self.has_known_person(token)
-                    || self.identities.values().any(|identity| is_same_name(&identity.owner, principal))
+                    || self.identities().values().any(|identity| is_same_name(&identity.owner, principal))
             }
             Role::Consumer | Role::Workload | Role::Backup | Role::Scanner => {
                 let names_machine = token.acts_under_own_name()
@@ -125,7 +125,7 @@ impl State {
     /// Whether a person reads with this consumer token. Such reads count as theirs from level 5 on.
     #[must_use]
     pub fn is_held_by_person(&self, token: &str) -> bool {
-        let token = token.parse().ok().and_then(|name| self.tokens.get(&name));
+        let token = token.parse().ok().and_then(|name| self.tokens().get(&name));
         self.level() >= Level::FIFTH
             && token.is_some_and(|token| {
                 token.is_personal || token.principal.contains('@') && self.is_personal_token(token)
@@ -142,9 +142,9 @@ impl State {
         };
         principal.contains('@')
             || self.persons().contains(&principal.to_lowercase())
-            || self.tokens.values().any(is_their_other_token)
+            || self.tokens().values().any(is_their_other_token)
             || self
-                .grants
+                .grants()
                 .values()
                 .any(|grant| grant.lease.is_none() && is_same_name(&grant.requester, principal))
     }

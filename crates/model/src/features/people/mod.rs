@@ -2,7 +2,7 @@
 
 use crate::{
     finding::{Kind, derive::FindingSource},
-    table::group::feature_tables,
+    table::group::owned_tables,
 };
 
 pub mod departure;
@@ -12,8 +12,8 @@ mod leaver;
 mod ledger;
 pub mod person;
 
-feature_tables! {
-    people:
+owned_tables! {
+    (features.people):
     /// Keyed by the owner's name in lower case.
     pub departures: departure::Departure;
     pub(crate) persons: person::Person;

@@ -13,7 +13,7 @@ impl<'a> FindingSearch<'a> {
             let mut unneeded = sum.rights.keys().filter(is_unneeded).peekable();
             unneeded.peek()?;
             self.state.usage_sum(identity, access)?;
-            let selected = self.state.identities.get(identity).filter(|identity| self.selects_identity(identity))?;
+            let selected = self.state.identities().get(identity).filter(|identity| self.selects_identity(identity))?;
             let (noun, name) = access.kind_and_name();
             let (unit, next_step) = match access {
                 AccessSource::Template(_) => ("tasks", format!("revolve template suggest {name}")),

@@ -29,7 +29,7 @@ impl State {
                 && other.ended.as_ref().is_none_or(|(_, at)| *at >= started)
                 && self.gate_of(other.id).is_some()
         };
-        let is_shared = calls.closed.len() > 1 || self.grants.values().any(is_sibling);
+        let is_shared = calls.closed.len() > 1 || self.grants().values().any(is_sibling);
         let forwarded = || {
             with_databases(&calls.requests, &calls.databases)
                 .filter(|(group, _)| group.outcome != CallOutcome::Refused && group.count > 0)

@@ -2,7 +2,7 @@
 
 use crate::{
     finding::{Kind, derive::FindingSource},
-    table::group::feature_tables,
+    table::group::owned_tables,
 };
 
 mod findings;
@@ -21,8 +21,8 @@ pub use types::usage::{
     AccessAction, AccessRight, ForwardedRequest, GateEvidence, ObservedUsage, UsageCoverage, sum_by_right,
 };
 
-feature_tables! {
-    usage:
+owned_tables! {
+    (features.usage):
     pub(crate) login_usages: LoginUsage;
     pub(crate) usage_sums: UsageSum;
     pub(crate) usage_counters: UsageCounters;

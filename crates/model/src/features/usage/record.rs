@@ -80,7 +80,7 @@ impl Apply for RecordUsage {
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let name = &self.credential;
-        let Some(credential) = state.credentials.get(name) else {
+        let Some(credential) = state.credentials().get(name) else {
             return refuse(Code::UnknownCredential, format!("there is no credential `{name}`"));
         };
         let (identity, target) = (credential.identity.clone(), credential.target.clone());
@@ -127,7 +127,7 @@ impl State {
     #[must_use]
     pub fn lease_to_measure(&self, job: Job) -> Option<&Grant> {
         let Job::Grant(id) = job else { return None };
-        let grant = self.grants.get(&id).filter(|grant| grant.stage == GrantStage::Remove)?;
+        let grant = self.grants().get(&id).filter(|grant| grant.stage == GrantStage::Remove)?;
         let has_login = grant.lease.is_some() && grant.principal.is_some();
         // Usage is measured from level 3 on.
         (has_login && self.level() >= Level::THIRD && !self.login_usages().contains(&id)).then_some(grant)
@@ -136,8 +136,8 @@ impl State {
     /// The templates and credentials of an identity, with their targets.
     #[must_use]
     pub fn accesses_of(&self, identity: &IdentityName) -> Vec<(AccessSource, &TargetName)> {
-        let leased = self.templates.values().filter(|template| template.identities.contains(identity));
-        let long_lived = self.credentials.values().filter(|credential| credential.identity == *identity);
+        let leased = self.templates().values().filter(|template| template.identities.contains(identity));
+        let long_lived = self.credentials().values().filter(|credential| credential.identity == *identity);
         let leased = leased.map(|template| (AccessSource::Template(template.name.clone()), &template.target));
         leased
             .chain(
@@ -157,7 +157,7 @@ impl State {
     }
 
     pub(crate) fn record_lease_usage(&mut self, id: GrantId, measured: &UsageMeasurement) {
-        let Some(grant) = self.grants.get(&id).cloned() else { return };
+        let Some(grant) = self.grants().get(&id).cloned() else { return };
         let mut run = measured.clone();
         if let Some(permissions) = grant.may.as_ref().filter(|_| run.granted.is_empty()) {
             run.granted = permissions.rights();
@@ -198,7 +198,7 @@ impl State {
             accesses.filter(|access| self.target_and_role_of(identity, access).is_none()).collect();
         for access in obsolete {
             if let AccessSource::Credential(name) = &access
-                && !self.credentials.contains(name)
+                && !self.credentials().contains(name)
             {
                 self.features.usage.usage_counters.remove(name);
             }
@@ -215,11 +215,11 @@ impl State {
         match access {
             AccessSource::Template(name) => {
                 let template =
-                    self.templates.get(name).filter(|template| template.identities.contains(identity))?;
+                    self.templates().get(name).filter(|template| template.identities.contains(identity))?;
                 Some((&template.target, template.role.as_str()))
             }
             AccessSource::Credential(name) => self
-                .credentials
+                .credentials()
                 .get(name)
                 .filter(|credential| credential.identity == *identity)
                 .map(|credential| (&credential.target, "")),

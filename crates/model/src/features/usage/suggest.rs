@@ -45,7 +45,7 @@ impl State {
         threshold: UnusedThreshold,
         now: Time,
     ) -> Result<SuggestedTemplate, Refusal> {
-        let Some(current) = self.templates.get(name) else {
+        let Some(current) = self.templates().get(name) else {
             return refuse(Code::UnknownTemplate, format!("there is no template `{name}`"));
         };
         let sums = current

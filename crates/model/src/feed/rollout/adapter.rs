@@ -27,8 +27,8 @@ use crate::{
 impl State {
     /// Converts turns and failures to states, when the cluster reaches feature level 6.
     pub(crate) fn convert_turns_to_states(&mut self) {
-        for key in Vec::from_iter(self.instances.keys().cloned()) {
-            let Some(consumer) = self.consumers.get(&key.0) else { continue };
+        for key in Vec::from_iter(self.instances().keys().cloned()) {
+            let Some(consumer) = self.consumers().get(&key.0) else { continue };
             let state = if consumer.failures().any(|(name, _)| *name == key.1) {
                 InstanceState::Down
             } else if consumer.turns.get(&key.1).is_some_and(|turn| self.is_turn_held(turn)) {
@@ -43,16 +43,16 @@ impl State {
                 joined: Time(0),
                 ..InstanceStatus::new(self.now(), false)
             };
-            self.instances.update(&key, |row| {
+            self.feed.instances.update(&key, |row| {
                 row.status = InstanceStatus {
                     seen: Time(row.expires.0.saturating_sub(caps::INSTANCE_TTL.0)),
                     ..status
                 };
             });
         }
-        let with_turns = self.consumers.values().filter(|consumer| !consumer.turns.is_empty());
+        let with_turns = self.consumers().values().filter(|consumer| !consumer.turns.is_empty());
         for name in Vec::from_iter(with_turns.map(|consumer| consumer.name.clone())) {
-            self.consumers.update(&name, |consumer| consumer.turns.clear());
+            self.update_consumer_progress(&name, |consumer| consumer.turns.clear());
         }
     }
 
@@ -88,7 +88,7 @@ impl State {
         let TakeTurn { consumer, instance, revision } = turn.clone();
         let condition = self.condition_before(self.require_consumer(&consumer)?, &instance, revision);
         let key = (consumer.clone(), instance.clone());
-        if !self.instances.contains(&key) {
+        if !self.instances().contains(&key) {
             let reader = ReportInstance { consumer, instance, credentials: Vec::new() };
             ConnectInstance {
                 reader,
@@ -110,8 +110,9 @@ impl State {
         receipt: &Receipt,
     ) {
         let key = (name.clone(), instance.to_owned());
-        let row = self.instances.get(&key).filter(|row| self.has_restart_budget() && row.status.program == 0);
-        let Some((consumer, row)) = self.consumers.get(name).zip(row) else { return };
+        let row =
+            self.instances().get(&key).filter(|row| self.has_restart_budget() && row.status.program == 0);
+        let Some((consumer, row)) = self.consumers().get(name).zip(row) else { return };
         let state = match receipt {
             Receipt::Failed { .. } => InstanceState::Down,
             Receipt::Enforced if self.is_up_to_date(consumer, instance, row) => InstanceState::Serving,
@@ -154,7 +155,7 @@ impl State {
         };
         // It may never receive the events from before it joined, unless a rotation waits for them.
         let recent = self.outstanding_events(consumer).filter(|event| event.at >= row.status.joined);
-        let mut followed = row.credentials.iter().filter_map(|name| self.credentials.get(name));
+        let mut followed = row.credentials.iter().filter_map(|name| self.credentials().get(name));
         self.owed_credentials(consumer, instance).next().is_none()
             && !recent.map(|event| event.revision).any(is_owed)
             && followed.all(|credential| self.is_readable(credential) || self.has_key_ring(credential))
@@ -173,7 +174,7 @@ impl State {
                     && self.follows_event(consumer, instance, revision)
             })
         });
-        owed.filter_map(|rotation| self.credentials.get(&rotation.credential))
+        owed.filter_map(|rotation| self.credentials().get(&rotation.credential))
     }
 
     /// The condition of the values that an instance wants to give up. After a snapshot, `revision` may be that of an

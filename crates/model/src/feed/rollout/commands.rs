@@ -13,6 +13,8 @@ use crate::{
         budget::{InstanceConnection, InstanceState, InstanceStatus, SHORT_RUN, StateReport, ValueCondition},
         instance::{InstanceKey, ReportInstance, RunningInstance, check_instance_name},
     },
+    hooks,
+    hooks::CoreEvent,
     level::Level,
     name::{ConsumerName, CredentialName},
     outcome::{CommandEffect, CommandOutcome},
@@ -75,7 +77,7 @@ impl Apply for ConnectInstance {
         state.keep_displaced_instance(&key, self.program);
         state.add_instance(&key)?;
         let has_receipts = state.require_consumer(consumer)?.instance_enforced.contains_key(instance);
-        state.instances.update(&key, |row| {
+        state.feed.instances.update(&key, |row| {
             row.credentials.clone_from(credentials);
             row.listens &= row.status.program == self.program;
             if self.program == 0 {
@@ -96,8 +98,8 @@ impl Apply for ConnectInstance {
             }
         });
         let running = state.running_instances(consumer).count();
-        state.consumers.update(consumer, |it| it.departed = it.departed.min(it.vacancies(running)));
-        state.update_delivery_checks();
+        state.update_consumer_progress(consumer, |it| it.departed = it.departed.min(it.vacancies(running)));
+        hooks::announce(state, CoreEvent::InstancesChanged);
         Ok(CommandEffect::Changed)
     }
 }
@@ -131,7 +133,7 @@ impl ReportInstanceState {
     /// Whether it changes anything. Most reports repeat the last one, and need no log entry.
     #[must_use]
     pub fn is_news(&self, state: &State) -> bool {
-        let Some(consumer) = state.consumers.get(&self.consumer) else { return false };
+        let Some(consumer) = state.consumers().get(&self.consumer) else { return false };
         let mut rows = state.instances_of(&self.consumer).enumerate();
         let Some((index, (_, row))) = rows.find(|(_, (name, _))| *name == self.instance) else {
             return false;
@@ -180,7 +182,7 @@ impl Apply for ReportInstanceState {
             return Ok(CommandEffect::Unchanged);
         }
         let (key, condition) = ((self.consumer.clone(), self.instance.clone()), self.condition(state));
-        state.instances.update(&key, |row| self.copy_details_to(row));
+        state.feed.instances.update(&key, |row| self.copy_details_to(row));
         let mut report = self.report;
         // A supervisor has started a failed service again, and it has still not served.
         if report.state == InstanceState::Finished && state.is_failed_service(&key) {
@@ -191,14 +193,14 @@ impl Apply for ReportInstanceState {
             // New details outdate earlier reports too.
             fleet.instances[index].sequence = self.report.sequence + 1;
         });
-        if state.instances.get(&key).is_some_and(|row| row.status.state == InstanceState::Starting) {
-            state.search_for_starting_program(&self.consumer);
+        if state.instances().get(&key).is_some_and(|row| row.status.state == InstanceState::Starting) {
+            hooks::announce(state, CoreEvent::InstanceStarting(&self.consumer));
         }
-        match state.consumers.get(&self.consumer) {
-            Some(consumer) if !state.instances.get(&key).is_some_and(RunningInstance::is_running) => {
+        match state.consumers().get(&self.consumer) {
+            Some(consumer) if !state.instances().get(&key).is_some_and(RunningInstance::is_running) => {
                 state.recount_instances(consumer.clone());
             }
-            Some(_) | None => state.check_drains(),
+            Some(_) | None => hooks::announce(state, CoreEvent::ConsumerProgressed),
         }
         Ok(CommandEffect::Changed)
     }
@@ -223,7 +225,7 @@ impl Apply for ForgetInstances {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let (name, consumer) = (&self.consumer, state.require_consumer(&self.consumer)?);
         let is_connected = |instance: &str| {
-            let row = state.instances.get(&(name.clone(), instance.to_owned()));
+            let row = state.instances().get(&(name.clone(), instance.to_owned()));
             row.is_some_and(|row| row.is_running() && !row.status.is_gone(state.now()))
         };
         let failed = consumer.failures().map(|(instance, _)| instance.as_str()).filter(|it| !it.is_empty());
@@ -237,7 +239,7 @@ impl Apply for ForgetInstances {
             return refuse(Code::InvalidRequest, message);
         }
         let connected = state.running_instances(name).filter(|it| is_connected(it)).count();
-        state.consumers.update(name, |consumer| consumer.departed = consumer.vacancies(connected));
+        state.update_consumer_progress(name, |consumer| consumer.departed = consumer.vacancies(connected));
         state.release_instances(name, &gone);
         Ok(CommandEffect::Changed)
     }
@@ -246,7 +248,7 @@ impl Apply for ForgetInstances {
 impl State {
     /// Whether an instance has failed on a new version after running for longer than a short command does.
     fn is_failed_service(&self, key: &InstanceKey) -> bool {
-        self.consumers.get(&key.0).zip(self.instances.get(key)).is_some_and(|(consumer, row)| {
+        self.consumers().get(&key.0).zip(self.instances().get(key)).is_some_and(|(consumer, row)| {
             consumer
                 .failures()
                 .any(|(name, it)| *name == key.1 && it.at.since(row.status.joined) >= SHORT_RUN)
@@ -256,7 +258,7 @@ impl State {
     /// Adds a row for an instance, unless it has one. A full fleet makes room by removing an instance that is gone.
     fn add_instance(&mut self, key: &InstanceKey) -> Result<(), Refusal> {
         let consumer = self.require_consumer(&key.0)?;
-        if self.instances.contains(key) {
+        if self.instances().contains(key) {
             return Ok(());
         }
         let status = InstanceStatus::new(self.now(), self.is_rolling_out(consumer));
@@ -267,7 +269,7 @@ impl State {
             self.release_instances(&key.0, &[(newest, true)]);
         }
         self.refresh_instance(key.clone(), Vec::new());
-        self.instances.update(key, |row| row.status = status);
+        self.feed.instances.update(key, |row| row.status = status);
         Ok(())
     }
 }

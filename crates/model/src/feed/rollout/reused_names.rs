@@ -15,21 +15,24 @@ impl State {
     pub(super) fn keep_displaced_instance(&mut self, key: &InstanceKey, program: u32) {
         let name = truncate_str(&key.1, caps::INSTANCE_BYTES - SUFFIX.len());
         let moved = (key.0.clone(), format!("{name}{SUFFIX}"));
-        let running = self.instances.get(&moved).filter(|row| row.is_running());
+        let running = self.instances().get(&moved).filter(|row| row.is_running());
         if running.is_some_and(|row| row.status.program == program) {
             return self.rename_instance(&moved, key);
         }
         let is_occupied = running.is_some();
-        let old =
-            self.instances.get(key).map(|row| row.status).filter(|it| it.program != program && !is_occupied);
-        let Some((consumer, old)) = self.consumers.get(&key.0).zip(old) else { return };
+        let old = self
+            .instances()
+            .get(key)
+            .map(|row| row.status)
+            .filter(|it| it.program != program && !is_occupied);
+        let Some((consumer, old)) = self.consumers().get(&key.0).zip(old) else { return };
         let index = self.instances_of(&key.0).take_while(|(name, _)| *name != key.1).count();
         if old.program >= SIDECAR_BIT && (1..SIDECAR_BIT).contains(&program) && !old.has_exited() {
             self.rename_instance(key, &moved);
         } else if self.fleet_of(consumer, self.now()).is_displaced_by(index, program) {
             self.move_instance_row(key, &moved);
             if !old.has_exited() {
-                self.instances.update(&moved, |row| {
+                self.feed.instances.update(&moved, |row| {
                     row.status.state = InstanceState::Crashed;
                     row.versions.clear();
                 });
@@ -49,7 +52,7 @@ impl State {
     /// Moves an instance with its receipts.
     fn rename_instance(&mut self, from: &InstanceKey, to: &InstanceKey) {
         self.move_instance_row(from, to);
-        self.consumers.update(&from.0, |consumer| {
+        self.update_consumer_progress(&from.0, |consumer| {
             consumer.instance_enforced.remove(&to.1);
             if let Some(receipts) = consumer.instance_enforced.remove(&from.1) {
                 consumer.instance_enforced.insert(to.1.clone(), receipts);
@@ -58,8 +61,8 @@ impl State {
     }
 
     fn move_instance_row(&mut self, from: &InstanceKey, to: &InstanceKey) {
-        let Some(row) = self.instances.get(from).cloned() else { return };
+        let Some(row) = self.instances().get(from).cloned() else { return };
         self.drop_instance(from);
-        self.write_with_timer(Timer::Instance(to.clone()), |state| state.instances.put(to.clone(), row));
+        self.write_with_timer(Timer::Instance(to.clone()), |state| state.feed.instances.put(to.clone(), row));
     }
 }

@@ -26,7 +26,7 @@ impl State {
         let is_switching = |consumer: &&Consumer| {
             !consumer.has_settled(revision) && !self.is_about_unsubscribed_credential(consumer, revision)
         };
-        for consumer in self.consumers.values().filter(is_switching) {
+        for consumer in self.consumers().values().filter(is_switching) {
             let switched = consumer.instance_enforced.iter().filter(|(instance, enforced)| {
                 enforced.contains(revision) && self.follows_event(consumer, instance, revision)
             });
@@ -34,7 +34,7 @@ impl State {
         }
         let turn = Turn { revision, since: self.now() };
         for (name, instances) in stopped.into_iter().filter(|(_, instances)| !instances.is_empty()) {
-            self.consumers.update(&name, |consumer| {
+            self.update_consumer_progress(&name, |consumer| {
                 for instance in instances {
                     consumer.turns.entry(instance).or_insert(turn);
                 }
@@ -44,17 +44,17 @@ impl State {
 
     /// An instance that starts during a hold gets no value, so it counts as stopped too.
     pub(in crate::feed) fn join_held_rollout(&mut self, name: &ConsumerName, instance: &str) {
-        let Some(consumer) = self.consumers.get(name) else { return };
+        let Some(consumer) = self.consumers().get(name) else { return };
         let is_held = |revision: &u64| {
             !self.is_about_unsubscribed_credential(consumer, *revision)
                 && self.follows_event(consumer, instance, *revision)
                 && self.is_interrupted(*revision)
         };
         let held =
-            self.announced.iter().filter_map(|id| self.rotations.get(id)?.published_revision).find(is_held);
+            self.announced.iter().filter_map(|id| self.rotations().get(id)?.published_revision).find(is_held);
         if let Some(revision) = held.filter(|_| consumer.turns.len() < caps::MAX_INSTANCES) {
             let turn = Turn { revision, since: self.now() };
-            self.consumers.update(name, |consumer| {
+            self.update_consumer_progress(name, |consumer| {
                 consumer.turns.entry(instance.to_owned()).or_insert(turn);
             });
         }
@@ -63,7 +63,9 @@ impl State {
     /// Whether the event's version was revoked or put on hold afterwards, and its credential is still rotating.
     pub(super) fn is_interrupted(&self, revision: u64) -> bool {
         self.version_in_event(revision).is_some_and(|(credential, number)| {
-            let Some(open) = credential.rotation.and_then(|id| self.rotations.get(&id)) else { return false };
+            let Some(open) = credential.rotation.and_then(|id| self.rotations().get(&id)) else {
+                return false;
+            };
             let is_announced_again = open.to == Some(number) && open.published_revision > Some(revision);
             !self.has_key_ring(credential) && (is_announced_again || !self.announces_usable_version(revision))
         })
@@ -87,7 +89,7 @@ impl State {
 
     /// Whether a turn ends when its instance enforces the events for which `is_enforced` returns true.
     pub(super) fn ends_turn(&self, turn: &Turn, is_enforced: impl Fn(u64) -> bool) -> bool {
-        let mut later = self.events.range(turn.revision..).map(|(revision, _)| *revision);
+        let mut later = self.events().range(turn.revision..).map(|(revision, _)| *revision);
         is_enforced(turn.revision) && !self.is_interrupted(turn.revision)
             || later.any(|revision| is_enforced(revision) && self.resumes(turn, revision))
     }
@@ -101,7 +103,7 @@ impl State {
     }
 
     fn announces_usable_version(&self, revision: u64) -> bool {
-        let kind = self.events.get(&revision).map(|event| event.kind);
+        let kind = self.events().get(&revision).map(|event| event.kind);
         matches!(kind, Some(EventKind::CredentialRotated | EventKind::CredentialRestored))
             && self.version_in_event(revision).is_some_and(|(credential, number)| {
                 self.is_live(&credential.name, number) && !self.is_held(&credential.name, number)

@@ -8,7 +8,7 @@ use crate::{
     Actor, State,
     apply::{Apply, refuse, truncate_str},
     caps,
-    features::hooks::{self, CoreEvent},
+    hooks::{self, CoreEvent},
     level::Level,
     mutations::{Mutation, is_mutated},
     name::NodeId,

@@ -1,8 +1,7 @@
 //! Steps, attempts, retries and outcomes, shared by rotations and grants.
 
-mod batch;
 pub(super) mod commands;
-mod internal;
+
 mod measurement;
 mod place;
 mod prepared;
@@ -21,8 +20,7 @@ use crate::{
 };
 
 pub use super::{BeginAttempt, FinishAttempt, Job, StepProgress};
-pub use batch::RecordAttempts;
-pub use internal::FinishSteps;
+
 pub use measurement::UsageMeasurement;
 pub use place::{PlaceObservation, PlaceStatus, VersionObservation};
 pub use prepared::RecordPrepared;

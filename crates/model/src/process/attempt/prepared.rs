@@ -60,6 +60,6 @@ impl State {
     #[must_use]
     pub fn version_to_prepare(&self, job: Job) -> Option<u32> {
         let Job::Rotation(id) = job else { return None };
-        Some(self.next_version(&self.rotations.get(&id)?.credential))
+        Some(self.next_version(&self.rotations().get(&id)?.credential))
     }
 }

@@ -62,7 +62,7 @@ impl Apply for StartJob {
         let ttl = if self.ttl == Span(0) { caps::JOB_TTL } else { self.ttl };
         check::span_in_range("ttl", ttl, Span::seconds(1), caps::JOB_MAX)?;
         let credential = state.subscribed_credential(&self.consumer, &self.credential)?;
-        let existing = state.consumer_jobs.get(&(self.credential.clone(), self.name.to_string()));
+        let existing = state.consumer_jobs().get(&(self.credential.clone(), self.name.to_string()));
         if existing.is_some_and(|existing| existing.consumer != self.consumer) {
             let message = format!("another consumer runs a job `{}` with `{}`", self.name, self.credential);
             return refuse(Code::AlreadyExists, message);
@@ -70,7 +70,7 @@ impl Apply for StartJob {
         if existing.is_none() {
             let running = state.jobs_of(&self.credential).count();
             check::max_count("jobs of one credential", running + 1, caps::MAX_JOBS_PER_CREDENTIAL)?;
-            check::max_count("jobs", state.consumer_jobs.len() + 1, caps::MAX_JOBS)?;
+            check::max_count("jobs", state.consumer_jobs().len() + 1, caps::MAX_JOBS)?;
         }
         let now = state.now();
         let is_repeated = |existing: &&ConsumerJob| {
@@ -150,7 +150,7 @@ impl State {
             credential.settings.access_for.is_none()
                 && subscription.covers_credential(name, &credential.target)
         };
-        self.credentials.get(name).filter(is_readable).ok_or_else(|| {
+        self.credentials().get(name).filter(is_readable).ok_or_else(|| {
             let message = format!("credential `{name}` is not covered by the subscription");
             Refusal::new(Code::PermissionDenied, message)
         })
@@ -162,7 +162,7 @@ impl State {
         name: &JobName,
         consumer: Option<&ConsumerName>,
     ) -> Result<&ConsumerJob, Refusal> {
-        let job = self.consumer_jobs.get(&(credential.clone(), name.to_string()));
+        let job = self.consumer_jobs().get(&(credential.clone(), name.to_string()));
         job.filter(|job| consumer.is_none_or(|consumer| *consumer == job.consumer)).ok_or_else(|| {
             let message = format!("no job `{name}` runs with `{credential}`: it has ended, or never began");
             Refusal::new(Code::UnknownJob, message)

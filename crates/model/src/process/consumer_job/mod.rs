@@ -5,6 +5,7 @@ mod commands;
 
 use serde::{Deserialize, Serialize};
 
+use crate::table::group::owned_tables;
 use crate::{
     State, caps,
     finding::Kind,
@@ -15,6 +16,12 @@ use crate::{
 };
 
 pub use commands::*;
+
+owned_tables! {
+    (consumer_job):
+    /// Keyed by credential and job name.
+    pub consumer_jobs: ConsumerJob;
+}
 
 /// The credential, and the name of the job.
 pub type ConsumerJobKey = (CredentialName, String);
@@ -64,14 +71,14 @@ impl std::fmt::Display for ConsumerJob {
 impl State {
     /// The jobs that use a credential, ordered by name.
     pub fn jobs_of<'a>(&'a self, credential: &'a CredentialName) -> impl Iterator<Item = &'a ConsumerJob> {
-        let jobs = self.consumer_jobs.range((credential.clone(), String::new())..).map(|(_, job)| job);
+        let jobs = self.consumer_jobs().range((credential.clone(), String::new())..).map(|(_, job)| job);
         jobs.take_while(move |job| job.credential == *credential)
     }
 
     /// Whether the job's version is still live. A job whose version was revoked does not delay rotations.
     #[must_use]
     pub fn is_job_version_live(&self, job: &ConsumerJob) -> bool {
-        self.versions
+        self.versions()
             .get(&(job.credential.clone(), job.version))
             .is_some_and(|version| version.state.is_live())
     }
@@ -79,7 +86,9 @@ impl State {
     /// Expires a job that has sent no heartbeat within its `ttl`.
     pub(crate) fn expire_job(&mut self, key: &ConsumerJobKey) {
         let now = self.now();
-        let Some(job) = self.consumer_jobs.get(key).filter(|job| job.expires <= now).cloned() else { return };
+        let Some(job) = self.consumer_jobs().get(key).filter(|job| job.expires <= now).cloned() else {
+            return;
+        };
         let is_too_old = job.deadline() <= now;
         // A late timer means that the cluster was unavailable, so it could not have received a heartbeat.
         if !is_too_old && now.since(job.expires) > caps::JOB_TIMER_LATE {
@@ -106,9 +115,9 @@ impl State {
         let before = self.content_digest();
         self.remove_job(job);
         if self.is_job_version_live(job) {
-            let mut owners =
-                self.owners_of(self.credentials.get(&job.credential).map(|credential| &credential.identity));
-            owners.extend(self.consumers.get(&job.consumer).map(|consumer| consumer.owner.clone()));
+            let mut owners = self
+                .owners_of(self.credentials().get(&job.credential).map(|credential| &credential.identity));
+            owners.extend(self.consumers().get(&job.consumer).map(|consumer| consumer.owner.clone()));
             // Each run may have a different name. The object omits it, so that all runs share one finding.
             let object = format!("consumer/{}/{}", job.consumer, job.credential);
             self.record_finding(kind, object, text.clone(), owners);
@@ -117,11 +126,15 @@ impl State {
     }
 
     fn write_job(&mut self, job: ConsumerJob) {
-        self.write_with_timer(Timer::ConsumerJob(job.key()), |state| state.consumer_jobs.put(job.key(), job));
+        self.write_with_timer(Timer::ConsumerJob(job.key()), |state| {
+            state.consumer_job.consumer_jobs.put(job.key(), job)
+        });
     }
 
     fn remove_job(&mut self, job: &ConsumerJob) {
-        self.write_with_timer(Timer::ConsumerJob(job.key()), |state| state.consumer_jobs.remove(&job.key()));
+        self.write_with_timer(Timer::ConsumerJob(job.key()), |state| {
+            state.consumer_job.consumer_jobs.remove(&job.key())
+        });
     }
 }
 

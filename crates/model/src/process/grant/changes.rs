@@ -4,16 +4,18 @@ use crate::{
     State,
     apply::{refuse, truncate_str},
     caps,
-    features::hooks::{self, CoreEvent},
     feed::event::{CreateRevocation, EventKind, EventSubject, ReasonCode},
+    hooks::{self, CoreEvent},
     level::Level,
     name::GrantId,
     outcome::{CommandEffect, CommandOutcome},
+    process::attempt::StepProgress,
     process::{
         attempt::Job,
         grant::{Grant, GrantEnd, GrantEvent, GrantStage, transition},
     },
     refusal::{Code, Refusal},
+    sealed::Ciphertext,
     state::Timer,
 };
 
@@ -28,7 +30,7 @@ impl State {
             return refuse(Code::OutOfRange, "a grant is ended, not held");
         }
         let mut grant = self.known_grant(id)?.clone();
-        if let Some(existing) = grant.revocation.and_then(|existing| self.revocations.get(&existing)) {
+        if let Some(existing) = grant.revocation.and_then(|existing| self.revocations().get(&existing)) {
             return Ok(CommandEffect::Revoked { id: existing.id, revisions: existing.revisions.clone() });
         }
         if transition(grant.stage, GrantEvent::Ended).is_err() || grant.ended.is_some() {
@@ -54,7 +56,7 @@ impl State {
     /// Handles the end of a stage: starts a scheduled grant, or expires a grant or an undecided request and cancels any
     /// attempt in flight.
     pub(crate) fn expire_grant_stage(&mut self, id: GrantId) {
-        let Some(grant) = self.grants.get(&id).cloned() else { return };
+        let Some(grant) = self.grants().get(&id).cloned() else { return };
         if grant.stage == GrantStage::Scheduled {
             return hooks::announce(self, CoreEvent::GrantStartReached(Box::new(grant)));
         }
@@ -102,14 +104,14 @@ impl State {
     }
 
     pub(crate) fn known_grant(&self, id: GrantId) -> Result<&Grant, Refusal> {
-        self.grants
+        self.grants()
             .get(&id)
             .ok_or_else(|| Refusal::new(Code::UnknownGrant, format!("there is no grant {id}")))
     }
 
     pub(crate) fn write_grant(&mut self, grant: Grant) {
         let (id, ended) = (grant.id, grant.stage.is_terminal());
-        self.write_with_timer(Timer::Job(Job::Grant(id)), |state| state.grants.put(id, grant));
+        self.write_with_timer(Timer::Job(Job::Grant(id)), |state| state.grant.grants.put(id, grant));
         if ended {
             self.prune_finished_grants(id.is_lease());
         }
@@ -118,10 +120,39 @@ impl State {
     /// Removes the oldest finished grants beyond [`caps::MAX_ENDED_GRANTS`]. Leases are counted separately.
     fn prune_finished_grants(&mut self, leases: bool) {
         let is_over = |grant: &&Grant| grant.id.is_lease() == leases && grant.stage.is_terminal();
-        let ended: Vec<GrantId> = self.grants.values().filter(is_over).map(|grant| grant.id).collect();
+        let ended: Vec<GrantId> = self.grants().values().filter(is_over).map(|grant| grant.id).collect();
         for oldest in ended.iter().take(ended.len().saturating_sub(caps::MAX_ENDED_GRANTS)) {
             hooks::announce(self, CoreEvent::GrantPruned(*oldest));
-            self.grants.remove(oldest);
+            self.grant.grants.remove(oldest);
         }
+    }
+
+    pub(in crate::process) fn update_grant_progress(
+        &mut self,
+        id: GrantId,
+        change: impl FnOnce(&mut StepProgress),
+    ) {
+        self.grant.grants.update(&id, |grant| change(&mut grant.progress));
+    }
+
+    pub(crate) fn reseal_grant(&mut self, id: GrantId, resealed: &Ciphertext) -> Option<()> {
+        self.grant.grants.update(&id, |grant| grant.sealed = Some(resealed.clone()))
+    }
+
+    /// Records when and from which clients a login was used, unless an earlier use is known.
+    pub(crate) fn record_first_use(&mut self, id: GrantId, clients: String) {
+        let now = self.now();
+        self.grant.grants.update(&id, |grant| {
+            grant.history_mut().first_use.get_or_insert((now, clients));
+        });
+    }
+
+    /// Writes a row during a restore, which rebuilds the timers and indexes afterwards.
+    pub(crate) fn write_restored_grant(&mut self, grant: Grant) {
+        self.grant.grants.put(grant.id, grant);
+    }
+
+    pub(crate) fn forget_tested_places(&mut self, id: GrantId) {
+        self.grant.tested_places.remove(&id);
     }
 }

@@ -16,9 +16,9 @@ use crate::{
     State,
     apply::{SYSTEM_ACTOR_NAME, truncate_str},
     caps,
-    command::{Command, StampedCommand},
     feed::event::{CreateRevocation, ReasonCode, RevocationSubject},
     finding::{Kind, RecordedFinding},
+    hooks,
     level::Level,
     name::CredentialName,
     outcome::{CommandEffect, CommandOutcome},
@@ -124,7 +124,7 @@ impl State {
     /// The baseline so far, if the grant's present step has to record one or to compare the target with it.
     #[must_use]
     pub fn baseline_for_step(&self, grant: &Grant) -> Option<AccessBaseline> {
-        let level = self.levels.get(&0).filter(|row| row.level >= Level::SIXTH)?;
+        let level = self.levels().get(&0).filter(|row| row.level >= Level::SIXTH)?;
         let history = grant.history.as_deref();
         // An envelope waits for years, so its start says nothing about what its holders have changed.
         let is_due = match grant.stage.step() {
@@ -154,7 +154,7 @@ impl State {
     }
 
     fn managing_credential(&self, grant: &Grant, login: &str) -> Option<&CredentialName> {
-        let target = self.targets.get(&grant.target)?;
+        let target = self.targets().get(&grant.target)?;
         let mut targets = std::iter::once(&target.name).chain(self.index.targets_on_same_server(target));
         targets.find_map(|name| self.index.credential_with_user(name, login))
     }
@@ -194,8 +194,11 @@ impl State {
         let baseline = self.baseline_for_step(grant).unwrap_or_default();
         let (mut changes, mut leftovers) = (Vec::new(), Vec::new());
         for (name, number) in self.overwritten_versions(grant, &baseline, &comparison.tests) {
-            let user =
-                self.versions.get(&(name.clone(), number)).map(|it| it.principal.clone()).unwrap_or_default();
+            let user = self
+                .versions()
+                .get(&(name.clone(), number))
+                .map(|it| it.principal.clone())
+                .unwrap_or_default();
             let is_revoked = baseline.facts.is_some() && self.revoke_overwritten(grant, &name, number);
             leftovers.push(if is_revoked {
                 format!(
@@ -247,20 +250,19 @@ impl State {
     /// A version stays live until its retirement is recorded, although the target may already refuse it.
     fn is_being_retired(&self, version: &Version) -> bool {
         let rotation =
-            self.credentials.get(&version.credential).and_then(|it| self.rotations.get(&it.rotation?));
+            self.credentials().get(&version.credential).and_then(|it| self.rotations().get(&it.rotation?));
         rotation
             .is_some_and(|it| it.stage.step() == Some(Step::Retire) && it.retiring.contains(&version.number))
     }
 
     fn revoke_overwritten(&mut self, grant: &Grant, name: &CredentialName, number: u32) -> bool {
-        let command = Command::from(CreateRevocation {
+        let command = CreateRevocation {
             subject: RevocationSubject::Version(name.clone(), number),
             code: ReasonCode::KeyCompromise,
             reason: format!("its password was changed during {}", grant.id),
             ack_within: self.rotation_policy_of(name).ack_within,
-        });
-        self.apply_follow_up(&StampedCommand { at: self.now(), actor: SYSTEM_ACTOR_NAME.into(), command })
-            .is_ok()
+        };
+        hooks::apply_follow_up(self, SYSTEM_ACTOR_NAME, command).is_ok()
     }
 
     fn record_leftovers(&mut self, grant: &mut Grant, found: &[String]) {
@@ -276,7 +278,7 @@ impl State {
                     && it.target.as_ref() == Some(&target)
                     && it.text.ends_with(leftover.as_str())
             };
-            if id.is_lease() && self.findings.values().any(is_same) {
+            if id.is_lease() && self.findings().values().any(is_same) {
                 continue;
             }
             let (object, text) =

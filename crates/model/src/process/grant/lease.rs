@@ -34,7 +34,7 @@ impl State {
         let open = self.open.range(Job::Grant(*ids.start())..=Job::Grant(*ids.end()));
         open.filter_map(|job| match job {
             Job::Grant(id) => {
-                let grant = self.grants.get(id).filter(|grant| grant.ended.is_none())?;
+                let grant = self.grants().get(id).filter(|grant| grant.ended.is_none())?;
                 Some((*id, grant.lease.as_ref()?))
             }
             Job::Rotation(_) => None,
@@ -47,7 +47,7 @@ impl State {
 
     pub(crate) fn end_leases(&mut self, leases: Vec<GrantId>, end: &GrantEnd) {
         for id in leases {
-            if let Some(grant) = self.grants.get(&id).cloned() {
+            if let Some(grant) = self.grants().get(&id).cloned() {
                 // Ending an open lease cannot fail.
                 drop(self.end_grant_early(grant, end.clone()));
             }

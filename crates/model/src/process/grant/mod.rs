@@ -3,11 +3,13 @@
 mod changes;
 mod comparison;
 mod envelope;
+mod evidence;
 mod lease;
 mod outcomes;
 
 use serde::{Deserialize, Serialize};
 
+use crate::table::group::owned_tables;
 use crate::{
     caps,
     name::{GrantId, RevocationId, TargetName},
@@ -27,7 +29,15 @@ pub use comparison::{
 };
 pub(crate) use envelope::format_quorum;
 pub use envelope::{Envelope, EnvelopeKeyHolder, ExpiringKey};
+pub use evidence::{GrantEvidence, TestedPlaces};
 pub use lease::Lease;
+
+owned_tables! {
+    (grant):
+    pub grants: Grant;
+    /// The places at which a login was tested, for task receipts.
+    pub(crate) tested_places: TestedPlaces;
+}
 
 /// The timeout of one attempt. Rotations take theirs from their policy.
 const STEP_TIMEOUT: Span = Span::seconds(30);
@@ -88,7 +98,7 @@ pub struct Grant {
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub without_approver: bool,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
-    pub evidence: Option<Box<crate::evidence::GrantEvidence>>,
+    pub evidence: Option<Box<GrantEvidence>>,
     /// The first report that the ended login still works. Below feature level 5, only its notes have that.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
     pub still_live: Option<String>,
@@ -109,10 +119,6 @@ impl Row for Grant {
 impl JobProcess for Grant {
     fn progress(&self) -> &StepProgress {
         &self.progress
-    }
-
-    fn progress_mut(&mut self) -> &mut StepProgress {
-        &mut self.progress
     }
 
     fn step(&self) -> Option<Step> {

@@ -8,7 +8,8 @@ use crate::{
     access::scope::ChangeScope,
     apply::{Apply, check, refuse, truncate_str},
     caps,
-    features::hooks::{self, CoreEvent},
+    evidence::SwitchEvidence,
+    hooks::{self, CoreEvent},
     level::Level,
     name::{CredentialName, RotationId},
     outcome::{CommandEffect, CommandOutcome},
@@ -141,7 +142,7 @@ impl State {
     ) -> RotationId {
         self.counters.rotations += 1;
         let id = RotationId(self.counters.rotations);
-        let from = self.credentials.get(credential).and_then(|credential| credential.current);
+        let from = self.credentials().get(credential).and_then(|credential| credential.current);
         let retiring: Vec<u32> = from.into_iter().collect();
         let has_key_ring = self.is_key_ring(credential);
         let mut rotation = Rotation {
@@ -195,7 +196,7 @@ impl State {
             }
         }
         rotation.stage = order.next_stage(rotation.completed_stages);
-        self.credentials.update(credential, |credential| credential.rotation = Some(id));
+        self.set_open_rotation(credential, Some(id));
         self.write_rotation(rotation);
         self.update_job_wait(id);
         id
@@ -204,7 +205,7 @@ impl State {
     /// Moves a rotation into `stage` and applies the effects of entering it.
     pub(crate) fn enter_rotation_stage(&mut self, mut rotation: Rotation, stage: RotationStage) {
         let stage = if stage == RotationStage::Install {
-            self.discard_restored_candidate(&mut rotation)
+            hooks::stage_instead_of_install(self, &mut rotation)
         } else {
             stage
         };
@@ -233,10 +234,7 @@ impl State {
         }
         if stage.is_terminal() {
             rotation.ended = Some(self.now());
-            self.credentials.update(&credential, |credential| {
-                credential.rotation = credential.rotation.filter(|open| *open != id);
-                credential.owed = credential.owed.filter(|open| *open != id);
-            });
+            self.detach_rotations(&credential, |open| open == id);
         }
         self.write_rotation(rotation);
         self.plan_early_run(&credential);
@@ -279,7 +277,7 @@ impl State {
         let old: Vec<RotationId> =
             self.index.ended_rotations_of(credential).skip(caps::MAX_ENDED_ROTATIONS).collect();
         for id in old {
-            self.rotations.remove(&id);
+            self.rotation.rotations.remove(&id);
             self.index.remove_ended_rotation(credential, id);
         }
     }
@@ -302,17 +300,44 @@ impl State {
         if rotation.stage.is_terminal() {
             self.index.add_ended_rotation(&rotation);
         }
-        self.write_with_timer(timer, |state| state.rotations.put(rotation.id, rotation));
+        self.write_with_timer(timer, |state| state.rotation.rotations.put(rotation.id, rotation));
     }
 
     pub(in crate::process) fn open_rotation(&self, id: RotationId) -> Result<Rotation, Refusal> {
-        match self.rotations.get(&id) {
+        match self.rotations().get(&id) {
             None => unknown_rotation(id),
             Some(rotation) if rotation.stage.is_terminal() => {
                 refuse(Code::RotationEnded, format!("{id} has ended as `{}`", rotation.stage.as_str()))
             }
             Some(rotation) => Ok(rotation.clone()),
         }
+    }
+
+    pub(in crate::process) fn update_rotation_progress(
+        &mut self,
+        id: RotationId,
+        change: impl FnOnce(&mut StepProgress),
+    ) {
+        self.rotation.rotations.update(&id, |rotation| change(&mut rotation.progress));
+    }
+
+    pub(crate) fn update_switch_evidence(
+        &mut self,
+        id: RotationId,
+        change: impl FnOnce(&mut SwitchEvidence),
+    ) {
+        self.rotation.rotations.update(&id, |rotation| change(rotation.switch.get_or_insert_default()));
+    }
+
+    /// Writes a row during a restore, which rebuilds the timers and indexes afterwards.
+    pub(crate) fn write_restored_rotation(&mut self, rotation: Rotation) {
+        self.rotation.rotations.put(rotation.id, rotation);
+    }
+
+    pub(crate) fn prune_rotation(&mut self, id: RotationId) -> Option<Rotation> {
+        let rotation = self.rotation.rotations.remove(&id)?;
+        self.index.remove_ended_rotation(&rotation.credential, id);
+        Some(rotation)
     }
 }
 

@@ -85,7 +85,8 @@ impl State {
         credential: &CredentialName,
         last: &DeliveryReport,
     ) -> bool {
-        let rotation = self.credentials.get(credential).and_then(|row| self.rotations.get(&row.rotation?));
+        let rotation =
+            self.credentials().get(credential).and_then(|row| self.rotations().get(&row.rotation?));
         rotation.and_then(Rotation::delivery_wait_since).is_some_and(|since| last.at < since)
     }
 
@@ -105,7 +106,7 @@ impl State {
     /// Begins a check if the rotation needs one before its next step. Returns whether it has to wait.
     pub(in crate::process) fn begin_delivery_check(&mut self, job: Job) -> bool {
         let Job::Rotation(id) = job else { return false };
-        let Some(rotation) = self.rotations.get(&id).filter(|it| it.may_wait_for_delivery()) else {
+        let Some(rotation) = self.rotations().get(&id).filter(|it| it.may_wait_for_delivery()) else {
             return false;
         };
         let now = self.now();
@@ -114,7 +115,8 @@ impl State {
             DeliveryCheck::Passed(since) if now.since(since) <= CHECK_VALIDITY => since,
             DeliveryCheck::Passed(_) | DeliveryCheck::NotStarted | DeliveryCheck::Waiting { .. } => now,
         };
-        let current = rotation.from.and_then(|from| self.versions.get(&(rotation.credential.clone(), from)));
+        let current =
+            rotation.from.and_then(|from| self.versions().get(&(rotation.credential.clone(), from)));
         let until = current.and_then(|version| version.about_to_expire_at());
         if until.is_some_and(|until| until <= now)
             || self.unconfirmed_instances(rotation, confirmed_since).next().is_none()
@@ -130,7 +132,7 @@ impl State {
 
     /// Ends a rotation's check if it has passed, or if there is no time left for it.
     pub(crate) fn update_delivery_check(&mut self, id: RotationId) {
-        let Some(rotation) = self.rotations.get(&id) else { return };
+        let Some(rotation) = self.rotations().get(&id) else { return };
         let Some(since) = rotation.delivery_wait_since() else { return };
         if self.awaited_delivery(rotation).is_none() {
             self.write_rotation(Rotation {
@@ -164,7 +166,7 @@ impl State {
             .collect();
         self.skip_delivery_check(rotation, "it was forced");
         for (consumer, instance) in silent {
-            self.consumers.update(&consumer, |consumer| {
+            self.update_consumer_progress(&consumer, |consumer| {
                 consumer.delivery_reports.get_mut(&credential).map(|reports| reports.remove(&instance))
             });
         }
@@ -182,7 +184,7 @@ impl State {
             Job::Rotation(id) => Some(id),
             Job::Grant(_) => None,
         });
-        let rotations = rotations.filter_map(|id| self.rotations.get(&id));
+        let rotations = rotations.filter_map(|id| self.rotations().get(&id));
         rotations.filter_map(|rotation| Some((rotation, rotation.delivery_wait_since()?)))
     }
 
@@ -191,9 +193,9 @@ impl State {
         rotation: &Rotation,
         since: Time,
     ) -> impl Iterator<Item = DeliveringInstance<'a>> + use<'a> {
-        let credential = self.credentials.get(&rotation.credential).filter(|it| !it.strategy.has_overlap());
+        let credential = self.credentials().get(&rotation.credential).filter(|it| !it.strategy.has_overlap());
         let instances = credential.into_iter().flat_map(move |credential| {
-            let required = self.consumers.values().filter(|consumer| consumer.required);
+            let required = self.consumers().values().filter(|consumer| consumer.required);
             required.flat_map(move |consumer| self.delivering_instances(consumer, credential))
         });
         instances.filter(move |instance| instance.report.at < since || !instance.report.problem.is_empty())

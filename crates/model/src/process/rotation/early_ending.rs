@@ -52,7 +52,7 @@ impl State {
     }
 
     fn rotation_that_may_end_early(&self, id: RotationId) -> Option<Rotation> {
-        let rotation = self.rotations.get(&id)?;
+        let rotation = self.rotations().get(&id)?;
         let is_ending = rotation.ending_since().is_some() && rotation.ring.is_none();
         (self.level() >= Level::SIXTH && is_ending).then(|| rotation.clone())
     }

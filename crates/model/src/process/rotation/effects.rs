@@ -3,6 +3,8 @@
 use crate::{
     State,
     feed::event::{EventKind, EventSubject, ReasonCode},
+    hooks,
+    hooks::CoreEvent,
     process::{
         attempt::{Job, PlaceStatus},
         rotation::{Rotation, RotationOrder, RotationStage},
@@ -48,9 +50,9 @@ impl State {
     /// From feature level 5 on, the cluster serves the replacement of a value that is revoked or about to expire while a
     /// store is still retried.
     pub(super) fn publish_despite_stores(&mut self, rotation: &mut Rotation) {
-        let current = self.credentials.get(&rotation.credential).and_then(|row| row.current);
+        let current = self.credentials().get(&rotation.credential).and_then(|row| row.current);
         let is_urgent =
-            match current.and_then(|number| self.versions.get(&(rotation.credential.clone(), number))) {
+            match current.and_then(|number| self.versions().get(&(rotation.credential.clone(), number))) {
                 Some(version) => version.is_about_to_expire(self.now()),
                 None => rotation.order == RotationOrder::RevokeFirst,
             };
@@ -62,7 +64,7 @@ impl State {
     fn publish_candidate(&mut self, rotation: &mut Rotation) {
         let Some(to) = rotation.to else { return };
         let is_current =
-            self.credentials.get(&rotation.credential).is_some_and(|row| row.current == Some(to));
+            self.credentials().get(&rotation.credential).is_some_and(|row| row.current == Some(to));
         if is_current && self.keeps_evidence() && rotation.published_revision.is_some() {
             return;
         }
@@ -75,10 +77,8 @@ impl State {
                 version.state = VersionState::Tainted;
             }
         });
-        self.credentials.update(&rotation.credential, |credential| credential.current = Some(to));
-        self.lost.remove(&rotation.credential);
-        self.close_replaced_losses(&rotation.credential, to);
-        self.report_unretired_lost_value(rotation, to);
+        self.set_current_version(&rotation.credential, Some(to));
+        hooks::announce(self, CoreEvent::VersionPublished(rotation, to));
         // The record moves on, because old versions are pruned.
         if let Some(rights) = self.recorded_rights(&rotation.credential).cloned() {
             self.record_rights(&rotation.credential, to, &rights);
@@ -104,14 +104,14 @@ impl State {
         for number in &rotation.retiring {
             let key = (rotation.credential.clone(), *number);
             if self
-                .versions
+                .versions()
                 .get(&key)
                 .is_some_and(|row| row.needs_cleanup() || keeps_evidence && row.is_destroyed())
             {
                 continue;
             }
             let is_announced =
-                self.versions.get(&key).is_none_or(|version| version.revoked_revision.is_some());
+                self.versions().get(&key).is_none_or(|version| version.revoked_revision.is_some());
             let revision = if is_announced {
                 None
             } else {
@@ -125,7 +125,7 @@ impl State {
                     ack_within,
                 )
             };
-            self.versions.update(&key, |version| {
+            self.update_version(&key, |version| {
                 version.state = VersionState::Destroyed;
                 // Only check URLs can show that a key is refused, and a version without a value cannot be tried.
                 let needs_place = rotation.ring.is_some() || keeps_evidence && version.sealed.is_none();
@@ -172,7 +172,7 @@ impl State {
         });
         self.announce_dropped_keys(rotation, rotation.staged_version().as_slice());
         if was_published {
-            self.credentials.update(&rotation.credential, |credential| credential.current = rotation.from);
+            self.set_current_version(&rotation.credential, rotation.from);
             let ack_within = rotation.policy.ack_within;
             let subject =
                 |version: u32| EventSubject::Version { credential: rotation.credential.clone(), version };
@@ -205,7 +205,7 @@ impl State {
         mut change: impl FnMut(&mut Version),
     ) {
         for number in numbers {
-            self.versions.update(&(rotation.credential.clone(), number), &mut change);
+            self.update_version(&(rotation.credential.clone(), number), &mut change);
         }
     }
 }

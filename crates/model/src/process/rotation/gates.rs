@@ -38,14 +38,14 @@ impl State {
         let number = self
             .version_in_use(rotation)
             .filter(|version| overlaps && !self.is_held(&credential.name, *version))?;
-        self.versions.get(&(credential.name.clone(), number))
+        self.versions().get(&(credential.name.clone(), number))
     }
 
     /// Extends an expired overlap once, if it waits only for gates that can use the new version. Returns whether it
     /// was extended.
     pub(super) fn extend_overlap_for_gates(&mut self, id: RotationId) -> bool {
         let Some(rotation) =
-            self.rotations.get(&id).filter(|rotation| rotation.stage == RotationStage::Drain)
+            self.rotations().get(&id).filter(|rotation| rotation.stage == RotationStage::Drain)
         else {
             return false;
         };

@@ -50,7 +50,9 @@ impl State {
         let is_suspended = |rotation: &&Rotation| {
             rotation.stage == RotationStage::Drain && self.hold_on_new_version(rotation).is_some()
         };
-        let Some(mut rotation) = self.rotations.get(&id).filter(is_suspended).cloned() else { return false };
+        let Some(mut rotation) = self.rotations().get(&id).filter(is_suspended).cloned() else {
+            return false;
+        };
         if rotation.is_acknowledged || rotation.drain_until.is_some() || rotation.held_until.is_some() {
             rotation.progress.cancel_attempt();
             (rotation.drain_until, rotation.held_until, rotation.watch) = Default::default();
@@ -62,10 +64,12 @@ impl State {
 
     /// Must be called after versions of the credential were put on hold.
     pub(crate) fn suspend_rotation_for_hold(&mut self, name: &CredentialName) {
-        let Some(id) = self.credentials.get(name).and_then(|credential| credential.rotation) else { return };
-        if self.rotations.get(&id).is_some_and(|rotation| rotation.ring.is_some()) {
+        let Some(id) = self.credentials().get(name).and_then(|credential| credential.rotation) else {
+            return;
+        };
+        if self.rotations().get(&id).is_some_and(|rotation| rotation.ring.is_some()) {
             self.check_ring_wait(id);
-        } else if let Some(rotation) = self.rotations.get(&id).cloned() {
+        } else if let Some(rotation) = self.rotations().get(&id).cloned() {
             self.interrupt_rollout(&rotation);
             self.suspend_overlap_if_held(id);
         }
@@ -74,7 +78,7 @@ impl State {
     /// Must be called after a hold on `versions` was lifted.
     pub(crate) fn resume_rotation_after_hold(&mut self, name: &CredentialName, versions: &[u32]) {
         let open =
-            self.credentials.get(name).and_then(|credential| self.rotations.get(&credential.rotation?));
+            self.credentials().get(name).and_then(|credential| self.rotations().get(&credential.rotation?));
         if let Some(rotation) = open.filter(|rotation| self.has_pending_switch(rotation)).cloned()
             && let Some(version) = rotation.to
             && self.level() >= Level::FIFTH
@@ -98,7 +102,7 @@ impl State {
             || (drains_later || is_overlap_next)
                 && rotation.published_revision.is_some()
                 && !rotation.completed_stages.contains(RotationStage::Rollback)
-                && self.credentials.get(&rotation.credential).is_some_and(|row| row.current == rotation.to)
+                && self.credentials().get(&rotation.credential).is_some_and(|row| row.current == rotation.to)
     }
 
     fn announce_again(&mut self, mut rotation: Rotation, version: u32) {

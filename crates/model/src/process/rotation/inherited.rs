@@ -28,12 +28,12 @@ impl State {
             return Vec::new();
         }
         let credentials: Vec<&Credential> = match &command.subject {
-            RevocationSubject::Credential(name) => self.credentials.get(name).into_iter().collect(),
+            RevocationSubject::Credential(name) => self.credentials().get(name).into_iter().collect(),
             RevocationSubject::Credentials(names) => {
-                names.iter().filter_map(|name| self.credentials.get(name)).collect()
+                names.iter().filter_map(|name| self.credentials().get(name)).collect()
             }
             RevocationSubject::Identity(name) => {
-                self.credentials.values().filter(|credential| credential.identity == *name).collect()
+                self.credentials().values().filter(|credential| credential.identity == *name).collect()
             }
             RevocationSubject::Version(..) | RevocationSubject::Grant(_) => Vec::new(),
         };
@@ -44,7 +44,8 @@ impl State {
 
     fn inherited_users(&self, credential: &Credential) -> Vec<String> {
         // Keys and certificates have no user with an earlier password.
-        let profile = self.targets.get(&credential.target).map(|target| target.profile()).unwrap_or_default();
+        let profile =
+            self.targets().get(&credential.target).map(|target| target.profile()).unwrap_or_default();
         if profile.has_key_ring || profile.is_certificate {
             return Vec::new();
         }
@@ -75,7 +76,7 @@ impl State {
         self.versions_of(name).next_back().is_some_and(|last| {
             let version_only = RevocationSubject::Version(name.clone(), last.number);
             last.revoked_revision.is_some()
-                && !self.revocations.values().any(|revocation| revocation.subject == version_only)
+                && !self.revocations().values().any(|revocation| revocation.subject == version_only)
         })
     }
 
@@ -90,8 +91,8 @@ impl State {
 
     /// Makes the rotation that retires the revoked versions also disable these users.
     pub(crate) fn queue_inherited_users(&mut self, credential: &CredentialName, users: Vec<String>) {
-        let id = self.credentials.get(credential).and_then(|row| row.rotation);
-        let Some(mut rotation) = id.and_then(|id| self.rotations.get(&id)).cloned() else { return };
+        let id = self.credentials().get(credential).and_then(|row| row.rotation);
+        let Some(mut rotation) = id.and_then(|id| self.rotations().get(&id)).cloned() else { return };
         rotation.inherited.extend(users);
         rotation.inherited.sort();
         rotation.inherited.dedup();
@@ -104,7 +105,7 @@ impl State {
         rotation: &Rotation,
         observations: &[VersionObservation],
     ) {
-        let Some(credential) = self.credentials.get(&rotation.credential).cloned() else { return };
+        let Some(credential) = self.credentials().get(&rotation.credential).cloned() else { return };
         for observation in observations.iter().filter(|observation| observation.version == INHERITED_VERSION)
         {
             let PlaceObservation { place, note, .. } = observation.observation.truncated();

@@ -22,7 +22,8 @@ impl State {
     pub fn jobs_awaited_by<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a ConsumerJob> {
         self.jobs_of(&rotation.credential).filter(move |job| {
             let is_awaited = if rotation.stage == RotationStage::Prepare {
-                let current = self.credentials.get(&job.credential).and_then(|credential| credential.current);
+                let current =
+                    self.credentials().get(&job.credential).and_then(|credential| credential.current);
                 current == Some(job.version) && self.may_wait_for_jobs(rotation)
             } else {
                 rotation.stage == RotationStage::Drain && self.is_affected_by_overlap_end(rotation, job)
@@ -57,22 +58,24 @@ impl State {
 
     fn retires_user_of(&self, rotation: &Rotation, version: u32) -> bool {
         let user = |number| {
-            self.versions.get(&(rotation.credential.clone(), number)).map(|version| &version.principal)
+            self.versions().get(&(rotation.credential.clone(), number)).map(|version| &version.principal)
         };
         rotation.retiring.iter().any(|old| user(*old) == user(version))
     }
 
     /// Must be called after the jobs of a credential have changed.
     pub(in crate::process) fn on_jobs_changed(&mut self, credential: &CredentialName) {
-        if let Some(id) = self.credentials.get(credential).and_then(|row| row.rotation) {
+        if let Some(id) = self.credentials().get(credential).and_then(|row| row.rotation) {
             self.recheck_rotation_waits(id);
         }
     }
 
     /// Must be called after `jobWait` may have changed.
     pub(crate) fn recheck_job_wait(&mut self, credential: &CredentialName) {
-        let rotation =
-            self.credentials.get(credential).and_then(|credential| self.rotations.get(&credential.rotation?));
+        let rotation = self
+            .credentials()
+            .get(credential)
+            .and_then(|credential| self.rotations().get(&credential.rotation?));
         if let Some(id) =
             rotation.filter(|rotation| rotation.stage == RotationStage::Prepare).map(|rotation| rotation.id)
         {
@@ -83,7 +86,7 @@ impl State {
     /// Rechecks whether a rotation must wait for jobs or consumers, and advances it if not.
     pub(in crate::process) fn recheck_rotation_waits(&mut self, id: RotationId) {
         if self
-            .rotations
+            .rotations()
             .get(&id)
             .is_some_and(|rotation| rotation.stage == RotationStage::Drain || rotation.is_in_ring_wait())
         {
@@ -95,7 +98,7 @@ impl State {
 
     /// Records until when a rotation waits for jobs. Returns whether it is waiting.
     pub(super) fn update_job_wait(&mut self, id: RotationId) -> bool {
-        let Some(rotation) = self.rotations.get(&id) else { return false };
+        let Some(rotation) = self.rotations().get(&id) else { return false };
         let last = self.jobs_awaited_by(rotation).max_by_key(|job| job.deadline());
         let is_deferred = rotation.stage == RotationStage::Prepare;
         let until =
@@ -123,7 +126,7 @@ impl State {
 
     /// Drops the jobs that still run with the old version of a credential without overlap. They have lost their login.
     pub(super) fn interrupt_jobs(&mut self, rotation: &Rotation) {
-        if !self.credentials.get(&rotation.credential).is_some_and(has_no_overlap) {
+        if !self.credentials().get(&rotation.credential).is_some_and(has_no_overlap) {
             return;
         }
         let jobs = self.jobs_of(&rotation.credential).filter(|job| Some(job.version) == rotation.from);
@@ -144,7 +147,7 @@ impl State {
         read_version: Option<u32>,
     ) -> Result<u32, Refusal> {
         let name = &credential.name;
-        let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
+        let rotation = credential.rotation.and_then(|id| self.rotations().get(&id));
         let overlaps = |rotation: &&Rotation| {
             let has_time = rotation.drain_until.is_some_and(|end| self.now() < end);
             rotation.stage == RotationStage::Drain && has_time && !has_no_overlap(credential)

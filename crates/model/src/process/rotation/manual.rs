@@ -113,7 +113,7 @@ impl State {
 
     fn awaits_store_check(&self, job: Job) -> bool {
         let Job::Rotation(id) = job else { return false };
-        self.rotations
+        self.rotations()
             .get(&id)
             .is_some_and(|it| !it.readers.are_stores_confirmed && self.must_confirm_stores(it))
     }

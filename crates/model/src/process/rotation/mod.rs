@@ -26,6 +26,7 @@ pub(super) mod pending_retirement;
 mod places;
 mod reorder;
 mod revert;
+mod scheduled;
 mod stores;
 mod transitions;
 mod untouched;
@@ -35,6 +36,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::table::group::owned_tables;
 use crate::{
     evidence::SwitchEvidence,
     mutations::{Mutation, is_mutated},
@@ -53,10 +55,16 @@ pub use commands::*;
 pub use delivery_check::DeliveryCheck;
 pub use key_ring::{ReportReencryption, RingProgress};
 pub use manual::ConfirmStep;
+pub use scheduled::TriggerSchedule;
 pub use stores::ReaderGuard;
 pub use transitions::{IllegalTransitionError, RotationEvent, transition};
 pub use untouched::TargetChange;
 pub use watch::OverlapWatch;
+
+owned_tables! {
+    (rotation):
+    pub rotations: Rotation;
+}
 
 /// One run of a schedule, or one repair after a revocation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -167,10 +175,6 @@ impl Rotation {
 impl JobProcess for Rotation {
     fn progress(&self) -> &StepProgress {
         &self.progress
-    }
-
-    fn progress_mut(&mut self) -> &mut StepProgress {
-        &mut self.progress
     }
 
     fn step(&self) -> Option<Step> {

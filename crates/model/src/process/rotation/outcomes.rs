@@ -33,7 +33,7 @@ use crate::{
 
 impl State {
     pub(crate) fn finish_rotation_step(&mut self, id: RotationId, outcome: &StepOutcome) -> CommandOutcome {
-        let Some(mut rotation) = self.rotations.get(&id).cloned() else { return unknown_rotation(id) };
+        let Some(mut rotation) = self.rotations().get(&id).cloned() else { return unknown_rotation(id) };
         if rotation.is_seen_in_use() && rotation.progress.retry.count > 0 {
             rotation.watch.resumed_at = Some(self.now());
         }
@@ -81,13 +81,13 @@ impl State {
             && self.level() >= Level::FIFTH
             && rotation.completed_stages.contains(RotationStage::Publish)
             && self
-                .credentials
+                .credentials()
                 .get(&rotation.credential)
                 .is_some_and(|row| row.strategy.usernames().len() > 1)
         {
             (next, completed) = (RotationStage::Drain, completed.without(RotationStage::Drain));
             if let Some(old) =
-                rotation.from.and_then(|it| self.versions.get(&(rotation.credential.clone(), it)))
+                rotation.from.and_then(|it| self.versions().get(&(rotation.credential.clone(), it)))
             {
                 let note =
                     format!("`{}` is refused, although this rotation has not changed it", old.principal);
@@ -138,8 +138,8 @@ impl State {
             StepOutcome::Issued { principal, sealed, expires } => {
                 let is_backed_up = self.level() >= Level::SIXTH && self.backup_progress().is_some();
                 rotation.issued_at = is_backed_up.then_some(self.now());
-                if self.credentials.get(&rotation.credential).is_some_and(|row| row.placeholder.is_some()) {
-                    self.credentials.update(&rotation.credential, |row| row.placeholder = None);
+                if self.credentials().get(&rotation.credential).is_some_and(|row| row.placeholder.is_some()) {
+                    self.set_placeholder(&rotation.credential, None);
                 }
                 self.update_versions(rotation, rotation.to, |version| {
                     version.principal.clone_from(principal);
@@ -163,8 +163,7 @@ impl State {
                 }
             }
             StepOutcome::Unfinished(UnfinishedStep::Placeholder(key)) => {
-                self.credentials
-                    .update(&rotation.credential, |row| row.placeholder = Some(Box::new(key.clone())));
+                self.set_placeholder(&rotation.credential, Some(key.clone()));
             }
             StepOutcome::Unfinished(UnfinishedStep::Irreversible) => rotation.reverting = None,
             StepOutcome::Unfinished(UnfinishedStep::OtherRights { difference }) => {
@@ -206,7 +205,7 @@ impl State {
             }
             RotationStage::Prepare | RotationStage::Install | RotationStage::Uncertain => {
                 let current =
-                    self.credentials.get(&rotation.credential).and_then(|credential| credential.current);
+                    self.credentials().get(&rotation.credential).and_then(|credential| credential.current);
                 // A rotation that a revocation has reordered keeps its original cause. From feature level 3 on, it
                 // must finish too.
                 let is_reordered =

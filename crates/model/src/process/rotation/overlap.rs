@@ -27,7 +27,7 @@ use crate::{
 
 impl State {
     pub(crate) fn overlap_min_of(&self, credential: &CredentialName) -> Span {
-        let schedule = self.index.schedule_of(credential).and_then(|name| self.schedules.get(name));
+        let schedule = self.index.schedule_of(credential).and_then(|name| self.schedules().get(name));
         schedule.map_or(Span(0), |schedule| schedule.settings.overlap_min)
     }
 
@@ -101,7 +101,7 @@ impl State {
 
     /// Advances a rotation that waits for consumers, if it can.
     pub(crate) fn check_drain(&mut self, id: RotationId) {
-        if self.rotations.get(&id).is_some_and(|rotation| rotation.ring.is_some()) {
+        if self.rotations().get(&id).is_some_and(|rotation| rotation.ring.is_some()) {
             self.check_ring_wait(id);
         } else {
             self.check_overlap(id);
@@ -120,7 +120,7 @@ impl State {
             return;
         }
         let Some(rotation) =
-            self.rotations.get(&id).filter(|rotation| rotation.stage == RotationStage::Drain)
+            self.rotations().get(&id).filter(|rotation| rotation.stage == RotationStage::Drain)
         else {
             return;
         };
@@ -177,7 +177,7 @@ impl State {
     fn can_detect_old_version_use(&self, rotation: &Rotation) -> bool {
         self.level() >= Level::THIRD
             && self
-                .credentials
+                .credentials()
                 .get(&rotation.credential)
                 .is_some_and(|credential| credential.strategy.has_overlap())
     }
@@ -185,7 +185,7 @@ impl State {
     /// Starts querying the target for users of the old version, once every required consumer has acknowledged.
     fn start_watching_old_version(&mut self, id: RotationId) {
         let Some(mut rotation) =
-            self.rotations.get(&id).filter(|rotation| !rotation.is_acknowledged).cloned()
+            self.rotations().get(&id).filter(|rotation| !rotation.is_acknowledged).cloned()
         else {
             return;
         };
@@ -202,7 +202,7 @@ impl State {
     /// Clears the minimum overlap after it has passed, while something else keeps the overlap going.
     fn end_min_overlap(&mut self, id: RotationId) {
         let has_changed = |rotation: &&Rotation| rotation.held_until.is_some() || rotation.is_acknowledged;
-        if let Some(mut rotation) = self.rotations.get(&id).filter(has_changed).cloned() {
+        if let Some(mut rotation) = self.rotations().get(&id).filter(has_changed).cloned() {
             rotation.held_until = None;
             if std::mem::take(&mut rotation.is_acknowledged) {
                 rotation.progress.cancel_attempt();
@@ -223,7 +223,7 @@ impl State {
 
     /// Whether the overlap runs its full length because no consumer is registered to acknowledge.
     fn runs_full_overlap(&self, rotation: &Rotation) -> bool {
-        let Some(credential) = self.credentials.get(&rotation.credential) else { return false };
+        let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
         credential.strategy.has_overlap()
             && rotation.ring.is_none()
             && !self.has_served_certificate(&credential.name)
@@ -254,15 +254,15 @@ impl State {
         };
         let id = self.start_rotation(credential, cause, RotationOrder::RevokeFirst, policy);
         self.write_with_timer(Timer::Job(Job::Rotation(id)), |state| {
-            state.rotations.update(&id, |rotation| rotation.retiring = retiring)
+            state.rotation.rotations.update(&id, |rotation| rotation.retiring = retiring)
         });
         id
     }
 
     /// Settles a rotation that is only waiting for its overlap to expire. Returns the versions left to retire.
     pub(crate) fn close_overlap(&mut self, credential: &CredentialName, note: &str) -> Option<Vec<u32>> {
-        let last = self.credentials.get(credential)?.rotation?;
-        let mut rotation = self.rotations.get(&last)?.clone();
+        let last = self.credentials().get(credential)?.rotation?;
+        let mut rotation = self.rotations().get(&last)?.clone();
         let retiring = std::mem::take(&mut rotation.retiring);
         if std::mem::take(&mut rotation.watch).is_active {
             rotation.progress.cancel_attempt();
@@ -279,7 +279,7 @@ impl State {
         if rotation.is_reverted() {
             rotation.finish_reverse_overlap();
         }
-        self.credentials.update(credential, |credential| credential.rotation = None);
+        self.set_open_rotation(credential, None);
         self.write_rotation(rotation);
         self.prune_finished_rotations(credential);
         Some(retiring)
@@ -299,13 +299,13 @@ impl State {
     }
 
     pub(super) fn open_rotation_of(&self, credential: &CredentialName) -> Option<&Rotation> {
-        self.rotations.get(&self.credentials.get(credential)?.rotation?)
+        self.rotations().get(&self.credentials().get(credential)?.rotation?)
     }
 
     /// The credential's rotation, unless only a timed overlap is left of it.
     pub(crate) fn unfinished_rotation(&self, credential: &CredentialName) -> Option<RotationId> {
-        let id = self.credentials.get(credential)?.rotation?;
-        let rotation = self.rotations.get(&id)?;
+        let id = self.credentials().get(credential)?.rotation?;
+        let rotation = self.rotations().get(&id)?;
         // From feature level 2 on, the next rotation can take over an overlap that only waits to expire.
         let may_follow = self.level() >= Level::SECOND
             && rotation.stage == RotationStage::Drain
@@ -320,7 +320,7 @@ impl State {
     /// Rechecks every rotation that waits for consumers.
     pub(crate) fn check_drains(&mut self) {
         let is_draining = |id: &&RotationId| {
-            self.rotations
+            self.rotations()
                 .get(id)
                 .is_some_and(|rotation| rotation.stage == RotationStage::Drain || rotation.is_in_ring_wait())
         };

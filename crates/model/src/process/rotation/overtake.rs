@@ -23,8 +23,8 @@ impl State {
         cause: RotationCause,
         policy: RotationPolicy,
     ) -> Option<RotationId> {
-        let rotation = self.rotations.get(&blocking).filter(|it| self.is_renewal_due(&it.credential))?;
-        let credential = self.credentials.get(&rotation.credential)?;
+        let rotation = self.rotations().get(&blocking).filter(|it| self.is_renewal_due(&it.credential))?;
+        let credential = self.credentials().get(&rotation.credential)?;
         if self.is_held(&credential.name, self.next_version(&credential.name)) {
             return None;
         }
@@ -33,7 +33,7 @@ impl State {
         }
         // With two users, the next value takes the place of the oldest. An account may have no room for a third key
         // either, so that is tried only as a last resort.
-        let current = self.versions.get(&(credential.name.clone(), credential.current?))?;
+        let current = self.versions().get(&(credential.name.clone(), credential.current?))?;
         let may_add = self.is_certificate(&credential.name) || current.is_about_to_expire(self.now());
         let has_room = matches!(credential.strategy, Strategy::Overlapping { .. }) && may_add
             || rotation.retiring.iter().all(|number| {
@@ -73,13 +73,13 @@ impl State {
     }
 
     pub(crate) fn is_live(&self, name: &CredentialName, number: u32) -> bool {
-        self.versions.get(&(name.clone(), number)).is_some_and(|version| version.state.is_live())
+        self.versions().get(&(name.clone(), number)).is_some_and(|version| version.state.is_live())
     }
 
     /// The rotation whose signers have switched, and that keeps the old key only for stored data.
     fn rotation_keeping_data_key(&self, name: &CredentialName) -> Option<&Rotation> {
-        let credential = self.credentials.get(name).filter(|row| row.key_ring_policy().encrypts_data)?;
-        self.rotations.get(&credential.rotation?).filter(|rotation| {
+        let credential = self.credentials().get(name).filter(|row| row.key_ring_policy().encrypts_data)?;
+        self.rotations().get(&credential.rotation?).filter(|rotation| {
             self.level() >= Level::FIFTH
                 && rotation.stage == RotationStage::Drain
                 && rotation.ring.as_ref().is_some_and(|ring| ring.switched_at.is_some())
@@ -99,7 +99,7 @@ impl State {
         (waiting.is_acknowledged, waiting.job_wait_until) = (false, None);
         self.write_rotation(waiting.clone());
         let unproven = waiting.retiring.iter().copied().filter(|number| {
-            self.versions.get(&(name.clone(), *number)).is_some_and(|it| it.state == VersionState::Revoked)
+            self.versions().get(&(name.clone(), *number)).is_some_and(|it| it.state == VersionState::Revoked)
         });
         self.hand_to_follow_up(&waiting, unproven.collect());
         let old = self.close_overlap(&name, "the next rotation cannot wait, and takes over the old version");
@@ -111,7 +111,7 @@ impl State {
         let order = if expired.is_empty() { RotationOrder::OverlapFirst } else { RotationOrder::RevokeFirst };
         let id = self.start_rotation(&name, cause, order, policy);
         self.write_with_timer(Timer::Job(Job::Rotation(id)), |state| {
-            state.rotations.update(&id, |rotation| {
+            state.rotation.rotations.update(&id, |rotation| {
                 rotation.retiring =
                     if expired.is_empty() { [kept, rotation.retiring.clone()].concat() } else { expired };
             })
@@ -120,7 +120,7 @@ impl State {
     }
 
     pub(crate) fn has_expired(&self, credential: &CredentialName, number: u32) -> bool {
-        let version = self.versions.get(&(credential.clone(), number));
+        let version = self.versions().get(&(credential.clone(), number));
         version.and_then(|version| version.times.expires).is_some_and(|expires| expires <= self.now())
     }
 }

@@ -26,7 +26,7 @@ impl State {
     #[must_use]
     pub fn version_in_use(&self, rotation: &Rotation) -> Option<u32> {
         let number = rotation.from?;
-        let version = self.versions.get(&(rotation.credential.clone(), number))?;
+        let version = self.versions().get(&(rotation.credential.clone(), number))?;
         (version.state.is_live() && !self.replaces_lost_value(rotation)).then_some(number)
     }
 
@@ -51,11 +51,11 @@ impl State {
     }
 
     pub(super) fn hand_to_follow_up(&mut self, rotation: &Rotation, numbers: Vec<u32>) {
-        let Some(credential) = self.credentials.get(&rotation.credential).filter(|_| !numbers.is_empty())
+        let Some(credential) = self.credentials().get(&rotation.credential).filter(|_| !numbers.is_empty())
         else {
             return;
         };
-        if let Some(existing) = credential.owed.and_then(|id| self.rotations.get(&id)).cloned() {
+        if let Some(existing) = credential.owed.and_then(|id| self.rotations().get(&id)).cloned() {
             return self.extend_follow_up(existing, numbers);
         }
         self.counters.rotations += 1;
@@ -102,7 +102,7 @@ impl State {
         };
         follow_up.progress.retry = follow_up.progress.retry.reset_with_delay(self.now(), pause);
         self.add_history_entry(&mut follow_up, note);
-        self.credentials.update(&rotation.credential, |row| row.owed = Some(id));
+        self.set_follow_up_rotation(&rotation.credential, id);
         self.write_rotation(follow_up);
     }
 
@@ -114,7 +114,7 @@ impl State {
             // A version cannot be pruned while an open rotation lists it.
             let name = &follow_up.credential;
             follow_up.retiring.retain(|number| {
-                let version = self.versions.get(&(name.clone(), *number));
+                let version = self.versions().get(&(name.clone(), *number));
                 !(version.is_some_and(Version::is_destroyed) && self.has_expired(name, *number))
             });
         }
@@ -124,8 +124,10 @@ impl State {
 
     /// Stops retrying, because the credential is no longer managed.
     pub(crate) fn abandon_pending_retirements(&mut self, credential: &CredentialName) {
-        let follow_up_id = self.credentials.get(credential).and_then(|row| row.owed);
-        let Some(mut rotation) = follow_up_id.and_then(|id| self.rotations.get(&id)).cloned() else { return };
+        let follow_up_id = self.credentials().get(credential).and_then(|row| row.owed);
+        let Some(mut rotation) = follow_up_id.and_then(|id| self.rotations().get(&id)).cloned() else {
+            return;
+        };
         rotation.progress.cancel_attempt();
         self.add_history_entry(
             &mut rotation,
@@ -139,27 +141,27 @@ impl State {
     pub(in crate::process) fn is_blocked_by_other_rotation(&self, job: Job) -> bool {
         let Job::Rotation(id) = job else { return false };
         let credential =
-            self.rotations.get(&id).and_then(|rotation| self.credentials.get(&rotation.credential));
+            self.rotations().get(&id).and_then(|rotation| self.credentials().get(&rotation.credential));
         let others =
             credential.into_iter().flat_map(|credential| [credential.rotation, credential.owed]).flatten();
-        let mut others = others.filter(|other| *other != id).filter_map(|other| self.rotations.get(&other));
+        let mut others = others.filter(|other| *other != id).filter_map(|other| self.rotations().get(&other));
         others.any(|other| {
             other.progress().attempt.as_ref().is_some_and(|attempt| attempt.step.has_side_effects())
-        }) || self.rotations.get(&id).is_some_and(|rotation| self.would_disable_reused_user(rotation))
+        }) || self.rotations().get(&id).is_some_and(|rotation| self.would_disable_reused_user(rotation))
     }
 
     /// A follow-up rotation spares only the user of the current version. From feature level 5 on, it waits while a
     /// later version has the user of one that it retires, and is installed but not current.
     fn would_disable_reused_user(&self, follow_up: &Rotation) -> bool {
-        let Some(credential) = self.credentials.get(&follow_up.credential) else { return false };
+        let Some(credential) = self.credentials().get(&follow_up.credential) else { return false };
         if !self.keeps_evidence()
             || credential.owed != Some(follow_up.id)
             || matches!(credential.strategy, Strategy::Overlapping { .. })
         {
             return false;
         }
-        let Some(open) = credential.rotation.and_then(|id| self.rotations.get(&id)) else { return false };
-        let version = |number: u32| self.versions.get(&(credential.name.clone(), number));
+        let Some(open) = credential.rotation.and_then(|id| self.rotations().get(&id)) else { return false };
+        let version = |number: u32| self.versions().get(&(credential.name.clone(), number));
         let current_user = credential.current.and_then(version).map(|current| &current.principal);
         let installed = open.to.filter(|_| open.completed_stages.contains(RotationStage::Install));
         let mut needed = installed.into_iter().chain(open.from).filter_map(version);
@@ -175,7 +177,7 @@ impl State {
     }
 
     fn is_follow_up_rotation(&self, rotation: &Rotation) -> bool {
-        self.credentials
+        self.credentials()
             .get(&rotation.credential)
             .is_some_and(|credential| credential.owed == Some(rotation.id))
     }
@@ -185,7 +187,7 @@ impl State {
     }
 
     fn versions_pending_retirement(&self, rotation: &Rotation) -> impl Iterator<Item = &Version> {
-        let version = |number: &u32| self.versions.get(&(rotation.credential.clone(), *number));
+        let version = |number: &u32| self.versions().get(&(rotation.credential.clone(), *number));
         rotation.retiring.iter().filter_map(version).filter(|version| version.needs_cleanup())
     }
 }

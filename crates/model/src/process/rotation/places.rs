@@ -85,7 +85,7 @@ impl State {
         let has_control =
             places.iter().any(|place| place.observation.test.control == Some(RefusalControl::AcceptsCurrent));
         if has_control && rotation.order == RotationOrder::RevokeOnly {
-            let current = self.credentials.get(&rotation.credential).and_then(|row| row.current);
+            let current = self.credentials().get(&rotation.credential).and_then(|row| row.current);
             self.update_versions(rotation, current, |version| version.verified = version.verified.and(now));
         }
     }
@@ -93,14 +93,14 @@ impl State {
     fn keep_acceptances(&mut self, rotation: &Rotation) {
         for number in tested_versions(rotation) {
             let key = (rotation.credential.clone(), number);
-            let Some(version) = self.versions.get(&key).filter(|row| !row.is_destroyed()) else { continue };
+            let Some(version) = self.versions().get(&key).filter(|row| !row.is_destroyed()) else { continue };
             let mut accepted = self.acceptances_of(version);
             accepted.extend(version.places.iter().filter_map(|place| {
                 let Some(RefusalControl::AcceptedBefore(at)) = place.test.control else { return None };
                 Some((place.place.clone(), at))
             }));
             if !accepted.is_empty() {
-                self.versions.update(&key, |version| version.evidence_mut().accepted = accepted);
+                self.update_version(&key, |version| version.evidence_mut().accepted = accepted);
             }
         }
     }

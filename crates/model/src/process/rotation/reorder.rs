@@ -12,7 +12,7 @@ use crate::{State, name::RotationId, process::attempt::Step, resource::credentia
 impl State {
     /// Reorders the running rotation: it retires the revoked versions first, and then continues.
     pub(crate) fn reorder_for_revocation(&mut self, id: RotationId, order: RotationOrder, numbers: Vec<u32>) {
-        let Some(mut rotation) = self.rotations.get(&id).cloned() else { return };
+        let Some(mut rotation) = self.rotations().get(&id).cloned() else { return };
         let cancelled = rotation.progress.attempt.take();
         let mut completed_stages = rotation.completed_stages;
         if cancelled.as_ref().is_some_and(|attempt| attempt.step == Step::Install) {
@@ -54,7 +54,7 @@ impl State {
         // A version that was due for normal retirement, but is not revoked, is left alone for now.
         let is_revoked = |number: &u32| {
             let key = (rotation.credential.clone(), *number);
-            self.versions.get(&key).is_some_and(|version| version.state == VersionState::Revoked)
+            self.versions().get(&key).is_some_and(|version| version.state == VersionState::Revoked)
         };
         let others = numbers.iter().filter(|number| !rotation.retiring.contains(number));
         let retiring: Vec<u32> = rotation.retiring.iter().chain(others).copied().filter(is_revoked).collect();
@@ -81,9 +81,7 @@ impl State {
     /// A rollback may have removed the candidate at the target, so withdraw it until it is published again.
     fn withdraw_candidate(&mut self, rotation: &Rotation) {
         let Some(to) = rotation.to else { return };
-        self.credentials.update(&rotation.credential, |credential| {
-            credential.current = credential.current.filter(|current| *current != to)
-        });
+        self.withdraw_current_version(&rotation.credential, to);
         self.update_versions(rotation, Some(to), |version| {
             if version.state == VersionState::Active {
                 version.state = VersionState::Tainted;

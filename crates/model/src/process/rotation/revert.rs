@@ -37,7 +37,7 @@ impl State {
     /// Whether both versions work and an application may have switched to the new one. A store may serve the new
     /// version as soon as it is verified, even if publishing it to another store fails.
     pub(super) fn needs_reverse_overlap(&self, rotation: &Rotation) -> bool {
-        let Some(credential) = self.credentials.get(&rotation.credential) else { return false };
+        let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
         if rotation.ring.is_some() {
             return self.may_sign_with_candidate(rotation) && self.version_in_use(rotation).is_some();
         }
@@ -77,7 +77,7 @@ impl State {
     ) -> bool {
         let has_stores = !credential.stores.is_empty();
         let consumers = || {
-            self.consumers.values().filter(|consumer| {
+            self.consumers().values().filter(|consumer| {
                 consumer.subscription.covers_credential(&credential.name, &credential.target)
             })
         };
@@ -89,7 +89,7 @@ impl State {
 
     fn consumers_that_may_have_switched(&self, rotation: &Rotation) -> BTreeSet<ConsumerName> {
         let Some(revision) = rotation.published_revision else { return BTreeSet::new() };
-        let has_stores = self.credentials.get(&rotation.credential).is_some_and(|it| !it.stores.is_empty());
+        let has_stores = self.credentials().get(&rotation.credential).is_some_and(|it| !it.stores.is_empty());
         let switched = self.required_consumers_of(rotation).filter(|consumer| {
             // The Kubernetes operator has no running instances. It acknowledges receipt before it changes a Secret.
             (consumer.settings.identity.is_some() && consumer.received.contains(revision))
@@ -113,9 +113,12 @@ impl State {
         rotation: &'a Rotation,
         revision: u64,
     ) -> impl Iterator<Item = &'a Consumer> {
-        let credential = self.credentials.get(&rotation.credential).filter(|_| self.level() >= Level::FIFTH);
+        let credential =
+            self.credentials().get(&rotation.credential).filter(|_| self.level() >= Level::FIFTH);
         let readers = credential.into_iter().flat_map(|credential| self.readers_of(credential));
-        readers.filter_map(|name| self.consumers.get(name)).filter(move |consumer| consumer.since >= revision)
+        readers
+            .filter_map(|name| self.consumers().get(name))
+            .filter(move |consumer| consumer.since >= revision)
     }
 
     /// A rotation does not wait for these, but from feature level 5 on an abort does.
@@ -124,9 +127,10 @@ impl State {
         rotation: &'a Rotation,
         revision: u64,
     ) -> impl Iterator<Item = &'a Consumer> {
-        let credential = self.credentials.get(&rotation.credential).filter(|_| self.level() >= Level::FIFTH);
+        let credential =
+            self.credentials().get(&rotation.credential).filter(|_| self.level() >= Level::FIFTH);
         credential.filter(|_| rotation.ring.is_none()).into_iter().flat_map(move |credential| {
-            self.consumers.values().filter(move |consumer| {
+            self.consumers().values().filter(move |consumer| {
                 !consumer.required
                     && !consumer.settings.listen_only
                     && consumer.subscription.covers_credential(&credential.name, &credential.target)
@@ -145,7 +149,7 @@ impl State {
             version.state = VersionState::Active;
             version.verified = Some(now);
         });
-        self.credentials.update(&rotation.credential, |credential| credential.current = Some(previous));
+        self.set_current_version(&rotation.credential, Some(previous));
         // Clear it first: while it is set, the lookup considers only the consumers that it contains.
         rotation.reverting = None;
         rotation.reverting = Some(self.consumers_that_may_have_switched(rotation));

@@ -38,7 +38,7 @@ impl State {
     /// Whether the rotation's step has to confirm that the stores hold the current version.
     #[must_use]
     pub fn must_confirm_stores(&self, rotation: &Rotation) -> bool {
-        let Some(credential) = self.credentials.get(&rotation.credential) else { return false };
+        let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
         !credential.stores.is_empty()
             && (credential.strategy.has_overlap() || self.keeps_old_value(credential))
             && matches!(rotation.stage, RotationStage::Drain | RotationStage::Retire)
@@ -63,7 +63,7 @@ impl State {
     /// Whether the old version has to stay while the target refuses the current one.
     #[must_use]
     pub fn must_confirm_survivor(&self, rotation: &Rotation) -> bool {
-        let current = self.credentials.get(&rotation.credential).and_then(|it| it.current);
+        let current = self.credentials().get(&rotation.credential).and_then(|it| it.current);
         matches!(rotation.stage, RotationStage::Drain | RotationStage::Retire)
             && rotation.reverting.is_none()
             && self.can_watch(rotation)
@@ -77,7 +77,7 @@ impl State {
     fn may_delay_retirement(&self, rotation: &Rotation) -> bool {
         let name = &rotation.credential;
         let current =
-            self.credentials.get(name).and_then(|it| self.versions.get(&(name.clone(), it.current?)));
+            self.credentials().get(name).and_then(|it| self.versions().get(&(name.clone(), it.current?)));
         self.level() >= Level::SIXTH
             && current.is_some_and(|it| !it.is_about_to_expire(self.now()))
             && !rotation.replaces_exposed_value()
@@ -87,18 +87,18 @@ impl State {
 
     /// When the credential's last rotation ended a value without waiting for the stores, which may still hand it out.
     pub(crate) fn ended_without_store_check(&self, name: &CredentialName) -> Option<Time> {
-        self.credentials.get(name).filter(|it| !it.stores.is_empty())?;
-        let last = self.rotations.get(&self.index.ended_rotations_of(name).next()?)?;
+        self.credentials().get(name).filter(|it| !it.stores.is_empty())?;
+        let last = self.rotations().get(&self.index.ended_rotations_of(name).next()?)?;
         if last.order == RotationOrder::OverlapFirst && !last.replaces_exposed_value() {
             return None;
         }
-        last.retiring.iter().filter_map(|number| self.versions.get(&(name.clone(), *number))?.revoked).max()
+        last.retiring.iter().filter_map(|number| self.versions().get(&(name.clone(), *number))?.revoked).max()
     }
 
     /// Must be called when the replacement of an exposed value depends on a rotation that is already running.
     pub(crate) fn waive_reader_guard(&mut self, id: RotationId) {
         let is_guarded = |it: &&Rotation| self.level() >= Level::SIXTH && !it.readers.is_waived;
-        let Some(mut rotation) = self.rotations.get(&id).filter(is_guarded).cloned() else { return };
+        let Some(mut rotation) = self.rotations().get(&id).filter(is_guarded).cloned() else { return };
         rotation.readers.is_waived = true;
         if rotation.stage == RotationStage::Retire {
             rotation.progress.retry = rotation.progress.retry.after_cancelling(None);
@@ -125,7 +125,7 @@ impl State {
     /// Whether the job has to wait for the deadline of a cancelled attempt that has ended with `outcome`.
     pub(in crate::process) fn must_await_deadline(&self, job: Job, outcome: &StepOutcome) -> bool {
         let Job::Rotation(id) = job else { return outcome.is_uncertain() };
-        let retiring = self.rotations.get(&id).filter(|it| it.stage == RotationStage::Retire);
+        let retiring = self.rotations().get(&id).filter(|it| it.stage == RotationStage::Retire);
         outcome.is_uncertain() && !retiring.is_some_and(|it| self.is_store_failure(it, outcome))
     }
 
@@ -180,7 +180,7 @@ impl State {
         text: String,
     ) {
         if let Some((target, identity)) =
-            self.credentials.get(name).map(|it| (it.target.clone(), it.identity.clone()))
+            self.credentials().get(name).map(|it| (it.target.clone(), it.identity.clone()))
         {
             self.record_finding_at(
                 &target,

@@ -4,8 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    State,
-    features::hooks,
+    State, hooks,
     level::Level,
     name::{CredentialName, RotationId},
     process::{
@@ -44,7 +43,7 @@ impl State {
     /// Manual targets are not tracked, because a person may change one at any time without notifying Revolve.
     pub(super) fn initial_target_change(&self, credential: &CredentialName) -> TargetChange {
         let target =
-            self.credentials.get(credential).and_then(|credential| self.targets.get(&credential.target));
+            self.credentials().get(credential).and_then(|credential| self.targets().get(&credential.target));
         let is_tracked = self.level() >= Level::FOURTH && target.is_some_and(|target| !target.is_manual());
         if is_tracked { TargetChange::NotYet } else { TargetChange::Possible }
     }
@@ -70,12 +69,12 @@ impl State {
 
     fn update_target_change(&mut self, job: Job, next: impl FnOnce(TargetChange) -> TargetChange) -> bool {
         let Job::Rotation(id) = job else { return false };
-        let Some(before) = self.rotations.get(&id).map(|rotation| rotation.target_change) else {
+        let Some(before) = self.rotations().get(&id).map(|rotation| rotation.target_change) else {
             return false;
         };
         let after = next(before);
         if after != before {
-            self.rotations.update(&id, |rotation| rotation.target_change = after);
+            self.rotation.rotations.update(&id, |rotation| rotation.target_change = after);
         }
         after != before
     }
@@ -84,7 +83,8 @@ impl State {
     /// whether it did.
     pub(in crate::process) fn defer_if_untouched(&mut self, job: Job) -> bool {
         let Job::Rotation(id) = job else { return false };
-        let Some(rotation) = self.rotations.get(&id).filter(|rotation| self.respects_window(rotation)) else {
+        let Some(rotation) = self.rotations().get(&id).filter(|rotation| self.respects_window(rotation))
+        else {
             return false;
         };
         let Some((opens_at, reason)) = self.rotation_blocked_until(&rotation.credential) else {
@@ -103,7 +103,7 @@ impl State {
 
     fn respects_window(&self, rotation: &Rotation) -> bool {
         let is_exposed = || {
-            self.credentials
+            self.credentials()
                 .get(&rotation.credential)
                 .is_some_and(|credential| hooks::is_exposed(self, credential))
         };
@@ -128,7 +128,8 @@ impl State {
 
     /// Lets a deferred rotation try its next step, which is deferred again if the reason still applies.
     pub(crate) fn resume_deferred_rotation(&mut self, id: RotationId) {
-        if let Some(rotation) = self.rotations.get(&id).filter(|rotation| rotation.deferred_until.is_some()) {
+        if let Some(rotation) = self.rotations().get(&id).filter(|rotation| rotation.deferred_until.is_some())
+        {
             self.write_rotation(Rotation { deferred_until: None, ..rotation.clone() });
         }
     }

@@ -91,7 +91,7 @@ impl State {
         &'a self,
         consumer: &'a ConsumerName,
     ) -> impl Iterator<Item = &'a Rotation> {
-        self.announced.iter().filter_map(|id| self.rotations.get(id)).filter(move |rotation| {
+        self.announced.iter().filter_map(|id| self.rotations().get(id)).filter(move |rotation| {
             rotation.watch.is_active
                 && rotation.reverting.is_none()
                 && self.schedule_of(&rotation.credential).is_some_and(|it| it.settings.require_use)
@@ -105,17 +105,17 @@ impl State {
         self.level() >= Level::SIXTH
             && rotation.ring.is_none()
             && !self.is_certificate(&rotation.credential)
-            && self.credentials.get(&rotation.credential).is_some_and(|credential| {
+            && self.credentials().get(&rotation.credential).is_some_and(|credential| {
                 credential.strategy.has_overlap()
                     && credential.settings.access_for.is_none()
-                    && self.targets.get(&credential.target).is_some_and(|target| !target.is_manual())
+                    && self.targets().get(&credential.target).is_some_and(|target| !target.is_manual())
             })
     }
 
     /// Starts the watch of an overlap. Returns whether the overlap has to go on although its deadline has passed.
     pub(super) fn update_watch(&mut self, id: RotationId) -> bool {
         let is_watched = |it: &&Rotation| it.stage == RotationStage::Drain && self.can_watch(it);
-        let Some(old) = self.rotations.get(&id).filter(is_watched) else { return false };
+        let Some(old) = self.rotations().get(&id).filter(is_watched) else { return false };
         let (now, is_awaiting) = (self.now(), self.awaited_consumers(old).next().is_some());
         let is_sighting_outdated = !is_awaiting && old.last_used.is_none() && !old.used_by.is_empty();
         let goes_on = !is_awaiting && self.must_pass_deadline(old);

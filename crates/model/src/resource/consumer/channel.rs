@@ -112,7 +112,7 @@ impl State {
     pub(crate) fn check_not_webhook_signer(&self, credential: &CredentialName) -> Result<(), Refusal> {
         let is_signed_by_credential =
             |consumer: &&Consumer| consumer.channel.signing_credential() == Some(credential);
-        match self.consumers.values().find(is_signed_by_credential) {
+        match self.consumers().values().find(is_signed_by_credential) {
             None => Ok(()),
             Some(consumer) => refuse(
                 Code::InUse,

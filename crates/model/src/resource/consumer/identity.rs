@@ -5,6 +5,8 @@ use crate::{
     State,
     access::token::Token,
     apply::refuse,
+    hooks,
+    hooks::CoreEvent,
     name::{ConsumerName, IdentityName},
     refusal::{Code, Refusal},
 };
@@ -15,7 +17,9 @@ impl State {
         &'a self,
         identity: &'a IdentityName,
     ) -> impl Iterator<Item = &'a Consumer> {
-        self.consumers.values().filter(move |consumer| consumer.settings.identity.as_ref() == Some(identity))
+        self.consumers()
+            .values()
+            .filter(move |consumer| consumer.settings.identity.as_ref() == Some(identity))
     }
 
     /// Checks that a workload of `identity` may act as `consumer`. An overdue review does not matter, because it does
@@ -42,7 +46,10 @@ impl State {
 
     /// Revokes exchanged consumer tokens, so that they stay invalid if the change that withdrew them is undone.
     pub(crate) fn revoke_exchanged_consumer_tokens(&mut self, is_affected: impl Fn(&Token) -> bool) {
-        self.revoke_live_tokens(|token| token.is_exchanged_for_consumer() && is_affected(token));
+        hooks::announce(
+            self,
+            CoreEvent::TokensInvalidated(&|token| token.is_exchanged_for_consumer() && is_affected(token)),
+        );
     }
 
     /// Detaches a removed identity from its consumers, so that a later identity of that name does not inherit them.
@@ -50,7 +57,7 @@ impl State {
         let names: Vec<_> =
             self.consumers_of_identity(identity).map(|consumer| consumer.name.clone()).collect();
         for name in names {
-            self.consumers.update(&name, |consumer| consumer.settings.identity = None);
+            self.resource.consumers.update(&name, |consumer| consumer.settings.identity = None);
         }
         self.revoke_exchanged_consumer_tokens(|token| token.identity.as_ref() == Some(identity));
     }

@@ -50,7 +50,7 @@ impl State {
         let has_changed = consumer.undelivered != detail || consumer.undelivered_since != since;
         if consumer.channel.has_server_cursor() && !consumer.is_gone && has_changed {
             (consumer.undelivered, consumer.undelivered_since) = (detail.to_owned(), since);
-            self.consumers.put(consumer.name.clone(), consumer);
+            self.resource.consumers.put(consumer.name.clone(), consumer);
         }
         Ok(())
     }
@@ -75,7 +75,7 @@ impl State {
         }
         (consumer.undelivered, consumer.is_gone) = (detail.to_owned(), true);
         consumer.undelivered_since.get_or_insert(self.now());
-        self.consumers.put(consumer.name.clone(), consumer);
+        self.resource.consumers.put(consumer.name.clone(), consumer);
         Ok(())
     }
 }

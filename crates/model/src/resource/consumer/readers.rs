@@ -61,12 +61,13 @@ impl State {
     #[must_use]
     pub fn readers_of(&self, credential: &Credential) -> BTreeSet<&ConsumerName> {
         let first_reader = self
-            .identity_activities
+            .identity_activities()
             .get(&credential.identity)
             .and_then(|activity| activity.readers.get(&credential.name));
-        let all = self.readers.get(&credential.name).into_iter().flat_map(|readers| readers.consumers.keys());
+        let all =
+            self.readers().get(&credential.name).into_iter().flat_map(|readers| readers.consumers.keys());
         let is_still_allowed = |name: &&ConsumerName| {
-            self.consumers.get(name).is_some_and(|consumer| consumer.may_read(credential))
+            self.consumers().get(name).is_some_and(|consumer| consumer.may_read(credential))
         };
         all.chain(first_reader).filter(is_still_allowed).collect()
     }
@@ -74,9 +75,9 @@ impl State {
     /// The credentials that some consumer has read.
     pub(crate) fn credentials_with_readers(&self) -> impl Iterator<Item = &Credential> {
         let with_first_reader =
-            self.identity_activities.marked().flat_map(|(_, activity)| activity.readers.keys());
-        let names: BTreeSet<&CredentialName> = self.readers.keys().chain(with_first_reader).collect();
-        names.into_iter().filter_map(|name| self.credentials.get(name))
+            self.identity_activities().marked().flat_map(|(_, activity)| activity.readers.keys());
+        let names: BTreeSet<&CredentialName> = self.readers().keys().chain(with_first_reader).collect();
+        names.into_iter().filter_map(|name| self.credentials().get(name))
     }
 
     /// Returns the credentials that a consumer lists by name and that have events it has not enforced. A waived event
@@ -84,8 +85,9 @@ impl State {
     #[must_use]
     pub fn unenforced_credentials<'a>(&'a self, consumer: &'a Consumer) -> BTreeSet<&'a CredentialName> {
         let waived = consumer.waived.iter().filter(|revision| !consumer.enforced.contains(**revision));
-        let events =
-            self.outstanding_events(consumer).chain(waived.filter_map(|revision| self.events.get(revision)));
+        let events = self
+            .outstanding_events(consumer)
+            .chain(waived.filter_map(|revision| self.events().get(revision)));
         let credentials = events.filter_map(|event| match &event.about {
             super::EventSubject::Version { credential, .. } => Some(credential),
             super::EventSubject::Grant(_) => None,
@@ -96,7 +98,7 @@ impl State {
     /// Returns the warning that `apply` prints for a consumer that lists a credential which another consumer reads.
     #[must_use]
     pub fn sharing_warning(&self, put: &PutConsumer) -> Option<String> {
-        let named = put.subscription.credentials.iter().filter_map(|name| self.credentials.get(name));
+        let named = put.subscription.credentials.iter().filter_map(|name| self.credentials().get(name));
         named
             .filter(|credential| !put.settings.listen_only && !self.may_be_shared_by_name(credential))
             .find_map(|credential| {
@@ -108,7 +110,7 @@ impl State {
     /// Refuses a declaration that adds a credential of another environment or of another consumer.
     pub(super) fn check_isolation(&self, put: &PutConsumer) -> Result<(), Refusal> {
         check::optional_text("environment", &put.settings.environment)?;
-        let old = self.consumers.get(&put.name);
+        let old = self.consumers().get(&put.name);
         let old = old.filter(|old| {
             old.settings.environment == put.settings.environment
                 && old.settings.listen_only == put.settings.listen_only
@@ -139,7 +141,7 @@ impl State {
 
     /// Refuses a read across environments, or one by which a broad subscription would start sharing a login.
     pub(crate) fn check_read(&self, name: &CredentialName, reader: &ConsumerName) -> Result<(), Refusal> {
-        let (Some(credential), Some(consumer)) = (self.credentials.get(name), self.consumers.get(reader))
+        let (Some(credential), Some(consumer)) = (self.credentials().get(name), self.consumers().get(reader))
         else {
             return Ok(());
         };
@@ -167,12 +169,12 @@ impl State {
         token: Option<&Token>,
     ) {
         // Readers' addresses are recorded from level 3 on.
-        let Some(consumer) = self.consumers.get(reader).filter(|_| self.level() >= Level::THIRD) else {
+        let Some(consumer) = self.consumers().get(reader).filter(|_| self.level() >= Level::THIRD) else {
             return;
         };
         let (owner, instances) = (consumer.owner.clone(), self.instance_count(consumer).max(1));
-        let mut readers = self.readers.get(name).cloned().unwrap_or_default();
-        readers.consumers.retain(|consumer, _| self.consumers.contains(consumer));
+        let mut readers = self.readers().get(name).cloned().unwrap_or_default();
+        readers.consumers.retain(|consumer, _| self.consumers().contains(consumer));
         if readers.consumers.len() >= caps::MAX_LIST_ENTRIES && !readers.consumers.contains_key(reader) {
             return;
         }
@@ -186,7 +188,7 @@ impl State {
         }
         let in_use =
             if address.is_empty() { Vec::new() } else { record_address(addresses, address, self.now()) };
-        self.readers.put(name.clone(), readers);
+        self.resource.readers.put(name.clone(), readers);
         if in_use.len() > usize::try_from(instances).unwrap_or(usize::MAX) {
             let text = format!(
                 "consumer `{reader}` has `instances: {instances}`, and reads `{name}` from {} addresses: {}",
@@ -200,10 +202,10 @@ impl State {
 
     /// Removes a consumer's reads, so that a later consumer with the same name does not inherit them.
     pub(super) fn remove_reader(&mut self, reader: &ConsumerName) {
-        let credentials = self.readers.iter().filter(|(_, readers)| readers.consumers.contains_key(reader));
+        let credentials = self.readers().iter().filter(|(_, readers)| readers.consumers.contains_key(reader));
         let credentials: Vec<CredentialName> = credentials.map(|(name, _)| name.clone()).collect();
         for name in credentials {
-            self.readers.update(&name, |readers| readers.consumers.remove(reader));
+            self.resource.readers.update(&name, |readers| readers.consumers.remove(reader));
         }
     }
 
@@ -243,7 +245,7 @@ impl State {
     ) -> impl Iterator<Item = &'a Consumer> {
         let readers = self.readers_of(credential);
         let others = self
-            .consumers
+            .consumers()
             .values()
             .filter(move |other| other.name != *consumer && !other.settings.listen_only);
         others.filter(move |other| other.lists_credential(&credential.name) || readers.contains(&other.name))

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use super::{Consumer, ConsumerSettings, PutConsumer, Subscription};
 use crate::{
-    State,
+    State, hooks,
+    hooks::CoreEvent,
     level::Level,
     name::{ConsumerName, CredentialName, TargetName},
     resource::{
@@ -80,7 +81,7 @@ impl State {
         let subscriber = Subscriber::from(consumer);
         let unnamed =
             self.selected_credentials(subscriber).filter(|row| !subscriber.named.contains(&row.name));
-        let identities = unnamed.filter_map(|row| self.identities.get(&row.identity));
+        let identities = unnamed.filter_map(|row| self.identities().get(&row.identity));
         identities.filter(|identity| subscriber.is_foreign(identity)).map(|it| it.owner.as_str()).collect()
     }
 
@@ -90,10 +91,10 @@ impl State {
         subscriber: Subscriber<'a>,
     ) -> impl Iterator<Item = &'a Credential> {
         let at_targets = subscriber.targets.iter().flat_map(|target| self.index.credentials_at(target));
-        let candidates = (!subscriber.labels.is_empty()).then(|| self.credentials.keys());
+        let candidates = (!subscriber.labels.is_empty()).then(|| self.credentials().keys());
         let labelled =
             candidates.into_iter().flatten().filter(move |name| self.has_labels(name, subscriber.labels));
-        at_targets.chain(labelled).filter_map(|name| self.credentials.get(name))
+        at_targets.chain(labelled).filter_map(|name| self.credentials().get(name))
     }
 
     fn matches_labels(&self, subscriber: Subscriber<'_>, credential: &CredentialName) -> bool {
@@ -104,7 +105,7 @@ impl State {
         if self.level() < Level::SIXTH || subscriber.named.contains(&credential.name) {
             return true;
         }
-        self.identities.get(&credential.identity).is_some_and(|identity| {
+        self.identities().get(&credential.identity).is_some_and(|identity| {
             let others = || self.teams_of(&format!("consumer/{}", subscriber.name)).iter();
             !subscriber.is_foreign(identity) || others().any(|team| is_named(&team.owner, &identity.owner))
         })
@@ -123,12 +124,13 @@ impl State {
 
     pub(super) fn resolve_subscription(&self, subscriber: Subscriber<'_>) -> Subscription {
         // The events of a removed credential stay in the feed.
-        let old = self.consumers.get(subscriber.name).into_iter().flat_map(|old| &old.subscription.excluded);
+        let old =
+            self.consumers().get(subscriber.name).into_iter().flat_map(|old| &old.subscription.excluded);
         let mut subscription = Subscription {
             all: subscriber.all,
             credentials: subscriber.named.clone(),
             targets: subscriber.targets.clone(),
-            excluded: old.filter(|name| !self.credentials.contains(name)).cloned().collect(),
+            excluded: old.filter(|name| !self.credentials().contains(name)).cloned().collect(),
         };
         for credential in self.selected_credentials(subscriber) {
             let (is_listed, is_excluded) = self.listing_of(subscriber, credential);
@@ -139,7 +141,7 @@ impl State {
     }
 
     pub(crate) fn resolve_subscription_again(&mut self, name: &ConsumerName) {
-        let Some(consumer) = self.consumers.get(name) else { return };
+        let Some(consumer) = self.consumers().get(name) else { return };
         let subscription = self.resolve_subscription(consumer.into());
         if subscription != consumer.subscription {
             self.write_subscriptions(vec![(name.clone(), subscription)]);
@@ -148,7 +150,7 @@ impl State {
 
     /// Adds a credential to the subscriptions that now cover it, and removes it from the others.
     pub(crate) fn update_subscriptions_to(&mut self, name: &CredentialName) {
-        let credential = self.credentials.get(name);
+        let credential = self.credentials().get(name);
         let updated = |consumer: &Consumer| {
             let (subscriber, old) = (Subscriber::from(consumer), &consumer.subscription);
             let before = (old.credentials.contains(name), old.excluded.contains(name));
@@ -161,7 +163,7 @@ impl State {
             }
             let mut subscription = old.clone();
             let has_history = |other: &CredentialName| {
-                self.credentials.contains(other) || self.versions_of(other).next().is_some()
+                self.credentials().contains(other) || self.versions_of(other).next().is_some()
             };
             subscription.excluded.retain(|other| other != name && has_history(other));
             subscription.excluded.extend(is_excluded.then(|| name.clone()));
@@ -169,7 +171,7 @@ impl State {
             subscription.credentials.extend(is_listed.then(|| name.clone()));
             Some((consumer.name.clone(), subscription))
         };
-        let changes = self.consumers.values().filter_map(updated).collect();
+        let changes = self.consumers().values().filter_map(updated).collect();
         self.write_subscriptions(changes);
     }
 
@@ -178,11 +180,10 @@ impl State {
             return;
         }
         for (name, subscription) in changes {
-            let Some(mut consumer) = self.consumers.get(&name).cloned() else { continue };
+            let Some(mut consumer) = self.consumers().get(&name).cloned() else { continue };
             self.resubscribe(&mut consumer, subscription);
-            self.consumers.put(name, consumer);
+            self.resource.consumers.put(name, consumer);
         }
-        self.check_drains();
-        self.update_delivery_checks();
+        hooks::announce(self, CoreEvent::ConsumersChanged);
     }
 }

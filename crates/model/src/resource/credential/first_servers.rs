@@ -50,12 +50,12 @@ impl State {
     }
 
     pub(crate) fn record_first_servers(&mut self, name: &CredentialName, first: &FirstServers) {
-        let is_new = self.credentials.get(name).is_some_and(|credential| {
+        let is_new = self.credentials().get(name).is_some_and(|credential| {
             credential.stores.iter().any(|it| first.describes(it))
                 && credential.first_servers_at(&first.store, &first.path).is_none()
         });
         if is_new {
-            self.credentials.update(name, |credential| credential.first_servers.push(first.clone()));
+            self.resource.credentials.update(name, |credential| credential.first_servers.push(first.clone()));
         }
     }
 }

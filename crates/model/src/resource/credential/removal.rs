@@ -6,7 +6,7 @@ use crate::{
     Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
-    features::hooks::{self, CoreEvent},
+    hooks::{self, CoreEvent},
     level::Level,
     name::CredentialName,
     outcome::{CommandEffect, CommandOutcome},
@@ -61,14 +61,7 @@ impl Apply for RemoveCredential {
         if let Some(schedule) = state.index.schedule_of(&self.name) {
             return refuse(Code::InUse, format!("schedule `{schedule}` rotates credential `{}`", self.name));
         }
-        state.forget_ended_logins(&self.name);
-        state.lost.remove(&self.name);
-        hooks::announce(state, CoreEvent::CredentialRemoved(&self.name));
-        state.readers.remove(&self.name);
-        if let Some(removed) = state.credentials.remove(&self.name) {
-            state.index.remove_credential(&removed);
-            state.check_issuer_wait(removed.settings.issued_by.clone());
-        }
+        state.remove_credential(&self.name);
         Ok(CommandEffect::Changed)
     }
 }
@@ -103,8 +96,7 @@ impl Apply for ReleaseCredential {
                 format!("credential `{}` is being rotated by {id}: wait for its end, or abort it", self.name);
             return refuse(Code::RotationInFlight, message);
         }
-        state.close_overlap(&self.name, "the credential is released: both versions live on");
-        state.abandon_pending_retirements(&self.name);
+        hooks::announce(state, CoreEvent::CredentialReleased(&self.name));
         if let Some(schedule) = state.index.schedule_of(&self.name).cloned() {
             let removal = RemoveSchedule { name: schedule };
             removal.apply(state, &Actor::default())?;
@@ -117,20 +109,25 @@ impl Apply for ReleaseCredential {
             .map(|version| version.number)
             .collect();
         for number in live {
-            state.versions.update(&(self.name.clone(), number), |version| {
+            state.resource.versions.update(&(self.name.clone(), number), |version| {
                 version.state = VersionState::Destroyed;
                 version.sealed = None;
                 version.revoked.get_or_insert(now);
             });
         }
-        state.forget_ended_logins(&self.name);
-        state.lost.remove(&self.name);
-        hooks::announce(state, CoreEvent::CredentialRemoved(&self.name));
-        state.readers.remove(&self.name);
-        if let Some(removed) = state.credentials.remove(&self.name) {
-            state.index.remove_credential(&removed);
-            state.check_issuer_wait(removed.settings.issued_by.clone());
-        }
+        state.remove_credential(&self.name);
         Ok(CommandEffect::Changed)
+    }
+}
+
+impl State {
+    fn remove_credential(&mut self, name: &CredentialName) {
+        self.forget_ended_logins(name);
+        hooks::announce(self, CoreEvent::CredentialRemoved(name));
+        self.resource.readers.remove(name);
+        if let Some(removed) = self.resource.credentials.remove(name) {
+            self.index.remove_credential(&removed);
+            hooks::announce(self, CoreEvent::IssuerLeft(removed.settings.issued_by.clone()));
+        }
     }
 }

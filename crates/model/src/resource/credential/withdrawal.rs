@@ -16,14 +16,14 @@ impl State {
     /// Whether the credential is withdrawn, and no rotation is about to give it a new version.
     #[must_use]
     pub fn is_withdrawn(&self, name: &CredentialName) -> bool {
-        let open = self.credentials.get(name).and_then(|row| self.rotations.get(&row.rotation?));
+        let open = self.credentials().get(name).and_then(|row| self.rotations().get(&row.rotation?));
         open.is_none_or(|rotation| rotation.order == RotationOrder::RevokeOnly)
             && self.withdrawal_of(name).is_some()
     }
 
     /// The revocation that has withdrawn the credential.
     pub(crate) fn withdrawal_of(&self, name: &CredentialName) -> Option<&Revocation> {
-        let credential = self.credentials.get(name)?;
+        let credential = self.credentials().get(name)?;
         if self.versions_of(name).rev().any(|version| version.state.is_live()) {
             return None;
         }
@@ -41,9 +41,9 @@ impl State {
             }
         };
         let withdrawal =
-            self.revocations.values().rfind(|it| self.is_withdrawal_reason(it.code) && covers_last(it))?;
+            self.revocations().values().rfind(|it| self.is_withdrawal_reason(it.code) && covers_last(it))?;
         // A version that a later restore has lost was still wanted after the revocation.
-        self.lost.get(name).is_none_or(|lost| lost.since < withdrawal.at).then_some(withdrawal)
+        self.lost().get(name).is_none_or(|lost| lost.since < withdrawal.at).then_some(withdrawal)
     }
 
     /// The credentials whose open rotation would undo `revocation`. Cancelling such a rotation changes no version, so
@@ -53,7 +53,7 @@ impl State {
             return Vec::new();
         }
         let obsolete = self.obsolete_replacements(&revocation.subject, revocation.code);
-        obsolete.iter().filter_map(|id| self.rotations.get(id)).map(|it| it.credential.clone()).collect()
+        obsolete.iter().filter_map(|id| self.rotations().get(id)).map(|it| it.credential.clone()).collect()
     }
 
     pub(crate) fn is_withdrawal_reason(&self, code: ReasonCode) -> bool {

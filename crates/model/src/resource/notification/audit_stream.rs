@@ -101,7 +101,7 @@ impl Apply for RecordAuditDelivery {
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let mut progress = state.audit_stream_progress(&self.name);
-        let stream = state.notifications.get(&self.name).filter(|stream| stream.settings.streams_audit);
+        let stream = state.notifications().get(&self.name).filter(|stream| stream.settings.streams_audit);
         // The stream may have been removed, redirected or advanced while the batch was in flight.
         let Some(stream) =
             stream.filter(|stream| stream.since == self.since && progress.position == self.after)
@@ -128,7 +128,7 @@ impl Apply for RecordAuditDelivery {
                 format!("audit stream `{}` has skipped {records}, which the leader does not hold", self.name);
             state.record_finding(finding::Kind::AuditStreamGap, self.object(), text, owners);
         }
-        state.audit_stream_positions.put(self.name.clone(), progress);
+        state.resource.audit_stream_positions.put(self.name.clone(), progress);
         Ok(CommandEffect::Changed)
     }
 }
@@ -157,18 +157,18 @@ impl PutNotification {
 impl State {
     /// The notifications that send audit records.
     pub fn audit_streams(&self) -> impl Iterator<Item = &Notification> {
-        self.notifications.values().filter(|notification| notification.settings.streams_audit)
+        self.notifications().values().filter(|notification| notification.settings.streams_audit)
     }
 
     /// The notifications that send findings.
     pub fn finding_channels(&self) -> impl Iterator<Item = &Notification> {
-        self.notifications.values().filter(|notification| !notification.settings.streams_audit)
+        self.notifications().values().filter(|notification| !notification.settings.streams_audit)
     }
 
     /// How far the audit stream `name` has got.
     #[must_use]
     pub fn audit_stream_progress(&self, name: &NotificationName) -> AuditStreamProgress {
-        self.audit_stream_positions.get(name).cloned().unwrap_or_default()
+        self.audit_stream_positions().get(name).cloned().unwrap_or_default()
     }
 
     /// The number of audit records that the stream `name` has yet to deliver.

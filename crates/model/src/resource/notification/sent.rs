@@ -62,17 +62,19 @@ impl State {
         delivery: &RecordNotificationDelivery,
     ) {
         for key in &delivery.cleared {
-            self.sent_findings.remove(&(delivery.name.clone(), key.clone()));
+            self.resource.sent_findings.remove(&(delivery.name.clone(), key.clone()));
         }
         for key in &delivery.sent {
             notification.sent.remove(key);
-            self.sent_findings.put((delivery.name.clone(), key.clone()), SentFinding { at: self.now() });
+            self.resource
+                .sent_findings
+                .put((delivery.name.clone(), key.clone()), SentFinding { at: self.now() });
         }
     }
 
     pub(super) fn forget_sent_findings(&mut self, name: &NotificationName) {
         for key in self.sent_findings_of(name).map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            self.sent_findings.remove(&(name.clone(), key));
+            self.resource.sent_findings.remove(&(name.clone(), key));
         }
     }
 
@@ -80,7 +82,7 @@ impl State {
         &'a self,
         name: &'a NotificationName,
     ) -> impl Iterator<Item = (&'a String, Time)> {
-        let rows = self.sent_findings.range((name.clone(), String::new())..);
+        let rows = self.sent_findings().range((name.clone(), String::new())..);
         rows.take_while(move |((other, _), _)| other == name).map(|((_, key), sent)| (key, sent.at))
     }
 }

@@ -39,14 +39,14 @@ impl fmt::Display for DeferredBy {
 }
 
 /// The windows and the freezes of one schedule.
-pub(super) struct StartConstraints<'a> {
+pub(crate) struct StartConstraints<'a> {
     windows: Vec<CachedTiming<'a>>,
     freezes: Vec<&'a Freeze>,
 }
 
 impl<'a> StartConstraints<'a> {
     /// The result is valid for times at or after `from`.
-    pub(super) fn new(
+    pub(crate) fn new(
         state: &'a State,
         cache: &mut TimingCache<'a>,
         schedule: &'a Schedule,
@@ -58,7 +58,7 @@ impl<'a> StartConstraints<'a> {
 
     /// Returns the first time at or after `at` when a rotation may start, and the reason for any delay.
     /// [`Time::MAX`] means never.
-    pub(super) fn earliest_start(&self, mut at: Time) -> (Time, Option<DeferredBy>) {
+    pub(crate) fn earliest_start(&self, mut at: Time) -> (Time, Option<DeferredBy>) {
         let mut deferred_by = None;
         // Terminates because each iteration moves past the end of a freeze period.
         loop {
@@ -80,18 +80,20 @@ impl<'a> StartConstraints<'a> {
 
 /// The start times of the recent rotations at one target, sorted.
 #[derive(Default)]
-pub(super) struct RecentStarts(Vec<Time>);
+pub(crate) struct RecentStarts(Vec<Time>);
 
 impl RecentStarts {
     /// Collects the start times that can still defer one of `schedules`. A rotation that has been running for longer
     /// than the shortest gap counts as starting now.
-    pub(super) fn for_target(state: &State, target: &TargetName, schedules: &[&Schedule], now: Time) -> Self {
+    pub(crate) fn for_target(state: &State, target: &TargetName, schedules: &[&Schedule], now: Time) -> Self {
         let gaps = || schedules.iter().filter_map(|schedule| Some(schedule.settings.stagger?.gap));
         let (Some(shortest), Some(longest)) = (gaps().min(), gaps().max()) else { return Self::default() };
         let mut starts = Vec::new();
         for name in state.credentials_at(target) {
-            let open =
-                state.credentials.get(name).and_then(|credential| state.rotations.get(&credential.rotation?));
+            let open = state
+                .credentials()
+                .get(name)
+                .and_then(|credential| state.rotations().get(&credential.rotation?));
             starts.extend(open.map(|rotation| {
                 let is_running = rotation.stage.step().is_some()
                     && rotation.deferred_until.is_none()
@@ -99,20 +101,22 @@ impl RecentStarts {
                 let is_slow = is_running && rotation.started.plus(shortest) <= now;
                 if is_slow { now } else { rotation.started }
             }));
-            let ended =
-                state.index.ended_rotations_of(name).filter_map(|id| Some(state.rotations.get(&id)?.started));
+            let ended = state
+                .index
+                .ended_rotations_of(name)
+                .filter_map(|id| Some(state.rotations().get(&id)?.started));
             starts.extend(ended.take_while(|started| started.plus(longest) > now));
         }
         starts.sort();
         Self(starts)
     }
 
-    pub(super) fn add(&mut self, at: Time) {
+    pub(crate) fn add(&mut self, at: Time) {
         self.0.insert(self.0.partition_point(|other| *other <= at), at);
     }
 
     /// Returns the earliest time at which `stagger` allows another rotation.
-    pub(super) fn next_slot(&self, stagger: Stagger) -> Time {
+    pub(crate) fn next_slot(&self, stagger: Stagger) -> Time {
         let skip = usize::try_from(stagger.at_once.saturating_sub(1)).unwrap_or(usize::MAX);
         self.0.iter().nth_back(skip).map_or(Time(0), |start| start.plus(stagger.gap))
     }
@@ -153,7 +157,7 @@ impl State {
         Some((opens, reason?))
     }
 
-    pub(super) fn schedules_at(&self, target: &TargetName) -> Vec<&Schedule> {
+    pub(crate) fn schedules_at(&self, target: &TargetName) -> Vec<&Schedule> {
         self.credentials_at(target).into_iter().filter_map(|name| self.schedule_of(name)).collect()
     }
 

@@ -48,7 +48,7 @@ impl Version {
 
 impl State {
     pub(crate) fn is_certificate(&self, credential: &CredentialName) -> bool {
-        let target = self.credentials.get(credential).and_then(|row| self.targets.get(&row.target));
+        let target = self.credentials().get(credential).and_then(|row| self.targets().get(&row.target));
         target.is_some_and(|target| target.profile().is_certificate)
     }
 
@@ -72,8 +72,8 @@ impl State {
     }
 
     fn early_run_of(&self, schedule: &Schedule) -> Option<Time> {
-        let credential = self.credentials.get(&schedule.credential)?;
-        let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
+        let credential = self.credentials().get(&schedule.credential)?;
+        let rotation = credential.rotation.and_then(|id| self.rotations().get(&id));
         let is_replacing = |rotation: &Rotation| {
             let is_stuck = rotation.stage == RotationStage::Quarantined || rotation.is_retirement_failing();
             rotation.from == credential.current && (!is_stuck || self.level() < Level::FIFTH)
@@ -83,8 +83,8 @@ impl State {
 
     /// When to replace the current version, if the schedule last ran at `last_run`.
     fn renewal_after(&self, schedule: &Schedule, last_run: Option<Time>) -> Option<Time> {
-        let credential = self.credentials.get(&schedule.credential)?;
-        let version = self.versions.get(&(credential.name.clone(), credential.current?))?;
+        let credential = self.credentials().get(&schedule.credential)?;
+        let version = self.versions().get(&(credential.name.clone(), credential.current?))?;
         let expires = version.times.expires?;
         // The only keys of a ring that expire are the certificates of CAs.
         if self.is_certificate(&credential.name) || self.has_key_ring(credential) {

@@ -58,7 +58,7 @@ impl State {
     ) -> Vec<PlannedRotation<'a>> {
         let mut targets: BTreeMap<&TargetName, Vec<&Schedule>> = BTreeMap::new();
         for schedule in schedules {
-            if let Some(credential) = self.credentials.get(&schedule.credential) {
+            if let Some(credential) = self.credentials().get(&schedule.credential) {
                 targets.entry(&credential.target).or_default().push(schedule);
             }
         }
@@ -102,10 +102,10 @@ impl State {
     pub(crate) fn late_rotations(&self, now: Time) -> impl Iterator<Item = PlannedRotation<'_>> {
         let horizon =
             ForecastHorizon { from: now, until: now.plus(caps::DELAY_FORECAST_HORIZON), max_per_schedule: 1 };
-        let has_freeze = self.freezes.values().any(|freeze| freeze.periods_from(now).next().is_some());
+        let has_freeze = self.freezes().values().any(|freeze| freeze.periods_from(now).next().is_some());
         let candidates: Box<dyn Iterator<Item = &Schedule>> = match has_freeze {
-            true => Box::new(self.schedules.values()),
-            false => Box::new(self.schedules.marked().map(|(_, schedule)| schedule)),
+            true => Box::new(self.schedules().values()),
+            false => Box::new(self.schedules().marked().map(|(_, schedule)| schedule)),
         };
         let soon = candidates.filter(|schedule| schedule.next.is_some_and(|next| next < horizon.until));
         let planned = self.forecast(

@@ -44,7 +44,8 @@ impl State {
     #[must_use]
     pub fn lease_requires_narrow_role(&self, grant: &Grant) -> bool {
         grant.lease.as_ref().is_some_and(|lease| {
-            let template = self.templates.get(&lease.template).filter(|template| template.role == grant.role);
+            let template =
+                self.templates().get(&lease.template).filter(|template| template.role == grant.role);
             let has_exception = template.is_some_and(|template| template.has_valid_exception(self.now()));
             grant.may.is_none() && !has_exception && self.is_autonomous(&lease.identity)
         })
@@ -80,6 +81,6 @@ impl State {
     }
 
     fn is_autonomous(&self, identity: &IdentityName) -> bool {
-        self.identities.get(identity).is_some_and(|identity| identity.autonomy == Autonomy::Autonomous)
+        self.identities().get(identity).is_some_and(|identity| identity.autonomy == Autonomy::Autonomous)
     }
 }

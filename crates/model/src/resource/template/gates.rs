@@ -39,7 +39,7 @@ impl LeaseTemplate {
     pub(super) fn check_gates(&self, state: &State) -> Result<(), Refusal> {
         check::max_count("gates", self.gates.len(), caps::MAX_LIST_ENTRIES)?;
         self.gates.iter().try_for_each(|gate| state.check_gate(gate))?;
-        let conflicting = state.templates.values().filter(|other| {
+        let conflicting = state.templates().values().filter(|other| {
             other.gates != self.gates
                 && other.name != self.name
                 && (&other.target, &other.role) == (&self.target, &self.role)

@@ -1,6 +1,7 @@
 //! The encodings of rows and commands that are short enough to need no snapshot.
 
 use super::*;
+use crate::command::AuthorizationBasis;
 
 #[test]
 fn readers_keep_their_number_and_fields() {
@@ -27,10 +28,7 @@ fn controls_of_legacy_keys_keep_their_fields() {
 
 #[test]
 fn rows_and_commands_of_level_5_keep_their_numbers_and_fields() {
-    use crate::resource::{
-        if_unchanged::AuthorizationBasis,
-        provenance::{Provenance, Reservation},
-    };
+    use crate::resource::provenance::{Provenance, Reservation};
     assert_eq!([Provenance::TAG, Reservation::TAG, AuthorizationBasis::TAG], [251, 252, 253]);
     let provenance = Provenance { operator: Some("ci".into()), needs_approval: true };
     let record = RecordProvenance { resources: [("store/a".into(), (2, provenance))].into() };

@@ -429,7 +429,7 @@ impl Move {
             feed::budget::{InstanceConnection, InstanceState as S, StateReport},
         };
         let connection = InstanceConnection::Stream(1);
-        let Some(((consumer, instance), row)) = state.instances.iter().nth(usize::from(self.b % 2)) else {
+        let Some(((consumer, instance), row)) = state.instances().iter().nth(usize::from(self.b % 2)) else {
             let (consumer, instance) = (chosen(&CONSUMERS, self.b), pick(&PODS, self.c).into());
             let reader = ReportInstance { consumer, instance, credentials: Vec::new() };
             return ConnectInstance { reader, connection, program: 1, replays_feed: true }.into();

@@ -5,7 +5,7 @@ use crate::{
     access::decision::{DecisionVerdict, PolicyDecision},
     command::{Command, IfUnchanged, RaiseLevel, RecordIssuerRevocation, RecordProvenance, StampedCommand},
     level::Level,
-    resource::{if_unchanged::AuthorizationBasis, provenance::Provenance},
+    resource::provenance::Provenance, command::AuthorizationBasis,
     time::Time,
 };
 

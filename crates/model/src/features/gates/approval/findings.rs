@@ -17,7 +17,7 @@ impl<'a> FindingSearch<'a> {
                 let is_at_target = targets.is_empty() || targets.iter().any(|name| name.as_str() == target);
                 let owner = &self
                     .state
-                    .identities
+                    .identities()
                     .get(identity)
                     .filter(|identity| is_at_target && self.selects_identity(identity))?
                     .owner;

@@ -165,7 +165,7 @@ impl CommitSegment {
         if summary.is_daily {
             return (key(Time(summary.first.0 - summary.first.0 % Span::days(1).0)), RunKind::Daily);
         }
-        let grant = summary.lease.and_then(|id| state.grants.get(&id));
+        let grant = summary.lease.and_then(|id| state.grants().get(&id));
         let grant = grant.filter(|grant| {
             grant.lease.as_ref().is_some_and(|lease| lease.identity == *identity && lease.task == task)
         });
@@ -232,16 +232,17 @@ impl State {
     /// for a fixed password. A gate may always finish recording an open session.
     fn gate_may_record(&self, gate: &ConsumerName, summary: &CallSummary) -> bool {
         let (identity, task) = (&summary.identity, &summary.task);
-        let Some(consumer) = self.consumers.get(gate) else { return false };
+        let Some(consumer) = self.consumers().get(gate) else { return false };
         let newest = self.task_calls().range(run_key_range(identity, task)).next_back();
         let lease = summary.lease.filter(|id| self.gate_of(*id) == Some(gate));
-        let lease = lease.and_then(|id| self.grants.get(&id)?.lease.as_ref());
-        let mut credentials = self.credentials.values().filter(|credential| credential.identity == *identity);
+        let lease = lease.and_then(|id| self.grants().get(&id)?.lease.as_ref());
+        let mut credentials =
+            self.credentials().values().filter(|credential| credential.identity == *identity);
         newest.is_some_and(|(_, calls)| calls.heads.iter().any(|head| head.gate == *gate && head.is_open))
             || lease.is_some_and(|lease| lease.identity == *identity)
             || self.gate_callers().contains(&(identity.clone(), task.clone(), gate.clone()))
             || self
-                .templates
+                .templates()
                 .values()
                 .any(|template| template.gates.contains(gate) && template.identities.contains(identity))
             || summary.is_daily
@@ -256,7 +257,7 @@ impl State {
         let oldest = gate_chains()
             .min_by_key(|(_, chain)| chain.committed)
             .filter(|_| gate_chains().count() >= caps::MAX_CHAINS_PER_GATE);
-        let orphaned = self.chains().keys().filter(|key| !self.consumers.contains(&key.0));
+        let orphaned = self.chains().keys().filter(|key| !self.consumers().contains(&key.0));
         for key in orphaned.chain(oldest.map(|(key, _)| key)).cloned().collect::<Vec<_>>() {
             self.features.gates.chains.remove(&key);
         }

@@ -160,7 +160,7 @@ impl State {
                 retention.bytes = retention.bytes.saturating_sub(freed);
                 retention.forgotten_until = retention.forgotten_until.max(Some(key.2));
             }
-            if retention.bytes == 0 && !self.identities.contains(&identity) {
+            if retention.bytes == 0 && !self.identities().contains(&identity) {
                 self.features.gates.call_retentions.remove(&identity);
             } else {
                 self.features.gates.call_retentions.put(identity, CallRetention(retention));

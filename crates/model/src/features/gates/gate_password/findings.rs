@@ -15,7 +15,7 @@ impl<'a> FindingSearch<'a> {
     pub(crate) fn revoked_gate_passwords(self, kind: Kind) -> impl Iterator<Item = Finding> + 'a {
         self.state.passwords_of_gates().filter_map(move |(gate, password)| {
             let PasswordStatus::Ended { by: revocation, refused: refused_at, is_replaced: false } = password.status else { return None };
-            let (since, listener) = (self.state.revocations.get(&revocation)?.at, sanitize_line(&password.listener));
+            let (since, listener) = (self.state.revocations().get(&revocation)?.at, sanitize_line(&password.listener));
             let (actual_kind, text, next_step) = match refused_at {
                 None if self.now.since(since) < CONFIRMATION_GRACE => return None,
                 None => (
@@ -32,7 +32,7 @@ impl<'a> FindingSearch<'a> {
                 ),
             };
             let owner = (actual_kind == kind).then(|| self.selected_owner_of(&password.credential))??;
-            let owners = [owner, self.state.consumers.get(gate)?.owner.clone()];
+            let owners = [owner, self.state.consumers().get(gate)?.owner.clone()];
             let object = format!("consumer/{gate}/listener/{listener}/{revocation}");
             Some(Finding::new(kind, object, since, text, next_step.to_owned()).with_owners(owners))
         })

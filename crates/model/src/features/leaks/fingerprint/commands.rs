@@ -6,7 +6,6 @@ use crate::{
     Actor, State,
     apply::{Apply, check},
     caps,
-    cluster::key::FingerprintKey,
     level::Level,
     outcome::{CommandEffect, CommandOutcome},
     sealed::{Ciphertext, Fingerprint, SecretLocation},
@@ -48,8 +47,8 @@ impl Apply for AddFingerprintKey {
             return Ok(CommandEffect::Unchanged);
         }
         state.check_data_key_usable(Some(&self.sealed))?;
-        state.fingerprint_keys.put(0, FingerprintKey { sealed: self.sealed.clone() });
-        for name in state.tokens.clone().keys() {
+        state.store_fingerprint_key(self.sealed.clone());
+        for name in state.tokens().clone().keys() {
             state.track_token_fingerprints(name, None);
         }
         Ok(CommandEffect::Changed)

@@ -46,16 +46,16 @@ impl State {
     /// public key, and so recognizes it in another certificate too.
     pub fn revoked_keys(&self) -> impl Iterator<Item = &Version> {
         let revisions = self.revocation_revisions();
-        self.versions.values().filter(move |version| {
+        self.versions().values().filter(move |version| {
             version.revoked_revision.is_some_and(|revision| revisions.contains(&revision))
-                && self.credentials.get(&version.credential).is_none_or(|row| self.has_key_ring(row))
+                && self.credentials().get(&version.credential).is_none_or(|row| self.has_key_ring(row))
         })
     }
 
     /// People who have read a released credential still know its value when it is adopted again.
     pub(crate) fn inherit_reads(&mut self, put: &PutCredential) {
         let Some(adopt) = put.adopt.as_ref().filter(|_| self.level() >= Level::FIFTH) else { return };
-        let Some(activity) = self.identity_activities.get(&put.identity) else { return };
+        let Some(activity) = self.identity_activities().get(&put.identity) else { return };
         let latest = activity.read_by.get(&put.name).into_iter().flatten();
         let earlier = activity.also_read.iter().filter(|(name, ..)| *name == put.name);
         let has_same_value = |number: u32| {
@@ -71,7 +71,7 @@ impl State {
     }
 
     fn revocation_revisions(&self) -> BTreeSet<u64> {
-        self.revocations.values().flat_map(|revocation| &revocation.revisions).copied().collect()
+        self.revocations().values().flat_map(|revocation| &revocation.revisions).copied().collect()
     }
 
     fn end_of(&self, subject: &LeakSubject, revocations: &BTreeSet<u64>) -> Option<EndedValue> {
@@ -81,13 +81,13 @@ impl State {
             LeakSubject::Token { .. } | LeakSubject::GatePassword(..) | LeakSubject::Admin(_) => return None,
         };
         let name = || format!("{credential}@{number}");
-        let Some(version) = self.versions.get(&(credential.clone(), number)) else {
+        let Some(version) = self.versions().get(&(credential.clone(), number)) else {
             return Some(EndedValue::Retired(name()));
         };
         // A hold outlives the release of its credential.
         let about = EventSubject::Version { credential: credential.clone(), version: number };
         let mut held =
-            self.active_holds().flat_map(|hold| &hold.revisions).filter_map(|at| self.events.get(at));
+            self.active_holds().flat_map(|hold| &hold.revisions).filter_map(|at| self.events().get(at));
         if version.revoked_revision.is_some_and(|at| revocations.contains(&at))
             || held.any(|event| event.about == about)
         {

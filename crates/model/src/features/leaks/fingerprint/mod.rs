@@ -75,8 +75,8 @@ impl State {
     #[must_use]
     pub fn has_all_fingerprints(&self) -> bool {
         self.fingerprint_key().is_some()
-            && self.versions.count_without_fingerprints() == 0
-            && self.grants.count_without_fingerprints() == 0
+            && self.versions().count_without_fingerprints() == 0
+            && self.grants().count_without_fingerprints() == 0
     }
 
     /// The values of versions and grants that still need fingerprints, in the order of their locations.
@@ -118,8 +118,8 @@ impl State {
 
     fn has_subject_row(&self, subject: &LeakSubject) -> bool {
         match subject {
-            LeakSubject::Version(name, number) => self.versions.contains(&(name.clone(), *number)),
-            LeakSubject::Grant(id) => self.grants.contains(id),
+            LeakSubject::Version(name, number) => self.versions().contains(&(name.clone(), *number)),
+            LeakSubject::Grant(id) => self.grants().contains(id),
             LeakSubject::Token { name, created } => self.token_issued_at(name, *created).is_some(),
             LeakSubject::GatePassword(..) => !self.gate_passwords_of(subject).is_empty(),
             LeakSubject::Admin(_) => true,
@@ -127,6 +127,6 @@ impl State {
     }
 
     fn token_issued_at(&self, name: &TokenName, issued: Time) -> Option<&Token> {
-        self.tokens.get(name).filter(|token| token.issued == issued)
+        self.tokens().get(name).filter(|token| token.issued == issued)
     }
 }

@@ -49,9 +49,9 @@ impl State {
         self.fingerprint_key()?;
         let sealed = match &subject {
             LeakSubject::Version(name, number) => {
-                self.versions.get(&(name.clone(), *number)).map(Row::sealed_secret)
+                self.versions().get(&(name.clone(), *number)).map(Row::sealed_secret)
             }
-            LeakSubject::Grant(id) => self.grants.get(id).map(Row::sealed_secret),
+            LeakSubject::Grant(id) => self.grants().get(id).map(Row::sealed_secret),
             LeakSubject::Token { .. } | LeakSubject::GatePassword(..) | LeakSubject::Admin(_) => return None,
         };
         let Some(sealed) = sealed else {
@@ -71,7 +71,7 @@ impl State {
         if let Some(removed) = old.map(subject).filter(|old| !self.has_subject_row(old)) {
             self.enqueue_removed_subject(removed);
         }
-        if let Some(token) = self.tokens.get(name) {
+        if let Some(token) = self.tokens().get(name) {
             let hashes = [&token.hash].into_iter().chain(token.secrets.iter().map(|secret| &secret.hash));
             let fingerprints: Vec<_> = hashes.map(Fingerprint::from_hash).collect();
             self.record_fingerprints(&subject(token), &fingerprints);

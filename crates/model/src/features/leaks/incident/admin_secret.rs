@@ -88,7 +88,7 @@ impl State {
         if let AdminSecret::Sealed(SecretLocation::Store(name)) = secret {
             return self.access_credential(&ManagedSystem::Store(name.clone())).is_some();
         }
-        let target = secret.target().and_then(|name| self.targets.get(name));
+        let target = secret.target().and_then(|name| self.targets().get(name));
         target.is_some_and(|target| self.credential_rotating_admin(target).is_some())
     }
 }

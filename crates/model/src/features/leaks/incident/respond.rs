@@ -12,10 +12,12 @@
 use super::{Leak, SecretStatus};
 use crate::{
     State,
-    command::{Command, CreateRevocation, RevokeToken, StampedCommand},
-    features::{hooks::FeatureTimer, leaks::fingerprint::LeakSubject},
+    command::{Command, CreateRevocation, RevokeToken},
+    features::leaks::fingerprint::LeakSubject,
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
+    hooks,
+    hooks::FeatureTimer,
     ledger::LedgerFact,
     level::Level,
     name::{ConsumerName, CredentialName, LeakId},
@@ -112,7 +114,7 @@ impl State {
             LeakSubject::Token { name, .. } => RevokeToken { name: name.clone(), reason }.into(),
             LeakSubject::GatePassword(..) | LeakSubject::Admin(_) => return,
         };
-        match self.apply_follow_up(&StampedCommand { at: self.now(), actor: actor.into(), command }) {
+        match hooks::apply_follow_up(self, &actor, command) {
             Ok(CommandEffect::Revoked { id, .. }) => {
                 self.update_leak(leak.id, |leak| leak.revocation = Some(id))
             }
@@ -124,7 +126,7 @@ impl State {
     /// Starts a rotation away from the leaked version, or frees the running one from its window and from freezes.
     fn replace_leaked_version(&mut self, leak: &Leak) {
         let LeakSubject::Version(name, number) = &leak.found.subject else { return };
-        let is_current = self.credentials.get(name).is_some_and(|row| row.current == Some(*number));
+        let is_current = self.credentials().get(name).is_some_and(|row| row.current == Some(*number));
         if !is_current || self.is_held(name, self.next_version(name)) {
             return;
         }
@@ -134,7 +136,7 @@ impl State {
         if let Some(id) = blocking {
             self.waive_reader_guard(id);
         }
-        let id = match blocking.and_then(|id| self.rotations.get(&id)) {
+        let id = match blocking.and_then(|id| self.rotations().get(&id)) {
             None => self.start_requested_rotation(name, RotationCause::Leak, self.rotation_policy_of(name)),
             Some(running) if running.from == Some(*number) && running.cause != RotationCause::Revoked => {
                 let id = running.id;
@@ -161,16 +163,16 @@ impl State {
     fn record_replacement(&mut self, id: LeakId) {
         let Some(leak) = self.incidents().get(&id) else { return };
         let LeakSubject::Version(name, number) = &leak.found.subject else { return };
-        let Some(credential) = self.credentials.get(name) else { return };
+        let Some(credential) = self.credentials().get(name) else { return };
         let current = credential.current.filter(|current| current > number);
         if credential.current.is_none() || current.is_some() == leak.replacement.is_some() {
             return;
         }
         let ids = credential.rotation.into_iter().chain(self.index.ended_rotations_of(name));
-        let rotation = ids.filter_map(|id| self.rotations.get(&id)).find(|row| row.to == current);
+        let rotation = ids.filter_map(|id| self.rotations().get(&id)).find(|row| row.to == current);
         let revision = current.and(rotation).and_then(|rotation| rotation.published_revision);
         let at =
-            revision.and_then(|revision| self.events.get(&revision)).map_or(self.now(), |event| event.at);
+            revision.and_then(|revision| self.events().get(&revision)).map_or(self.now(), |event| event.at);
         self.update_leak(id, |leak| {
             (leak.replacement, leak.replacement_revision) = (current, revision);
             (leak.replaced_at, leak.switched_at) = (current.and(Some(at)), None);
@@ -190,7 +192,7 @@ impl State {
 
     /// Whether the replacement is on hold, or was announced again after a hold and is still awaited.
     fn is_switch_delayed_by_hold(&self, leak: &Leak) -> bool {
-        let open = self.leaked_credential(&leak.found).and_then(|row| self.rotations.get(&row.rotation?));
+        let open = self.leaked_credential(&leak.found).and_then(|row| self.rotations().get(&row.rotation?));
         open.filter(|rotation| self.level() >= Level::FIFTH && rotation.to == leak.replacement).is_some_and(
             |rotation| {
                 self.blocking_hold(rotation).is_some()
@@ -252,7 +254,7 @@ impl State {
             .replacement_revision
             .and_then(|revision| Some((revision, self.leaked_credential(&leak.found)?)));
         announced.into_iter().flat_map(move |(revision, credential)| {
-            let notified = self.consumers.values().filter(move |consumer| {
+            let notified = self.consumers().values().filter(move |consumer| {
                 consumer.required
                     && revision > consumer.since
                     && consumer.subscription.covers_credential(&credential.name, &credential.target)

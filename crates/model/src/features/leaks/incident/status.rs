@@ -196,7 +196,8 @@ impl State {
 
     fn describe_open_leak(&self, leak: &Leak, status: SecretStatus) -> (LeakState, String) {
         let works = status == SecretStatus::Works;
-        let rotation = self.leaked_credential(&leak.found).and_then(|row| self.rotations.get(&row.rotation?));
+        let rotation =
+            self.leaked_credential(&leak.found).and_then(|row| self.rotations().get(&row.rotation?));
         let deadline = match leak.revoke_by.filter(|_| works) {
             Some(_) if self.would_lock_out(leak) => {
                 "; Revolve logs in with it, so it is revoked only after its replacement".to_owned()
@@ -400,7 +401,7 @@ impl State {
     }
 
     fn explain_live_version(&self, version: &Version) -> String {
-        let check = self.login_checks.get(&(version.credential.clone(), version.number));
+        let check = self.login_checks().get(&(version.credential.clone(), version.number));
         let checked = |found| check.filter(|check| check.found == found).map(|check| check.at);
         let evidence = match (checked(Liveness::Refused), checked(Liveness::Live).max(version.verified)) {
             (Some(at), _) => format!("although a test login was refused at {at}"),
@@ -414,7 +415,7 @@ impl State {
         self.leaked_version(found).is_some_and(|version| version.revoked_revision.is_some())
             && self
                 .leaked_target(found)
-                .and_then(|name| self.targets.get(name))
+                .and_then(|name| self.targets().get(name))
                 .is_some_and(Target::is_manual)
     }
 
@@ -430,7 +431,7 @@ impl State {
             return consumer.map(|name| format!("consumer/{name}")).into_iter().chain(workload).collect();
         };
         let scan = || {
-            self.consumers
+            self.consumers()
                 .values()
                 .filter(|consumer| {
                     consumer.subscription.covers_credential(&credential.name, &credential.target)
@@ -466,32 +467,32 @@ impl State {
 
     pub(crate) fn leaked_identity(&self, found: &FingerprintMatch) -> Option<&Identity> {
         let name = self.leaked_credential(found).map(|credential| &credential.identity);
-        self.identities.get(name.or_else(|| Some(&self.leaked_grant(found)?.lease.as_ref()?.identity))?)
+        self.identities().get(name.or_else(|| Some(&self.leaked_grant(found)?.lease.as_ref()?.identity))?)
     }
 
     pub(super) fn leaked_credential(&self, found: &FingerprintMatch) -> Option<&Credential> {
         let (LeakSubject::Version(name, _) | LeakSubject::GatePassword(name, _)) = &found.subject else {
             return None;
         };
-        self.credentials.get(name)
+        self.credentials().get(name)
     }
 
     pub(super) fn leaked_version(&self, found: &FingerprintMatch) -> Option<&Version> {
         let (LeakSubject::Version(name, number), ValueStatus::Stored) = (&found.subject, found.status) else {
             return None;
         };
-        self.versions.get(&(name.clone(), *number))
+        self.versions().get(&(name.clone(), *number))
     }
 
     pub(super) fn leaked_grant(&self, found: &FingerprintMatch) -> Option<&Grant> {
         let (LeakSubject::Grant(id), ValueStatus::Stored) = (&found.subject, found.status) else {
             return None;
         };
-        self.grants.get(id)
+        self.grants().get(id)
     }
 
     fn leaked_token(&self, found: &FingerprintMatch) -> Option<&Token> {
         let LeakSubject::Token { name, created } = &found.subject else { return None };
-        self.tokens.get(name).filter(|token| token.issued == *created)
+        self.tokens().get(name).filter(|token| token.issued == *created)
     }
 }

@@ -20,7 +20,7 @@ impl<'a> SubscriberIndex<'a> {
     #[must_use]
     pub fn new(state: &'a State) -> Self {
         let mut index = Self::default();
-        for consumer in state.consumers.values() {
+        for consumer in state.consumers().values() {
             index.of_all.extend(consumer.subscription.all.then_some(&consumer.name));
             for credential in &consumer.subscription.credentials {
                 index.by_credential.entry(credential).or_default().push(&consumer.name);

@@ -59,7 +59,7 @@ impl State {
         now: Time,
     ) -> Span {
         let template = self.find_lease_template(identity, &login.target, &login.role).ok();
-        let Some((identity_row, template)) = self.identities.get(identity).zip(template) else {
+        let Some((identity_row, template)) = self.identities().get(identity).zip(template) else {
             return requested;
         };
         let ttl = if requested == Span(0) { template.max_ttl_for(identity_row, now) } else { requested };
@@ -99,8 +99,9 @@ impl State {
         target: &TargetName,
         role: &str,
     ) -> Result<&LeaseTemplate, Refusal> {
-        let templates =
-            || self.templates.values().filter(|template| template.target == *target && template.role == role);
+        let templates = || {
+            self.templates().values().filter(|template| template.target == *target && template.role == role)
+        };
         templates().find(|template| template.identities.contains(identity)).ok_or_else(|| {
             let message = match templates().next() {
                 Some(other) => format!("template `{}` is not for identity `{identity}`", other.name),
@@ -141,7 +142,7 @@ impl State {
         let has_same_template =
             |grant: &Grant| grant.lease.as_ref().is_some_and(|lease| lease.template == template.name);
         let count_since = |start: Time| {
-            let newest_first = self.grants.range(GrantId::FIRST_LEASE..).rev();
+            let newest_first = self.grants().range(GrantId::FIRST_LEASE..).rev();
             newest_first
                 .take_while(|(_, grant)| grant.requested > start)
                 .filter(|(_, grant)| has_same_template(grant))
@@ -165,7 +166,7 @@ impl State {
             return Time(0);
         }
         let holds = self
-            .revocations
+            .revocations()
             .values()
             .filter(|revocation| revocation.subject == RevocationSubject::Identity(identity.clone()));
         holds.filter_map(|revocation| Some(revocation.lifted.as_ref()?.0)).max().unwrap_or_default()

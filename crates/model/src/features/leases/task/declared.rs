@@ -144,7 +144,7 @@ impl State {
     }
 
     fn declared_task_settings(&self, identity: &IdentityName) -> Option<&DeclaredTasks> {
-        self.identities.get(identity)?.declared_tasks.as_deref()
+        self.identities().get(identity)?.declared_tasks.as_deref()
     }
 
     /// Checks that the requester may declare a task for `identity`. Returns its identity, or `None` for a person.
@@ -185,7 +185,7 @@ impl State {
         declarer: &IdentityName,
         other: &IdentityName,
     ) -> bool {
-        let authentication = |name: &IdentityName| self.identities.get(name)?.authentication.as_ref();
+        let authentication = |name: &IdentityName| self.identities().get(name)?.authentication.as_ref();
         authentication(declarer).zip(authentication(other)).is_some_and(|(declarer, other)| {
             (&declarer.issuer, &declarer.certificate) == (&other.issuer, &other.certificate)
                 && other.claims.iter().all(|(name, value)| requester.claim(name) == Some(value))

@@ -13,7 +13,8 @@ impl State {
     /// Whether the credential is a certificate with declared addresses. Only handshakes end its overlap.
     #[must_use]
     pub fn has_served_certificate(&self, name: &CredentialName) -> bool {
-        let target = self.credentials.get(name).and_then(|credential| self.targets.get(&credential.target));
+        let target =
+            self.credentials().get(name).and_then(|credential| self.targets().get(&credential.target));
         target.is_some_and(|target| {
             target.profile().is_certificate
                 && target.params.get("addresses").is_some_and(|list| !list.trim().is_empty())
@@ -29,7 +30,7 @@ impl State {
             .index
             .certificates_of(&rotation.credential)
             .filter(|_| rotation.stage == RotationStage::Drain);
-        names.filter_map(|name| self.credentials.get(name)).filter(|certificate| {
+        names.filter_map(|name| self.credentials().get(name)).filter(|certificate| {
             self.versions_of(&certificate.name)
                 .any(|version| version.state.is_live() && version.number < certificate.reissue_below)
         })
@@ -41,8 +42,7 @@ impl State {
             return;
         }
         for name in self.index.certificates_of(&rotation.credential).cloned().collect::<Vec<_>>() {
-            let next = self.next_version(&name);
-            self.credentials.update(&name, |certificate| certificate.reissue_below = next);
+            self.require_reissue(&name);
             self.reissue_if_outdated(&name);
         }
     }
@@ -50,15 +50,16 @@ impl State {
     /// Starts a rotation of a certificate from a former authority. Windows and freezes apply unless that was revoked.
     pub(in crate::process::rotation) fn reissue_if_outdated(&mut self, name: &CredentialName) {
         let is_outdated = |row: &&Credential| row.current.is_some_and(|current| current < row.reissue_below);
-        let Some(certificate) = self.credentials.get(name).filter(is_outdated) else { return };
+        let Some(certificate) = self.credentials().get(name).filter(is_outdated) else { return };
         let Some(schedule) = self.schedule_of(name).filter(|schedule| schedule.paused.is_none()) else {
             return;
         };
         if self.blocking_rotation(name).is_some() || self.is_held(name, self.next_version(name)) {
             return;
         }
-        let bundle = certificate.settings.issued_by.as_ref().and_then(|bundle| self.credentials.get(bundle));
-        let bundle_rotation = bundle.and_then(|bundle| self.rotations.get(&bundle.rotation?));
+        let bundle =
+            certificate.settings.issued_by.as_ref().and_then(|bundle| self.credentials().get(bundle));
+        let bundle_rotation = bundle.and_then(|bundle| self.rotations().get(&bundle.rotation?));
         let (schedule, policy) = (schedule.name.clone(), schedule.policy.clone());
         let cause = if bundle_rotation.is_some_and(|rotation| rotation.order == RotationOrder::OverlapFirst) {
             RotationCause::Due { schedule, at: self.now() }
@@ -79,7 +80,7 @@ impl State {
     }
 
     pub(crate) fn issuer_of(&self, name: &CredentialName) -> Option<CredentialName> {
-        self.credentials.get(name)?.settings.issued_by.clone()
+        self.credentials().get(name)?.settings.issued_by.clone()
     }
 
     pub(crate) fn check_not_issuer(&self, bundle: &CredentialName) -> Result<(), Refusal> {

@@ -166,13 +166,13 @@ impl State {
 
     /// Whether an event changes a key ring without urgency, so that instances restart for it in turns.
     pub(crate) fn is_ring_rollout(&self, revision: u64) -> bool {
-        let Some(event) = self.events.get(&revision).filter(|event| event.revocation.is_none()) else {
+        let Some(event) = self.events().get(&revision).filter(|event| event.revocation.is_none()) else {
             return false;
         };
         let EventSubject::Version { credential, .. } = &event.about else { return false };
         let has_key = |row: &&Credential| row.current.is_some() && self.has_key_ring(row);
-        let Some(credential) = self.credentials.get(credential).filter(has_key) else { return false };
-        let rotation = credential.rotation.and_then(|id| self.rotations.get(&id));
+        let Some(credential) = self.credentials().get(credential).filter(has_key) else { return false };
+        let rotation = credential.rotation.and_then(|id| self.rotations().get(&id));
         // Instances also restart for the events that no phase awaits from them.
         let is_recent =
             self.now() < event.deadline && rotation.is_none_or(|rotation| rotation.from.is_some());
@@ -183,16 +183,17 @@ impl State {
     pub(super) fn announce_dropped_keys(&mut self, rotation: &Rotation, numbers: &[u32]) {
         for number in numbers.iter().filter(|_| rotation.ring.is_some()) {
             let key = (rotation.credential.clone(), *number);
-            if self.versions.get(&key).is_some_and(|version| version.revoked_revision.is_none()) {
+            if self.versions().get(&key).is_some_and(|version| version.revoked_revision.is_none()) {
                 let revision = self.announce_key(rotation, EventKind::CredentialRevoked, *number);
-                self.versions.update(&key, |version| version.revoked_revision = revision);
+                self.update_version(&key, |version| version.revoked_revision = revision);
             }
         }
     }
 
     /// Whether a signer may have the candidate, from the feed or from a store.
     pub(super) fn may_sign_with_candidate(&self, rotation: &Rotation) -> bool {
-        let has_stores = self.credentials.get(&rotation.credential).is_some_and(|row| !row.stores.is_empty());
+        let has_stores =
+            self.credentials().get(&rotation.credential).is_some_and(|row| !row.stores.is_empty());
         let is_in_store = has_stores && rotation.completed_stages.contains(RotationStage::Verify);
         rotation.ring.is_some() && (rotation.published_revision.is_some() || is_in_store)
     }
@@ -202,7 +203,7 @@ impl State {
     pub(crate) fn resume_ring_drain(&mut self, name: &CredentialName, revoked: &[u32]) -> bool {
         use RotationStage::{Distribute, Install, Prepare, ProveRefused, Retire, Verify};
         let current =
-            self.credentials.get(name).filter(|row| self.has_key_ring(row)).and_then(|row| row.current);
+            self.credentials().get(name).filter(|row| self.has_key_ring(row)).and_then(|row| row.current);
         let is_older =
             |version: &&Version| version.state.is_live() && current.is_some_and(|n| n != version.number);
         let Some(older) = self.versions_of(name).rfind(is_older).map(|version| version.number) else {
@@ -210,7 +211,7 @@ impl State {
         };
         let (cause, policy) = (super::RotationCause::Revoked, self.rotation_policy_of(name));
         let id = self.start_rotation(name, cause, RotationOrder::RevokeFirst, policy);
-        self.rotations.update(&id, |rotation| {
+        self.rotation.rotations.update(&id, |rotation| {
             let nothing_revoked = [Retire, ProveRefused].into_iter().filter(|_| revoked.is_empty());
             let skipped = [Prepare, Install, Distribute, Verify].into_iter().chain(nothing_revoked);
             rotation.completed_stages = skipped.fold(rotation.completed_stages, CompletedStages::with);
@@ -234,6 +235,6 @@ impl State {
         rotation
             .retiring
             .iter()
-            .filter_map(|number| self.versions.get(&(rotation.credential.clone(), *number)))
+            .filter_map(|number| self.versions().get(&(rotation.credential.clone(), *number)))
     }
 }

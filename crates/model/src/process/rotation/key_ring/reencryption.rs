@@ -45,7 +45,7 @@ impl Apply for ReportReencryption {
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         self.check(state)?;
         let rotation =
-            state.require_credential(&self.credential)?.rotation.and_then(|id| state.rotations.get(&id));
+            state.require_credential(&self.credential)?.rotation.and_then(|id| state.rotations().get(&id));
         let Some(mut rotation) = rotation.filter(|rotation| state.awaits_reencryption(rotation)).cloned()
         else {
             let mut others =
@@ -134,7 +134,7 @@ impl State {
     fn drains_encryption_key(&self, rotation: &Rotation) -> bool {
         rotation.stage == RotationStage::Drain
             && self
-                .credentials
+                .credentials()
                 .get(&rotation.credential)
                 .is_some_and(|row| row.key_ring_policy().encrypts_data)
     }

@@ -21,12 +21,12 @@ struct PhaseWait {
 impl State {
     /// Advances a key ring's rotation if its phase is complete. Does nothing for other rotations.
     pub(crate) fn check_ring_wait(&mut self, id: RotationId) {
-        if !self.rotations.get(&id).is_some_and(Rotation::is_in_ring_wait) {
+        if !self.rotations().get(&id).is_some_and(Rotation::is_in_ring_wait) {
             return;
         }
         self.update_job_wait(id);
-        let Some(mut rotation) = self.rotations.get(&id).cloned() else { return };
-        let Some(credential) = self.credentials.get(&rotation.credential).cloned() else { return };
+        let Some(mut rotation) = self.rotations().get(&id).cloned() else { return };
+        let Some(credential) = self.credentials().get(&rotation.credential).cloned() else { return };
         let wait = if rotation.stage == RotationStage::Distribute {
             self.stage_candidate(&mut rotation, &credential);
             self.distribution_wait(&rotation, &credential)
@@ -39,13 +39,13 @@ impl State {
         rotation.ring.get_or_insert_default().wait_until = until;
         if wait.is_acknowledged && until.is_none() {
             self.finish_ring_wait(rotation, wait.note);
-        } else if self.rotations.get(&id) != Some(&rotation) {
+        } else if self.rotations().get(&id) != Some(&rotation) {
             self.write_rotation(rotation);
         }
     }
 
     pub(crate) fn check_ring_wait_of(&mut self, credential: &CredentialName) {
-        if let Some(id) = self.credentials.get(credential).and_then(|row| row.rotation) {
+        if let Some(id) = self.credentials().get(credential).and_then(|row| row.rotation) {
             self.check_ring_wait(id);
         }
     }

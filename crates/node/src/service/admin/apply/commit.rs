@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use model::{
-    command::Command, level::Level, outcome::CommandEffect, refusal::Code,
-    resource::if_unchanged::AuthorizationBasis,
+    command::AuthorizationBasis, command::Command, level::Level, outcome::CommandEffect, refusal::Code,
 };
 use tokio::time::Instant;
 

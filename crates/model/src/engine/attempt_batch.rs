@@ -2,10 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BeginAttempt, FinishAttempt};
+use super::apply;
+use crate::process::attempt::{BeginAttempt, FinishAttempt};
 use crate::{
     Actor, State,
-    apply::{Apply, apply, refuse},
+    apply::{Apply, refuse},
     command::{Command, StampedCommand},
     level::Level,
     outcome::{CommandEffect, CommandOutcome},

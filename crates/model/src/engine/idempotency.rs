@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::refuse;
 use crate::{
     Actor, State,
+    apply::refuse,
     command::StampedCommand,
     outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
@@ -43,7 +43,7 @@ impl State {
         };
         let row_key = |day| (day, caller.to_owned(), key.to_owned());
         for day in [day, day.saturating_sub(1)] {
-            let Some(earlier) = self.idempotency_records.get(&row_key(day)) else { continue };
+            let Some(earlier) = self.idempotency_records().get(&row_key(day)) else { continue };
             if earlier.command == command {
                 return Ok(earlier.applied.clone());
             }
@@ -51,11 +51,14 @@ impl State {
             return refuse(Code::Conflict, message);
         }
         let applied = super::apply_without_key(self, stamped)?;
-        self.idempotency_records.put(row_key(day), IdempotencyRecord { command, applied: applied.clone() });
-        let expired = self.idempotency_records.range(..(day.saturating_sub(1), String::new(), String::new()));
+        self.engine
+            .idempotency_records
+            .put(row_key(day), IdempotencyRecord { command, applied: applied.clone() });
+        let expired =
+            self.idempotency_records().range(..(day.saturating_sub(1), String::new(), String::new()));
         let expired: Vec<_> = expired.take(PRUNE_BATCH_SIZE).map(|(key, _)| key.clone()).collect();
         for key in expired {
-            self.idempotency_records.remove(&key);
+            self.engine.idempotency_records.remove(&key);
         }
         Ok(applied)
     }
@@ -108,6 +111,6 @@ mod tests {
         put(&mut state, DAY_MS - 1, &alice, "a").unwrap();
         assert_eq!(put(&mut state, 2 * DAY_MS - 2, &alice, "a"), Ok(CommandEffect::Changed));
         put(&mut state, 4 * DAY_MS, &with_idempotency_key("alice", "k2"), "a").unwrap();
-        assert_eq!(state.idempotency_records.len(), 1);
+        assert_eq!(state.idempotency_records().len(), 1);
     }
 }

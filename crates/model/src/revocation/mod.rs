@@ -8,17 +8,20 @@
 //! - The admin login that Revolve currently uses cannot be revoked, because Revolve needs it to disable other logins.
 //! - Revoking an identity also revokes its leases.
 
+pub(crate) mod lock;
+mod spared_keys;
+
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
+use crate::feed::event::LiftRevocation;
 use crate::{
     Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
-    features::hooks::{self, CoreEvent},
+    feed::event::CreateRevocation,
     feed::event::{EventKind, EventSubject, ReasonCode, Revocation, RevocationSubject},
+    hooks::{self, CoreEvent},
     level::Level,
     mutations::{Mutation, is_mutated},
     name::{CredentialName, RevocationId, RotationId},
@@ -26,26 +29,11 @@ use crate::{
     process::rotation::{RotationCause, RotationEvent, RotationOrder, transition},
     refusal::{Code, Refusal},
     resource::{
-        credential::{Credential, Version, VersionState},
+        credential::{Credential, Version},
         schedule::RotationPolicy,
     },
     time::Span,
 };
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CreateRevocation {
-    pub subject: RevocationSubject,
-    pub code: ReasonCode,
-    pub reason: String,
-    /// How long required consumers have to enforce it.
-    pub ack_within: Span,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LiftRevocation {
-    pub id: RevocationId,
-    pub reason: String,
-}
 
 impl Apply for CreateRevocation {
     fn level(&self) -> Level {
@@ -81,7 +69,7 @@ impl Apply for LiftRevocation {
 
     fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
         state
-            .revocations
+            .revocations()
             .get(&self.id)
             .map_or_else(Vec::new, |revocation| state.scopes_of_subject(&revocation.subject))
     }
@@ -89,7 +77,7 @@ impl Apply for LiftRevocation {
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         let actor = actor.principal.as_str();
         check::required_text("reason", &self.reason, Code::TextRequired)?;
-        let Some(revocation) = state.revocations.get(&self.id).cloned() else {
+        let Some(revocation) = state.revocations().get(&self.id).cloned() else {
             return refuse(Code::UnknownRevocation, format!("there is no revocation {}", self.id));
         };
         if revocation.code != ReasonCode::Hold {
@@ -101,7 +89,7 @@ impl Apply for LiftRevocation {
         }
         let now = state.now();
         state.lift_hold(self.id, now, actor);
-        let first_event = revocation.revisions.first().and_then(|first| state.events.get(first));
+        let first_event = revocation.revisions.first().and_then(|first| state.events().get(first));
         let ack_within =
             first_event.map_or(RotationPolicy::default().ack_within, |event| event.deadline.since(event.at));
         // Versions revoked during the hold were already announced, and versions created during it were held too.
@@ -160,8 +148,9 @@ impl State {
         let obsolete = self.obsolete_replacements(&command.subject, command.code);
         let mut inherited = self.inherited_users_revoked_by(command);
         self.check_own_login_not_revoked(&versions)?;
-        inherited
-            .retain(|(name, _)| !self.credentials.get(name).is_some_and(Credential::is_admin_of_own_target));
+        inherited.retain(|(name, _)| {
+            !self.credentials().get(name).is_some_and(Credential::is_admin_of_own_target)
+        });
         let is_hold = command.code == ReasonCode::Hold;
         let existing = self.revocation_in_force(&command.subject, is_hold).cloned();
         inherited.retain(|(name, _)| versions.contains_key(name) || !self.was_revoked_entirely(name));
@@ -221,7 +210,7 @@ impl State {
 
     /// The newest hold, or the newest final revocation, of `subject` that has not been lifted.
     fn revocation_in_force(&self, subject: &RevocationSubject, is_hold: bool) -> Option<&Revocation> {
-        self.revocations.values().rev().find(|revocation| {
+        self.revocations().values().rev().find(|revocation| {
             revocation.subject == *subject
                 && revocation.lifted.is_none()
                 && (revocation.code == ReasonCode::Hold) == is_hold
@@ -235,7 +224,7 @@ impl State {
     ) -> Result<(), Refusal> {
         let is_in_use = |(name, numbers): &(&CredentialName, &Vec<u32>)| {
             let admin_login =
-                self.credentials.get(*name).filter(|credential| credential.is_admin_of_own_target());
+                self.credentials().get(*name).filter(|credential| credential.is_admin_of_own_target());
             admin_login
                 .is_some_and(|credential| numbers.iter().any(|number| Some(*number) >= credential.current))
         };
@@ -259,7 +248,6 @@ impl State {
         announced: Vec<u64>,
     ) -> (RevocationId, Vec<u64>) {
         let id = self.next_revocation_id();
-        let now = self.now();
         let mut revisions = announced;
         for (credential, numbers) in versions {
             for number in numbers {
@@ -275,60 +263,18 @@ impl State {
                 if command.code == ReasonCode::Hold {
                     continue;
                 }
-                self.versions.update(&(credential.clone(), *number), |version| {
-                    version.state = VersionState::Revoked;
-                    version.revoked = Some(now);
-                    version.revoked_revision = revision;
-                });
+                self.mark_version_revoked(&(credential.clone(), *number), revision);
             }
         }
         self.put_revocation(id, actor, command, revisions.clone());
         (id, revisions)
     }
 
-    pub(crate) fn put_revocation(
-        &mut self,
-        id: RevocationId,
-        actor: &str,
-        command: &CreateRevocation,
-        revisions: Vec<u64>,
-    ) {
-        let revocation = Revocation {
-            id,
-            subject: command.subject.clone(),
-            code: command.code,
-            reason: command.reason.clone(),
-            by: actor.to_owned(),
-            at: self.now(),
-            revisions,
-            deadline: self.now().plus(command.ack_within),
-            lifted: None,
-        };
-        self.write_revocation(revocation);
-    }
-
-    pub(crate) fn write_revocation(&mut self, revocation: Revocation) {
-        self.index.update_hold(&revocation);
-        hooks::announce(self, CoreEvent::RevocationWritten(&revocation));
-        self.revocations.put(revocation.id, revocation);
-    }
-
-    pub(crate) fn lift_hold(&mut self, id: RevocationId, at: crate::time::Time, by: &str) {
-        if let Some(hold) = self.revocations.get(&id).cloned() {
-            self.write_revocation(Revocation { lifted: Some((at, by.to_owned())), ..hold });
-        }
-    }
-
-    pub(crate) fn next_revocation_id(&mut self) -> RevocationId {
-        self.counters.revocations += 1;
-        RevocationId(self.counters.revocations)
-    }
-
     /// Makes sure that a rotation removes `numbers` at the target before anything else.
     fn retire_now(&mut self, credential: &CredentialName, numbers: Vec<u32>, code: ReasonCode) {
-        let Some(stored) = self.credentials.get(credential).cloned() else { return };
+        let Some(stored) = self.credentials().get(credential).cloned() else { return };
         if stored.current.is_some_and(|current| numbers.contains(&current)) {
-            self.credentials.update(credential, |credential| credential.current = None);
+            self.set_current_version(credential, None);
         }
         let has_live_version = self.versions_of(credential).any(|version| version.state.is_live());
         let order = if code.needs_replacement() || has_live_version {
@@ -342,7 +288,7 @@ impl State {
             None => {
                 let policy = self.rotation_policy_of(credential);
                 let id = self.start_rotation(credential, RotationCause::Revoked, order, policy);
-                let Some(mut rotation) = self.rotations.get(&id).cloned() else { return };
+                let Some(mut rotation) = self.rotations().get(&id).cloned() else { return };
                 rotation.retiring = numbers;
                 self.write_rotation(rotation);
             }
@@ -359,7 +305,7 @@ impl State {
             return Vec::new();
         }
         let repair = |credential: &Credential| {
-            let rotation = self.rotations.get(&credential.rotation?)?;
+            let rotation = self.rotations().get(&credential.rotation?)?;
             let has_live_version = self.versions_of(&credential.name).any(|version| version.state.is_live());
             // Below level 6, a rotation that has not created its version yet goes on.
             let creates_login = rotation.order == RotationOrder::RevokeFirst
@@ -371,16 +317,16 @@ impl State {
         };
         match subject {
             RevocationSubject::Credential(name) => {
-                self.credentials.get(name).and_then(repair).into_iter().collect()
+                self.credentials().get(name).and_then(repair).into_iter().collect()
             }
             RevocationSubject::Identity(name) => self
-                .credentials
+                .credentials()
                 .values()
                 .filter(|credential| &credential.identity == name)
                 .filter_map(repair)
                 .collect(),
             RevocationSubject::Credentials(names) => {
-                names.iter().filter_map(|name| self.credentials.get(name).and_then(repair)).collect()
+                names.iter().filter_map(|name| self.credentials().get(name).and_then(repair)).collect()
             }
             RevocationSubject::Version(..) | RevocationSubject::Grant(_) => Vec::new(),
         }
@@ -388,7 +334,7 @@ impl State {
 
     /// Changes a rotation's order. It still retires the old versions, and `order` decides whether a new one follows.
     pub(super) fn change_rotation_order(&mut self, id: RotationId, order: RotationOrder, note: &str) {
-        let Some(mut rotation) = self.rotations.get(&id).cloned() else { return };
+        let Some(mut rotation) = self.rotations().get(&id).cloned() else { return };
         let Ok((stage, completed_stages)) =
             transition(rotation.stage, RotationEvent::Reordered, order, rotation.completed_stages)
         else {
@@ -405,7 +351,7 @@ impl State {
     pub(crate) fn rotation_policy_of(&self, credential: &CredentialName) -> RotationPolicy {
         self.index
             .schedule_of(credential)
-            .and_then(|name| self.schedules.get(name))
+            .and_then(|name| self.schedules().get(name))
             .map_or_else(RotationPolicy::default, |schedule| schedule.policy.clone())
     }
 
@@ -432,7 +378,7 @@ impl State {
             }
             RevocationSubject::Identity(name) => {
                 self.require_identity(name)?;
-                for stored in self.credentials.values().filter(|credential| &credential.identity == name) {
+                for stored in self.credentials().values().filter(|credential| &credential.identity == name) {
                     found.insert(stored.name.clone(), live(&stored.name));
                 }
             }

@@ -1,38 +1,23 @@
 //! The replicated state: its tables, the data derived from them, and the entry points that apply commands.
 
+pub(crate) mod appended_fields;
+
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    access::{
-        certificate::{Certificate, RevokedNode},
-        decision::RecordedRequest,
-        token::Token,
-    },
-    apply::IdempotencyRecord,
     audit::{AuditHead, AuditLog},
-    cluster::{
-        key::{DataKey, RootKey},
-        membership::{JoinToken, Membership},
-        node::Node,
-        signing::SigningKey,
-        zones::ZoneRules,
-    },
     command::StampedCommand,
-    features::hooks::{FeatureTables, FeatureTimer},
-    feed::{
-        backlog::BacklogIndex,
-        event::{Event, Revocation},
-    },
-    finding::RecordedFinding,
-    history::AuditOrigin,
+    feed::backlog::BacklogIndex,
+    hooks::{FeatureTables, FeatureTimer},
     index::SecondaryIndex,
-    ledger::{LastBackup, LedgerEntry, LedgerHead, LoginCheck, LostSecret, RestoreRecord},
-    level::{FeatureLevel, Level},
+    ledger::LedgerEntry,
+    level::Level,
     name::{ConsumerName, GrantId, RotationId, ScheduleName},
     outcome::CommandOutcome,
-    process::{attempt::Job, grant::Grant, rotation::Rotation},
-    resource::{activity::IdentityActivity, credential::Version, labels::ResourceLabels},
+    process::attempt::Job,
+    table::PreviousRow,
+    table::group::HasTable,
     table::{LoadError, Records, Row, RowRecord, RowRecordRef, StateDigest, Table},
     time::Time,
 };
@@ -94,15 +79,16 @@ pub(crate) enum Timer {
     Feature(FeatureTimer),
 }
 
-/// Declares every table of the core, in load and write order. The feature level comes early, so that an older build stops before it
-/// reaches tables that it does not know. Public tables get an accessor.
-macro_rules! tables {
-    ($($(#[$doc:meta])* $vis:vis $table:ident: $row:ty;)*) => {
+/// Declares the state with the tables of each part, in load and write order. The engine's feature level comes early, so that
+/// an older build stops before it reaches tables that it does not know.
+macro_rules! state_with_parts {
+    ($($part:ident: $parts:ty,)*) => {
         /// The replicated state. Clones share structure, so they are cheap.
         #[derive(Clone, Default)]
         pub struct State {
-            $(pub(crate) $table: Table<$row>,)*
-            pub(crate) features: FeatureTables,
+            /// The counters, under key 0.
+            meta: Table<StateCounters>,
+            $(pub(crate) $part: $parts,)*
             pub(crate) audit: AuditLog,
             /// Ledger entries that have not been drained yet.
             pub(crate) pending_ledger_entries: Vec<LedgerEntry>,
@@ -129,132 +115,68 @@ macro_rules! tables {
         }
 
         impl State {
-            $($(#[$doc])*
-            #[must_use]
-            #[allow(dead_code, reason = "some are read by functions of their own")]
-            $vis const fn $table(&self) -> &Table<$row> {
-                &self.$table
-            })*
-
             fn records_with(&self, audit: impl Iterator<Item = RowRecord>) -> impl Iterator<Item = RowRecord> {
-                let tables: Vec<Records<'_>> = vec![$(Box::new(self.$table.records()),)*];
-                tables.into_iter().flatten().chain(self.features.records()).chain(audit)
+                let tables: Vec<Records<'_>> = vec![Box::new(self.meta.records()), $(Box::new(self.$part.records()),)*];
+                tables.into_iter().flatten().chain(audit)
             }
 
             /// The digest that audit records store. It leaves out the audit log; see also [`Row::IN_AUDIT_DIGEST`].
             pub(crate) fn content_digest(&self) -> [u8; 32] {
                 let mut digest = StateDigest::default();
-                $(self.$table.add_content_digest(&mut digest);)*
-                self.features.add_content_digest(&mut digest);
+                $(self.$part.add_content_digest(&mut digest);)*
                 digest.to_bytes()
             }
         }
 
-        $(impl crate::table::HasTag<{ <$row as Row>::TAG }> for State {})*
-
         /// Runs an expression on every table.
         macro_rules! each_table {
             (read $state:ident, $each:ident => $do:expr) => {
-                $({ let $each = &$state.$table; $do })*
-                { let $each = &$state.features; $do }
+                { let $each = &$state.meta; $do }
+                $({ let $each = &$state.$part; $do })*
                 { let $each = &$state.audit; $do }
             };
             (write $state:ident, $each:ident => $do:expr) => {
-                $({ let $each = &mut $state.$table; $do })*
-                { let $each = &mut $state.features; $do }
+                { let $each = &mut $state.meta; $do }
+                $({ let $each = &mut $state.$part; $do })*
                 { let $each = &mut $state.audit; $do }
             };
-            (merge $state:ident, $part:ident, $each:ident, $other:ident => $do:expr) => {
-                $({ let ($each, $other) = (&mut $state.$table, $part.$table); $do })*
-                { let ($each, $other) = (&mut $state.features, $part.features); $do }
-                { let ($each, $other) = (&mut $state.audit, $part.audit); $do }
+            (merge $state:ident, $loaded:ident, $each:ident, $other:ident => $do:expr) => {
+                { let ($each, $other) = (&mut $state.meta, $loaded.meta); $do }
+                $({ let ($each, $other) = (&mut $state.$part, $loaded.$part); $do })*
+                { let ($each, $other) = (&mut $state.audit, $loaded.audit); $do }
             };
         }
     };
 }
 
-crate::resource::tables_with_resources! {
-    /// The counters, under key 0.
-    meta: StateCounters;
-    levels: FeatureLevel;
-    /// Keyed by credential and version number.
-    pub versions: Version;
-    pub rotations: Rotation;
-    /// The retained events, keyed by revision.
-    pub events: Event;
-    pub revocations: Revocation;
-    pub grants: Grant;
-    pub tokens: Token;
-    pub nodes: Node;
-    /// Client certificates, keyed by serial.
-    pub certificates: Certificate;
-    pub revoked_nodes: RevokedNode;
-    /// Admissions and removals of nodes.
-    pub memberships: Membership;
-    pub join_tokens: JoinToken;
-    ledger: LedgerHead;
-    /// Has a row under key 0 if the state was restored from a backup.
-    pub restoration: RestoreRecord;
-    /// Credentials whose current secret was lost in a restore.
-    pub lost: LostSecret;
-    /// All data keys, including destroyed ones, keyed by number.
-    pub data_keys: DataKey;
-    pub root_keys: RootKey;
-    pruned_rows: crate::retention::PrunedRows;
-    audit_origin: AuditOrigin;
-    archives: crate::history::ArchiveProgress;
-    backups: LastBackup;
-    backup_progress_rows: crate::restore::BackupProgress;
-    /// Results of test logins, keyed by credential and version.
-    pub login_checks: LoginCheck;
-    zones: ZoneRules;
-    /// The outcomes of commands that had an idempotency key.
-    idempotency_records: IdempotencyRecord;
-    labels: ResourceLabels;
-    /// By `kind/name`.
-    pub teams: crate::resource::teams::ResourceTeams;
-    /// The places at which a login was tested, for task receipts.
-    tested_places: crate::evidence::TestedPlaces;
-    /// The activity of each identity: last use, risk level, last review and readers.
-    pub identity_activities: IdentityActivity;
-    pub findings: RecordedFinding;
-    /// Keyed by notification and the key of the finding.
-    sent_findings: crate::resource::notification::SentFinding;
-    audit_stream_positions: crate::resource::notification::AuditStreamProgress;
-    /// Recently evaluated requests, keyed by hour and request hash.
-    pub recorded_requests: RecordedRequest;
-    pub signing_keys: SigningKey;
-    networks: crate::access::worker::WorkerNetwork;
-    readers: crate::resource::consumer::CredentialReaders;
-    /// Keyed by credential and job name.
-    pub consumer_jobs: crate::process::consumer_job::ConsumerJob;
-    /// Keyed by account.
-    scan_failures: crate::access::store_scan::ScanFailures;
-    pub instances: crate::feed::instance::RunningInstance;
-    /// By `kind/name`.
-    generations: crate::resource::generation::Generation;
-    former_servers: crate::resource::former_server::FormerServers;
-    access_expiries: crate::resource::access_expiry::AccessExpiry;
-    pub health_records: crate::resource::health::SystemHealth;
-    fingerprint_keys: crate::cluster::key::FingerprintKey;
-    /// By `kind/name`.
-    pub provenances: crate::resource::provenance::Provenance;
-    /// By `kind/name`.
-    pub reservations: crate::resource::provenance::Reservation;
-    latest_authorization: crate::resource::if_unchanged::AuthorizationBasis;
+state_with_parts! {
+    engine: crate::engine::Tables,
+    resource: crate::resource::Tables,
+    rotation: crate::process::rotation::Tables,
+    grant: crate::process::grant::Tables,
+    consumer_job: crate::process::consumer_job::Tables,
+    feed: crate::feed::Tables,
+    access: crate::access::Tables,
+    cluster: crate::cluster::Tables,
+    restore: crate::restore::Tables,
+    ledger: crate::ledger::Tables,
+    finding: crate::finding::Tables,
+    history: crate::history::Tables,
+    retention: crate::retention::Tables,
+    features: FeatureTables,
 }
 
 impl State {
     /// Applies one command. This is deterministic. Invalid input returns a refusal and never panics.
     pub fn apply(&mut self, stamped: &StampedCommand) -> CommandOutcome {
-        let outcome = crate::apply::apply(self, stamped);
+        let outcome = crate::engine::apply(self, stamped);
         self.write_counters();
         outcome
     }
 
     /// Applies a batch of commands that were committed together. The result is the same as applying them one by one.
     pub fn apply_all(&mut self, commands: &[StampedCommand]) -> Vec<CommandOutcome> {
-        let outcomes = commands.iter().map(|stamped| crate::apply::apply(self, stamped)).collect();
+        let outcomes = commands.iter().map(|stamped| crate::engine::apply(self, stamped)).collect();
         self.write_counters();
         outcomes
     }
@@ -264,7 +186,8 @@ impl State {
         let mut records = Vec::new();
         each_table!(write self, table => table.drain_changes(&mut records));
         // The index shares two tables. Before they are drained, that would make them copy their pending records.
-        self.backlog.catch_up(&self.consumers, &self.events);
+        let (consumers, events) = (self.consumers().clone(), self.events().clone());
+        self.backlog.catch_up(&consumers, &events);
         records
     }
 
@@ -333,4 +256,28 @@ impl State {
         let level = self.level();
         if level > Level::NEWEST { Err(LoadError::NewerLevel(level)) } else { Ok(()) }
     }
+
+    pub(crate) fn write_counters(&mut self) {
+        if self.meta.get(&0) != Some(&self.counters) {
+            self.meta.put(0, self.counters.clone());
+        }
+    }
+
+    /// The counters as they were last written.
+    pub(crate) fn stored_counters(&self) -> Option<&StateCounters> {
+        self.meta.get(&0)
+    }
+
+    /// Takes the keys of a table that the last command has changed, each with its previous row.
+    pub(crate) fn take_previous_rows<V: Row>(&mut self) -> Vec<PreviousRow<V>>
+    where
+        Self: HasTable<V>,
+    {
+        HasTable::take_changed(self)
+    }
 }
+
+impl crate::table::HasTag<{ StateCounters::TAG }> for State {}
+impl crate::table::HasTag<{ <crate::audit::AuditRecord as Row>::TAG }> for State {}
+impl crate::table::HasTag<{ crate::audit::AUDIT_GROUPS_TAG }> for State {}
+impl crate::table::HasTag<{ crate::ledger::LedgerEntry::BACKUP_TAG }> for State {}

@@ -77,7 +77,7 @@ impl State {
         let effect = self.finish_grant_step(id, &StepOutcome::Done { note: note.clone() })?;
         let places = bounded(places);
         if !keeps_evidence {
-            self.tested_places.put(id, TestedPlaces { places });
+            self.grant.tested_places.put(id, TestedPlaces { places });
             return Ok(effect);
         }
         let working = places.iter().filter(|place| place.found == PlaceStatus::Works);
@@ -88,7 +88,7 @@ impl State {
                 ..GrantEvidence::default()
             },
         };
-        self.grants.update(&id, |grant| grant.evidence = Some(Box::new(evidence)));
+        self.grant.grants.update(&id, |grant| grant.evidence = Some(Box::new(evidence)));
         Ok(effect)
     }
 }

@@ -3,13 +3,17 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{FinishAttempt, Job, Step, StepOutcome};
+use super::apply;
+use crate::process::attempt::FinishAttempt;
 use crate::{
     Actor, State,
-    apply::{Apply, apply},
+    apply::Apply,
     command::StampedCommand,
     level::Level,
     outcome::{CommandEffect, CommandOutcome},
+    process::Job,
+    process::attempt::Step,
+    process::attempt::StepOutcome,
     table::StateDigest,
 };
 
@@ -65,14 +69,14 @@ impl State {
     /// Changes with any declaration, and with the rotation, its credential or one of that credential's versions.
     #[must_use]
     pub fn job_digest(&self, job: Job) -> StateDigest {
-        let mut digest = self.generations.digest();
+        let mut digest = self.generations().digest();
         if let Job::Rotation(id) = job
-            && let Some(rotation) = self.rotations.get(&id)
+            && let Some(rotation) = self.rotations().get(&id)
         {
             let name = &rotation.credential;
-            digest.add(self.rotations.digest_of(id..=id));
-            digest.add(self.credentials.digest_of(name.clone()..=name.clone()));
-            digest.add(self.versions.digest_of((name.clone(), 0)..=(name.clone(), u32::MAX)));
+            digest.add(self.rotations().digest_of(id..=id));
+            digest.add(self.credentials().digest_of(name.clone()..=name.clone()));
+            digest.add(self.versions().digest_of((name.clone(), 0)..=(name.clone(), u32::MAX)));
         }
         digest
     }

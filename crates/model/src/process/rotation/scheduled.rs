@@ -1,22 +1,64 @@
-//! Handles a schedule's timer: the rotation is started, deferred or skipped.
+//! Starts the rotation of a schedule, on request or when its timer fires. A due run may also be deferred or skipped.
 
-use super::Deferral;
-use super::MisfirePolicy;
-use super::Schedule;
-use crate::resource::schedule::constraints::DeferredBy;
-use crate::resource::schedule::constraints::RecentStarts;
-use crate::resource::schedule::constraints::StartConstraints;
+use serde::{Deserialize, Serialize};
+
 use crate::{
-    State, caps,
+    Actor, State,
+    access::scope::ChangeScope,
+    apply::Apply,
+    apply::refuse,
+    caps,
     level::Level,
     name::{CredentialName, ScheduleName},
+    outcome::CommandEffect,
+    outcome::CommandOutcome,
     process::{Job, rotation::RotationCause},
+    refusal::Code,
+    resource::schedule::{
+        Deferral, DeferredBy, MisfirePolicy, Schedule,
+        constraints::{RecentStarts, StartConstraints},
+    },
     time::{Span, Time},
     timing::TimingCache,
 };
 
 /// A schedule that cannot start within this time is checked again after it.
 const DEFERRAL_MAX: Span = Span::days(400);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TriggerSchedule {
+    pub name: ScheduleName,
+}
+
+impl Apply for TriggerSchedule {
+    fn object(&self) -> String {
+        format!("schedule/{}", self.name)
+    }
+
+    fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
+        state.scopes_of_schedule(&self.name)
+    }
+
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
+        state.check_restore_confirmed("rotate")?;
+        let schedule = state.require_schedule(&self.name)?;
+        let credential = state.require_credential(&schedule.credential)?;
+        if let Some(rotation) = state.rotation_blocking_request(&credential.name) {
+            return refuse(
+                Code::RotationInFlight,
+                format!("credential `{}` is being rotated by {rotation}", credential.name),
+            );
+        }
+        if let Some(identity) = state.locked_identity_of(&credential.name) {
+            let message = format!("identity `{identity}` is locked: it gets no new login");
+            return refuse(Code::IdentityLocked, message);
+        }
+        state.check_rotation_can_wait_for_hold(credential)?;
+        let (credential, policy) = (schedule.credential.clone(), schedule.policy.clone());
+        let cause = RotationCause::Triggered { schedule: self.name.clone() };
+        Ok(CommandEffect::Started(state.start_requested_rotation(&credential, cause, policy)))
+    }
+}
 
 enum DueAction {
     Start,
@@ -31,7 +73,7 @@ impl State {
         let now = self.now();
         // Firing another schedule at the same target may have moved this one's timer.
         let timer_expired = |schedule: &&Schedule| schedule.timer_deadline().is_some_and(|at| at <= now);
-        let Some(schedule) = self.schedules.get(name).filter(timer_expired) else { return };
+        let Some(schedule) = self.schedules().get(name).filter(timer_expired) else { return };
         if schedule.paused.is_some() {
             self.end_pause(schedule.clone());
             // A run may have become due since the pause ended.
@@ -50,8 +92,10 @@ impl State {
     /// target, most overdue first.
     fn decide_due_actions(&self, schedule: &Schedule) -> Vec<(Schedule, DueAction)> {
         let (now, mut cache) = (self.now(), TimingCache::new(self.cron_rules()));
-        let target =
-            schedule.settings.stagger.and_then(|_| Some(&self.credentials.get(&schedule.credential)?.target));
+        let target = schedule
+            .settings
+            .stagger
+            .and_then(|_| Some(&self.credentials().get(&schedule.credential)?.target));
         let mut candidates = target.map_or_else(Vec::new, |target| self.schedules_at(target));
         candidates.retain(|other| other.name != schedule.name);
         candidates.push(schedule);
@@ -155,7 +199,7 @@ impl State {
 
     /// Makes the next tick re-evaluate every deferred schedule, because the cause of the deferral may have changed.
     pub(crate) fn reevaluate_deferrals(&mut self) {
-        let deferred = self.schedules.values().filter(|schedule| schedule.active_deferral().is_some());
+        let deferred = self.schedules().values().filter(|schedule| schedule.active_deferral().is_some());
         for credential in deferred.map(|schedule| schedule.credential.clone()).collect::<Vec<_>>() {
             self.reevaluate_deferral(&credential);
         }
@@ -168,7 +212,7 @@ impl State {
 
     /// Like [`Self::reevaluate_deferrals`], for the schedule of one credential.
     pub(crate) fn reevaluate_deferral(&mut self, credential: &CredentialName) {
-        if let Some(id) = self.credentials.get(credential).and_then(|credential| credential.rotation) {
+        if let Some(id) = self.credentials().get(credential).and_then(|credential| credential.rotation) {
             self.resume_deferred_rotation(id);
         }
         let now = self.now();

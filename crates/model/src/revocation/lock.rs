@@ -2,11 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::revocation::{CreateRevocation, LiftRevocation};
+use crate::feed::event::LiftRevocation;
 use crate::{
     Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
+    feed::event::CreateRevocation,
     feed::event::{ReasonCode, Revocation, RevocationSubject},
     level::Level,
     name::{CredentialName, IdentityName, RevocationId},
@@ -101,7 +102,7 @@ impl Apply for UnlockIdentity {
         for id in holds {
             LiftRevocation { id, reason: self.reason.clone() }.apply(state, &actor.into())?;
         }
-        let credentials = state.credentials.values().filter(|credential| credential.identity == self.name);
+        let credentials = state.credentials().values().filter(|credential| credential.identity == self.name);
         let credentials: Vec<CredentialName> =
             credentials.map(|credential| credential.name.clone()).collect();
         for credential in credentials {
@@ -127,7 +128,7 @@ impl State {
     /// The credential's identity, if the credential has no live version and the identity's lock prevents a new one.
     pub(crate) fn locked_identity_of(&self, credential: &CredentialName) -> Option<&IdentityName> {
         let has_live_version = self.versions_of(credential).any(|version| version.state.is_live());
-        let identity = &self.credentials.get(credential)?.identity;
+        let identity = &self.credentials().get(credential)?.identity;
         // Locks exist from level 2 on.
         (self.level() >= Level::SECOND && !has_live_version && self.is_locked(identity)).then_some(identity)
     }
@@ -135,7 +136,7 @@ impl State {
     /// Starts a new version if the lock revoked the last one. A credential that was revoked before the lock stays
     /// revoked.
     fn rotate_after_unlock(&mut self, credential: &CredentialName, locked_at: Time) {
-        let rotation = self.credentials.get(credential).and_then(|credential| credential.rotation);
+        let rotation = self.credentials().get(credential).and_then(|credential| credential.rotation);
         let revoked_at = self.versions_of(credential).next_back().and_then(|version| version.revoked);
         let has_live_version = self.versions_of(credential).any(|version| version.state.is_live());
         if has_live_version || revoked_at.is_none_or(|at| at < locked_at) {

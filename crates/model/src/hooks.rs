@@ -1,11 +1,11 @@
-//! Everything that the core uses of the features: the events that it announces, the questions that it asks, and their
-//! share in findings, timers, indexes and the ledger.
+//! Every call from a lower part of the state to a higher one: the events that the lower part announces, the questions that
+//! the core asks the features, and their share in findings, timers, indexes and the ledger.
 //!
 //! The order of the calls in a hook decides the audit records and the ledger, so it is frozen like the stored formats.
 
 use std::collections::BTreeSet;
 
-pub(crate) use super::{
+pub(crate) use crate::features::{
     FeatureTables, commands_with_features,
     leaks::{LeakIndex as FeatureIndex, fingerprint::LeakSubject},
     leases::task::Task,
@@ -14,16 +14,24 @@ pub(crate) use super::{
 use crate::{
     State,
     access::token::{ProviderAccount, Token},
+    command::Command,
     command::StampedCommand,
     feed::event::{CreateRevocation, Revocation, RevocationSubject},
+    feed::receipt::ConsumerAck,
     finding::{Finding, Kind, derive::FindingSearch},
     ledger::LedgerFact,
+    name::NetworkName,
+    name::RotationId,
     name::{ConsumerName, CredentialName, GrantId, IdentityName, LeakId, TargetName, TokenName},
+    outcome::CommandOutcome,
+    process::rotation::Rotation,
+    process::rotation::RotationStage,
     process::{
         attempt::{Job, UsageMeasurement},
         grant::{Grant, GrantEnd},
     },
     refusal::Refusal,
+    resource::consumer::Consumer,
     resource::{
         credential::{Credential, PutCredential},
         template::LeaseTemplate,
@@ -33,7 +41,7 @@ use crate::{
     time::Time,
 };
 
-/// A change in the core to which a feature responds.
+/// A change in the core to which a higher part responds.
 pub(crate) enum CoreEvent<'a> {
     CommandSucceeded(&'a StampedCommand),
     FourthLevelReached,
@@ -54,7 +62,37 @@ pub(crate) enum CoreEvent<'a> {
         put: &'a PutCredential,
         controls_changed: bool,
     },
+    /// The credential is about to be removed, and its login keeps working.
+    CredentialReleased(&'a CredentialName),
     CredentialRemoved(&'a CredentialName),
+    /// A certificate may no longer name this trust bundle as its issuer.
+    IssuerLeft(Option<CredentialName>),
+    /// A target was declared with this network, or was removed.
+    TargetNetworksChanged {
+        added: Option<&'a NetworkName>,
+    },
+    /// A declaration no longer allows the tokens that pass this test.
+    TokensInvalidated(&'a dyn Fn(&Token) -> bool),
+    ScheduleDeclared(&'a CredentialName),
+    /// The deferred rotation of this credential, or of any, may be allowed to start now.
+    StartLimitsChanged(Option<&'a CredentialName>),
+    /// The changed row of an existing consumer, which is not yet written.
+    ConsumerDeclaredAgain(Box<Consumer>),
+    ConsumerRemoved(&'a ConsumerName),
+    /// Subscriptions or the expected instances have changed.
+    ConsumersChanged,
+    /// A consumer has settled an event or reported its state.
+    ConsumerProgressed,
+    InstancesChanged,
+    InstanceStarting(&'a ConsumerName),
+    DeliveryReported(RotationId),
+    VersionAcknowledged {
+        revision: u64,
+        credential: &'a CredentialName,
+        ack: &'a ConsumerAck,
+    },
+    /// The rotation has made this version the current one.
+    VersionPublished(&'a Rotation, u32),
     /// The consumer is removed, or is no longer a gate.
     GateClosed {
         gate: &'a ConsumerName,
@@ -79,6 +117,7 @@ pub(crate) enum CoreEvent<'a> {
     GrantPruned(GrantId),
 }
 
+#[expect(clippy::too_many_lines, reason = "it has one arm for each event")]
 pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
     match event {
         CoreEvent::CommandSucceeded(stamped) => {
@@ -106,14 +145,60 @@ pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
         }
         CoreEvent::AuthenticationNarrowed { identity, actor } => state.end_gate_sessions_of(identity, actor),
         CoreEvent::TargetRemoved(target) => state.remove_accounts(target),
-        CoreEvent::CredentialWritten(put) => state.inherit_reads(put),
+        CoreEvent::CredentialWritten(put) => {
+            state.inherit_reads(put);
+            // A consumer whose selector starts to match gets a snapshot instead.
+            state.announce_adoption(put);
+        }
         CoreEvent::CredentialDeclared { put, controls_changed } => {
             state.clear_unmanaged_findings(&put.target, &put.strategy);
             if controls_changed {
                 state.restart_control_watch(&put.name);
             }
+            state.check_ring_wait_of(&put.name);
         }
-        CoreEvent::CredentialRemoved(credential) => state.remove_control_watch(credential),
+        CoreEvent::CredentialReleased(credential) => {
+            state.close_overlap(credential, "the credential is released: both versions live on");
+            state.abandon_pending_retirements(credential);
+        }
+        CoreEvent::CredentialRemoved(credential) => {
+            state.forget_lost_secret(credential);
+            state.remove_control_watch(credential);
+        }
+        CoreEvent::IssuerLeft(issuer) => state.check_issuer_wait(issuer),
+        CoreEvent::TargetNetworksChanged { added } => state.sync_networks(added),
+        CoreEvent::TokensInvalidated(is_affected) => state.revoke_live_tokens(is_affected),
+        CoreEvent::ScheduleDeclared(credential) => {
+            state.reevaluate_deferral(credential);
+            state.recheck_job_wait(credential);
+        }
+        CoreEvent::StartLimitsChanged(Some(credential)) => state.reevaluate_deferral(credential),
+        CoreEvent::StartLimitsChanged(None) => state.reevaluate_deferrals(),
+        CoreEvent::ConsumerDeclaredAgain(consumer) => {
+            let rings = state.rings_with_changed_role(&consumer);
+            state.recount_instances(*consumer);
+            state.announce_rings(rings);
+        }
+        CoreEvent::ConsumerRemoved(consumer) => {
+            state.drop_instances_of(consumer);
+            announce(state, CoreEvent::ConsumersChanged);
+        }
+        CoreEvent::ConsumersChanged => {
+            state.check_drains();
+            state.update_delivery_checks();
+        }
+        CoreEvent::ConsumerProgressed => state.check_drains(),
+        CoreEvent::InstancesChanged => state.update_delivery_checks(),
+        CoreEvent::InstanceStarting(consumer) => state.search_for_starting_program(consumer),
+        CoreEvent::DeliveryReported(rotation) => state.update_delivery_check(rotation),
+        CoreEvent::VersionAcknowledged { revision, credential, ack } => {
+            state.record_ack_basis((revision, credential), &ack.consumer, ack.basis)
+        }
+        CoreEvent::VersionPublished(rotation, number) => {
+            state.forget_lost_secret(&rotation.credential);
+            state.close_replaced_losses(&rotation.credential, number);
+            state.report_unretired_lost_value(rotation, number);
+        }
         CoreEvent::GateClosed { gate, actor } => state.close_gate(gate, actor),
         CoreEvent::TemplateDeclared { template, actor } => {
             template.revoke_broader_leases(state, actor);
@@ -140,6 +225,17 @@ pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
             state.remove_origin(id);
         }
     }
+}
+
+/// Applies a command that another command triggers. It gets an audit record and ledger entries of its own.
+pub(crate) fn apply_follow_up(state: &mut State, actor: &str, command: impl Into<Command>) -> CommandOutcome {
+    let stamped = StampedCommand { at: state.now(), actor: actor.into(), command: command.into() };
+    crate::engine::apply_without_key(state, &stamped)
+}
+
+/// Returns the stage that a rotation enters when it is about to install. A restore may have made its candidate unusable.
+pub(crate) fn stage_instead_of_install(state: &mut State, rotation: &mut Rotation) -> RotationStage {
+    state.discard_restored_candidate(rotation)
 }
 
 /// Binds `principal` to the account with which a person signs in, or refuses.
@@ -200,7 +296,7 @@ pub(crate) fn session_addresses<'a, 'u>(
 }
 
 pub(crate) fn findings(search: FindingSearch<'_>, kind: Kind) -> impl Iterator<Item = Finding> {
-    let sources = super::FINDINGS.iter().copied().flatten();
+    let sources = crate::features::FINDINGS.iter().copied().flatten();
     sources.filter(move |(derived, _)| *derived == kind).flat_map(move |(_, derive)| derive(search))
 }
 

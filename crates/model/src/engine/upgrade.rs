@@ -1,0 +1,54 @@
+//! Raises the feature level of the cluster, and converts the state where a level needs that.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Actor, State,
+    apply::Apply,
+    hooks,
+    hooks::CoreEvent,
+    level::{FeatureLevel, Level},
+    outcome::CommandEffect,
+    outcome::CommandOutcome,
+};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RaiseLevel {
+    /// The highest level that all members have reported to the leader.
+    pub to: Level,
+}
+
+impl Apply for RaiseLevel {
+    fn object(&self) -> String {
+        "cluster".to_owned()
+    }
+
+    fn detail(&self) -> String {
+        format!("feature level {}", self.to)
+    }
+
+    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
+        if self.to <= state.level() {
+            return Ok(CommandEffect::Unchanged);
+        }
+        if state.level() < Level::FOURTH && self.to >= Level::FOURTH {
+            hooks::announce(state, CoreEvent::FourthLevelReached);
+            state.start_generations();
+            state.detach_audit_log();
+        }
+        if state.level() < Level::FIFTH && self.to >= Level::FIFTH {
+            state.reserve_subscribed_names();
+        }
+        if state.level() < Level::SIXTH && self.to >= Level::SIXTH {
+            state.convert_turns_to_states();
+            state.record_effective_teams();
+        }
+        let requires_reviews = self.to >= Level::SIXTH && state.requires_reviews_by_default();
+        state.engine.levels.put(0, FeatureLevel { level: self.to, since: state.now(), requires_reviews });
+        if self.to >= Level::SIXTH {
+            // Overlaps that are already running get watched too.
+            state.check_drains();
+        }
+        Ok(CommandEffect::Changed)
+    }
+}

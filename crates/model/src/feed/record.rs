@@ -1,0 +1,109 @@
+//! Writes the revocations and events that other parts of the state have decided on.
+
+use crate::{
+    State, caps, feed::event::CreateRevocation, feed::event::Event, feed::event::EventKind,
+    feed::event::EventSubject, feed::event::ReasonCode, feed::event::Revocation, hooks, hooks::CoreEvent,
+    level::Level, name::CredentialName, name::RevocationId, resource::credential::PutCredential,
+    resource::schedule::RotationPolicy,
+};
+
+impl State {
+    pub(crate) fn put_revocation(
+        &mut self,
+        id: RevocationId,
+        actor: &str,
+        command: &CreateRevocation,
+        revisions: Vec<u64>,
+    ) {
+        let revocation = Revocation {
+            id,
+            subject: command.subject.clone(),
+            code: command.code,
+            reason: command.reason.clone(),
+            by: actor.to_owned(),
+            at: self.now(),
+            revisions,
+            deadline: self.now().plus(command.ack_within),
+            lifted: None,
+        };
+        self.write_revocation(revocation);
+    }
+
+    pub(crate) fn write_revocation(&mut self, revocation: Revocation) {
+        self.index.update_hold(&revocation);
+        hooks::announce(self, CoreEvent::RevocationWritten(&revocation));
+        self.feed.revocations.put(revocation.id, revocation);
+    }
+
+    pub(crate) fn lift_hold(&mut self, id: RevocationId, at: crate::time::Time, by: &str) {
+        if let Some(hold) = self.revocations().get(&id).cloned() {
+            self.write_revocation(Revocation { lifted: Some((at, by.to_owned())), ..hold });
+        }
+    }
+
+    pub(crate) fn next_revocation_id(&mut self) -> RevocationId {
+        self.counters.revocations += 1;
+        RevocationId(self.counters.revocations)
+    }
+
+    pub(crate) fn reinsert_event(&mut self, event: Event) {
+        self.advance_revision_to(event.revision);
+        self.counters.revision = event.revision;
+        if let Some(old) = event.revision.checked_sub(caps::MAX_FEED_EVENTS) {
+            self.feed.events.remove(&old);
+        }
+        self.feed.events.put(event.revision, event);
+    }
+
+    /// Makes `revision` the next event's revision. If that skips revisions, the older events are dropped.
+    pub(crate) fn advance_revision_to(&mut self, revision: u64) {
+        if revision > self.counters.revision + 1 {
+            let revisions: Vec<u64> = self.events().iter().map(|(revision, _)| *revision).collect();
+            for old in revisions {
+                self.feed.events.remove(&old);
+            }
+            self.counters.revision = revision - 1;
+        }
+    }
+
+    /// Makes consumers read these rings again, so that a former signer drops the private key and a new one gets it.
+    pub(crate) fn announce_rings(&mut self, rings: Vec<(CredentialName, u32)>) {
+        for (credential, version) in rings {
+            let ack_within = self.rotation_policy_of(&credential).ack_within;
+            let subject = EventSubject::Version { credential, version };
+            self.append_event(
+                EventKind::CredentialStaged,
+                subject,
+                ReasonCode::Unspecified,
+                None,
+                ack_within,
+            );
+        }
+    }
+
+    /// Consumers reject a version that the feed has not mentioned. From feature level 5 on, those whose subscription already
+    /// covers a new credential get an event for its adopted value.
+    pub(crate) fn announce_adoption(&mut self, command: &PutCredential) {
+        if let Some(adopt) = &command.adopt
+            && self.level() >= Level::FIFTH
+            && self
+                .consumers()
+                .values()
+                .any(|it| it.subscription.covers_credential(&command.name, &command.target))
+        {
+            let subject = EventSubject::Version { credential: command.name.clone(), version: adopt.version };
+            let ack_within = RotationPolicy::default().ack_within;
+            self.append_event(
+                EventKind::CredentialRotated,
+                subject,
+                ReasonCode::Unspecified,
+                None,
+                ack_within,
+            );
+        }
+    }
+
+    pub(crate) fn prune_revocation(&mut self, id: RevocationId) -> Option<Revocation> {
+        self.feed.revocations.remove(&id)
+    }
+}

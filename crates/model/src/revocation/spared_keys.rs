@@ -1,0 +1,56 @@
+//! A revocation spares the encryption keys that stored data still needs.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    State, feed::event::CreateRevocation, feed::event::ReasonCode, feed::event::RevocationSubject,
+    finding::Kind, level::Level, name::CredentialName, name::RevocationId, process::rotation::RotationCause,
+    refusal::Refusal,
+};
+
+impl State {
+    /// Refuses to revoke keys that protect data. Locking an identity must not fail, so it leaves them on hold instead.
+    /// From feature level 5 on, a revocation that covers other credentials too goes ahead, and this returns what it spares.
+    pub(super) fn spare_encryption_keys(
+        &self,
+        command: &CreateRevocation,
+        versions: &mut BTreeMap<CredentialName, Vec<u32>>,
+    ) -> Result<Vec<CredentialName>, Refusal> {
+        if command.code == ReasonCode::Hold {
+            return Ok(Vec::new());
+        }
+        let has_data =
+            |name: &CredentialName| self.versions_of(name).any(|version| self.protects_data(version));
+        if command.code == ReasonCode::PrivilegeWithdrawn
+            && matches!(&command.subject, RevocationSubject::Identity(name) if self.is_locked(name))
+        {
+            versions.retain(|name, _| !has_data(name));
+        }
+        if self.level() >= Level::FIFTH && !versions.keys().all(has_data) {
+            let spared = versions.keys().filter(|name| has_data(name)).cloned().collect();
+            versions.retain(|name, _| !has_data(name));
+            return Ok(spared);
+        }
+        let mut revoked = versions.iter().flat_map(|(name, numbers)| {
+            self.versions_of(name).filter(|version| numbers.contains(&version.number))
+        });
+        revoked.try_for_each(|version| self.check_protects_no_data(version)).map(|()| Vec::new())
+    }
+
+    /// Names a key that revocation `id` has spared in a finding, and replaces it for new data.
+    pub(super) fn replace_spared_key(&mut self, name: &CredentialName, id: RevocationId, code: ReasonCode) {
+        let Some(credential) = self.credentials().get(name).cloned() else { return };
+        let can_rotate =
+            self.rotation_blocking_request(name).is_none() && !self.is_held(name, self.next_version(name));
+        let next_step = if code.needs_replacement() && can_rotate {
+            let rotation =
+                self.start_requested_rotation(name, RotationCause::Leak, self.rotation_policy_of(name));
+            format!("{rotation} replaces it for new data, and ends it once the data is re-encrypted")
+        } else {
+            "rotate it and re-encrypt the data".to_owned()
+        };
+        let text = format!("{id} has spared `{name}`, because stored data needs that key: {next_step}");
+        let (target, object) = (&credential.target, format!("credential/{name}/spared"));
+        self.record_finding_at(target, Some(&credential.identity), Kind::EndOutstanding, &object, text);
+    }
+}
