@@ -13,6 +13,8 @@ use crate::{
     caps,
     finding::Kind,
     level::Level,
+    note::Note,
+    note::note,
     outcome::CommandOutcome,
     refusal::Code,
     stored,
@@ -127,6 +129,12 @@ pub enum ArchiveStep {
     Lost { first: u64, last: u64, reason: String },
 }
 
+impl RecordArchiveProgress {
+    fn loss_note(&self, first: u64, last: u64, reason: &str) -> Note {
+        note!(EntriesLost, first, last, self.chain, truncate_str(reason, caps::AUDIT_TEXT_BYTES))
+    }
+}
+
 impl Apply for RecordArchiveProgress {
     const SINCE: Level = Level::FOURTH;
 
@@ -144,13 +152,7 @@ impl Apply for RecordArchiveProgress {
             ArchiveStep::Discarded { head, .. } => format!("discarded up to entry {}", head.sequence),
             ArchiveStep::Failed(reason) => format!("failed: {reason}"),
             ArchiveStep::Recovered => "no longer failing".to_owned(),
-            ArchiveStep::Lost { first, last, reason } => {
-                format!(
-                    "entries {first} to {last} of the {} are lost: {}",
-                    self.chain,
-                    truncate_str(reason, caps::AUDIT_TEXT_BYTES)
-                )
-            }
+            ArchiveStep::Lost { first, last, reason } => self.loss_note(*first, *last, reason).frozen_text(),
         }
     }
 
@@ -174,7 +176,7 @@ impl Apply for RecordArchiveProgress {
                 let since = problem.map_or(state.now(), |(since, _)| since);
                 progress.problem = Some((since, truncate_str(reason, caps::AUDIT_TEXT_BYTES).to_owned()));
             }
-            ArchiveStep::Lost { first, last, .. } => {
+            ArchiveStep::Lost { first, last, reason } => {
                 progress.problem = problem;
                 if !progress.has_reported_loss(*first, *last) {
                     if progress.losses.len() >= MAX_LOSSES {
@@ -183,7 +185,12 @@ impl Apply for RecordArchiveProgress {
                         progress.losses[0] = (from.min(progress.losses[0].0), to.max(progress.losses[0].1));
                     }
                     progress.losses.push((*first, *last));
-                    state.record_finding(Kind::HistoryLost, self.object(), self.detail(), Vec::new());
+                    state.record_finding(
+                        Kind::HistoryLost,
+                        self.object(),
+                        self.loss_note(*first, *last, reason),
+                        Vec::new(),
+                    );
                 }
             }
             ArchiveStep::Archived(_) | ArchiveStep::Recovered => {}

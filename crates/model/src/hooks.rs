@@ -23,6 +23,7 @@ use crate::{
     name::NetworkName,
     name::RotationId,
     name::{ConsumerName, CredentialName, GrantId, IdentityName, LeakId, TargetName, TokenName},
+    note::note,
     outcome::CommandOutcome,
     process::rotation::Rotation,
     process::rotation::RotationStage,
@@ -134,7 +135,7 @@ pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
             // Approvals may have been used since the backup.
             state.close_approvals(None);
             if has_loss {
-                state.cancel_scheduled_grants("the restore may have lost its denial, so request it again");
+                state.cancel_scheduled_grants(&note!(DenialMayBeLost));
             }
         }
         CoreEvent::IdentityRemoved(identity) => {
@@ -158,7 +159,7 @@ pub(crate) fn announce(state: &mut State, event: CoreEvent<'_>) {
             state.check_ring_wait_of(&put.name);
         }
         CoreEvent::CredentialReleased(credential) => {
-            state.close_overlap(credential, "the credential is released: both versions live on");
+            state.close_overlap(credential, note!(ReleasedInOverlap));
             state.abandon_pending_retirements(credential);
         }
         CoreEvent::CredentialRemoved(credential) => {

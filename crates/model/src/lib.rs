@@ -36,6 +36,7 @@ pub mod ledger;
 pub mod level;
 #[doc(hidden)]
 pub mod mutations;
+pub mod note;
 pub mod outcome;
 pub mod process;
 pub mod refusal;

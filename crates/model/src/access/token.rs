@@ -14,6 +14,7 @@ use crate::{
     hooks,
     level::Level,
     name::{ConsumerName, IdentityName, NetworkName, TokenName},
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     stored,
@@ -407,7 +408,7 @@ impl State {
             | TokenTerms::WorkerReplica { .. } => None,
         });
         if let Some(other) = other {
-            let text = format!("one proof of identity `{identity}` was shown from {other} and from {from}");
+            let text = note!(ProofReused, identity, other, from);
             self.record_finding(
                 Kind::CredentialReused,
                 format!("identity/{identity}"),
@@ -462,7 +463,7 @@ impl Apply for RecoverAdmin {
     }
 
     fn detail(&self) -> String {
-        format!("the root key gave {} admin access: {}", self.principal, self.reason)
+        note!(AdminRecovered, self.principal, self.reason).frozen_text()
     }
 
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
@@ -479,7 +480,8 @@ impl Apply for RecoverAdmin {
             ..IssueToken::admin(name, principal, hash)
         }
         .apply(state, actor)?;
-        state.record_finding(Kind::AdminRecovered, self.object(), self.detail(), Vec::new());
+        let text = note!(AdminRecovered, self.principal, self.reason);
+        state.record_finding(Kind::AdminRecovered, self.object(), text, Vec::new());
         Ok(CommandEffect::Changed)
     }
 }

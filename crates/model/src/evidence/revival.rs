@@ -13,6 +13,7 @@ use crate::{
     finding::Kind,
     level::Level,
     name::CredentialName,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::{
         attempt::{PlaceObservation, PlaceStatus},
@@ -146,11 +147,7 @@ impl State {
     fn end_again(&mut self, login: &EndedLogin) {
         let Some(credential) = self.credentials().get(&login.credential).cloned() else { return };
         let (name, principal, now) = (&credential.name, &login.principal, self.now());
-        let text = format!(
-            "`{principal}` was enabled again at `{}` after Revolve had ended it, so a former value of `{name}` may have worked. \
-             Revolve ends it again. Find out what enabled it, such as a restore or a database operator",
-            credential.target
-        );
+        let text = note!(LoginRevived, principal, credential.target, name);
         let identity = Some(&credential.identity);
         self.record_finding_at(
             &credential.target,

@@ -2,7 +2,8 @@
 //! so the replacement inherits them from this record.
 
 use crate::{
-    State, apply::truncate_str, caps, finding::Kind, name::CredentialName, process::rotation::Rotation,
+    State, apply::truncate_str, caps, finding::Kind, name::CredentialName, note::note,
+    process::rotation::Rotation,
 };
 pub use types::observation::KeyRights;
 
@@ -22,9 +23,8 @@ impl State {
 
     pub(crate) fn report_other_rights(&mut self, rotation: &Rotation, difference: &str) {
         let Some(credential) = self.credentials().get(&rotation.credential).cloned() else { return };
-        let text = format!(
-            "`{}@{}` is published with other rights than expected, because there is no value to return to: {}. Later \
-             values inherit from it, so declare the rights that it needs, and rotate again",
+        let text = note!(
+            PublishedWithOtherRights,
             credential.name,
             rotation.to.unwrap_or_default(),
             truncate_str(difference, caps::TEXT_BYTES)

@@ -9,6 +9,9 @@ use crate::{
     apply::truncate_str,
     caps,
     name::{ConsumerName, CredentialName},
+    note::Note,
+    note::NoteCode,
+    note::note,
     process::{
         attempt::{PlaceStatus, StepOutcome},
         rotation::{Rotation, RotationStage},
@@ -52,14 +55,14 @@ impl AckBasis {
     }
 
     #[must_use]
-    pub const fn describe(self) -> &'static str {
+    pub const fn code(self) -> NoteCode {
         match self {
-            Self::GraceElapsed => "its grace period passed, but nothing checked that it uses the new value",
-            Self::ProcessAlive => "it is running, but nothing checked that it uses the new value",
-            Self::PortListening => "it listens on its ports again",
-            Self::Unstated => "it did not report how it checked the switch",
-            Self::CheckPassed => "its check passed",
-            Self::PoolClosed => "its pool closed the old connections",
+            Self::GraceElapsed => NoteCode::GraceElapsed,
+            Self::ProcessAlive => NoteCode::ProcessAlive,
+            Self::PortListening => NoteCode::PortListening,
+            Self::Unstated => NoteCode::CheckUnstated,
+            Self::CheckPassed => NoteCode::CheckPassed,
+            Self::PoolClosed => NoteCode::PoolClosed,
         }
     }
 
@@ -131,15 +134,12 @@ impl Rotation {
     }
 
     /// Returns a message suffix with the basis of the acknowledgements that state one.
-    pub(crate) fn describe_acknowledgements(&self) -> String {
+    pub(crate) fn acknowledgement_notes(&self) -> Vec<Note> {
         let mut stated: Vec<_> =
             self.acknowledgements().filter(|(_, basis, _)| *basis != AckBasis::Unstated).collect();
         stated.sort_by_key(|(_, basis, _)| *basis);
         let named = stated.iter().take(MAX_NAMED_ACKNOWLEDGEMENTS);
-        named
-            .map(|(consumer, basis, _)| format!("; {consumer}: {}", basis.describe()))
-            .collect::<Vec<_>>()
-            .concat()
+        named.map(|(consumer, basis, _)| note!(Acknowledged, consumer, Note::from(basis.code()))).collect()
     }
 }
 

@@ -187,7 +187,9 @@ impl<'a> FindingSearch<'a> {
         let (id, credential) = (rotation.id, &rotation.credential);
         let reason = match &rotation.progress.retry.last_failure {
             Some(failure) => sanitize_line(&failure.message),
-            None => rotation.history.last().map(|last| sanitize_line(&last.note)).unwrap_or_default(),
+            None => {
+                rotation.history.last().map(|last| sanitize_line(&last.note.describe())).unwrap_or_default()
+            }
         };
         let current = self.state.credentials().get(credential).and_then(|credential| credential.current);
         let expires = current

@@ -12,8 +12,10 @@ use crate::{
     evidence::describe_login_use,
     hooks,
     name::TargetName,
+    note::Note,
+    note::NoteCode,
     process::{
-        attempt::{FailureClass, PlaceObservation, PlaceStatus, RetryState, STILL_LIVE_PREFIX},
+        attempt::{FailureClass, PlaceObservation, PlaceStatus, RetryState},
         grant::{Grant, GrantStage},
         rotation::{Rotation, RotationOrder, RotationStage},
     },
@@ -103,7 +105,7 @@ impl<'a> FindingSearch<'a> {
     fn grant_still_live(self, grant: &Grant) -> Option<Finding> {
         let is_ending =
             matches!(grant.stage, GrantStage::Retire | GrantStage::Sever | GrantStage::ProveRefused);
-        let still_live = || grant.still_live_note().cloned();
+        let still_live = || grant.still_live_note().map(Note::describe);
         let reason = is_ending.then(|| last_failure_message(&grant.progress.retry).or_else(still_live))??;
         let owners = self.selected_owners_at(&grant.target)?;
         let is_unproven =
@@ -217,10 +219,11 @@ fn describe_still_live(rotation: &Rotation) -> Option<String> {
     let still_live_index = rotation
         .history
         .iter()
-        .rposition(|entry| entry.is_still_live || entry.note.starts_with(STILL_LIVE_PREFIX))?;
+        .rposition(|entry| entry.is_still_live || entry.note.has_code(NoteCode::StillLive))?;
     let retired =
         rotation.history[..still_live_index].iter().rfind(|entry| entry.stage == RotationStage::Retire);
-    let retired = retired.map_or_else(String::new, |entry| format!(" (`retire` was {})", entry.note));
+    let retired =
+        retired.map_or_else(String::new, |entry| format!(" (`retire` was {})", entry.note.describe()));
     let blocked = if rotation.order == RotationOrder::RevokeFirst && rotation.ring.is_none() {
         ". No new version is created until then"
     } else {
@@ -228,7 +231,7 @@ fn describe_still_live(rotation: &Rotation) -> Option<String> {
     };
     Some(format!(
         "{}{retired}. It must be disabled at the target{blocked}",
-        rotation.history[still_live_index].note
+        rotation.history[still_live_index].note.describe()
     ))
 }
 

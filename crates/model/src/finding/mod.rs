@@ -8,6 +8,7 @@ use crate::{
     State,
     apply::truncate_str,
     name::{FindingId, NodeId},
+    note::NoteCode,
     resource::notification::{Notification, ResourceSelector},
     time::Time,
 };
@@ -31,7 +32,7 @@ mod operation;
 mod reach;
 mod recorded;
 mod review;
-mod rewording;
+
 mod rollout;
 mod teams;
 mod upgrade;
@@ -63,6 +64,8 @@ pub struct Finding {
     pub since: Time,
     /// A one-line description. It never contains a secret.
     pub text: String,
+    /// For a recorded finding, what `text` says.
+    pub code: Option<NoteCode>,
     /// The owners; empty if the finding concerns the whole cluster.
     pub owners: Vec<String>,
     /// The suggested next step, usually a command.
@@ -85,6 +88,7 @@ impl Finding {
             kind,
             severity: kind.severity(),
             id: None,
+            code: None,
             object,
             since,
             text,

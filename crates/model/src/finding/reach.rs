@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, Kind, derive::FindingSearch, rewording::reword, sanitize_line, sanitize_line_up_to};
+use super::{Finding, Kind, derive::FindingSearch, sanitize_line, sanitize_line_up_to};
 use crate::{
     caps,
     name::{ConsumerName, CredentialName, IdentityName, TargetName, TemplateName},
@@ -35,11 +35,11 @@ impl<'a> FindingSearch<'a> {
             // These kinds list privileges or statements, so they need more room.
             let is_long = matches!(kind, Kind::PrivilegeGrown | Kind::GrantLeftover);
             let text = if is_long {
-                sanitize_line_up_to(&recorded.text, caps::TEXT_BYTES)
+                sanitize_line_up_to(&recorded.text.describe(), caps::TEXT_BYTES)
             } else {
-                sanitize_line(&recorded.text)
+                sanitize_line(&recorded.text.describe())
             };
-            let text = format!("{}{times}", reword(&text));
+            let text = format!("{text}{times}");
             let next_step = match self.state.credential_with_lost_replacement(recorded) {
                 Some(name) if self.state.blocking_rotation(name).is_some() => {
                     format!("revolve rotation get {name}")
@@ -49,6 +49,7 @@ impl<'a> FindingSearch<'a> {
             };
             let finding = Finding {
                 id: Some(recorded.id),
+                code: recorded.text.code(),
                 revision: if kind.is_sent_for_each_occurrence() { recorded.count } else { 1 },
                 ..Finding::new(kind, recorded.object.clone(), recorded.since, text, next_step)
             };

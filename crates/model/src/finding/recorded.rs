@@ -7,10 +7,12 @@ use serde::{Deserialize, Serialize};
 use super::{Kind, Severity};
 use crate::{
     Actor, State,
-    apply::{Apply, check, join_with_spaces, refuse, truncate_str},
+    apply::{Apply, check, join_with_spaces, refuse},
     caps,
     level::Level,
     name::{FindingId, IdentityName, TargetName},
+    note::Note,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
     resource::consumer::Subscription,
@@ -29,7 +31,7 @@ pub struct RecordedFinding {
     pub object: String,
     pub since: Time,
     /// The description of the latest occurrence.
-    pub text: String,
+    pub text: Note,
     /// The owners of the object; empty if it is shared.
     pub owners: Vec<String>,
     pub count: u32,
@@ -116,7 +118,7 @@ impl State {
         identity: Option<&IdentityName>,
         kind: Kind,
         object: &str,
-        text: String,
+        text: Note,
     ) {
         let mut owners = self.owners_of(identity);
         if identity.is_none() {
@@ -153,12 +155,12 @@ impl State {
     }
 
     /// Records a finding. Repeats with the same kind and object merge until it is closed.
-    pub(crate) fn record_finding(&mut self, kind: Kind, object: String, text: String, owners: Vec<String>) {
+    pub(crate) fn record_finding(&mut self, kind: Kind, object: String, text: Note, owners: Vec<String>) {
         // The table of recorded findings exists from level 2 on.
         if self.level() < Level::SECOND {
             return;
         }
-        let existing = self.recorded_finding(kind, &object).cloned();
+        let (text, existing) = (text.stored_at(self.level()), self.recorded_finding(kind, &object).cloned());
         let count = existing.as_ref().map_or(1, |existing| existing.count.saturating_add(1));
         if let Some(existing) = existing
             && let Some(text) = self.merged_text(&existing, &text)
@@ -184,16 +186,16 @@ impl State {
     }
 
     /// The text of `existing` after another occurrence. `None` if it is full, so that the occurrence needs a new finding.
-    fn merged_text(&self, existing: &RecordedFinding, text: &str) -> Option<String> {
+    fn merged_text(&self, existing: &RecordedFinding, text: &Note) -> Option<Note> {
         if existing.kind != Kind::PrivilegeGrown || self.level() < Level::THIRD {
-            return Some(text.to_owned());
+            return Some(text.clone());
         }
         // Append, so that a harmless privilege grant does not hide an earlier one.
-        let both = format!("{}; {text}", existing.text);
+        let both = Note::list([existing.text.clone(), text.clone()]);
         if self.level() < Level::FOURTH {
-            return Some(truncate_str(&both, caps::TEXT_BYTES).to_owned());
+            return Some(both.bounded_for(self.level()));
         }
-        (both.len() <= LISTED_OCCURRENCES_BYTES).then_some(both)
+        (both.frozen_text().len() <= LISTED_OCCURRENCES_BYTES).then(|| both.stored_at(self.level()))
     }
 
     /// Drops the oldest finding of the most frequent kind, a critical one only if there is no other, and reports that.
@@ -209,10 +211,7 @@ impl State {
             .min_by_key(|(kind, (count, _))| (kind.severity() == Severity::Critical, Reverse(*count)));
         let Some((kind, (_, oldest))) = least_important else { return };
         self.finding.findings.remove(&oldest);
-        let text = format!(
-            "more than {} findings are open, so the oldest of kind `{kind}` was dropped: review and close the others",
-            caps::MAX_RECORDED_FINDINGS
-        );
+        let text = note!(FindingsDropped, caps::MAX_RECORDED_FINDINGS, kind);
         self.record_finding(Kind::FindingsDropped, format!("cluster/{kind}"), text, Vec::new());
     }
 

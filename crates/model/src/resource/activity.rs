@@ -13,6 +13,7 @@ use crate::{
     hooks,
     level::Level,
     name::{ConsumerName, CredentialName, IdentityName},
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
     resource::identity::Identity,
@@ -270,9 +271,7 @@ impl State {
         if let Some(previous_reader) =
             previous_reader.filter(|previous_reader| self.consumers().contains(previous_reader))
         {
-            let text = format!(
-                "credential `{credential}` is read by consumer `{previous_reader}` and by `{reader}`"
-            );
+            let text = note!(CredentialShared, credential, previous_reader, reader);
             let owners = self.owners_of([&identity]);
             self.record_finding(Kind::CredentialShared, format!("credential/{credential}"), text, owners);
             return;

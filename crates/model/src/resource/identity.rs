@@ -16,6 +16,9 @@ use crate::{
     hooks::{self, CoreEvent},
     level::Level,
     name::IdentityName,
+    note::Note,
+    note::NoteCode,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     stored,
@@ -140,17 +143,17 @@ impl Identity {
     }
 
     /// Describes how this declaration widens access compared with `old`, if it does.
-    fn describe_widening(&self, old: &Self, state: &State) -> Option<&'static str> {
+    fn describe_widening(&self, old: &Self, state: &State) -> Option<NoteCode> {
         let proof = |identity: &Self| {
             identity.authentication.clone().map(|auth| (auth.issuer, auth.claims, auth.certificate))
         };
         let changes = [
-            (self.api_access.is_some() && self.api_access != old.api_access, "other `apiAccess`"),
-            (self.autonomy < old.autonomy, "longer leases, by a lower `autonomy`"),
-            (proof(old).zip(proof(self)).is_some_and(|(old, new)| old != new), "another proof"),
-            (old.authentication.is_some() && self.changes_key_source(old), "keys from another place"),
-            (old.hours.is_some() && self.hours != old.hours, "other `hours`"),
-            (old.declared_tasks.is_some() && self.has_more_task_authors_than(old), "tasks from more authors"),
+            (self.api_access.is_some() && self.api_access != old.api_access, NoteCode::OtherApiAccess),
+            (self.autonomy < old.autonomy, NoteCode::LowerAutonomy),
+            (proof(old).zip(proof(self)).is_some_and(|(old, new)| old != new), NoteCode::OtherProof),
+            (old.authentication.is_some() && self.changes_key_source(old), NoteCode::OtherKeySource),
+            (old.hours.is_some() && self.hours != old.hours, NoteCode::OtherHours),
+            (old.declared_tasks.is_some() && self.has_more_task_authors_than(old), NoteCode::MoreTaskAuthors),
         ];
         let found = changes.into_iter().find_map(|(applies, description)| applies.then_some(description));
         // Wider `authentication` is reported from level 4 on.
@@ -159,17 +162,15 @@ impl Identity {
 
     /// Describes which proofs are accepted that `old` did not accept. Changes of the issuer, claims or certificate are
     /// left to [`Self::describe_widening`].
-    fn describe_trust_widening(&self, old: &Self, state: &State) -> Option<&'static str> {
+    fn describe_trust_widening(&self, old: &Self, state: &State) -> Option<NoteCode> {
         let new = self.authentication.as_ref()?;
         let Some(old) = &old.authentication else {
-            return state
-                .has_lease_template(&self.name)
-                .then_some("a proof with which workloads get its leases");
+            return state.has_lease_template(&self.name).then_some(NoteCode::FirstProof);
         };
         let changes = [
-            (new.audience != old.audience, "another `audience`"),
-            (new.keys != old.keys, "other `keys`"),
-            (new.authorities != old.authorities, "other `authorities`"),
+            (new.audience != old.audience, NoteCode::OtherAudience),
+            (new.keys != old.keys, NoteCode::OtherKeys),
+            (new.authorities != old.authorities, NoteCode::OtherAuthorities),
         ];
         changes.into_iter().find_map(|(applies, description)| applies.then_some(description))
     }
@@ -215,14 +216,11 @@ impl Apply for PutIdentity {
             None => state.start_tracking_activity(&self.name),
             // Widened identities raise a finding from level 3 on.
             Some(Some(widening)) if state.level() >= Level::THIRD => {
-                let lowered = old.filter(|old| self.autonomy < old.autonomy).map(|old| {
-                    format!(" (before: {}; after: {})", old.autonomy.as_str(), self.autonomy.as_str())
-                });
-                let text = format!(
-                    "{actor} gives identity `{}` {widening}{}",
-                    self.name,
-                    lowered.unwrap_or_default()
-                );
+                let mut widening = Note::from(widening);
+                if let Some(old) = old.filter(|old| self.autonomy < old.autonomy) {
+                    widening = note!(BeforeAndAfter, widening, old.autonomy.as_str(), self.autonomy.as_str());
+                }
+                let text = note!(IdentityWidened, actor, self.name, widening);
                 state.record_finding(
                     Kind::PrivilegeGrown,
                     self.object(),

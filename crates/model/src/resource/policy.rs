@@ -13,6 +13,7 @@ use crate::{
     finding::Kind,
     level::Level,
     name::PolicyName,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
     table::Row,
@@ -123,11 +124,8 @@ impl State {
             let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !others.contains(line));
             format!("`{}`", truncate_str(&lines.collect::<Vec<_>>().join(" "), caps::TEXT_BYTES / 3))
         };
-        let text = format!(
-            "{actor} changes policy `{name}`, which may allow more (lines before: {}; after: {})",
-            lines_only_in(before, after),
-            lines_only_in(after, before)
-        );
+        let text =
+            note!(PolicyChanged, actor, name, lines_only_in(before, after), lines_only_in(after, before));
         self.record_finding(Kind::PrivilegeGrown, format!("policy/{name}"), text, Vec::new());
     }
 }

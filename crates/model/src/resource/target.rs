@@ -11,6 +11,7 @@ use crate::{
     hooks::{self, CoreEvent},
     level::Level,
     name::TargetName,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::credential::ManagedSystem,
@@ -92,15 +93,11 @@ impl Apply for PutTarget {
         }
         state.index.add_target(&target);
         if !added_roles.is_empty() {
-            let text = format!(
-                "{actor} lets break-glass at `{}` hand out {} too",
-                self.name,
-                added_roles.join(", ")
-            );
+            let text = note!(BreakGlassRolesAdded, actor, self.name, added_roles.join(", "));
             state.record_finding(Kind::PrivilegeGrown, self.object(), text, Vec::new());
         }
         if let Some(policy) = old.and_then(|old| self.widened_without_approver(Some(old))) {
-            let text = format!("{actor} allows {policy} at `{}`", self.name);
+            let text = note!(ApprovalRelaxed, actor, policy, self.name);
             state.record_finding(Kind::PrivilegeGrown, self.object(), text, Vec::new());
         }
         let effect = put_if_changed(&mut state.resource.targets, self.name.clone(), target);

@@ -16,6 +16,9 @@ use crate::{
     hooks::{self, CoreEvent},
     level::Level,
     name::{ConsumerName, IdentityName, TargetName, TemplateName},
+    note::Note,
+    note::NoteCode,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::{
@@ -135,7 +138,7 @@ impl LeaseTemplate {
 
     /// Describes the access that a new template gives to established identities: those that have been used, are older
     /// than an hour, or already have a template.
-    fn describe_new_access(&self, state: &State) -> Option<String> {
+    fn describe_new_access(&self, state: &State) -> Option<Note> {
         // Level 3 added this finding, and level 4 extended it to identities that already have a template.
         let is_established = |name: &&IdentityName| {
             let activity = state.identity_activity(name);
@@ -145,44 +148,41 @@ impl LeaseTemplate {
         };
         let names: Vec<_> = self.identities.iter().filter(is_established).map(IdentityName::as_str).collect();
         (state.level() >= Level::THIRD && !names.is_empty())
-            .then(|| format!("{} for {}", self.describe_access(), names.join(", ")))
+            .then(|| note!(AccessGiven, self.describe_access(), names.join(", ")))
     }
 
     /// Describes how this template widens access compared with `old`, if it does.
-    fn describe_widening(&self, old: &Self, level: Level) -> Option<String> {
+    fn describe_widening(&self, old: &Self, level: Level) -> Option<Note> {
         let mut widenings = Vec::new();
         if (&self.target, &self.role) != (&old.target, &old.role) {
-            widenings.push(format!(
-                "role `{}` at `{}` instead of `{}` at `{}`",
-                self.role, self.target, old.role, old.target
-            ));
+            widenings.push(note!(OtherRole, self.role, self.target, old.role, old.target));
         }
         widenings.extend(self.describe_permission_widening(old));
         widenings.extend(self.describe_gate_widening(old));
         if self.max_ttl > old.max_ttl {
-            widenings.push(format!("{} instead of {}", self.max_ttl, old.max_ttl));
+            widenings.push(note!(LongerLeases, self.max_ttl, old.max_ttl));
         }
         let others: Vec<_> = self.identities.difference(&old.identities).map(IdentityName::as_str).collect();
         if !others.is_empty() {
-            widenings.push(format!("also for {}", others.join(", ")));
+            widenings.push(note!(MoreIdentities, others.join(", ")));
         }
         let is_raised = |new: u32, old: u32| old > 0 && (new == 0 || new > old);
         let exception_expiry = |template: &Self| template.exception.as_ref().map(|exception| exception.ends);
         let limits = [
-            (is_raised(self.at_once, old.at_once), "more at once"),
-            (is_raised(self.per_minute, old.per_minute), "more in a minute"),
-            (old.window.is_some() && self.window != old.window, "at other times"),
-            (self.autonomy > old.autonomy, "for more autonomous identities"),
-            (exception_expiry(self) > exception_expiry(old), "by an exception that ends later"),
+            (is_raised(self.at_once, old.at_once), NoteCode::MoreAtOnce),
+            (is_raised(self.per_minute, old.per_minute), NoteCode::MorePerMinute),
+            (old.window.is_some() && self.window != old.window, NoteCode::OtherWindow),
+            (self.autonomy > old.autonomy, NoteCode::HigherAutonomy),
+            (exception_expiry(self) > exception_expiry(old), NoteCode::LongerException),
         ];
         // Relaxed limits are reported from level 3 on.
         let lifted = limits.into_iter().filter(|(applies, _)| *applies && level >= Level::THIRD);
-        widenings.extend(lifted.map(|(_, description)| description.to_owned()));
-        (!widenings.is_empty()).then(|| widenings.join("; "))
+        widenings.extend(lifted.map(|(_, code)| Note::from(code)));
+        (!widenings.is_empty()).then(|| Note::list(widenings))
     }
 
     /// The model does not know what a role allows, so a switch between a role and `may` always counts as widening.
-    fn describe_permission_widening(&self, old: &Self) -> Option<String> {
+    fn describe_permission_widening(&self, old: &Self) -> Option<Note> {
         let gained = match (&old.may, &self.may) {
             (None, None) => return None,
             (Some(before), Some(after)) => after.excess_over(before).join(", "),
@@ -190,7 +190,7 @@ impl LeaseTemplate {
         };
         let [gained, before, after] = [gained, old.describe_access(), self.describe_access()]
             .map(|text| truncate_str(&text, caps::TEXT_BYTES / 4).to_owned());
-        (!gained.is_empty()).then(|| format!("{gained} (before: {before}; after: {after})"))
+        (!gained.is_empty()).then(|| note!(BeforeAndAfter, gained, before, after))
     }
 }
 
@@ -242,10 +242,7 @@ impl Apply for PutLeaseTemplate {
             |old| self.describe_widening(old, state.level()),
         );
         if let Some(description) = widening {
-            let text = format!(
-                "{actor} lets template `{}` lease more at `{}`: {description}",
-                self.name, self.target
-            );
+            let text = note!(TemplateWidened, actor, self.name, self.target, description);
             state.record_finding(
                 Kind::PrivilegeGrown,
                 self.object(),

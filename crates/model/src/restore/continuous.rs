@@ -15,6 +15,7 @@ use crate::{
     ledger::LastBackup,
     level::Level,
     mutations::{Mutation, is_mutated},
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::{
         JobProcess as _,
@@ -155,10 +156,7 @@ impl Apply for RecordBackupProgress {
             BackupStep::Verified => (progress.verified, progress.upkeep_problem) = (Some(now), None),
             BackupStep::Damaged(reason) => {
                 progress.full = None;
-                let text = format!(
-                    "the continuous backup began again with a full backup, and earlier moments may be lost: {}",
-                    truncate_str(reason, caps::AUDIT_TEXT_BYTES)
-                );
+                let text = note!(BackupRestarted, truncate_str(reason, caps::AUDIT_TEXT_BYTES));
                 state.record_finding(Kind::HistoryLost, self.object(), text, Vec::new());
             }
             BackupStep::Failed(reason) => progress.problem = failure(progress.problem.take(), reason),

@@ -12,6 +12,7 @@ use crate::{
     finding::Kind,
     level::Level,
     name::CredentialName,
+    note::note,
     process::{
         JobProcess as _,
         attempt::{Job, Step},
@@ -109,9 +110,8 @@ impl State {
             (version.state, version.sealed) = (VersionState::Destroyed, None);
             version.revoked.get_or_insert(now);
         });
-        let note =
-            "the candidate is older than the restore and may have been revoked, so another is prepared";
-        self.add_history_entry(rotation, note.to_owned());
+        let note = note!(CandidateDiscarded);
+        self.add_history_entry(rotation, note);
         rotation.completed_stages = rotation.completed_stages.without(RotationStage::Prepare);
         // Here, no new value overwrites one that may have replaced the candidate.
         let credential = self.credentials().get(&rotation.credential).filter(|it| issues_keys(it)).cloned();
@@ -178,9 +178,7 @@ impl State {
                 .any(|it| self.versions().get(&(name.clone(), *it)).is_some_and(|it| it.principal == *user))
         };
         if let Some(user) = usernames.iter().find(|user| !has_version(user)) {
-            let text = format!(
-                "a value of `{name}` that a restore has lost may still work for `{user}`. Rotate again once applications have switched"
-            );
+            let text = note!(LostValueMayWork, name, user);
             let owners = self.owners_of(Some(&credential.identity));
             self.record_finding(Kind::SecretLost, replacement_object(name), text, owners);
         }

@@ -9,6 +9,7 @@ use crate::{
     ledger::LoginCheck,
     level::Level,
     name::{CredentialName, FindingId},
+    note::note,
     process::{
         JobProcess as _,
         attempt::{Job, Liveness},
@@ -35,22 +36,19 @@ impl State {
                 self.versions().get(&(name.clone(), *number)).map_or("", |it| it.principal.as_str());
             let advice = match credential {
                 Some(credential) if credential.key_ring_policy().encrypts_data => {
-                    "Applications may have the only copy. They keep their keys, and rotations wait, until you close this finding"
-                        .to_owned()
+                    note!(KeepOnlyCopy)
                 }
-                Some(credential) if self.has_key_ring(credential) => "Rotate the credential".to_owned(),
+                Some(credential) if self.has_key_ring(credential) => note!(RotateCredential),
                 Some(_) | None => {
-                    format!("Its target may still accept it for `{principal}`: remove it there")
+                    note!(RemoveAtTarget, principal)
                 }
             };
             let owners = self.owners_of(credential.map(|credential| &credential.identity));
-            let text = format!("`{name}@{number}` was lost in a restore. {advice}");
+            let text = note!(VersionLost, name, number, advice);
             self.record_finding(Kind::SecretLost, version_object(name, *number), text, owners);
         }
         for subject in &summary.leaks {
-            let text = format!(
-                "`{subject}` has leaked, and a restore has lost the incident: check that it has ended"
-            );
+            let text = note!(IncidentLost, subject);
             self.record_finding(Kind::SecretLeaked, subject.clone(), text, Vec::new());
         }
         for resource in summary
@@ -60,9 +58,7 @@ impl State {
             .cloned()
             .collect::<Vec<_>>()
         {
-            let text = format!(
-                "a restore has lost a change of `{resource}`, which may have withdrawn access: apply its current declaration"
-            );
+            let text = note!(DeclarationLost, resource);
             self.record_finding(Kind::PrivilegeGrown, resource.clone(), text, Vec::new());
             summary.reopened.push(resource);
         }
@@ -93,9 +89,10 @@ impl State {
         };
         let lost = self.findings().values().rfind(|it| it.kind == Kind::SecretLost && is_covered(&it.object));
         match lost.filter(|_| self.keeps_evidence()) {
-            Some(finding) => {
-                refuse(Code::NothingToRevoke, format!("cannot revoke {subject}: {}", finding.text))
-            }
+            Some(finding) => refuse(
+                Code::NothingToRevoke,
+                format!("cannot revoke {subject}: {}", finding.text.frozen_text()),
+            ),
             None => Ok(()),
         }
     }
@@ -196,12 +193,9 @@ impl State {
 
     pub(super) fn record_lost_replacement(&mut self, credential: &Credential) {
         let Credential { name, target, identity, .. } = credential;
-        let advice = if issues_keys(credential) {
-            format!("Rotate the credential, and remove any key at `{target}` that Revolve does not know")
-        } else {
-            "Applications keep what they have until you rotate the credential".to_owned()
-        };
-        let text = format!("a replacement of `{name}` may have been lost in a restore. {advice}");
+        let advice =
+            if issues_keys(credential) { note!(RotateAndRemoveKeys, target) } else { note!(RotateWhenReady) };
+        let text = note!(ReplacementLost, name, advice);
         let owners = self.owners_of(Some(identity));
         self.record_finding(Kind::SecretLost, replacement_object(name), text, owners);
     }

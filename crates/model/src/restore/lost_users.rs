@@ -8,6 +8,7 @@ use crate::{
     State,
     finding::Kind,
     name::{FindingId, TargetName},
+    note::note,
     process::grant::GrantStage,
 };
 
@@ -17,10 +18,7 @@ impl State {
         let granted =
             self.targets().values().filter(|it| !it.break_glass_roles.is_empty()).map(|it| &it.name);
         for target in BTreeSet::from_iter(leased.chain(granted).cloned()) {
-            let text = format!(
-                "a restore may have lost leases or grants at `{target}`. If this finding stays, the leader's log names the \
-                 users `revolve_bg_…` or the cause: remove those that no cluster uses, with their sessions, and close it"
-            );
+            let text = note!(TemporaryUsersLost, target);
             self.record_finding_at(&target, None, Kind::SecretLost, &users_object(&target), text);
         }
     }

@@ -29,6 +29,7 @@ use crate::{
     },
     level::Level,
     name::CredentialName,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::rotation::Rotation,
     process::{
@@ -467,10 +468,7 @@ impl State {
             .cloned()
             .collect();
         for mut rotation in open {
-            self.add_history_entry(
-                &mut rotation,
-                "ended by a restore: the ledger tells what has become of it".to_owned(),
-            );
+            self.add_history_entry(&mut rotation, note!(EndedByRestore));
             (rotation.stage, rotation.ended) = (RotationStage::Aborted, Some(self.now()));
             rotation.progress = StepProgress::default();
             (rotation.job_wait_until, rotation.deferred_until) = (None, None);

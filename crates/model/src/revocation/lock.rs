@@ -11,6 +11,7 @@ use crate::{
     feed::event::{ReasonCode, Revocation, RevocationSubject},
     level::Level,
     name::{CredentialName, IdentityName, RevocationId},
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::rotation::{RotationCause, RotationOrder},
     refusal::Code,
@@ -143,11 +144,7 @@ impl State {
             return;
         }
         match rotation {
-            Some(id) => self.change_rotation_order(
-                id,
-                RotationOrder::RevokeFirst,
-                "a new version follows, by the end of a lock",
-            ),
+            Some(id) => self.change_rotation_order(id, RotationOrder::RevokeFirst, note!(Unlocked)),
             None => {
                 let policy = self.rotation_policy_of(credential);
                 self.start_next_rotation(credential, RotationCause::Revoked, policy);

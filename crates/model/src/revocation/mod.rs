@@ -25,6 +25,8 @@ use crate::{
     level::Level,
     mutations::{Mutation, is_mutated},
     name::{CredentialName, RevocationId, RotationId},
+    note::Note,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::rotation::{RotationCause, RotationEvent, RotationOrder, transition},
     refusal::{Code, Refusal},
@@ -199,7 +201,7 @@ impl State {
             self.queue_inherited_users(&credential, users);
         }
         for rotation in obsolete {
-            let note = "nothing is to follow, by a further revocation";
+            let note = note!(ReplacementCancelled);
             self.change_rotation_order(rotation, RotationOrder::RevokeOnly, note);
         }
         if let RevocationSubject::Identity(name) = &command.subject {
@@ -333,14 +335,14 @@ impl State {
     }
 
     /// Changes a rotation's order. It still retires the old versions, and `order` decides whether a new one follows.
-    pub(super) fn change_rotation_order(&mut self, id: RotationId, order: RotationOrder, note: &str) {
+    pub(super) fn change_rotation_order(&mut self, id: RotationId, order: RotationOrder, note: Note) {
         let Some(mut rotation) = self.rotations().get(&id).cloned() else { return };
         let Ok((stage, completed_stages)) =
             transition(rotation.stage, RotationEvent::Reordered, order, rotation.completed_stages)
         else {
             return;
         };
-        self.add_history_entry(&mut rotation, note.to_owned());
+        self.add_history_entry(&mut rotation, note);
         if stage != rotation.stage {
             rotation.progress.cancel_attempt();
         }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::{
     State, feed::event::CreateRevocation, feed::event::ReasonCode, feed::event::RevocationSubject,
-    finding::Kind, level::Level, name::CredentialName, name::RevocationId, process::rotation::RotationCause,
-    refusal::Refusal,
+    finding::Kind, level::Level, name::CredentialName, name::RevocationId, note::note,
+    process::rotation::RotationCause, refusal::Refusal,
 };
 
 impl State {
@@ -45,11 +45,11 @@ impl State {
         let next_step = if code.needs_replacement() && can_rotate {
             let rotation =
                 self.start_requested_rotation(name, RotationCause::Leak, self.rotation_policy_of(name));
-            format!("{rotation} replaces it for new data, and ends it once the data is re-encrypted")
+            note!(SparedKeyReplaced, rotation)
         } else {
-            "rotate it and re-encrypt the data".to_owned()
+            note!(RotateAndReencrypt)
         };
-        let text = format!("{id} has spared `{name}`, because stored data needs that key: {next_step}");
+        let text = note!(KeySpared, id, name, next_step);
         let (target, object) = (&credential.target, format!("credential/{name}/spared"));
         self.record_finding_at(target, Some(&credential.identity), Kind::EndOutstanding, &object, text);
     }

@@ -141,11 +141,20 @@ impl<'de> de::Deserializer<'de> for &mut TaggedReader<'de> {
         visitor.visit_newtype_struct(self)
     }
 
-    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value> {
+    /// Only a note has no fixed kind of value: it is text, or an array with a code.
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        if matches!(self.next_marker(), Some(Marker::FixArray(_))) {
+            self.deserialize_seq(visitor)
+        } else {
+            self.deserialize_str(visitor)
+        }
+    }
+
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value> {
         Err(TaggedError)
     }
 
-    serde::forward_to_deserialize_any!(f32 f64 ignored_any);
+    serde::forward_to_deserialize_any!(f32 f64);
 }
 
 /// The elements of an array, the entries of a map, or the content of a variant.

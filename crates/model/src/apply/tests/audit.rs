@@ -62,7 +62,7 @@ fn long_failure_messages_are_truncated() {
     );
     let rotation = machine.rotation(id);
     assert!(rotation.progress.retry.last_failure.unwrap().message.len() <= crate::caps::TEXT_BYTES);
-    assert!(rotation.history.last().unwrap().note.len() <= crate::caps::TEXT_BYTES);
+    assert!(rotation.history.last().unwrap().note.describe().len() <= crate::caps::TEXT_BYTES);
 }
 
 #[test]

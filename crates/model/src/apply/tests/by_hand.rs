@@ -64,7 +64,7 @@ fn a_manual_rotation_needs_confirmation_of_install_and_retire() {
         (RotationStage::Settled, VersionState::Destroyed)
     );
     let is_confirmation =
-        |entry: &crate::process::rotation::HistoryEntry| entry.note.contains("bob says so: INC-1");
+        |entry: &crate::process::rotation::HistoryEntry| entry.note.describe().contains("bob says so: INC-1");
     assert!(machine.rotation(id).history.iter().any(is_confirmation));
     machine.refused(Code::RotationEnded, confirm(id, None));
 }

@@ -150,7 +150,7 @@ fn use_of_the_old_login_extends_the_drain_despite_acknowledgements() {
     }
     let rotation = machine.rotation(id);
     assert_eq!((rotation.stage, rotation.drain_until), (RotationStage::Drain, end));
-    assert_eq!(rotation.history.iter().filter(|entry| entry.note.contains("10.0.0.7")).count(), 1);
+    assert_eq!(rotation.history.iter().filter(|entry| entry.note.describe().contains("10.0.0.7")).count(), 1);
     assert!(finding_texts(&machine, Kind::OldLoginUsed)[0].contains("5 from 10.0.0.7"));
     let idle = || StepOutcome::Done { note: "idle".into() };
     machine.wait(Span(crate::caps::OVERLAP_QUIET.0 - 1));
@@ -178,7 +178,7 @@ fn an_overlap_ends_by_its_policy_though_the_old_login_is_used() {
     machine.wait_until(machine.rotation(id).drain_until.unwrap());
     let rotation = machine.rotation(id);
     assert!(
-        rotation.history.iter().any(|entry| entry.note.contains("in use (5 from 10.0.0.7)")),
+        rotation.history.iter().any(|entry| entry.note.describe().contains("in use (5 from 10.0.0.7)")),
         "{rotation:#?}"
     );
     assert_ne!(rotation.stage, RotationStage::Drain);

@@ -10,6 +10,7 @@ use crate::{
     command::split_actor,
     finding::Kind,
     name::{GrantId, TargetName},
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::grant::{Grant, GrantEnd, GrantEvent, GrantReview, GrantStage},
     refusal::{Code, Refusal},
@@ -157,7 +158,7 @@ impl Apply for DenyGrant {
         let mut grant = state.grant_of_other_requester(actor, self.id, "denies")?;
         state.transition_grant(&mut grant, GrantEvent::Denied)?;
         grant.decided = Some((actor.to_owned(), state.now()));
-        state.add_grant_note(&mut grant, &format!("denied: {}", self.reason));
+        state.add_grant_note(&mut grant, note!(GrantDenied, self.reason));
         state.write_grant(grant);
         Ok(CommandEffect::Changed)
     }
@@ -180,7 +181,7 @@ impl Apply for EndGrant {
         let actor = actor.principal.as_str();
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         let mut grant = state.known_grant(self.id)?.clone();
-        state.add_grant_note(&mut grant, &format!("ended: {}", self.reason));
+        state.add_grant_note(&mut grant, note!(GrantEnded, self.reason));
         state.end_grant_early(grant, GrantEnd::Ended { by: actor.to_owned() })
     }
 }
@@ -231,7 +232,7 @@ impl Apply for RevealGrant {
     /// A second reveal suggests a lost secret or an impostor.
     fn record_more(&self, state: &mut State, actor: &str, outcome: &CommandOutcome) {
         if outcome.as_ref().is_err_and(|refusal| refusal.code == Code::AlreadyRevealed) {
-            let text = format!("{} asked for the secret of {} once more", split_actor(actor).0, self.id);
+            let text = note!(SecretRequestedAgain, split_actor(actor).0, self.id);
             state.record_finding(Kind::CredentialReused, self.object(), text, Vec::new());
         }
     }

@@ -13,6 +13,8 @@ use crate::{
     caps,
     level::Level,
     name::{GrantId, TargetName},
+    note::Note,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::{
         attempt::Job,
@@ -194,10 +196,10 @@ impl Apply for RecordEnvelopeOpening {
         let is_replaced = envelope.printed.is_some()
             && state.envelope_problem(&grant.target, &grant.role, envelope).is_none();
         let (mut grant, replacement) = (grant.clone(), Envelope { printed: None, ..envelope.clone() });
-        state.add_grant_note(&mut grant, &self.evidence);
+        state.add_grant_note(&mut grant, Note::Text(self.evidence.clone()));
         if is_replaced {
             let id = state.next_grant_id();
-            state.add_grant_note(&mut grant, &format!("replaced by {id}"));
+            state.add_grant_note(&mut grant, note!(EnvelopeReplaced, id));
             state.write_grant(Grant {
                 ticket: format!("replaces {}", grant.id),
                 reason: grant.reason.clone(),

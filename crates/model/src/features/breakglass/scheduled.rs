@@ -5,6 +5,8 @@ use crate::{
     apply::refuse,
     caps,
     finding::Kind,
+    note::Note,
+    note::note,
     process::grant::{Grant, GrantEvent, GrantStage},
     refusal::{Code, Refusal},
     time::Time,
@@ -27,13 +29,13 @@ impl State {
     pub(crate) fn start_scheduled_grant(&mut self, mut grant: Grant) {
         let end = grant.starts.unwrap_or_default().plus(grant.duration);
         if end <= self.now() {
-            return self.cancel_scheduled_grant(grant, "its period passed before the cluster could start it");
+            return self.cancel_scheduled_grant(grant, &note!(PeriodPassed));
         }
         let started = self
             .check_role(&grant.target, &grant.role)
             .and_then(|()| self.transition_grant(&mut grant, GrantEvent::Started));
         if let Err(refusal) = started {
-            return self.cancel_scheduled_grant(grant, &refusal.message);
+            return self.cancel_scheduled_grant(grant, &Note::Text(refusal.message));
         }
         let (before, object) = (self.content_digest(), format!("grant/{}", grant.id));
         self.write_grant(Grant { expires: Some(end), ..grant });
@@ -41,7 +43,7 @@ impl State {
     }
 
     /// Cancels every grant that waits for its start.
-    pub(crate) fn cancel_scheduled_grants(&mut self, reason: &str) {
+    pub(crate) fn cancel_scheduled_grants(&mut self, reason: &Note) {
         let is_scheduled = |grant: &&Grant| grant.stage == GrantStage::Scheduled;
         let scheduled: Vec<Grant> = self.grants().values().filter(is_scheduled).cloned().collect();
         for grant in scheduled {
@@ -50,16 +52,16 @@ impl State {
     }
 
     /// Also records a finding, because the requester is counting on the access.
-    fn cancel_scheduled_grant(&mut self, mut grant: Grant, reason: &str) {
+    fn cancel_scheduled_grant(&mut self, mut grant: Grant, reason: &Note) {
         if self.transition_grant(&mut grant, GrantEvent::Lapsed).is_err() {
             return;
         }
         let (before, object) = (self.content_digest(), format!("grant/{}", grant.id));
-        let note = format!("not started: {reason}");
-        let text = format!("{} of {} at `{}` was {note}", grant.id, grant.requester, grant.target);
+        let note = note!(GrantNotStarted, reason);
+        let text = note!(ScheduledGrantCancelled, grant.id, grant.requester, grant.target, note);
         self.record_finding_at(&grant.target, None, Kind::BreakglassUsed, &object, text);
-        self.add_grant_note(&mut grant, &note);
+        self.add_grant_note(&mut grant, note.clone());
         self.write_grant(grant);
-        self.audit_system_change(before, "breakglass.expire", object, note);
+        self.audit_system_change(before, "breakglass.expire", object, note.frozen_text());
     }
 }

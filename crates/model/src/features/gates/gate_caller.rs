@@ -11,6 +11,7 @@ use crate::{
     finding::Kind,
     level::Level,
     name::{ConsumerName, GrantId, IdentityName},
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::grant::GrantEnd,
     refusal::{Code, Refusal},
@@ -89,7 +90,7 @@ impl Apply for AdmitCaller {
         state.evict_old_callers(&key);
         state.record_identity_use(&self.identity);
         if state.is_off_hours(&self.identity, now) {
-            let text = format!("identity `{}` came to gate `{}` outside its hours", self.identity, self.gate);
+            let text = note!(GateUsedOffHours, self.identity, self.gate);
             state.record_finding(Kind::UseOffHours, self.object(), text, state.owners_of([&self.identity]));
         }
         Ok(CommandEffect::Changed)

@@ -24,6 +24,8 @@ use crate::{
     finding::Kind,
     level::Level,
     name::{ConsumerName, CredentialName, RevocationId},
+    note::Note,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::attempt::PlaceStatus,
     resource::consumer::Consumer,
@@ -137,11 +139,7 @@ impl Apply for ReportPasswords {
         let passwords = self.merged_passwords(state);
         for new in passwords.iter().filter(|password| !before.passwords.contains(password)) {
             if let PasswordStatus::Unverified(id) = new.status {
-                let text = format!(
-                    "listener `{}` of gate `{}` may still accept the fixed password that it had before {id}. Replace the \
-                     password unless you have done so since",
-                    new.listener, self.gate
-                );
+                let text = note!(FixedPasswordUnverified, new.listener, self.gate, id);
                 state.raise_open_gate_finding(&self.gate, &format!("listener/{}", new.listener), text);
             }
         }
@@ -348,11 +346,7 @@ impl State {
             });
         }
         for gate in self.unreported_gates(revocation).map(|gate| gate.name.clone()).collect::<Vec<_>>() {
-            let text = format!(
-                "gate `{gate}` has not reported its listeners, so {} cannot end a fixed password there. Replace the \
-                 password if it has one, and upgrade the gate",
-                revocation.id
-            );
+            let text = note!(ListenersUnreported, gate, revocation.id);
             self.raise_open_gate_finding(&gate, "passwords", text);
         }
     }
@@ -470,7 +464,7 @@ impl State {
         }
     }
 
-    fn raise_open_gate_finding(&mut self, gate: &ConsumerName, part: &str, text: String) {
+    fn raise_open_gate_finding(&mut self, gate: &ConsumerName, part: &str, text: Note) {
         let owners = self.consumers().get(gate).map(|consumer| consumer.owner.clone()).into_iter().collect();
         self.record_finding(Kind::EndOutstanding, format!("consumer/{gate}/{part}"), text, owners);
     }

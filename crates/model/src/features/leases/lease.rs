@@ -17,6 +17,7 @@ use crate::{
     hooks,
     level::Level,
     name::{ConsumerName, GrantId, IdentityName, TargetName, TaskName},
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::{
         attempt::StepProgress,
@@ -149,8 +150,7 @@ impl Apply for IssueLease {
         let Err(refusal) = outcome else { return };
         let kinds = [(Code::OffSchedule, Kind::LeaseOffSchedule), (Code::LeaseBurst, Kind::LeaseBurst)];
         let Some((_, kind)) = kinds.into_iter().find(|(code, _)| *code == refusal.code) else { return };
-        let text =
-            format!("{} asked for a lease of `{}`: {}", split_actor(actor).0, self.identity, refusal.message);
+        let text = note!(LeaseRefused, split_actor(actor).0, self.identity, refusal.message);
         state.record_finding(kind, self.object(), text, state.owners_of([&self.identity]));
         if kind == Kind::LeaseBurst {
             state.auto_lock_identity(&self.identity, &refusal.message);
@@ -190,8 +190,7 @@ impl Apply for RenewLease {
             .min(grant.requested.plus(caps::LEASE_LIFETIME_MAX));
         let expires = state.now().plus(ttl).min(latest_expiry);
         if !self.from.is_empty() && !lease.issued_to.is_empty() && self.from != lease.issued_to {
-            let text =
-                format!("{} was issued to {} and renewed from {}", self.id, lease.issued_to, self.from);
+            let text = note!(LeaseRenewedElsewhere, self.id, lease.issued_to, self.from);
             let owners = state.owners_of([&lease.identity]);
             state.record_finding(Kind::CredentialReused, self.object(), text, owners);
         }

@@ -13,6 +13,7 @@ use crate::{
     },
     level::Level,
     name::{GrantId, IdentityName, TargetName, TaskName},
+    note::Note,
     process::{
         attempt::PlaceObservation,
         grant::{Grant, GrantEnd, Lease},
@@ -161,7 +162,8 @@ impl State {
     fn login_record(&self, grant: &Grant) -> Option<LoginRecord> {
         let measured = self.usage_of(grant.id);
         let failure = grant.progress.retry.last_failure.as_ref().filter(|_| !grant.stage.is_terminal());
-        let notes = grant.notes.iter().chain(failure.map(|last| &last.message));
+        // A signed receipt quotes the notes, so their wording must not change.
+        let notes = grant.notes.iter().map(Note::frozen_text).chain(failure.map(|last| last.message.clone()));
         Some(LoginRecord {
             id: grant.id,
             lease: grant.lease.clone()?,
@@ -180,7 +182,7 @@ impl State {
                 .map_or(grant.tested_places(), |row| &row.places)
                 .to_vec(),
             is_over: grant.stage.is_terminal(),
-            notes: notes.filter(|note| !note.is_empty()).cloned().collect(),
+            notes: notes.filter(|note| !note.is_empty()).collect(),
             granted: measured.map(|measured| measured.granted.clone()).unwrap_or_default(),
             usage: measured.map(|measured| measured.usage.clone()),
             unlisted_rights: measured.map_or(0, |measured| measured.unlisted),

@@ -12,6 +12,8 @@ use crate::{
     finding::Kind,
     level::Level,
     name::{GrantId, IdentityName, TargetName},
+    note::Note,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::{attempt::Job, grant::Grant},
     resource::credential::{Credential, Strategy},
@@ -89,7 +91,7 @@ impl Apply for RecordAccounts {
             for (kind, object, text) in state.account_findings(target, report, account) {
                 let before = state.content_digest();
                 state.record_finding_at(target, identity.as_ref(), kind, &object, text.clone());
-                state.audit_system_change(before, "target.watch", object, text);
+                state.audit_system_change(before, "target.watch", object, text.frozen_text());
             }
             state.record_first_grant_use(target, &report.name, account);
             if let Some(identity) = identity.filter(|_| report.is_in_use) {
@@ -130,17 +132,17 @@ impl State {
         target: &TargetName,
         report: &AccountReport,
         account: &WatchedAccount,
-    ) -> Vec<(Kind, String, String)> {
+    ) -> Vec<(Kind, String, Note)> {
         let name = &report.name;
         let old = self.accounts().get(&(target.clone(), name.clone()));
         let owner = self.login_owner(target, name);
         let from = account.clients.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         let mut findings = Vec::new();
-        let mut note = |kind, description: String| {
+        let mut observe = |kind, description: Note| {
             findings.push((
                 kind,
                 account_object(target, name),
-                format!("`{name}` at `{target}` {description}"),
+                note!(AccountObserved, name, target, description),
             ))
         };
         // Roles and temporary logins are reported with rights or sessions. A login that was only listed has neither.
@@ -149,35 +151,24 @@ impl State {
             && self.has_listed_logins(target)
             && !self.is_managed_via_other_target(target, name)
         {
-            note(
-                Kind::LoginUnmanaged,
-                format!(
-                    "is a new login that no credential has; `revolve credential import {target}` takes it over"
-                ),
-            );
+            observe(Kind::LoginUnmanaged, note!(LoginUnmanaged, target));
         }
         if !report.gained.is_empty() && old.is_some_and(|old| old.rights != account.rights) {
-            note(Kind::PrivilegeGrown, format!("has gained {}", report.gained));
+            observe(Kind::PrivilegeGrown, note!(RightsGained, report.gained));
         }
         if report.is_off_hours {
-            note(Kind::UseOffHours, format!("was used outside the hours of its identity, from {from}"));
+            observe(Kind::UseOffHours, note!(UsedOffHours, from));
         }
         let previous_max = old.map_or(0, |old| old.most_clients);
         if let Some(owner) = owner.filter(|_| account.most_clients > previous_max) {
             let expected = self.expected_client_count(owner);
             if account.most_clients > expected {
-                note(
-                    Kind::CredentialReused,
-                    format!(
-                        "is used from {} addresses at once, {expected} expected: {from}",
-                        account.most_clients
-                    ),
-                );
+                observe(Kind::CredentialReused, note!(TooManyClients, account.most_clients, expected, from));
             }
             if let LoginOwner::Grant(Grant { id, requester, lease: None, .. }) = owner
                 && previous_max == 0
             {
-                let text = format!("{requester} uses the login of {id} at `{target}` from {from}");
+                let text = note!(GrantUsed, requester, id, target, from);
                 findings.push((Kind::BreakglassUsed, grant_use_object(*id), text));
             }
         }

@@ -11,6 +11,8 @@ use crate::{
     caps,
     finding::Kind,
     name::{CredentialName, TargetName},
+    note::Note,
+    note::note,
     resource::credential::{CompensatingControls, Credential},
     table::Row,
     time::Time,
@@ -115,14 +117,14 @@ impl State {
         let (inside, outside): (Vec<_>, Vec<_>) =
             report.clients.iter().map(String::as_str).partition(|client| controls.allows_client(client));
         for (kind, clients, origin) in [
-            (Kind::ControlBreached, outside, "from outside its networks"),
-            (Kind::LegacyKeyUsed, inside, "from a new address"),
+            (Kind::ControlBreached, outside, note!(FromOutsideNetworks)),
+            (Kind::LegacyKeyUsed, inside, note!(FromNewAddress)),
         ] {
             if !clients.is_empty() {
                 self.raise_key_use_finding(
                     &credential,
                     kind,
-                    format!("`{name}` at `{target}` is used {origin}: {}", clients.join(", ")),
+                    &note!(KeyUsed, name, target, origin, clients.join(", ")),
                 );
             }
         }
@@ -134,7 +136,7 @@ impl State {
         self.features.misuse.control_watches.put(name.clone(), watch);
     }
 
-    fn raise_key_use_finding(&mut self, credential: &Credential, kind: Kind, text: String) {
+    fn raise_key_use_finding(&mut self, credential: &Credential, kind: Kind, text: &Note) {
         let (before, object) = (self.content_digest(), key_use_object(&credential.name));
         self.record_finding_at(&credential.target, Some(&credential.identity), kind, &object, text.clone());
         if let Some(id) = self.recorded_finding(kind, &object).map(|finding| finding.id) {
@@ -142,7 +144,7 @@ impl State {
             owners.extend(credential.unrotated.as_ref().map(|exception| exception.owner.clone()));
             self.set_finding_owners(id, owners);
         }
-        self.audit_system_change(before, "target.watch", object, text);
+        self.audit_system_change(before, "target.watch", object, text.frozen_text());
     }
 
     /// Discards the observations, because those of earlier controls prove nothing about the current ones.

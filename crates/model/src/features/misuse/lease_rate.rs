@@ -7,6 +7,7 @@ use crate::{
     finding::Kind,
     level::Level,
     name::{IdentityName, TargetName},
+    note::note,
     table::Row,
     time::{Span, Time},
 };
@@ -46,13 +47,11 @@ impl State {
         self.features.misuse.lease_rates.put(identity.clone(), LeaseRate { current_minute, busiest });
         let (count, usual) = (current_minute.1, busiest.1);
         if count == usual.saturating_mul(caps::UNUSUAL_FACTOR).max(caps::UNUSUAL_MIN_COUNT) {
-            let text = format!(
-                "identity `{identity}` had {count} leases within a minute; its busiest minute before had {usual}"
-            );
+            let text = note!(LeaseBurst, identity, count, usual);
             self.record_finding_at(target, Some(identity), Kind::UseUnusual, &object, text);
         }
         if self.is_off_hours(identity, now) {
-            let text = format!("identity `{identity}` had a lease at `{target}` outside its hours");
+            let text = note!(LeaseOffHours, identity, target);
             self.record_finding_at(target, Some(identity), Kind::UseOffHours, &object, text);
         }
     }

@@ -20,6 +20,8 @@ use crate::{
     finding::Kind,
     level::Level,
     name::{CredentialName, TokenName},
+    note::Note,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::{
         grant::{Grant, GrantEnd},
@@ -280,21 +282,13 @@ impl State {
         let issued_tokens: Vec<&str> =
             self.tokens().values().filter(is_issued_by_leaver).map(|token| token.name.as_str()).collect();
         if to_revoke.len() + ended_grants > 0 || is_new && to_keep.len() + issued_tokens.len() > 0 {
-            let mut text = format!(
-                "{person} has left; tokens ended: {}, break-glass grants ended: {ended_grants}",
-                to_revoke.len()
-            );
+            let mut text = note!(PersonLeft, person, to_revoke.len(), ended_grants);
             if !to_keep.is_empty() {
                 let to_keep = to_keep.iter().map(TokenName::as_str).collect::<Vec<_>>().join(", ");
-                text = format!(
-                    "{text}; left alone as machine or spare tokens, revoke any that they hold: {to_keep}"
-                );
+                text = Note::list([text, note!(TokensKept, to_keep)]);
             }
             if !issued_tokens.is_empty() {
-                text = format!(
-                    "{text}; replace the tokens that they issued, which work on: {}",
-                    issued_tokens.join(", ")
-                );
+                text = Note::list([text, note!(IssuedTokensWork, issued_tokens.join(", "))]);
             }
             self.record_finding(Kind::PersonLeft, format!("owner/{person}"), text, Vec::new());
         }

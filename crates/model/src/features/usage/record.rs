@@ -16,11 +16,13 @@ use serde::{Deserialize, Serialize};
 use super::{AccessRight, AccessSource, ObservedUsage, UsageCoverage, UsageMeasurement, UsageSum};
 use crate::{
     Actor, State,
-    apply::{Apply, refuse, truncate_str},
+    apply::{Apply, refuse},
     caps,
     finding::Kind,
     level::Level,
     name::{CredentialName, GrantId, IdentityName, TargetName},
+    note::Note,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::{
         Job,
@@ -241,10 +243,10 @@ impl State {
         let (noun, name) = access.kind_and_name();
         for (kind, description) in sum.detect_anomalies(&access, &run.usage, volume) {
             let (before, object) = (self.content_digest(), format!("identity/{identity}/{noun}/{name}"));
-            let text = format!("`{identity}` by {noun} `{name}` {description}");
-            let text = truncate_str(&text, caps::TEXT_BYTES).to_owned();
+            let text = note!(UsageObserved, identity, noun, name, description);
+            let text = text.bounded_for(self.level());
             self.record_finding_at(&target, Some(identity), kind, &object, text.clone());
-            self.audit_system_change(before, "identity.usage", object, text);
+            self.audit_system_change(before, "identity.usage", object, text.frozen_text());
         }
         if is_current {
             sum.record_run(run, volume, now);
@@ -265,19 +267,16 @@ impl UsageSum {
         access: &AccessSource,
         usage: &ObservedUsage,
         volume: u64,
-    ) -> Vec<(Kind, String)> {
+    ) -> Vec<(Kind, Note)> {
         let mut anomalies = Vec::new();
         if !usage.refused.is_empty() {
             let refused = usage.refused.iter().map(|(right, count)| format!("{right} ({count}×)"));
-            anomalies.push((
-                Kind::UseRefused,
-                format!("was refused by `{}`: {}", self.target, format_short_list(refused)),
-            ));
+            anomalies.push((Kind::UseRefused, note!(UseRefused, self.target, format_short_list(refused))));
         }
         let has_full_baseline = self.whole_runs >= caps::BASELINE_RUNS;
         let (runs, unit) = match access {
-            AccessSource::Template(_) => (format!("{} tasks", self.runs), "in one task"),
-            AccessSource::Credential(_) => (format!("{} looks", self.runs), "an hour"),
+            AccessSource::Template(_) => (note!(TaskCount, self.runs), note!(PerTask)),
+            AccessSource::Credential(_) => (note!(CheckCount, self.runs), note!(PerHour)),
         };
         let is_known =
             |right: &&AccessRight| self.rights.get(*right).is_some_and(|usage| usage.last_used.is_some());
@@ -286,14 +285,14 @@ impl UsageSum {
         if has_full_baseline && !new.is_empty() {
             let (new, usual) =
                 (format_short_list(new), format_short_list(self.rights.keys().filter(is_known)));
-            anomalies.push((Kind::UseNew, format!("did something new: {new}; baseline of {runs}: {usual}")));
+            anomalies.push((Kind::UseNew, note!(UseNew, new, runs, usual)));
         }
         let usual = self.peak.0;
         let has_baseline = has_full_baseline || self.runs >= caps::BASELINE_RUNS && usual > 0;
         if has_baseline
             && volume >= usual.saturating_mul(caps::UNUSUAL_FACTOR.into()).max(caps::UNUSUAL_MIN_COUNT.into())
         {
-            let text = format!("had {volume} uses {unit}; baseline of {runs}: at most {usual}");
+            let text = note!(UseBurst, volume, unit, runs, usual);
             anomalies.push((Kind::UseBurst, text));
         }
         anomalies

@@ -14,6 +14,8 @@ use crate::{
     evidence::UseCheckResult,
     level::Level,
     name::NodeId,
+    note::Note,
+    note::note,
     sealed::Ciphertext,
     stored,
     time::{Span, Time},
@@ -26,9 +28,6 @@ pub use place::{PlaceObservation, PlaceStatus, VersionObservation};
 pub use prepared::RecordPrepared;
 pub use types::observation::{FailureClass, Liveness};
 pub use unfinished::{PlaceholderKey, UnfinishedStep};
-
-/// Starts the note for [`StepOutcome::StillLive`]. Rows from before feature level 5 have no other mark of that outcome.
-pub(crate) const STILL_LIVE_PREFIX: &str = "still live: ";
 
 /// Starts the message of a step that has failed at a store, with no request to the target outstanding.
 pub const STORE_FAILURE_PREFIX: &str = "store `";
@@ -352,32 +351,33 @@ impl StepOutcome {
     }
 }
 
+impl StepOutcome {
+    pub(crate) fn note(&self) -> Note {
+        match self {
+            Self::Prepared { .. } => note!(Prepared),
+            Self::Reserved { principal, foreign_keys } if foreign_keys.is_empty() => {
+                note!(Reserved, principal)
+            }
+            Self::Reserved { principal, foreign_keys } => {
+                note!(ReservedBesideOtherKeys, principal, foreign_keys.join("`, `"))
+            }
+            Self::Issued { principal, .. } => note!(Issued, principal),
+            Self::Observed { note, .. } if self.repeat_after().is_some() => note!(DoneSoFar, note),
+            Self::Done { note } | Self::Observed { note, .. } => note!(Done, note),
+            Self::Failed { failure, .. } => note!(Failed, failure.class.as_str(), failure.message),
+            Self::Unknown { message } => note!(OutcomeUnknown, message),
+            Self::Probed(probed) => note!(Probed, probed.candidate.as_str(), probed.current.as_str()),
+            Self::StillLive { message, .. } => note!(StillLive, message),
+            Self::InUse { by, .. } => note!(StillInUse, by),
+            Self::Unfinished(unfinished) => unfinished.note(),
+        }
+    }
+}
+
+/// As the audit log records it.
 impl std::fmt::Display for StepOutcome {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Prepared { .. } => f.write_str("candidate sealed"),
-            Self::Reserved { principal, foreign_keys } => {
-                write!(f, "the target will issue a value for `{principal}`")?;
-                if foreign_keys.is_empty() {
-                    return Ok(());
-                }
-                write!(f, "; Revolve leaves its other keys alone: `{}`", foreign_keys.join("`, `"))
-            }
-            Self::Issued { principal, .. } => write!(f, "issued by the target: `{principal}`"),
-            Self::Done { note } => write!(f, "done: {note}"),
-            Self::Failed { failure, .. } => {
-                write!(f, "failed ({}): {}", failure.class.as_str(), failure.message)
-            }
-            Self::Unknown { message } => write!(f, "outcome unknown: {message}"),
-            Self::Probed(probed) => {
-                write!(f, "candidate {}, current {}", probed.candidate.as_str(), probed.current.as_str())
-            }
-            Self::StillLive { message, .. } => write!(f, "{STILL_LIVE_PREFIX}{message}"),
-            Self::Observed { note, .. } if self.repeat_after().is_some() => write!(f, "so far: {note}"),
-            Self::Observed { note, .. } => write!(f, "done: {note}"),
-            Self::InUse { by, .. } => write!(f, "still in use: {by}"),
-            Self::Unfinished(unfinished) => unfinished.fmt(f),
-        }
+        f.write_str(&self.note().frozen_text())
     }
 }
 

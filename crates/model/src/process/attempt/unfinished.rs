@@ -1,12 +1,11 @@
 //! Steps that have neither succeeded nor failed.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use super::{FailureClass, Step, StepFailure, StepOutcome};
 use crate::process::grant::GrantObservation;
 use crate::time::Span;
+use crate::{note::Note, note::note};
 
 /// Why a step is unfinished. None of these uses up an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,10 +62,30 @@ impl UnfinishedStep {
         }
     }
 
+    pub(super) fn note(&self) -> Note {
+        match self {
+            Self::Waiting { note, .. } => note!(Waiting, note),
+            Self::Placeholder(PlaceholderKey::Intended) => note!(PlaceholderIntended),
+            Self::Placeholder(PlaceholderKey::Issued { id }) => note!(PlaceholderIssued, id),
+            Self::OtherRights { difference } => note!(OtherRights, difference),
+            Self::StoresConfirmed => note!(StoresConfirmed),
+            Self::LeftOut => note!(LeftOut),
+            Self::Overwritten => note!(Overwritten),
+            Self::Grant(observation) => match &**observation {
+                GrantObservation::Baseline { .. } => note!(BaselineRecorded),
+                GrantObservation::Compared(_) => note!(TargetCompared),
+                GrantObservation::UserKept { reason } => note!(UserKept, reason),
+            },
+            Self::StoreChanged { change } => Note::Text(change.clone()),
+            Self::StoreRepaired { repairs } => note!(StoreRepaired, repairs),
+            Self::Irreversible => note!(Irreversible),
+        }
+    }
+
     /// The closest outcome below feature level 4: a failure that is retried without limit.
     pub(super) fn to_failure(&self) -> StepOutcome {
         let (message, retry_after) = match self {
-            Self::Waiting { retry_after, .. } => (self.to_string(), *retry_after),
+            Self::Waiting { retry_after, .. } => (self.note().frozen_text(), *retry_after),
             Self::Placeholder(_)
             | Self::Irreversible
             | Self::StoresConfirmed
@@ -75,41 +94,14 @@ impl UnfinishedStep {
             | Self::LeftOut
             | Self::OtherRights { .. }
             | Self::StoreChanged { .. }
-            | Self::StoreRepaired { .. } => {
-                (format!("{self}; this needs feature level 4: finish the upgrade"), Span::minutes(1))
-            }
+            | Self::StoreRepaired { .. } => (
+                format!("{}; this needs feature level 4: finish the upgrade", self.note().frozen_text()),
+                Span::minutes(1),
+            ),
         };
         StepOutcome::Failed {
             failure: StepFailure { class: FailureClass::Unreachable, message },
             retry_after,
-        }
-    }
-}
-
-impl fmt::Display for UnfinishedStep {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Waiting { note, .. } => write!(f, "waiting: {note}"),
-            Self::Placeholder(PlaceholderKey::Intended) => {
-                f.write_str("the target does not delete the last key, so a placeholder is issued first")
-            }
-            Self::Placeholder(PlaceholderKey::Issued { id }) => {
-                write!(f, "issued the placeholder `{id}` and discarded its secret")
-            }
-            Self::OtherRights { difference } => {
-                write!(f, "warning: the new value has other rights than expected: {difference}")
-            }
-            Self::StoresConfirmed => f.write_str("the stores hold the current version"),
-            Self::LeftOut => f.write_str("left for an attempt of its own"),
-            Self::Overwritten => {
- f.write_str("the target refuses the new value, which something else may have replaced, so it is installed again")
-}
-            Self::Grant(observation) => observation.fmt(f),
-            Self::StoreChanged { change } => f.write_str(change),
-            Self::StoreRepaired { repairs } => write!(f, "repaired {repairs}"),
-            Self::Irreversible => {
-                f.write_str("the target cannot restore the previous value, so the rotation continues")
-            }
         }
     }
 }

@@ -10,6 +10,8 @@ use crate::{
     State, caps,
     finding::Kind,
     name::{ConsumerName, CredentialName, JobName},
+    note::Note,
+    note::note,
     state::Timer,
     table::Row,
     time::{Span, Time},
@@ -96,11 +98,11 @@ impl State {
             return self.write_job(ConsumerJob { expires: grace_until, ..job });
         }
         let reason = match is_too_old {
-            true => format!("has run for {}, the longest that a job may", caps::JOB_MAX),
-            false => format!("was neither renewed nor ended within {}", job.ttl),
+            true => note!(JobTooOld, caps::JOB_MAX),
+            false => note!(JobNotRenewed, job.ttl),
         };
-        let text = format!("{job} {reason}: rotations of `{}` do not wait for it any more", job.credential);
-        self.abandon_job(&job, Kind::JobExpired, "job.expire", text);
+        let text = note!(JobExpired, job, reason, job.credential);
+        self.abandon_job(&job, Kind::JobExpired, "job.expire", &text);
         self.on_jobs_changed(&job.credential);
     }
 
@@ -110,7 +112,7 @@ impl State {
         job: &ConsumerJob,
         kind: Kind,
         action: &str,
-        text: String,
+        text: &Note,
     ) {
         let before = self.content_digest();
         self.remove_job(job);
@@ -122,7 +124,7 @@ impl State {
             let object = format!("consumer/{}/{}", job.consumer, job.credential);
             self.record_finding(kind, object, text.clone(), owners);
         }
-        self.audit_system_change(before, action, job_object(&job.credential, &job.name), text);
+        self.audit_system_change(before, action, job_object(&job.credential, &job.name), text.frozen_text());
     }
 
     fn write_job(&mut self, job: ConsumerJob) {

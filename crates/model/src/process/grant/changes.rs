@@ -2,12 +2,13 @@
 
 use crate::{
     State,
-    apply::{refuse, truncate_str},
+    apply::refuse,
     caps,
     feed::event::{CreateRevocation, EventKind, EventSubject, ReasonCode},
     hooks::{self, CoreEvent},
     level::Level,
     name::GrantId,
+    note::Note,
     outcome::{CommandEffect, CommandOutcome},
     process::attempt::StepProgress,
     process::{
@@ -76,9 +77,9 @@ impl State {
     }
 
     /// Adds a note for the requester and the reviewer. Notes are stored from feature level 2 on.
-    pub(crate) fn add_grant_note(&self, grant: &mut Grant, note: &str) {
+    pub(crate) fn add_grant_note(&self, grant: &mut Grant, note: Note) {
         if self.level() >= Level::SECOND && grant.notes.len() < caps::MAX_GRANT_NOTES {
-            grant.notes.push(truncate_str(note, caps::TEXT_BYTES).to_owned());
+            grant.notes.push(note.bounded_for(self.level()));
         }
     }
 

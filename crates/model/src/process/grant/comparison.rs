@@ -7,7 +7,7 @@
 //! - Whatever gives access to a login that Revolve does not manage is a leftover, and so is a user that cannot be removed.
 //!   Each leftover is a critical finding.
 
-use std::{collections::BTreeSet, fmt};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +21,7 @@ use crate::{
     hooks,
     level::Level,
     name::CredentialName,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::attempt::Step,
     resource::credential::{Version, VersionState},
@@ -95,16 +96,6 @@ impl GrantObservation {
             Self::Baseline { .. } => matches!(step, Step::Install | Step::Sever),
             Self::Compared(_) => matches!(step, Step::Sever),
             Self::UserKept { .. } => matches!(step, Step::Remove),
-        }
-    }
-}
-
-impl fmt::Display for GrantObservation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Baseline { .. } => f.write_str("recorded what the role can change"),
-            Self::Compared(_) => f.write_str("compared the target with its state at the start"),
-            Self::UserKept { reason } => write!(f, "the user stays disabled: {reason}"),
         }
     }
 }
@@ -276,13 +267,13 @@ impl State {
             let is_same = |it: &RecordedFinding| {
                 it.kind == Kind::GrantLeftover
                     && it.target.as_ref() == Some(&target)
-                    && it.text.ends_with(leftover.as_str())
+                    && it.text.last_argument() == Some(leftover.as_str())
             };
             if id.is_lease() && self.findings().values().any(is_same) {
                 continue;
             }
             let (object, text) =
-                (format!("grant/{id}/{}", index + 1), format!("after {id} at `{target}`, {leftover}"));
+                (format!("grant/{id}/{}", index + 1), note!(GrantLeftover, id, target, leftover));
             self.record_finding_at(&target, identity.as_ref(), Kind::GrantLeftover, &object, text);
         }
     }

@@ -13,6 +13,8 @@ use crate::table::group::owned_tables;
 use crate::{
     caps,
     name::{GrantId, RevocationId, TargetName},
+    note::Note,
+    note::NoteCode,
     process::{
         JobProcess,
         attempt::{FailureClass, Liveness, Step, StepProgress},
@@ -78,7 +80,7 @@ pub struct Grant {
     pub revocation: Option<RevocationId>,
     pub review: Option<GrantReview>,
     /// Why activation failed, and what was left behind at the target. The list is bounded.
-    pub notes: Vec<String>,
+    pub notes: Vec<Note>,
     /// Set if the grant is a workload's lease and not a person's grant.
     pub lease: Option<Lease>,
     /// Set if the login is split into shares among holders and never revealed.
@@ -101,7 +103,7 @@ pub struct Grant {
     pub evidence: Option<Box<GrantEvidence>>,
     /// The first report that the ended login still works. Below feature level 5, only its notes have that.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
-    pub still_live: Option<String>,
+    pub still_live: Option<Note>,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub history: Option<Box<GrantHistory>>,
 }
@@ -149,9 +151,8 @@ impl JobProcess for Grant {
 }
 
 impl Grant {
-    pub(crate) fn still_live_note(&self) -> Option<&String> {
-        let before_level_5 =
-            || self.notes.iter().rfind(|note| note.starts_with(super::attempt::STILL_LIVE_PREFIX));
+    pub(crate) fn still_live_note(&self) -> Option<&Note> {
+        let before_level_5 = || self.notes.iter().rfind(|note| note.has_code(NoteCode::StillLive));
         self.still_live.as_ref().or_else(before_level_5)
     }
 

@@ -7,6 +7,7 @@ use crate::{
     feed::event::{EventKind, EventSubject, ReasonCode},
     level::Level,
     name::GrantId,
+    note::Note,
     outcome::{CommandEffect, CommandOutcome},
     process::{
         attempt::{
@@ -70,7 +71,7 @@ impl State {
         {
             grant.ended = Some((GrantEnd::ActivationFailed, self.now()));
             if let StepOutcome::Failed { failure, .. } = outcome {
-                self.add_grant_note(&mut grant, &failure.message);
+                self.add_grant_note(&mut grant, Note::Text(failure.message.clone()));
             }
         }
         if matches!(outcome, StepOutcome::StillLive { .. }) {
@@ -81,7 +82,7 @@ impl State {
             }
         }
         if let (GrantStage::Remove, StepOutcome::Done { note }) = (stage, outcome) {
-            self.add_grant_note(&mut grant, note);
+            self.add_grant_note(&mut grant, Note::Text(note.clone()));
             if let Some(history) = &mut grant.history {
                 history.baseline = None;
             }
@@ -96,11 +97,10 @@ impl State {
     /// Records the first report that an ended login still works. The note raises a finding, from feature level 4 on.
     fn add_still_live_note(&self, grant: &mut Grant, outcome: &StepOutcome) {
         if self.level() >= Level::FOURTH && grant.still_live_note().is_none() {
-            let note = outcome.to_string();
-            self.add_grant_note(grant, &note);
+            self.add_grant_note(grant, outcome.note());
             // The list of notes may be full.
-            grant.still_live = (self.level() >= Level::FIFTH)
-                .then(|| crate::apply::truncate_str(&note, caps::TEXT_BYTES).to_owned());
+            grant.still_live =
+                (self.level() >= Level::FIFTH).then(|| outcome.note().bounded_for(self.level()));
         }
     }
 

@@ -6,12 +6,14 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Actor, State,
     access::scope::ChangeScope,
-    apply::{Apply, check, refuse, truncate_str},
+    apply::{Apply, check, refuse},
     caps,
     evidence::SwitchEvidence,
     hooks::{self, CoreEvent},
     level::Level,
     name::{CredentialName, RotationId},
+    note::Note,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::{
         attempt::{Job, StepProgress},
@@ -82,7 +84,7 @@ impl Apply for AbortRotation {
         }
         rotation.progress.cancel_attempt();
         rotation.completed_stages = completed;
-        state.add_history_entry(&mut rotation, format!("abort asked for: {}", self.reason));
+        state.add_history_entry(&mut rotation, note!(AbortRequested, self.reason));
         state.enter_rotation_stage(rotation, next);
         Ok(CommandEffect::Changed)
     }
@@ -125,7 +127,7 @@ impl Apply for RetryRotation {
         rotation.failed_retirements = 0;
         rotation.has_restored_candidate &= rotation.to.is_some();
         rotation.completed_stages = completed;
-        state.add_history_entry(&mut rotation, "asked to go on".to_owned());
+        state.add_history_entry(&mut rotation, note!(RetryRequested));
         state.enter_rotation_stage(rotation, next);
         Ok(CommandEffect::Changed)
     }
@@ -282,11 +284,11 @@ impl State {
         }
     }
 
-    pub(crate) fn add_history_entry(&self, rotation: &mut Rotation, note: String) {
+    pub(crate) fn add_history_entry(&self, rotation: &mut Rotation, note: Note) {
         if rotation.history.len() >= caps::MAX_ROTATION_HISTORY {
             rotation.history.remove(0);
         }
-        let note = truncate_str(&note, caps::TEXT_BYTES).to_owned();
+        let note = note.bounded_for(self.level());
         rotation.history.push(HistoryEntry {
             at: self.now(),
             stage: rotation.stage,

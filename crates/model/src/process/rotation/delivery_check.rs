@@ -12,6 +12,8 @@ use crate::{
     feed::delivery::{DeliveringInstance, DeliveryReport},
     finding::sanitize_line_up_to,
     name::{ConsumerName, CredentialName, IdentityName, RotationId},
+    note::Note,
+    note::note,
     process::{JobProcess as _, attempt::Job},
     time::{Span, Time},
 };
@@ -56,17 +58,15 @@ impl Rotation {
 impl DeliveringInstance<'_> {
     /// Such as "instance `web-1` of consumer `orders` cannot deliver a new value: the disk is full".
     #[must_use]
-    pub fn describe_obstacle(&self) -> String {
+    pub fn obstacle(&self) -> Note {
         let consumer = format!("consumer `{}`", self.consumer.name);
         let subject = match self.name {
             "" => consumer,
             name => format!("instance `{}` of {consumer}", sanitize_line_up_to(name, caps::INSTANCE_BYTES)),
         };
         match sanitize_line_up_to(&self.report.problem, caps::TEXT_BYTES / 2).as_str() {
-            "" => format!(
-                "{subject} has not confirmed that it can deliver a new value; is its operator or agent running?"
-            ),
-            problem => format!("{subject} cannot deliver a new value: {problem}"),
+            "" => note!(DeliveryUnconfirmed, subject),
+            problem => note!(DeliveryImpossible, subject, problem),
         }
     }
 }
@@ -140,7 +140,7 @@ impl State {
                 ..rotation.clone()
             });
         } else if rotation.delivery_wait_until().is_some_and(|until| until <= self.now()) {
-            self.skip_delivery_check(rotation.clone(), "the old value is about to expire");
+            self.skip_delivery_check(rotation.clone(), &note!(OldValueExpiring));
         }
     }
 
@@ -164,7 +164,7 @@ impl State {
             .filter(|instance| instance.report.at < since)
             .map(|instance| (instance.consumer.name.clone(), instance.name.to_owned()))
             .collect();
-        self.skip_delivery_check(rotation, "it was forced");
+        self.skip_delivery_check(rotation, &note!(Forced));
         for (consumer, instance) in silent {
             self.update_consumer_progress(&consumer, |consumer| {
                 consumer.delivery_reports.get_mut(&credential).map(|reports| reports.remove(&instance))
@@ -172,9 +172,9 @@ impl State {
         }
     }
 
-    fn skip_delivery_check(&mut self, mut rotation: Rotation, reason: &str) {
-        let obstacle = self.awaited_delivery(&rotation).map(|instance| instance.describe_obstacle());
-        let note = format!("continues because {reason}, although {}", obstacle.unwrap_or_default());
+    fn skip_delivery_check(&mut self, mut rotation: Rotation, reason: &Note) {
+        let obstacle = self.awaited_delivery(&rotation).map(|instance| instance.obstacle());
+        let note = note!(DeliveryCheckSkipped, reason, obstacle.unwrap_or_default());
         self.add_history_entry(&mut rotation, note);
         self.write_rotation(Rotation { delivery_check: DeliveryCheck::Skipped, ..rotation });
     }

@@ -8,6 +8,7 @@ use crate::{
     State,
     level::Level,
     name::{NodeId, RotationId},
+    note::note,
     process::{Job, JobProcess as _},
 };
 
@@ -42,8 +43,7 @@ impl State {
         let Some(at) = rotation.retire_again_at.take_if(|_| next == RotationStage::ProveRefused) else {
             return next;
         };
-        let note =
-            format!("ended; this is repeated at {at}, when no earlier attempt can take effect any more");
+        let note = note!(EndingRepeated, at);
         self.add_history_entry(rotation, note);
         rotation.completed_stages =
             rotation.completed_stages.without(RotationStage::Retire).without(RotationStage::Sever);

@@ -5,6 +5,7 @@ use crate::{
     State,
     level::Level,
     name::RotationId,
+    note::note,
     process::rotation::{Rotation, RotationStage},
     resource::{
         consumer::Consumer,
@@ -62,10 +63,7 @@ impl State {
             && self.awaited_consumers(rotation).all(can_close);
         if is_due {
             let mut rotation = rotation.clone();
-            self.add_history_entry(
-                &mut rotation,
-                "`overlapMax` has passed: gates close the connections that could not move".to_owned(),
-            );
+            self.add_history_entry(&mut rotation, note!(GatesClosed));
             rotation.drain_until = Some(self.now().plus(GATE_CLOSE_WAIT));
             (rotation.is_closing_gate_connections, rotation.is_acknowledged, rotation.held_until) =
                 (true, false, None);

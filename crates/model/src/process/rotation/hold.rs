@@ -13,6 +13,7 @@ use crate::{
     feed::event::{EventKind, EventSubject, ReasonCode},
     level::Level,
     name::{CredentialName, RevocationId, RotationId},
+    note::note,
     refusal::{Code, Refusal},
     resource::credential::Credential,
 };
@@ -117,7 +118,7 @@ impl State {
         (rotation.switch, rotation.is_acknowledged) = (None, false);
         if rotation.stage == RotationStage::Drain && rotation.ring.is_none() {
             rotation.progress.cancel_attempt();
-            self.add_history_entry(&mut rotation, "the hold was lifted, so the overlap restarts".to_owned());
+            self.add_history_entry(&mut rotation, note!(HoldLifted));
             self.enter_rotation_stage(rotation, RotationStage::Drain);
         } else {
             self.write_rotation(rotation);

@@ -7,6 +7,7 @@ use crate::{
     finding::Kind,
     level::Level,
     name::CredentialName,
+    note::note,
     process::{
         attempt::{PlaceObservation, PlaceStatus, VersionObservation},
         rotation::Rotation,
@@ -109,7 +110,7 @@ impl State {
         for observation in observations.iter().filter(|observation| observation.version == INHERITED_VERSION)
         {
             let PlaceObservation { place, note, .. } = observation.observation.truncated();
-            let text = format!("`{place}` may still log in at `{}`, end it there: {note}", credential.target);
+            let text = note!(InheritedUserLive, place, credential.target, note);
             let object = format!("credential/{}/{place}", credential.name);
             self.record_finding_at(
                 &credential.target,

@@ -7,6 +7,7 @@ use crate::{
     caps,
     finding::Kind,
     name::{ConsumerName, CredentialName, RotationId},
+    note::note,
     process::{
         Job,
         consumer_job::ConsumerJob,
@@ -109,14 +110,14 @@ impl State {
         let mut rotation = rotation.clone();
         match (rotation.job_wait_until, last) {
             (None, Some(job)) => {
-                self.add_history_entry(&mut rotation, format!("waits for {job}"));
+                self.add_history_entry(&mut rotation, note!(JobAwaited, job));
                 rotation.progress.cancel_attempt();
                 rotation.is_acknowledged = false;
             }
             (Some(_), None) if is_deferred && !self.may_wait_for_jobs(&rotation) => {
-                self.add_history_entry(&mut rotation, "`jobWait` is over".to_owned());
+                self.add_history_entry(&mut rotation, note!(JobWaitOver));
             }
-            (Some(_), None) => self.add_history_entry(&mut rotation, "waits for no job any more".to_owned()),
+            (Some(_), None) => self.add_history_entry(&mut rotation, note!(NoJobAwaited)),
             (None, None) | (Some(_), Some(_)) => {}
         }
         rotation.job_wait_until = until;
@@ -131,11 +132,8 @@ impl State {
         }
         let jobs = self.jobs_of(&rotation.credential).filter(|job| Some(job.version) == rotation.from);
         for job in jobs.cloned().collect::<Vec<_>>() {
-            let text = format!(
-                "{job} has lost its login: {} has replaced the only value of `{}`. Raise `jobWait`, or alternate two users",
-                rotation.id, job.credential
-            );
-            self.abandon_job(&job, Kind::JobInterrupted, "job.interrupt", text);
+            let text = note!(JobInterrupted, job, rotation.id, job.credential);
+            self.abandon_job(&job, Kind::JobInterrupted, "job.interrupt", &text);
         }
     }
 

@@ -41,6 +41,7 @@ use crate::{
     evidence::SwitchEvidence,
     mutations::{Mutation, is_mutated},
     name::{ConsumerName, CredentialName, RotationId, ScheduleName},
+    note::Note,
     process::{
         JobProcess,
         attempt::{Step, StepProgress},
@@ -376,7 +377,7 @@ impl CompletedStages {
 pub struct HistoryEntry {
     pub at: Time,
     pub stage: RotationStage,
-    pub note: String,
+    pub note: Note,
     /// Whether it records that the retired version could still log in.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
     pub is_still_live: bool,

@@ -15,6 +15,7 @@ use crate::{
     caps,
     level::Level,
     name::RotationId,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::{
         attempt::{
@@ -89,16 +90,12 @@ impl State {
             if let Some(old) =
                 rotation.from.and_then(|it| self.versions().get(&(rotation.credential.clone(), it)))
             {
-                let note =
-                    format!("`{}` is refused, although this rotation has not changed it", old.principal);
+                let note = note!(UnchangedLoginRefused, old.principal);
                 self.add_history_entry(&mut rotation, note);
             }
         }
         rotation.progress.retry = if event == RotationEvent::AbortRequested {
-            self.add_history_entry(
-                &mut rotation,
-                "it does not get better by itself: the version before is put back".to_owned(),
-            );
+            self.add_history_entry(&mut rotation, note!(FailurePersists));
             rotation.progress.retry.after_cancelling(None)
         } else if awaits_quiet {
             rotation.progress.retry.reset_with_delay(self.now(), self.watch_pause(&rotation))
@@ -398,10 +395,10 @@ impl State {
 
     /// Adds the outcome to the history. An identical outcome of a step that goes on is not repeated.
     fn record_outcome_in_history(&self, rotation: &mut Rotation, outcome: &StepOutcome) {
-        let note = outcome.to_string();
+        let note = outcome.note().bounded_for(self.level());
         let is_repeat = (matches!(outcome, StepOutcome::InUse { .. } | StepOutcome::Unfinished(_))
             || outcome.repeat_after().is_some())
-            && rotation.history.last().is_some_and(|last| last.note == truncate_str(&note, caps::TEXT_BYTES));
+            && rotation.history.last().is_some_and(|last| last.note == note);
         if !is_repeat {
             self.add_history_entry(rotation, note);
         }

@@ -16,6 +16,8 @@ use crate::{
     feed::rollout::HaltCause,
     level::Level,
     name::{CredentialName, RotationId},
+    note::Note,
+    note::note,
     process::{
         attempt::Job,
         rotation::{Rotation, RotationCause, RotationEvent, RotationOrder, RotationStage, transition},
@@ -60,15 +62,14 @@ impl State {
         self.quiet_remaining(rotation).min(caps::WATCH_INTERVAL)
     }
 
-    fn all_acknowledged_note(&self, rotation: &Rotation) -> String {
-        // The history is part of the state, so lower levels keep the old text.
+    fn all_acknowledged_note(&self, rotation: &Rotation) -> Note {
         if !self.keeps_evidence() {
-            return "every required consumer has moved".to_owned();
+            return note!(AllMoved);
         }
         if rotation.is_reverted() && self.required_consumers_of(rotation).next().is_none() {
-            return "no consumer is known to have used the aborted version".to_owned();
+            return note!(AbortedVersionUnused);
         }
-        format!("every required consumer has acknowledged{}", rotation.describe_acknowledgements())
+        Note::list([note!(AllAcknowledged)].into_iter().chain(rotation.acknowledgement_notes()))
     }
 
     /// What happens at `overlapMax`. A halted rollout and an application that may ignore the new login never lose
@@ -141,9 +142,7 @@ impl State {
         }
         let is_use_seen = rotation.watch.is_active && is_used;
         let (event, note) = match (missing.is_empty(), is_expired, self.overlap_end_of(rotation)) {
-            (true, _, _) if is_timed && !is_use_seen => {
-                (RotationEvent::Drained, "the overlap is over".to_owned())
-            }
+            (true, _, _) if is_timed && !is_use_seen => (RotationEvent::Drained, note!(OverlapOver)),
             (true, _, _) if !is_used => (RotationEvent::Drained, self.all_acknowledged_note(rotation)),
             (false, false, _) => return self.end_min_overlap(id),
             (_, _, action) => end_of_overlap(rotation, action, &missing),
@@ -169,7 +168,7 @@ impl State {
             rotation.progress.retry.reset()
         };
         self.enter_rotation_stage(rotation, next);
-        self.audit_system_change(before, "rotation.drain", format!("rotation/{id}"), note);
+        self.audit_system_change(before, "rotation.drain", format!("rotation/{id}"), note.frozen_text());
     }
 
     /// Whether the old version can still be in use, so that the target may be able to report its users. Targets are
@@ -249,7 +248,7 @@ impl State {
         if let Some(previous) = in_use {
             self.report_ended_in_use(&previous);
         }
-        let Some(retiring) = self.close_overlap(credential, "the next rotation ends the old version") else {
+        let Some(retiring) = self.close_overlap(credential, note!(EndedByNextRotation)) else {
             return self.start_rotation(credential, cause, RotationOrder::OverlapFirst, policy);
         };
         let id = self.start_rotation(credential, cause, RotationOrder::RevokeFirst, policy);
@@ -260,7 +259,7 @@ impl State {
     }
 
     /// Settles a rotation that is only waiting for its overlap to expire. Returns the versions left to retire.
-    pub(crate) fn close_overlap(&mut self, credential: &CredentialName, note: &str) -> Option<Vec<u32>> {
+    pub(crate) fn close_overlap(&mut self, credential: &CredentialName, note: Note) -> Option<Vec<u32>> {
         let last = self.credentials().get(credential)?.rotation?;
         let mut rotation = self.rotations().get(&last)?.clone();
         let retiring = std::mem::take(&mut rotation.retiring);
@@ -268,7 +267,7 @@ impl State {
             rotation.progress.cancel_attempt();
             rotation.used_by.clear();
         }
-        self.add_history_entry(&mut rotation, note.to_owned());
+        self.add_history_entry(&mut rotation, note);
         for stage in
             [RotationStage::Drain, RotationStage::Retire, RotationStage::Sever, RotationStage::ProveRefused]
         {
@@ -336,19 +335,19 @@ fn end_of_overlap(
     rotation: &Rotation,
     action: OverlapEndAction,
     missing: &[String],
-) -> (RotationEvent, String) {
+) -> (RotationEvent, Note) {
     let (event, verdict) = match action {
-        OverlapEndAction::Retire => (RotationEvent::Drained, "retired all the same, as its policy says"),
+        OverlapEndAction::Retire => (RotationEvent::Drained, note!(RetiredByPolicy)),
         OverlapEndAction::Hold if action == rotation.policy.on_overlap_end => {
-            (RotationEvent::Held, "held for a decision, as its policy says")
+            (RotationEvent::Held, note!(HeldByPolicy))
         }
-        OverlapEndAction::Hold => (RotationEvent::Held, "held for a decision, to keep applications running"),
-        OverlapEndAction::Abort => (RotationEvent::AbortRequested, "rolled back, as its policy says"),
+        OverlapEndAction::Hold => (RotationEvent::Held, note!(HeldForApplications)),
+        OverlapEndAction::Abort => (RotationEvent::AbortRequested, note!(RolledBackByPolicy)),
     };
     let reason = match (missing.is_empty(), rotation.used_by.as_str()) {
-        (true, "") => "overlap over, and no application has been seen with the new version".to_owned(),
-        (true, users) => format!("overlap over while the old version is in use ({users})"),
-        (false, _) => format!("overlap over without {}", missing.join(", ")),
+        (true, "") => note!(NewVersionUnseen),
+        (true, users) => note!(OldVersionInUse, users),
+        (false, _) => note!(AcknowledgementsMissing, missing.join(", ")),
     };
-    (event, format!("{reason}: {verdict}"))
+    (event, note!(OverlapExpired, reason, verdict))
 }

@@ -7,6 +7,7 @@ use crate::{
     apply::Apply as _,
     level::Level,
     name::{CredentialName, RotationId},
+    note::note,
     process::attempt::Job,
     resource::{
         credential::{Strategy, VersionState},
@@ -102,7 +103,7 @@ impl State {
             self.versions().get(&(name.clone(), *number)).is_some_and(|it| it.state == VersionState::Revoked)
         });
         self.hand_to_follow_up(&waiting, unproven.collect());
-        let old = self.close_overlap(&name, "the next rotation cannot wait, and takes over the old version");
+        let old = self.close_overlap(&name, note!(Overtaken));
         let (expired, kept): (Vec<_>, Vec<_>) = old
             .into_iter()
             .flatten()

@@ -11,6 +11,7 @@
 use crate::{
     State,
     name::{CredentialName, RotationId},
+    note::note,
     process::{
         JobProcess as _,
         attempt::{Job, StepProgress},
@@ -94,11 +95,9 @@ impl State {
         let (pause, note) = match pause.filter(|_| !self.has_unreachable_places(rotation)) {
             Some(pause) => {
                 follow_up.skip_to_proof();
-                (pause, format!("repeats the tests of {} until they are conclusive", rotation.id))
+                (pause, note!(RepeatsTests, rotation.id))
             }
-            None => {
-                (super::outcomes::retire_backoff(1), format!("what {} could not end everywhere", rotation.id))
-            }
+            None => (super::outcomes::retire_backoff(1), note!(FinishesRetirement, rotation.id)),
         };
         follow_up.progress.retry = follow_up.progress.retry.reset_with_delay(self.now(), pause);
         self.add_history_entry(&mut follow_up, note);
@@ -129,10 +128,7 @@ impl State {
             return;
         };
         rotation.progress.cancel_attempt();
-        self.add_history_entry(
-            &mut rotation,
-            "the credential is released: its end was never seen there".to_owned(),
-        );
+        self.add_history_entry(&mut rotation, note!(ReleasedUnproven));
         self.enter_rotation_stage(rotation, RotationStage::Aborted);
     }
 

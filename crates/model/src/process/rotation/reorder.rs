@@ -7,7 +7,9 @@
 //! - A rotation that an abort has reverted still ends as aborted, unless the version that it restored is revoked.
 
 use super::{Rotation, RotationEvent, RotationOrder, RotationStage, TargetChange, transition};
-use crate::{State, name::RotationId, process::attempt::Step, resource::credential::VersionState};
+use crate::{
+    State, name::RotationId, note::note, process::attempt::Step, resource::credential::VersionState,
+};
 
 impl State {
     /// Reorders the running rotation: it retires the revoked versions first, and then continues.
@@ -65,7 +67,7 @@ impl State {
         else {
             return;
         };
-        self.add_history_entry(&mut rotation, "turned around by a revocation".to_owned());
+        self.add_history_entry(&mut rotation, note!(Reversed));
         // A request that may still reach a store cannot make the target accept a value.
         if let Some(settled_by) = rotation.readers.target_settled_by.take() {
             rotation.progress.retry.settled_by = settled_by;

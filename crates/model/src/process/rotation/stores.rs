@@ -12,6 +12,8 @@ use crate::{
     finding::Kind,
     level::Level,
     name::{CredentialName, RotationId},
+    note::Note,
+    note::note,
     process::attempt::{FailureClass, Job, STORE_FAILURE_PREFIX, StepFailure, StepOutcome},
     resource::schedule::OverlapEndAction,
     time::Time,
@@ -130,7 +132,7 @@ impl State {
     }
 
     pub(super) fn record_store_change(&mut self, mut rotation: Rotation, change: &str) {
-        self.add_history_entry(&mut rotation, change.to_owned());
+        self.add_history_entry(&mut rotation, Note::Text(change.to_owned()));
         rotation.readers.store_change = Some(truncate_str(change, caps::TEXT_BYTES).to_owned());
         (rotation.progress.attempt, rotation.progress.retry) = (None, rotation.progress.retry.reset());
         self.write_rotation(rotation);
@@ -145,7 +147,7 @@ impl State {
     pub(super) fn restart_overlap_after_repair(&mut self, mut rotation: Rotation, repairs: &str) {
         let repairs = truncate_str(repairs, caps::LOGIN_CHECK_NOTE_BYTES);
         self.report_store_repair(&rotation.credential, repairs);
-        self.add_history_entry(&mut rotation, format!("the overlap starts again after a repair: {repairs}"));
+        self.add_history_entry(&mut rotation, note!(OverlapRestarted, repairs));
         rotation.readers.store_repairs = rotation.readers.store_repairs.saturating_add(1);
         (rotation.progress.attempt, rotation.progress.retry) = (None, rotation.progress.retry.reset());
         (rotation.is_acknowledged, rotation.readers.store_change) = (false, None);
@@ -168,7 +170,7 @@ impl State {
     }
 
     pub(crate) fn report_store_repair(&mut self, name: &CredentialName, repairs: &str) {
-        let text = format!("a secret of `{name}` was outdated, and has been repaired: {repairs}");
+        let text = note!(SecretRepaired, name, repairs);
         self.record_credential_finding(name, Kind::StoreOutdated, "repair", text);
     }
 
@@ -177,7 +179,7 @@ impl State {
         name: &CredentialName,
         kind: Kind,
         topic: &str,
-        text: String,
+        text: Note,
     ) {
         if let Some((target, identity)) =
             self.credentials().get(name).map(|it| (it.target.clone(), it.identity.clone()))

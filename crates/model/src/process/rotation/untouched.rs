@@ -7,6 +7,7 @@ use crate::{
     State, hooks,
     level::Level,
     name::{CredentialName, RotationId},
+    note::note,
     process::{
         attempt::{Job, Step, StepOutcome},
         rotation::{Rotation, RotationCause, RotationStage},
@@ -91,9 +92,7 @@ impl State {
             return false;
         };
         let (mut rotation, until) = (rotation.clone(), opens_at.min(self.now().plus(RECHECK_AFTER)));
-        let note = format!(
-            "deferred to {until} by {reason}, because nothing was changed yet; `revolve rotation retry {id}` runs it now"
-        );
+        let note = note!(Deferred, until, reason, id);
         self.add_history_entry(&mut rotation, note);
         rotation.deferred_until = Some(until);
         rotation.progress.retry = rotation.progress.retry.reset();
@@ -122,7 +121,7 @@ impl State {
             rotation.cause = RotationCause::Triggered { schedule: schedule.clone() };
         }
         rotation.deferred_until = None;
-        self.add_history_entry(&mut rotation, "asked to go on despite its window or a freeze".to_owned());
+        self.add_history_entry(&mut rotation, note!(DeferralOverridden));
         self.write_rotation(rotation);
     }
 

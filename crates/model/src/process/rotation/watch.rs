@@ -15,6 +15,7 @@ use crate::{
     finding::Kind,
     level::Level,
     name::{ConsumerName, RotationId},
+    note::note,
     process::attempt::StepOutcome,
     resource::schedule::OverlapEndAction,
     time::{Span, Time},
@@ -163,7 +164,7 @@ impl State {
             rotation.progress.retry = self.rotation_retry(&rotation, outcome, RotationStage::Drain);
             // A long outage must not push the rotation's other entries out of its history.
             if rotation.progress.retry.count == 1 {
-                self.add_history_entry(&mut rotation, outcome.to_string());
+                self.add_history_entry(&mut rotation, outcome.note());
             }
         } else {
             self.record_early_use_check(&mut rotation, outcome);
@@ -181,7 +182,7 @@ impl State {
     fn record_old_use(&mut self, rotation: &mut Rotation, outcome: &StepOutcome) {
         if let StepOutcome::InUse { by, .. } = outcome {
             if rotation.used_by.is_empty() && rotation.last_used.is_none() {
-                self.add_history_entry(rotation, outcome.to_string());
+                self.add_history_entry(rotation, outcome.note());
             }
             if self.awaited_consumers(rotation).next().is_some() {
                 truncate_str(by, caps::TEXT_BYTES).clone_into(&mut rotation.used_by);
@@ -219,7 +220,7 @@ impl State {
     /// No consumer will report that its application is locked out, so the finding outlasts the rotation.
     pub(super) fn report_ended_in_use(&mut self, rotation: &Rotation) {
         let (name, users) = (&rotation.credential, &rotation.used_by);
-        let text = format!("the overlap of `{name}` ended while the old login was in use ({users})");
+        let text = note!(EndedInUse, name, users);
         self.record_credential_finding(name, Kind::OldLoginUsed, "ended", text);
     }
 }

@@ -16,6 +16,7 @@ use crate::{
     finding::Kind,
     level::Level,
     name::{ConsumerName, CredentialName},
+    note::note,
     refusal::{Code, Refusal},
     resource::credential::Credential,
     table::Row,
@@ -190,12 +191,8 @@ impl State {
             if address.is_empty() { Vec::new() } else { record_address(addresses, address, self.now()) };
         self.resource.readers.put(name.clone(), readers);
         if in_use.len() > usize::try_from(instances).unwrap_or(usize::MAX) {
-            let text = format!(
-                "consumer `{reader}` has `instances: {instances}`, and reads `{name}` from {} addresses: {}",
-                in_use.len(),
-                in_use.join(", ")
-            );
-            let text = crate::apply::truncate_str(&text, caps::TEXT_BYTES).to_owned();
+            let text = note!(TooManyReaders, reader, instances, name, in_use.len(), in_use.join(", "));
+            let text = text.bounded_for(self.level());
             self.record_finding(Kind::CredentialReused, format!("consumer/{reader}"), text, vec![owner]);
         }
     }

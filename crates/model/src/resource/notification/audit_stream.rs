@@ -10,6 +10,7 @@ use crate::{
     caps, finding,
     level::Level,
     name::NotificationName,
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     table::Row,
@@ -124,8 +125,7 @@ impl Apply for RecordAuditDelivery {
             }
         }
         if let Some(records) = self.skipped_records() {
-            let text =
-                format!("audit stream `{}` has skipped {records}, which the leader does not hold", self.name);
+            let text = note!(AuditRecordsSkipped, self.name, records);
             state.record_finding(finding::Kind::AuditStreamGap, self.object(), text, owners);
         }
         state.resource.audit_stream_positions.put(self.name.clone(), progress);

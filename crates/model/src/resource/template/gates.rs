@@ -6,6 +6,8 @@ use crate::{
     apply::{check, refuse},
     caps,
     name::ConsumerName,
+    note::Note,
+    note::note,
     refusal::{Code, Refusal},
 };
 
@@ -56,15 +58,15 @@ impl LeaseTemplate {
     }
 
     /// Describes who else gets the template's passwords compared with `old`: other gates, or the workload itself.
-    pub(super) fn describe_gate_widening(&self, old: &Self) -> Option<String> {
+    pub(super) fn describe_gate_widening(&self, old: &Self) -> Option<Note> {
         if old.gates.is_empty() {
             return None;
         }
         if self.gates.is_empty() {
-            return Some("without a gate".to_owned());
+            return Some(note!(WithoutGate));
         }
         (!self.gates.is_subset(&old.gates))
-            .then(|| format!("through {} instead of {}", self.describe_gates(), old.describe_gates()))
+            .then(|| note!(OtherGates, self.describe_gates(), old.describe_gates()))
     }
 
     pub(crate) fn allows_gate(&self, gate: Option<&ConsumerName>) -> bool {

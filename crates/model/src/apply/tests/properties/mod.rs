@@ -102,6 +102,20 @@ proptest! {
     }
 
     #[test]
+    fn rewording_the_notes_changes_no_digest(moves in sequences()) {
+        let (mut state, mut now) = BEGINNING.clone();
+        let mut reworded = state.clone();
+        for next_move in &moves {
+            let stamped = next_move.command(&state, &mut now);
+            let outcome = state.apply(&stamped);
+            crate::note::IS_REWORDED.set(true);
+            let other_outcome = reworded.apply(&stamped);
+            crate::note::IS_REWORDED.set(false);
+            prop_assert_eq!((other_outcome, reworded.digest()), (outcome, state.digest()));
+        }
+    }
+
+    #[test]
     fn replicas_agree_also_after_a_snapshot_or_a_restart_at_any_point(
         moves in sequences(), cut in any::<prop::sample::Index>(),
     ) {

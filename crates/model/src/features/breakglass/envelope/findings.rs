@@ -7,6 +7,7 @@ use crate::{
         derive::{FindingSearch, format_to_second},
         sanitize_line,
     },
+    note::Note,
     process::grant::{Envelope, Grant},
     time::Time,
 };
@@ -20,7 +21,7 @@ impl<'a> FindingSearch<'a> {
             owners.extend(self.state.consumer_owners_at(&grant.target));
             owners.extend(envelope.holders.iter().map(|holder| holder.name.clone()));
             let (id, evidence) =
-                (grant.id, sanitize_line(&grant.notes[..grant.notes.len().min(2)].join("; ")));
+                (grant.id, sanitize_line(&Note::list(grant.notes.iter().take(2).cloned()).describe()));
             let text = format!(
                 "{}, held by {}, was opened: {evidence}",
                 describe_envelope(grant),

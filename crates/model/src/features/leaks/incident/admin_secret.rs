@@ -9,6 +9,8 @@ use crate::{
     cluster::key::RootKeyId,
     features::leaks::fingerprint::{FingerprintMatch, LeakSubject, ValueStatus},
     name::TargetName,
+    note::Note,
+    note::note,
     resource::credential::ManagedSystem,
     sealed::SecretLocation,
 };
@@ -32,17 +34,14 @@ impl AdminSecret {
         }
     }
 
-    pub(super) fn next_step(&self) -> String {
+    pub(super) fn next_step(&self) -> Note {
         match self {
-            Self::RootKey(_) => "rotate the root key as `revolve help rotate-keys` describes".to_owned(),
+            Self::RootKey(_) => note!(RotateRootKey),
             Self::Sealed(SecretLocation::SigningKey(_)) => {
-                "replace it with `revolve key rotate signing --immediately`".to_owned()
+                note!(RotateSigningKey)
             }
             Self::Sealed(_) => {
-                format!(
-                    "replace it where it was issued, and apply `{}` with the new value",
-                    self.kind_and_name().1
-                )
+                note!(ReplaceAtIssuer, self.kind_and_name().1)
             }
         }
     }

@@ -21,6 +21,7 @@ use crate::{
     ledger::LedgerFact,
     level::Level,
     name::{ConsumerName, CredentialName, LeakId},
+    note::note,
     outcome::CommandEffect,
     process::rotation::{Rotation, RotationCause},
     resource::{
@@ -232,16 +233,10 @@ impl State {
         {
             let text = match found.admin_secret() {
                 Some(secret) => {
-                    format!("`{secret}` has leaked, and Revolve cannot revoke it: {}", secret.next_step())
+                    note!(AdminSecretLeaked, secret, secret.next_step())
                 }
-                None if self.may_have_open_sessions(found) => format!(
-                    "`{}` has leaked, and is refused except at open sessions: close them",
-                    found.subject
-                ),
-                None => format!(
-                    "`{}` has leaked, and Revolve can no longer test it: check the target",
-                    found.subject
-                ),
+                None if self.may_have_open_sessions(found) => note!(LeakHasOpenSessions, found.subject),
+                None => note!(LeakUntestable, found.subject),
             };
             let owners = self.owners_of(self.leaked_identity(found).map(|identity| &identity.name));
             self.record_finding(Kind::SecretLeaked, format!("leak/{id}"), text, owners);

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use super::{AdminSecret, Leak, SubscriberIndex};
+use super::{Leak, SubscriberIndex};
 use crate::{
     State,
     access::token::Token,
@@ -132,7 +132,7 @@ impl State {
                 Vec::new()
             },
             on_leak: self.leak_action(found, None),
-            next_step: found.admin_secret().map(AdminSecret::next_step).unwrap_or_default(),
+            next_step: found.admin_secret().map(|secret| secret.next_step().describe()).unwrap_or_default(),
         }
     }
 

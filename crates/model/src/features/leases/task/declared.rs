@@ -14,6 +14,7 @@ use crate::{
     finding::Kind,
     level::Level,
     name::{IdentityName, TaskName},
+    note::note,
     outcome::CommandOutcome,
     refusal::{Code, Refusal},
     resource::identity::DeclaredTasks,
@@ -273,7 +274,7 @@ impl State {
         let Some(identity) = requester.identity() else { return };
         let is_declared = self.needs_declared_tasks(identity) || self.declared_task(task).is_some();
         if refusal.code == Code::OutsideTask || is_declared && OUTSIDE_TASK_CODES.contains(&refusal.code) {
-            let text = format!("`{identity}` asked outside of its task: {}", refusal.message);
+            let text = note!(OutsideTask, identity, refusal.message);
             let owners = self.owners_of([identity]);
             self.record_finding(Kind::OutsideTask, format!("identity/{identity}"), text, owners);
         }

@@ -8,6 +8,7 @@ use crate::{
     apply::{Apply, check, refuse},
     level::Level,
     name::{ConsumerName, CredentialName},
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::rotation::{Rotation, RotationStage},
     refusal::{Code, Refusal},
@@ -74,7 +75,7 @@ impl Apply for ReportReencryption {
         if self.consumer.as_ref().is_some_and(|name| !reported.insert(name.clone())) {
             return Ok(CommandEffect::Unchanged);
         }
-        state.add_history_entry(&mut rotation, format!("re-encrypted with {}", self.detail()));
+        state.add_history_entry(&mut rotation, note!(Reencrypted, self.detail()));
         state.write_rotation(rotation);
         state.check_ring_wait_of(&self.credential);
         Ok(CommandEffect::Changed)

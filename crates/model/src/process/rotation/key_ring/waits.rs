@@ -5,6 +5,7 @@ use crate::{
     feed::event::EventKind,
     mutations::{Mutation, is_mutated},
     name::{ConsumerName, CredentialName, RotationId},
+    note::NoteCode,
     process::rotation::{Rotation, RotationEvent, RotationOrder, RotationStage, transition},
     resource::{consumer::Consumer, credential::Credential},
     time::{Span, Time},
@@ -15,7 +16,7 @@ struct PhaseWait {
     is_acknowledged: bool,
     until: Option<Time>,
     /// The history entry for the end of the wait.
-    note: &'static str,
+    note: NoteCode,
 }
 
 impl State {
@@ -87,7 +88,7 @@ impl State {
             return PhaseWait {
                 is_acknowledged: staged_at.is_some(),
                 until: staged_at.map(|at| at.plus(patience)),
-                note: "signers have no key, so they do not wait any longer for the verifiers that are late",
+                note: NoteCode::VerifiersLate,
             };
         }
         PhaseWait {
@@ -96,11 +97,7 @@ impl State {
                     || is_mutated(Mutation::KeyUndistributed)),
             // Without a current key nothing can be signed, so waiting for caches would only prolong the outage.
             until: credential.current.and(until),
-            note: if has_verifiers {
-                "every required verifier has the new key or is waived"
-            } else {
-                "the new key is in the ring, and no verifier is required to acknowledge it"
-            },
+            note: if has_verifiers { NoteCode::VerifiersHaveKey } else { NoteCode::NoVerifierRequired },
         }
     }
 
@@ -130,13 +127,9 @@ impl State {
             ring.switched_at.map(|at| at.max(ring.drain_started.plus(overlap)).plus(lifetime));
         let until = tokens_expire.map(|at| at.max(ring.drain_started.plus(rotation.overlap_min)));
         let note = match (policy.encrypts_data, is_switch_reported) {
-            (true, _) => "the data is reported as re-encrypted",
-            (false, true) => {
-                "every required signer has switched or is waived, and the token lifetime has passed"
-            }
-            (false, false) => {
-                "no signer is required to acknowledge; `overlapMax` and the token lifetime have passed"
-            }
+            (true, _) => NoteCode::DataReencrypted,
+            (false, true) => NoteCode::SignersSwitched,
+            (false, false) => NoteCode::NoSignerRequired,
         };
         PhaseWait { is_acknowledged, until, note }
     }
@@ -146,14 +139,14 @@ impl State {
         PhaseWait {
             is_acknowledged: self.awaited_consumers(rotation).next().is_none(),
             until: dropped_at.map(|at| credential.jwks_refreshed_at(at)),
-            note: "every required verifier has dropped the old key or is waived",
+            note: NoteCode::VerifiersDroppedKey,
         }
     }
 
-    fn finish_ring_wait(&mut self, mut rotation: Rotation, note: &str) {
+    fn finish_ring_wait(&mut self, mut rotation: Rotation, code: NoteCode) {
         let (before, id, stage) = (self.content_digest(), rotation.id, rotation.stage);
         if rotation.failed_retirements == 0 {
-            self.add_history_entry(&mut rotation, note.to_owned());
+            self.add_history_entry(&mut rotation, code.into());
         }
         if stage == RotationStage::ProveRefused {
             rotation.ring.get_or_insert_default().is_dropped = true;
@@ -167,6 +160,6 @@ impl State {
         rotation.completed_stages = completed;
         self.enter_rotation_stage(rotation, next);
         let action = if stage == RotationStage::Drain { "rotation.drain" } else { "rotation.distribute" };
-        self.audit_system_change(before, action, format!("rotation/{id}"), note.to_owned());
+        self.audit_system_change(before, action, format!("rotation/{id}"), code.frozen_sentence().to_owned());
     }
 }

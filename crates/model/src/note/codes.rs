@@ -1,0 +1,240 @@
+//! The codes of notes, each with its frozen sentence.
+//!
+//! Clusters below feature level 6 store that sentence, and audit records quote it, so changing it would change the digests of
+//! a replayed log. To reword a note, add a line to `wording.rs` instead. A note's arguments are in the order in which its
+//! frozen sentence first names them.
+
+use serde::{Deserialize, Serialize};
+
+macro_rules! note_codes {
+    ($($code:ident $sentence:literal,)*) => {
+        /// What a note says. The name is stored, so it must not change.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum NoteCode { $($code,)* }
+
+        impl NoteCode {
+            #[cfg(test)]
+            pub(super) const ALL: &[Self] = &[$(Self::$code,)*];
+
+            /// The name in JSON, such as `AbortRequested`.
+            #[must_use]
+            pub const fn as_str(self) -> &'static str {
+                match self { $(Self::$code => stringify!($code),)* }
+            }
+
+            pub(crate) const fn frozen_sentence(self) -> &'static str {
+                match self { $(Self::$code => $sentence,)* }
+            }
+        }
+    };
+}
+
+note_codes! {
+    // Any number of notes, separated by semicolons.
+    List "",
+
+    // The outcomes of steps.
+    Prepared "candidate sealed",
+    Reserved "the target will issue a value for `{user}`",
+    ReservedBesideOtherKeys "the target will issue a value for `{user}`; Revolve leaves its other keys alone: `{keys}`",
+    Issued "issued by the target: `{user}`",
+    Done "done: {result}",
+    DoneSoFar "so far: {result}",
+    Failed "failed ({class}): {error}",
+    OutcomeUnknown "outcome unknown: {error}",
+    Probed "candidate {candidate}, current {current}",
+    StillLive "still live: {result}",
+    StillInUse "still in use: {users}",
+    Waiting "waiting: {reason}",
+    PlaceholderIntended "the target does not delete the last key, so a placeholder is issued first",
+    PlaceholderIssued "issued the placeholder `{id}` and discarded its secret",
+    OtherRights "warning: the new value has other rights than expected: {difference}",
+    StoresConfirmed "the stores hold the current version",
+    LeftOut "left for an attempt of its own",
+    Overwritten "the target refuses the new value, which something else may have replaced, so it is installed again",
+    StoreRepaired "repaired {repairs}",
+    Irreversible "the target cannot restore the previous value, so the rotation continues",
+    BaselineRecorded "recorded what the role can change",
+    TargetCompared "compared the target with its state at the start",
+    UserKept "the user stays disabled: {reason}",
+
+    // A rotation's history.
+    AbortRequested "abort asked for: {reason}",
+    RetryRequested "asked to go on",
+    OldValueExpiring "the old value is about to expire",
+    Forced "it was forced",
+    DeliveryCheckSkipped "continues because {reason}, although {obstacle}",
+    DeliveryUnconfirmed "{subject} has not confirmed that it can deliver a new value; is its operator or agent running?",
+    DeliveryImpossible "{subject} cannot deliver a new value: {problem}",
+    EndingRepeated "ended; this is repeated at {at}, when no earlier attempt can take effect any more",
+    GatesClosed "`overlapMax` has passed: gates close the connections that could not move",
+    HoldLifted "the hold was lifted, so the overlap restarts",
+    JobAwaited "waits for {job}",
+    JobWaitOver "`jobWait` is over",
+    NoJobAwaited "waits for no job any more",
+    Reencrypted "re-encrypted with {report}",
+    VerifiersLate "signers have no key, so they do not wait any longer for the verifiers that are late",
+    VerifiersHaveKey "every required verifier has the new key or is waived",
+    NoVerifierRequired "the new key is in the ring, and no verifier is required to acknowledge it",
+    DataReencrypted "the data is reported as re-encrypted",
+    SignersSwitched "every required signer has switched or is waived, and the token lifetime has passed",
+    NoSignerRequired "no signer is required to acknowledge; `overlapMax` and the token lifetime have passed",
+    VerifiersDroppedKey "every required verifier has dropped the old key or is waived",
+    UnchangedLoginRefused "`{user}` is refused, although this rotation has not changed it",
+    FailurePersists "it does not get better by itself: the version before is put back",
+    AllMoved "every required consumer has moved",
+    AbortedVersionUnused "no consumer is known to have used the aborted version",
+    OverlapOver "the overlap is over",
+    AllAcknowledged "every required consumer has acknowledged",
+    Acknowledged "{consumer}: {basis}",
+    GraceElapsed "its grace period passed, but nothing checked that it uses the new value",
+    ProcessAlive "it is running, but nothing checked that it uses the new value",
+    PortListening "it listens on its ports again",
+    CheckUnstated "it did not report how it checked the switch",
+    CheckPassed "its check passed",
+    PoolClosed "its pool closed the old connections",
+    EndedByNextRotation "the next rotation ends the old version",
+    RetiredByPolicy "retired all the same, as its policy says",
+    HeldByPolicy "held for a decision, as its policy says",
+    HeldForApplications "held for a decision, to keep applications running",
+    RolledBackByPolicy "rolled back, as its policy says",
+    NewVersionUnseen "overlap over, and no application has been seen with the new version",
+    OldVersionInUse "overlap over while the old version is in use ({users})",
+    AcknowledgementsMissing "overlap over without {consumers}",
+    OverlapExpired "{reason}: {verdict}",
+    Overtaken "the next rotation cannot wait, and takes over the old version",
+    ReleasedInOverlap "the credential is released: both versions live on",
+    RepeatsTests "repeats the tests of {rotation} until they are conclusive",
+    FinishesRetirement "what {rotation} could not end everywhere",
+    ReleasedUnproven "the credential is released: its end was never seen there",
+    Reversed "turned around by a revocation",
+    OverlapRestarted "the overlap starts again after a repair: {repairs}",
+    Deferred "deferred to {until} by {reason}, because nothing was changed yet; `revolve rotation retry {id}` runs \
+        it now",
+    DeferralOverridden "asked to go on despite its window or a freeze",
+    CandidateDiscarded "the candidate is older than the restore and may have been revoked, so another is prepared",
+    EndedByRestore "ended by a restore: the ledger tells what has become of it",
+    ReplacementCancelled "nothing is to follow, by a further revocation",
+    Unlocked "a new version follows, by the end of a lock",
+
+    // The notes of a grant.
+    GrantDenied "denied: {reason}",
+    GrantEnded "ended: {reason}",
+    EnvelopeReplaced "replaced by {id}",
+    PeriodPassed "its period passed before the cluster could start it",
+    GrantNotStarted "not started: {reason}",
+    DenialMayBeLost "the restore may have lost its denial, so request it again",
+
+    // Recorded findings.
+    ScheduledGrantCancelled "{grant} of {requester} at `{target}` was {note}",
+    FindingsDropped "more than {limit} findings are open, so the oldest of kind `{kind}` was dropped: review and close \
+        the others",
+    ProofReused "one proof of identity `{identity}` was shown from {other} and from {from}",
+    AdminRecovered "the root key gave {person} admin access: {reason}",
+    LoginRevived "`{principal}` was enabled again at `{target}` after Revolve had ended it, so a former value of \
+        `{name}` may have worked. Revolve ends it again. Find out what enabled it, such as a restore or a \
+        database operator",
+    PublishedWithOtherRights "`{credential}@{version}` is published with other rights than expected, because there is no value to \
+        return to: {difference}. Later values inherit from it, so declare the rights that it needs, and \
+        rotate again",
+    EntriesLost "entries {first} to {last} of the {chain} are lost: {reason}",
+    JobTooOld "has run for {limit}, the longest that a job may",
+    JobNotRenewed "was neither renewed nor ended within {ttl}",
+    JobExpired "{job} {reason}: rotations of `{credential}` do not wait for it any more",
+    JobInterrupted "{job} has lost its login: {rotation} has replaced the only value of `{credential}`. Raise `jobWait`, \
+        or alternate two users",
+    GrantLeftover "after {id} at `{target}`, {leftover}",
+    InheritedUserLive "`{place}` may still log in at `{target}`, end it there: {note}",
+    SecretRepaired "a secret of `{name}` was outdated, and has been repaired: {repairs}",
+    EndedInUse "the overlap of `{name}` ended while the old login was in use ({users})",
+    CredentialShared "credential `{credential}` is read by consumer `{previous_reader}` and by `{reader}`",
+    TooManyReaders "consumer `{reader}` has `instances: {instances}`, and reads `{name}` from {count} addresses: \
+        {addresses}",
+    AuditRecordsSkipped "audit stream `{stream}` has skipped {records}, which the leader does not hold",
+    BackupRestarted "the continuous backup began again with a full backup, and earlier moments may be lost: {reason}",
+    LostValueMayWork "a value of `{name}` that a restore has lost may still work for `{user}`. Rotate again once \
+        applications have switched",
+    VersionLost "`{name}@{number}` was lost in a restore. {advice}",
+    KeepOnlyCopy "Applications may have the only copy. They keep their keys, and rotations wait, until you close this \
+        finding",
+    RotateCredential "Rotate the credential",
+    RemoveAtTarget "Its target may still accept it for `{principal}`: remove it there",
+    IncidentLost "`{subject}` has leaked, and a restore has lost the incident: check that it has ended",
+    DeclarationLost "a restore has lost a change of `{resource}`, which may have withdrawn access: apply its current \
+        declaration",
+    ReplacementLost "a replacement of `{name}` may have been lost in a restore. {advice}",
+    RotateAndRemoveKeys "Rotate the credential, and remove any key at `{target}` that Revolve does not know",
+    RotateWhenReady "Applications keep what they have until you rotate the credential",
+    TemporaryUsersLost "a restore may have lost leases or grants at `{target}`. If this finding stays, the leader's log \
+        names the users `revolve_bg_…` or the cause: remove those that no cluster uses, with their sessions, \
+        and close it",
+    KeySpared "{id} has spared `{name}`, because stored data needs that key: {next_step}",
+    SparedKeyReplaced "{rotation} replaces it for new data, and ends it once the data is re-encrypted",
+    RotateAndReencrypt "rotate it and re-encrypt the data",
+    SecretRequestedAgain "{person} asked for the secret of {grant} once more",
+    GateUsedOffHours "identity `{identity}` came to gate `{gate}` outside its hours",
+    FixedPasswordUnverified "listener `{listener}` of gate `{gate}` may still accept the fixed password that it had before {id}. \
+        Replace the password unless you have done so since",
+    ListenersUnreported "gate `{gate}` has not reported its listeners, so {revocation} cannot end a fixed password there. \
+        Replace the password if it has one, and upgrade the gate",
+    AdminSecretLeaked "`{secret}` has leaked, and Revolve cannot revoke it: {advice}",
+    LeakHasOpenSessions "`{subject}` has leaked, and is refused except at open sessions: close them",
+    LeakUntestable "`{subject}` has leaked, and Revolve can no longer test it: check the target",
+    RotateRootKey "rotate the root key as `revolve help rotate-keys` describes",
+    RotateSigningKey "replace it with `revolve key rotate signing --immediately`",
+    ReplaceAtIssuer "replace it where it was issued, and apply `{resource}` with the new value",
+    LeaseRefused "{caller} asked for a lease of `{identity}`: {reason}",
+    LeaseRenewedElsewhere "{lease} was issued to {address} and renewed from {other_address}",
+    OutsideTask "`{identity}` asked outside of its task: {reason}",
+    AccountObserved "`{name}` at `{target}` {description}",
+    LoginUnmanaged "is a new login that no credential has; `revolve credential import {target}` takes it over",
+    RightsGained "has gained {rights}",
+    UsedOffHours "was used outside the hours of its identity, from {from}",
+    TooManyClients "is used from {count} addresses at once, {expected} expected: {from}",
+    GrantUsed "{requester} uses the login of {id} at `{target}` from {from}",
+    FromOutsideNetworks "from outside its networks",
+    FromNewAddress "from a new address",
+    KeyUsed "`{name}` at `{target}` is used {origin}: {clients}",
+    LeaseBurst "identity `{identity}` had {count} leases within a minute; its busiest minute before had {usual}",
+    LeaseOffHours "identity `{identity}` had a lease at `{target}` outside its hours",
+    PersonLeft "{person} has left; tokens ended: {tokens}, break-glass grants ended: {ended_grants}",
+    TokensKept "left alone as machine or spare tokens, revoke any that they hold: {tokens}",
+    IssuedTokensWork "replace the tokens that they issued, which work on: {tokens}",
+    UsageObserved "`{identity}` by {noun} `{name}` {description}",
+    UseRefused "was refused by `{target}`: {rights}",
+    UseNew "did something new: {new}; baseline of {runs}: {usual}",
+    UseBurst "had {volume} uses {unit}; baseline of {runs}: at most {usual}",
+    TaskCount "{count} tasks",
+    CheckCount "{count} looks",
+    PerTask "in one task",
+    PerHour "an hour",
+
+    // Declarations that allow more.
+    IdentityWidened "{actor} gives identity `{identity}` {widening}",
+    BeforeAndAfter "{change} (before: {before}; after: {after})",
+    OtherApiAccess "other `apiAccess`",
+    LowerAutonomy "longer leases, by a lower `autonomy`",
+    OtherProof "another proof",
+    OtherKeySource "keys from another place",
+    OtherHours "other `hours`",
+    MoreTaskAuthors "tasks from more authors",
+    FirstProof "a proof with which workloads get its leases",
+    OtherAudience "another `audience`",
+    OtherKeys "other `keys`",
+    OtherAuthorities "other `authorities`",
+    PolicyChanged "{actor} changes policy `{name}`, which may allow more (lines before: {removed}; after: {added})",
+    BreakGlassRolesAdded "{actor} lets break-glass at `{target}` hand out {roles} too",
+    ApprovalRelaxed "{actor} allows {policy} at `{target}`",
+    TemplateWidened "{actor} lets template `{template}` lease more at `{target}`: {description}",
+    OtherRole "role `{role}` at `{target}` instead of `{old_role}` at `{old_target}`",
+    LongerLeases "{ttl} instead of {old_ttl}",
+    MoreIdentities "also for {identities}",
+    AccessGiven "{access} for {identities}",
+    MoreAtOnce "more at once",
+    MorePerMinute "more in a minute",
+    OtherWindow "at other times",
+    HigherAutonomy "for more autonomous identities",
+    LongerException "by an exception that ends later",
+    WithoutGate "without a gate",
+    OtherGates "through {gates} instead of {old_gates}",
+}

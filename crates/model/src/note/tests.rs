@@ -1,0 +1,53 @@
+use std::collections::BTreeSet;
+
+use sha2::{Digest as _, Sha256};
+
+use super::{wording::WORDING, *};
+
+impl From<&str> for Note {
+    fn from(text: &str) -> Self {
+        Self::Text(text.to_owned())
+    }
+}
+
+#[test]
+fn a_reworded_sentence_names_the_same_arguments() {
+    for (code, sentence) in WORDING {
+        let names = sentence.split('{').filter_map(|part| part.split_once('}')).map(|(name, _)| name);
+        assert_eq!(BTreeSet::from_iter(names), BTreeSet::from_iter(argument_names(*code)), "{code:?}");
+    }
+}
+
+#[test]
+fn the_codes_and_their_frozen_sentences_stay_as_they_are() {
+    let line = |code: &NoteCode| {
+        format!("{} {:02x?}\n", code.as_str(), &Sha256::digest(code.frozen_sentence())[..3])
+    };
+    insta::assert_snapshot!(NoteCode::ALL.iter().map(line).collect::<String>());
+}
+
+#[test]
+fn an_argument_stays_text() {
+    let note = note!(Failed, "{error}", "candidate sealed {class}");
+    assert_eq!(note.describe(), "failed ({error}): candidate sealed {class}");
+    assert!(!note!(Done, "still live: x").has_code(NoteCode::StillLive));
+}
+
+#[test]
+fn a_code_is_stored_from_level_6_on_and_its_frozen_sentence_before() {
+    let note = Note::list([note!(AbortRequested, "x".repeat(2 * caps::TEXT_BYTES)), note!(Prepared)]);
+    for level in [Level::FIRST, Level::FIFTH, Level::SIXTH] {
+        let stored = note.clone().bounded_for(level);
+        let bytes = stored::encode(&stored, Level::FIRST);
+        assert!(bytes.len() < caps::TEXT_BYTES + 64);
+        assert_eq!(stored::decode(&bytes, Level::FIRST), Some(stored.clone()));
+        assert!(stored.has_code(NoteCode::AbortRequested));
+        let (required, opening) = if level < Level::SIXTH {
+            (Level::FIRST, "abort asked for: x")
+        } else {
+            (Level::SIXTH, "rollback requested: x")
+        };
+        assert_eq!(stored::required_level(&stored), required);
+        assert!(stored.describe().starts_with(opening));
+    }
+}
