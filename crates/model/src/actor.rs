@@ -3,10 +3,7 @@
 //! That text is frozen: the principal, and then each optional part after its own control character. No part can contain
 //! these characters.
 
-use crate::{
-    access::decision::{DecisionVerdict, PolicyDecision},
-    name::TokenName,
-};
+use crate::name::TokenName;
 
 const TOKEN_SEPARATOR: char = '\u{1f}';
 const DECISION_SEPARATOR: char = '\u{1d}';
@@ -21,6 +18,26 @@ pub struct Actor {
     pub token: Option<String>,
     pub decision: Option<Box<PolicyDecision>>,
     pub idempotency_key: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PolicyDecision {
+    /// The [`crate::State::policy_version`] used for the evaluation.
+    pub policy_version: u64,
+    pub verdict: DecisionVerdict,
+    /// The request as JSON, so that it can be evaluated against other policies.
+    pub request: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DecisionVerdict {
+    /// `by` names the policies that allow the request. It is empty if the role alone allows it.
+    Allowed {
+        by: String,
+    },
+    Denied {
+        reason: String,
+    },
 }
 
 impl Actor {

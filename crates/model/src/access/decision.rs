@@ -5,6 +5,7 @@
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+pub use crate::actor::{DecisionVerdict, PolicyDecision};
 use crate::{
     State,
     apply::refuse,
@@ -15,26 +16,6 @@ use crate::{
 };
 
 const HOUR_MS: u64 = 3_600_000;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PolicyDecision {
-    /// The [`State::policy_version`] used for the evaluation.
-    pub policy_version: u64,
-    pub verdict: DecisionVerdict,
-    /// The request as JSON, so that it can be evaluated against other policies.
-    pub request: String,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DecisionVerdict {
-    /// `by` names the policies that allow the request. It is empty if the role alone allows it.
-    Allowed {
-        by: String,
-    },
-    Denied {
-        reason: String,
-    },
-}
 
 /// An evaluated request, recorded at most once an hour.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ mod address;
 mod controls;
 mod first_servers;
 mod leak_action;
+pub(crate) mod packed_placement;
 mod removal;
 mod strategy;
 mod withdrawal;
@@ -113,7 +114,7 @@ impl Row for Credential {
 
 /// A store that holds a credential, and the secret's name in that store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "stored::PackedPlacement", into = "stored::PackedPlacement")]
+#[serde(from = "packed_placement::PackedPlacement", into = "packed_placement::PackedPlacement")]
 pub struct SecretPlacement {
     pub store: StoreName,
     /// The secret's name in the store, such as `prod/orders-db`.
@@ -174,7 +175,8 @@ pub struct AdoptedSecret {
 impl Apply for PutCredential {
     fn level(&self) -> Level {
         // Custom store keys need level 3.
-        let has_keys = self.stores.iter().any(|placement| stored::packed_path(placement).contains('\n'));
+        let has_keys =
+            self.stores.iter().any(|placement| packed_placement::packed_path(placement).contains('\n'));
         if has_keys { Level::THIRD } else { Self::SINCE }
     }
 
@@ -270,7 +272,7 @@ impl State {
         check::max_count("stores", command.stores.len(), caps::MAX_LIST_ENTRIES)?;
         for placement in &command.stores {
             self.require_store(&placement.store)?;
-            check::required_text("path", &stored::packed_path(placement), Code::TextRequired)?;
+            check::required_text("path", &packed_placement::packed_path(placement), Code::TextRequired)?;
         }
         strategy::check_strategy(&command.strategy)?;
         let stored =

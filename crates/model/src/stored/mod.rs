@@ -11,7 +11,6 @@
 //! pub overlap_quiet: Span,
 //! ```
 
-mod placement;
 mod positional;
 mod tagged_reader;
 #[cfg(test)]
@@ -24,7 +23,6 @@ use serde::{Serialize, de::DeserializeOwned};
 use types::added_fields::highest_level;
 pub(crate) use types::added_fields::{is_default, level_4, level_5, level_6};
 
-pub(crate) use self::placement::{PackedPlacement, packed_path};
 use crate::level::Level;
 
 /// Precedes a tagged value. It is an overlong zero, which the positional format never writes for a number or length.
