@@ -6,14 +6,14 @@ pub mod delivery;
 pub mod event;
 pub mod failure;
 pub mod instance;
-mod record;
-
 pub mod ranges;
 pub mod receipt;
-
+mod record;
+mod replay;
 pub mod rollout;
 pub mod silence;
-pub mod turn;
+
+pub use replay::turn;
 
 use crate::table::group::owned_tables;
 

@@ -1,5 +1,5 @@
 //! The rules for rolling restarts at feature levels 3 to 5. They are frozen, so that those logs replay with the same
-//! result. From level 6 on, [the restart budget](super::budget) decides.
+//! result. From level 6 on, [the restart budget](crate::feed::budget) decides.
 //!
 //! - Turns apply only while the old version still works. Otherwise every instance switches at once, except to a version
 //!   that an abort has withdrawn, or that was revoked during its rollout.
@@ -12,8 +12,6 @@
 //!   instance, which ends that halt.
 //!
 //! Halts exist from feature level 4 on, and the rules about other versions and missing instances from level 5 on.
-
-mod interruption;
 
 use serde::{Deserialize, Serialize};
 
@@ -138,7 +136,7 @@ impl State {
     }
 
     /// The instances of required consumers that keep the others from switching to a rotation's new version.
-    pub(super) fn instances_halting_turns<'a>(
+    pub(in crate::feed) fn instances_halting_turns<'a>(
         &'a self,
         rotation: &'a Rotation,
         now: Time,
@@ -179,7 +177,7 @@ impl State {
     }
 
     /// Applies a receipt to the rollouts of the `announced` events. Call it before the receipt itself is recorded.
-    pub(super) fn update_rollout(
+    pub(in crate::feed) fn update_rollout(
         &self,
         consumer: &mut Consumer,
         ack: &ConsumerAck,
@@ -332,7 +330,7 @@ impl State {
     }
 
     /// Below feature level 4 a turn expires. From then on it is held for as long as the old version works.
-    pub(super) fn is_turn_held(&self, turn: &Turn) -> bool {
+    pub(in crate::feed) fn is_turn_held(&self, turn: &Turn) -> bool {
         if self.level() < Level::FOURTH {
             !turn.is_overdue(self.now())
         } else {

@@ -1,0 +1,4 @@
+//! Frozen rules of the feed. They only serve clusters and logs below feature level 6, and must keep their results.
+
+mod interruption;
+pub mod turn;
