@@ -9,9 +9,7 @@ use crate::{
     apply::truncate_str,
     caps,
     name::{ConsumerName, CredentialName},
-    note::Note,
-    note::NoteCode,
-    note::note,
+    note::{Note, NoteCode, note},
     process::{
         attempt::{PlaceStatus, StepOutcome},
         rotation::{Rotation, RotationStage},

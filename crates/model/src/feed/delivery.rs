@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Actor, State,
     apply::{Apply, check},
-    caps, hooks,
-    hooks::CoreEvent,
+    caps,
+    hooks::{self, CoreEvent},
     level::Level,
     name::{ConsumerName, CredentialName},
     outcome::{CommandEffect, CommandOutcome},

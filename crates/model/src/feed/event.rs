@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     name::{CredentialName, GrantId, IdentityName, RevocationId, TargetName},
     table::Row,
-    time::Span,
-    time::Time,
+    time::{Span, Time},
 };
 
 /// One numbered entry of the feed.

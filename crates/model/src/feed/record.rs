@@ -1,10 +1,12 @@
 //! Writes the revocations and events that other parts of the state have decided on.
 
 use crate::{
-    State, caps, feed::event::CreateRevocation, feed::event::Event, feed::event::EventKind,
-    feed::event::EventSubject, feed::event::ReasonCode, feed::event::Revocation, hooks, hooks::CoreEvent,
-    level::Level, name::CredentialName, name::RevocationId, resource::credential::PutCredential,
-    resource::schedule::RotationPolicy,
+    State, caps,
+    feed::event::{CreateRevocation, Event, EventKind, EventSubject, ReasonCode, Revocation},
+    hooks::{self, CoreEvent},
+    level::Level,
+    name::{CredentialName, RevocationId},
+    resource::{credential::PutCredential, schedule::RotationPolicy},
 };
 
 impl State {

@@ -2,13 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::feed::event::LiftRevocation;
 use crate::{
     Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
-    feed::event::CreateRevocation,
-    feed::event::{ReasonCode, Revocation, RevocationSubject},
+    feed::event::{CreateRevocation, LiftRevocation, ReasonCode, Revocation, RevocationSubject},
     level::Level,
     name::{CredentialName, IdentityName, RevocationId},
     note::note,

@@ -13,20 +13,19 @@ mod spared_keys;
 
 use std::collections::BTreeMap;
 
-use crate::feed::event::LiftRevocation;
 use crate::{
     Actor, State,
     access::scope::ChangeScope,
     apply::{Apply, check, refuse},
     caps,
-    feed::event::CreateRevocation,
-    feed::event::{EventKind, EventSubject, ReasonCode, Revocation, RevocationSubject},
+    feed::event::{
+        CreateRevocation, EventKind, EventSubject, LiftRevocation, ReasonCode, Revocation, RevocationSubject,
+    },
     hooks::{self, CoreEvent},
     level::Level,
     mutations::{Mutation, is_mutated},
     name::{CredentialName, RevocationId, RotationId},
-    note::Note,
-    note::note,
+    note::{Note, note},
     outcome::{CommandEffect, CommandOutcome},
     process::rotation::{RotationCause, RotationEvent, RotationOrder, transition},
     refusal::{Code, Refusal},

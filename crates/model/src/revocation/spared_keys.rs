@@ -3,9 +3,14 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    State, feed::event::CreateRevocation, feed::event::ReasonCode, feed::event::RevocationSubject,
-    finding::Kind, level::Level, name::CredentialName, name::RevocationId, note::note,
-    process::rotation::RotationCause, refusal::Refusal,
+    State,
+    feed::event::{CreateRevocation, ReasonCode, RevocationSubject},
+    finding::Kind,
+    level::Level,
+    name::{CredentialName, RevocationId},
+    note::note,
+    process::rotation::RotationCause,
+    refusal::Refusal,
 };
 
 impl State {

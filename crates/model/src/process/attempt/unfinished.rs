@@ -3,9 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::{FailureClass, Step, StepFailure, StepOutcome};
-use crate::process::grant::GrantObservation;
-use crate::time::Span;
-use crate::{note::Note, note::note};
+use crate::{
+    note::{Note, note},
+    process::grant::GrantObservation,
+    time::Span,
+};
 
 /// Why a step is unfinished. None of these uses up an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

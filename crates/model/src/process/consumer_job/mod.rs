@@ -5,15 +5,13 @@ mod commands;
 
 use serde::{Deserialize, Serialize};
 
-use crate::table::group::owned_tables;
 use crate::{
     State, caps,
     finding::Kind,
     name::{ConsumerName, CredentialName, JobName},
-    note::Note,
-    note::note,
+    note::{Note, note},
     state::Timer,
-    table::Row,
+    table::{Row, group::owned_tables},
     time::{Span, Time},
 };
 

@@ -10,9 +10,8 @@ use crate::{
     name::GrantId,
     note::Note,
     outcome::{CommandEffect, CommandOutcome},
-    process::attempt::StepProgress,
     process::{
-        attempt::Job,
+        attempt::{Job, StepProgress},
         grant::{Grant, GrantEnd, GrantEvent, GrantStage, transition},
     },
     refusal::{Code, Refusal},

@@ -1,7 +1,8 @@
 //! Grants that are envelopes. The commands that seal them belong to the feature `breakglass`.
 
-use crate::time::Time;
 use serde::{Deserialize, Serialize};
+
+use crate::time::Time;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {

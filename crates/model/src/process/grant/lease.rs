@@ -2,12 +2,13 @@
 
 use std::ops::RangeInclusive;
 
+use serde::{Deserialize, Serialize};
+
 use crate::{
     State,
     name::{GrantId, IdentityName, TemplateName},
     process::{attempt::Job, grant::GrantEnd},
 };
-use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {

@@ -9,12 +9,10 @@ mod outcomes;
 
 use serde::{Deserialize, Serialize};
 
-use crate::table::group::owned_tables;
 use crate::{
     caps,
     name::{GrantId, RevocationId, TargetName},
-    note::Note,
-    note::NoteCode,
+    note::{Note, NoteCode},
     process::{
         JobProcess,
         attempt::{FailureClass, Liveness, Step, StepProgress},
@@ -22,7 +20,7 @@ use crate::{
     resource::permissions::LeasePermissions,
     sealed::Ciphertext,
     stored,
-    table::Row,
+    table::{Row, group::owned_tables},
     time::{Span, Time},
 };
 

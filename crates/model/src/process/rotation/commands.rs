@@ -12,8 +12,7 @@ use crate::{
     hooks::{self, CoreEvent},
     level::Level,
     name::{CredentialName, RotationId},
-    note::Note,
-    note::note,
+    note::{Note, note},
     outcome::{CommandEffect, CommandOutcome},
     process::{
         attempt::{Job, StepProgress},

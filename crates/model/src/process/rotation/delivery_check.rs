@@ -12,8 +12,7 @@ use crate::{
     feed::delivery::{DeliveringInstance, DeliveryReport},
     finding::sanitize_line_up_to,
     name::{ConsumerName, CredentialName, IdentityName, RotationId},
-    note::Note,
-    note::note,
+    note::{Note, note},
     process::{JobProcess as _, attempt::Job},
     time::{Span, Time},
 };

@@ -3,8 +3,7 @@
 use crate::{
     State,
     feed::event::{EventKind, EventSubject, ReasonCode},
-    hooks,
-    hooks::CoreEvent,
+    hooks::{self, CoreEvent},
     process::{
         attempt::{Job, PlaceStatus},
         rotation::{Rotation, RotationOrder, RotationStage},

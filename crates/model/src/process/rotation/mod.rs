@@ -36,7 +36,6 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::table::group::owned_tables;
 use crate::{
     evidence::SwitchEvidence,
     mutations::{Mutation, is_mutated},
@@ -48,7 +47,7 @@ use crate::{
     },
     resource::schedule::RotationPolicy,
     stored,
-    table::Row,
+    table::{Row, group::owned_tables},
     time::{Span, Time},
 };
 

@@ -16,8 +16,7 @@ use crate::{
     feed::rollout::HaltCause,
     level::Level,
     name::{CredentialName, RotationId},
-    note::Note,
-    note::note,
+    note::{Note, note},
     process::{
         attempt::Job,
         rotation::{Rotation, RotationCause, RotationEvent, RotationOrder, RotationStage, transition},

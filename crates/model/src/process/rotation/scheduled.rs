@@ -5,13 +5,11 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Actor, State,
     access::scope::ChangeScope,
-    apply::Apply,
-    apply::refuse,
+    apply::{Apply, refuse},
     caps,
     level::Level,
     name::{CredentialName, ScheduleName},
-    outcome::CommandEffect,
-    outcome::CommandOutcome,
+    outcome::{CommandEffect, CommandOutcome},
     process::{Job, rotation::RotationCause},
     refusal::Code,
     resource::schedule::{
