@@ -103,11 +103,11 @@ impl State {
             Some(SecretLocation::Version(name, number)) => Bound::Excluded((name.clone(), *number)),
             Some(_) | None => Bound::Unbounded,
         };
-        let versions = self.versions().range((versions, Bound::Unbounded));
         let versions =
-            versions.take_while(move |_| !past_versions).filter_map(|((name, number), version)| {
-                version.sealed.as_ref().map(|sealed| (SecretLocation::Version(name.clone(), *number), sealed))
-            });
+            if past_versions { None } else { Some(self.versions().range((versions, Bound::Unbounded))) };
+        let versions = versions.into_iter().flatten().filter_map(|((name, number), version)| {
+            version.sealed.as_ref().map(|sealed| (SecretLocation::Version(name.clone(), *number), sealed))
+        });
         let grants = self.grants().iter().filter_map(|(id, grant)| {
             grant.sealed.as_ref().map(|sealed| (SecretLocation::Grant(*id), sealed))
         });

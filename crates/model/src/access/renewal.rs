@@ -114,7 +114,10 @@ impl Token {
                 return None;
             }
         };
-        let expiry = self.expires.filter(|_| self.is_live(now))?;
+        if !self.is_live(now) {
+            return None;
+        }
+        let expiry = self.expires?;
         let lifetime = expiry.since(self.renewed.unwrap_or(self.issued));
         let latest_expiry = self.issued.plus(renewal_window);
         let renewed = now.plus(lifetime).min(latest_expiry);
@@ -146,7 +149,10 @@ impl RefreshToken {
     /// Returns the token after this command, or `None` if nothing is due or the token cannot be refreshed.
     #[must_use]
     pub fn refreshed(&self, token: &Token, now: Time) -> Option<Token> {
-        let expires = token.expires.filter(|_| token.is_refreshable() && token.is_live(now))?;
+        if !token.is_refreshable() || !token.is_live(now) {
+            return None;
+        }
+        let expires = token.expires?;
         let mut secrets = token.valid_secrets(expires, now);
         let own = secrets.iter().position(|secret| secret.hash == self.hash)?;
         let is_sliding = token.terms.has_sliding_expiry();
@@ -167,10 +173,11 @@ impl RefreshToken {
         let is_still_deployed = secret_expiry.since(now).0 <= lifetime.0 / 4
             && secrets.iter().any(|other| other.expires > secret_expiry);
         let expires = now.plus(lifetime.max(ttl));
-        match self.successor.filter(|_| !is_still_deployed && secrets.len() < caps::MAX_TOKEN_SECRETS) {
-            Some(hash) if token.accepts_secret(&hash, now) => return None,
-            Some(hash) => secrets.push(TokenSecret { hash, expires }),
-            None => secrets[own].expires = expires,
+        let may_add_secret = !is_still_deployed && secrets.len() < caps::MAX_TOKEN_SECRETS;
+        match self.successor {
+            Some(hash) if may_add_secret && token.accepts_secret(&hash, now) => return None,
+            Some(hash) if may_add_secret => secrets.push(TokenSecret { hash, expires }),
+            Some(_) | None => secrets[own].expires = expires,
         }
         Some(Token { secrets, ..renewed })
     }

@@ -64,7 +64,10 @@ impl ReadKey {
     /// Returns `None` if the read must be proposed, because `state` refuses it or is below feature level 4.
     #[must_use]
     pub fn new(state: &State, actor: String, address: &str, read: &RecordSecretRead) -> Option<Self> {
-        let version = read.check(state).ok().filter(|_| state.level() >= RecordRepeatedReads::SINCE)?;
+        if state.level() < RecordRepeatedReads::SINCE {
+            return None;
+        }
+        let version = read.check(state).ok()?;
         let token = state.tokens().get(&split_actor(&actor).1?.parse().ok()?)?;
         Some(Self {
             credential: read.credential.clone(),

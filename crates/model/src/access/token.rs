@@ -324,7 +324,7 @@ impl IssueToken {
     /// The consumer and the proven identity, if a workload signs in as a consumer.
     fn exchanged_consumer(&self) -> Option<(&ConsumerName, &IdentityName)> {
         let is_exchanged = self.role == Role::Consumer && matches!(self.terms, TokenTerms::Exchanged { .. });
-        self.consumer.as_ref().zip(self.identity.as_ref()).filter(|_| is_exchanged)
+        if is_exchanged { self.consumer.as_ref().zip(self.identity.as_ref()) } else { None }
     }
 
     /// Checks that a consumer token names its consumer, a workload token its identity, and other tokens neither.

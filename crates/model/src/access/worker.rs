@@ -96,9 +96,11 @@ impl Apply for EnrollWorker {
 impl EnrollWorker {
     /// The new worker's token and its invitation, if the name is free and belongs to a valid reusable invitation.
     fn replica_token(&self, state: &State) -> Option<(Token, Token)> {
+        if state.tokens().contains(&self.name) {
+            return None;
+        }
         let now = state.now();
-        let (prefix, _) =
-            self.name.as_str().rsplit_once('.').filter(|_| !state.tokens().contains(&self.name))?;
+        let (prefix, _) = self.name.as_str().rsplit_once('.')?;
         let invitation =
             state.tokens().get(&prefix.parse::<TokenName>().ok()?).filter(|token| token.is_live(now))?;
         let TokenTerms::ReusableInvitation { network, .. } = &invitation.terms else { return None };

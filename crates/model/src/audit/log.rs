@@ -248,13 +248,19 @@ impl AuditLog {
             key: encode::<u64>(&sequence),
             value: Some(value),
         };
-        grouped.map(record).chain(self.newest.records()).take_while(|_| !self.is_detached())
+        self.unless_detached(grouped.map(record).chain(self.newest.records()))
     }
 
     /// The closed groups in their stored form, followed by the newest records as individual rows.
     pub(crate) fn groups(&self) -> impl Iterator<Item = RowRecord> {
         let groups = self.groups.iter().map(|(number, group)| group_record(*number, group.value.to_vec()));
-        groups.chain(self.newest.records()).take_while(|_| !self.is_detached())
+        self.unless_detached(groups.chain(self.newest.records()))
+    }
+
+    /// A detached log is not part of the state, so it contributes no rows.
+    fn unless_detached<I: Iterator>(&self, rows: I) -> iter::Flatten<std::option::IntoIter<I>> {
+        let rows = if self.is_detached() { None } else { Some(rows) };
+        rows.into_iter().flatten()
     }
 
     pub(crate) fn merge_rows(&mut self, other: Self) -> bool {

@@ -150,7 +150,7 @@ impl Apply for ReportReachable {
         for id in &changed {
             state.cluster.nodes.update(id, |node| {
                 node.reachable = !node.reachable;
-                node.silent_since = now.filter(|_| !node.reachable);
+                node.silent_since = if node.reachable { None } else { now };
             });
             if !self.nodes.contains(id) {
                 state.take_over_endings(*id);

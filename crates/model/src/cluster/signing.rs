@@ -82,7 +82,7 @@ impl Apply for RotateSigningKey {
         if self.id != state.next_signing_key() {
             return refuse(Code::Conflict, "the signing key was replaced meanwhile");
         }
-        let key_to_keep = state.active_signing_key().filter(|_| !self.immediately);
+        let key_to_keep = if self.immediately { None } else { state.active_signing_key() };
         for id in
             state.signing_keys().keys().copied().filter(|id| Some(*id) != key_to_keep).collect::<Vec<_>>()
         {

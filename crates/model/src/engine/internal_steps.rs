@@ -36,7 +36,10 @@ impl FinishSteps {
         };
         let is_foreseen = state.job_digest(job) == self.basis;
         let mut effect = finish(state, self.first.clone())?;
-        for (step, outcome) in self.internal.iter().filter(|_| is_foreseen) {
+        if !is_foreseen {
+            return Ok(effect);
+        }
+        for (step, outcome) in &self.internal {
             let CommandEffect::Begun { fence } = effect else { break };
             let is_next = state.begun_work(job, fence).is_some_and(|work| work.step == *step);
             if !is_next || !state.is_attempt_archived(fence) {

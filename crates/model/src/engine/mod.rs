@@ -89,7 +89,7 @@ impl State {
     }
 
     fn transition(&mut self, command: &Command, actor: &Actor, records_provenance: bool) -> CommandOutcome {
-        let provenance = records_provenance.then(|| self.plan_provenance(command, actor)).flatten();
+        let provenance = if records_provenance { self.plan_provenance(command, actor) } else { None };
         let effect = command.apply(self, actor)?;
         if let Some(update) = provenance {
             self.update_provenance(update);

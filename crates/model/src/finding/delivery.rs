@@ -61,16 +61,18 @@ impl<'a> FindingSearch<'a> {
         });
         let is_reported = is_halting && !worst.report.is_locked_out
             || self.state.lockouts_of(consumer).any(|lockout| *lockout.credential == credential.name);
-        self.describe_delivery(credential, worst).filter(|_| !is_reported)
+        if is_reported { None } else { self.describe_delivery(credential, worst) }
     }
 
     fn describe_delivery(self, credential: &Credential, instance: DeliveringInstance<'_>) -> Option<Finding> {
         let (name, consumer, report) = (&credential.name, instance.consumer, instance.report);
         let waiting = self.open_rotation_of(credential).filter(|it| it.delivery_wait_since().is_some());
-        let effect = match waiting.filter(|_| consumer.required) {
+        let effect = match waiting {
             _ if report.is_locked_out => format!("applications have lost their login to `{name}`"),
-            Some(Rotation { id, .. }) => format!("the rotation of `{name}` ({id}) is waiting"),
-            None => format!("`{name}` cannot be rotated safely"),
+            Some(Rotation { id, .. }) if consumer.required => {
+                format!("the rotation of `{name}` ({id}) is waiting")
+            }
+            Some(_) | None => format!("`{name}` cannot be rotated safely"),
         };
         let finding = Finding::new(
             Kind::DeliveryFailing,

@@ -182,8 +182,10 @@ impl<'a> FindingSearch<'a> {
     }
 
     fn rotation_quarantined(self, rotation: &Rotation) -> Option<Finding> {
-        let owner = (rotation.stage == RotationStage::Quarantined)
-            .then(|| self.selected_owner_of(&rotation.credential))??;
+        if rotation.stage != RotationStage::Quarantined {
+            return None;
+        }
+        let owner = self.selected_owner_of(&rotation.credential)?;
         let (id, credential) = (rotation.id, &rotation.credential);
         let reason = match &rotation.progress.retry.last_failure {
             Some(failure) => sanitize_line(&failure.message),

@@ -38,9 +38,10 @@ impl<'a> FindingSearch<'a> {
     }
 
     fn version_still_live(self, rotation: &Rotation) -> Option<Finding> {
-        let owner = ENDING_STAGES
-            .contains(&rotation.stage)
-            .then(|| self.selected_owner_of(&rotation.credential))??;
+        if !ENDING_STAGES.contains(&rotation.stage) {
+            return None;
+        }
+        let owner = self.selected_owner_of(&rotation.credential)?;
         let version = |number: &u32| self.state.versions().get(&(rotation.credential.clone(), *number));
         let retiring = || rotation.retiring.iter().filter_map(version);
         let unreachable: BTreeSet<String> =
@@ -48,7 +49,7 @@ impl<'a> FindingSearch<'a> {
         let target = &self.state.credentials().get(&rotation.credential)?.target;
         let is_server_down = !unreachable.is_empty() && rotation.order == RotationOrder::OverlapFirst;
         let alert_group =
-            is_server_down.then(|| self.outage_group(target, FailureClass::Unreachable)).flatten();
+            if is_server_down { self.outage_group(target, FailureClass::Unreachable) } else { None };
         let (reason, next_step) = if unreachable.is_empty() {
             let failure =
                 last_failure_message(&rotation.progress.retry).or_else(|| describe_still_live(rotation));
@@ -103,10 +104,11 @@ impl<'a> FindingSearch<'a> {
     }
 
     fn grant_still_live(self, grant: &Grant) -> Option<Finding> {
-        let is_ending =
-            matches!(grant.stage, GrantStage::Retire | GrantStage::Sever | GrantStage::ProveRefused);
+        if !matches!(grant.stage, GrantStage::Retire | GrantStage::Sever | GrantStage::ProveRefused) {
+            return None;
+        }
         let still_live = || grant.still_live_note().map(Note::describe);
-        let reason = is_ending.then(|| last_failure_message(&grant.progress.retry).or_else(still_live))??;
+        let reason = last_failure_message(&grant.progress.retry).or_else(still_live)?;
         let owners = self.selected_owners_at(&grant.target)?;
         let is_unproven =
             grant.stage == GrantStage::ProveRefused && grant.progress.retry.last_failure.is_some();
@@ -147,7 +149,10 @@ impl<'a> FindingSearch<'a> {
     pub(super) fn old_login_used(self, rotation: &Rotation) -> Option<Finding> {
         let is_used = rotation.stage == RotationStage::Drain && !rotation.used_by.is_empty();
         let advice = self.state.first_use_advice(rotation);
-        let owner = (is_used || advice.is_some()).then(|| self.selected_owner_of(&rotation.credential))??;
+        if !is_used && advice.is_none() {
+            return None;
+        }
+        let owner = self.selected_owner_of(&rotation.credential)?;
         let end = self.describe_overlap_end(rotation);
         let (name, users) = (&rotation.credential, sanitize_line(&rotation.used_by));
         let text = if !is_used {

@@ -19,10 +19,16 @@ use crate::{
 impl<'a> FindingSearch<'a> {
     pub(super) fn keys_expiring(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.versions().marked().filter_map(move |(_, version)| {
-            let expires = version.times.expires.filter(|_| version.state == VersionState::Active)?;
+            if version.state != VersionState::Active {
+                return None;
+            }
+            let expires = version.times.expires?;
             let warn_from = Time(expires.0.saturating_sub(caps::KEY_EXPIRY_WARNING.0));
+            if self.now < warn_from {
+                return None;
+            }
             let (name, number) = (&version.credential, version.number);
-            let owner = (warn_from <= self.now).then(|| self.selected_owner_of(name))??;
+            let owner = self.selected_owner_of(name)?;
             let (reason, next_step) = self.why_not_replaced(version, expires)?;
             let verb = if expires <= self.now { "expired" } else { "expires" };
             let text = format!("`{name}@{number}` {verb} at {}, and {reason}", format_to_second(expires));

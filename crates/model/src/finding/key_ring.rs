@@ -13,7 +13,10 @@ const MAX_NAMES: usize = 8;
 impl<'a> FindingSearch<'a> {
     /// No deadline ends a phase, so a person must learn that it takes long.
     pub(super) fn key_rotation_waiting(self, rotation: &Rotation) -> Option<Finding> {
-        let ring = rotation.ring.as_ref().filter(|_| rotation.is_in_ring_wait())?;
+        let ring = rotation.ring.as_ref()?;
+        if !rotation.is_in_ring_wait() {
+            return None;
+        }
         let (state, id, name) = (self.state, rotation.id, &rotation.credential);
         let is_draining = rotation.stage == RotationStage::Drain;
         let started = if is_draining { ring.drain_started } else { rotation.stage_entered_at() };

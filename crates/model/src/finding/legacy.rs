@@ -127,7 +127,10 @@ impl<'a> FindingSearch<'a> {
 
     /// The credential, if it is a legacy key and selected by either of its owners.
     fn legacy_key(self, credential: &'a Credential) -> Option<LegacyKey<'a>> {
-        let exception = credential.unrotated.as_deref().filter(|_| self.state.is_legacy(credential))?;
+        let exception = credential.unrotated.as_deref()?;
+        if !self.state.is_legacy(credential) {
+            return None;
+        }
         let identity = self.state.identities().get(&credential.identity)?;
         let owners = [&exception.owner, &identity.owner];
         let is_selected = self.selector.matches_target(&credential.target)

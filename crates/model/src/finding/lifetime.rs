@@ -90,7 +90,10 @@ impl<'a> FindingSearch<'a> {
                 .map_or(activity.since, |review| review.at)
                 .max(self.state.founded_at());
             let since = since.plus(caps::EXCEPTION_MAX);
-            let identity = (since <= self.now).then(|| self.selected_identity(name))??;
+            if self.now < since {
+                return None;
+            }
+            let identity = self.selected_identity(name)?;
             (identity.review_by.since(self.now) > caps::EXCEPTION_MAX).then(|| {
                 let text = format!(
                     "nobody has reviewed identity `{name}` for a year, and `reviewBy` is {}",

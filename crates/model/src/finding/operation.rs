@@ -19,7 +19,7 @@ impl<'a> FindingSearch<'a> {
         let tokens = self.state.tokens().values();
         let mut admins = tokens
             .filter(|token| token.role == Role::Admin && token.is_live(self.now) && !token.is_exchanged());
-        let only = admins.next().filter(|_| admins.next().is_none())?;
+        let (Some(only), None) = (admins.next(), admins.next()) else { return None };
         let text = format!("`{}` is the only admin token", only.name);
         self.cluster_finding(
             Kind::SingleAdmin,
@@ -48,7 +48,7 @@ impl<'a> FindingSearch<'a> {
                 (kind, since, "there is no backup yet".to_owned())
             }
         };
-        self.cluster_finding(kind, since, text, "revolve help restore").filter(|_| since <= self.now)
+        if since <= self.now { self.cluster_finding(kind, since, text, "revolve help restore") } else { None }
     }
 
     pub(super) fn backup_failing(self) -> Option<Finding> {
@@ -81,7 +81,10 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn restore_unconfirmed(self) -> Option<Finding> {
-        let restore = self.state.restoration().get(&0).filter(|_| self.state.is_observing())?;
+        if !self.state.is_observing() {
+            return None;
+        }
+        let restore = self.state.restoration().get(&0)?;
         let (text, next_step) = if restore.is_rehearsal {
             (
                 "this is a rehearsal of a restore, which contacts no target and changes nothing",
@@ -120,7 +123,10 @@ impl<'a> FindingSearch<'a> {
 
     pub(super) fn certificates_outdated(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.outdated_clients(self.now).into_iter().filter_map(move |name| {
-            let since = self.state.root_key_replaced_at().filter(|_| self.selects_person(name.as_str()))?;
+            if !self.selects_person(name.as_str()) {
+                return None;
+            }
+            let since = self.state.root_key_replaced_at()?;
             let text = format!("the certificate of `{name}` is from a former authority");
             let next_step = format!("revolve certificate issue {name} --out DIR");
             Some(
@@ -238,8 +244,10 @@ impl<'a> FindingSearch<'a> {
 
     pub(super) fn notifications_failing(self) -> impl Iterator<Item = Finding> + 'a {
         self.state.notifications().values().filter_map(move |notification| {
-            let (name, failure) =
-                (&notification.name, notification.failure.as_ref().filter(|_| self.selector.is_empty())?);
+            if !self.selector.is_empty() {
+                return None;
+            }
+            let (name, failure) = (&notification.name, notification.failure.as_ref()?);
             let text = format!(
                 "notification `{name}` fails to deliver its messages: {}",
                 sanitize_line(&failure.error)

@@ -169,7 +169,10 @@ impl<'a> FindingSearch<'a> {
                         )
                     }
                 };
-                let owner = (since <= self.now).then(|| self.selected_owner_of(name))??;
+                if self.now < since {
+                    return None;
+                }
+                let owner = self.selected_owner_of(name)?;
                 let next_step = format!("declare a schedule for `{name}`");
                 let object = format!("credential/{name}");
                 Some(Finding::new(Kind::RotationMissing, object, since, text, next_step).with_owners([owner]))

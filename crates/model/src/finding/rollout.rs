@@ -88,7 +88,10 @@ impl FindingSearch<'_> {
             if rotation.ring.is_some() { RotationStage::Retire } else { RotationStage::ProveRefused };
         let is_replacing =
             rotation.order == RotationOrder::RevokeFirst && rotation.completed_stages.contains(retired_after);
-        let failure = rotation.progress.retry.last_failure.as_ref().filter(|_| is_replacing)?;
+        if !is_replacing {
+            return None;
+        }
+        let failure = rotation.progress.retry.last_failure.as_ref()?;
         let credential = self
             .state
             .credentials()

@@ -170,9 +170,8 @@ impl State {
             Timer::Event(revision) => {
                 self.events().get(revision).filter(|event| !event.escalated).map(|event| event.deadline)
             }
-            Timer::ConsumerJob(key) => {
-                self.consumer_jobs().get(key).filter(|_| !self.is_observing()).map(|job| job.expires)
-            }
+            Timer::ConsumerJob(_) if self.is_observing() => None,
+            Timer::ConsumerJob(key) => self.consumer_jobs().get(key).map(|job| job.expires),
             Timer::Instance(key) => self.instances().get(key).map(|instance| instance.expires),
             Timer::Feature(timer) => timer.due_at(self),
             Timer::Waivers(name) => self.consumers().get(name)?.waived_until.values().min().copied(),

@@ -238,9 +238,10 @@ impl State {
     /// Records that a person has read a version, so that this is known when they leave.
     pub(crate) fn record_read_by_person(&mut self, credential: &CredentialName, version: u32, person: &str) {
         // Reads by people are recorded from level 3 on.
-        let Some(stored) = self.credentials().get(credential).filter(|_| self.level() >= Level::THIRD) else {
+        if self.level() < Level::THIRD {
             return;
-        };
+        }
+        let Some(stored) = self.credentials().get(credential) else { return };
         let oldest = self
             .versions_of(credential)
             .find(|version| version.state.is_live())

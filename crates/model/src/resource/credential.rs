@@ -392,15 +392,13 @@ impl State {
             }
             return refuse(Code::Immutable, message);
         }
-        match old.rotation.filter(|_| gains_user) {
-            Some(id) => refuse(
-                Code::InUse,
-                format!(
-                    "credential `{name}` is being rotated by {id}: add the second user after its end, or abort it"
-                ),
-            ),
-            None => Ok(()),
+        if gains_user && let Some(id) = old.rotation {
+            let message = format!(
+                "credential `{name}` is being rotated by {id}: add the second user after its end, or abort it"
+            );
+            return refuse(Code::InUse, message);
         }
+        Ok(())
     }
 
     fn check_adoption(&self, command: &PutCredential, adopt: &AdoptedSecret) -> Result<(), Refusal> {

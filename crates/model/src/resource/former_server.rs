@@ -101,19 +101,23 @@ impl State {
 
     /// Records the server of `old` as a former server if `new` has a different address, or fewer hosts.
     pub(super) fn record_target_move(&mut self, old: &Target, new: &Target) -> Result<(), Refusal> {
-        let to = server_address(new);
-        let left = server_left_by(old, new, self.level()).filter(|_| !old.is_manual());
         // Former servers are recorded from level 4 on.
-        if self.level() < Level::FOURTH || left.is_none() && !self.former_servers().contains(&old.name) {
+        if self.level() < Level::FOURTH {
             return Ok(());
         }
+        let left = if old.is_manual() { None } else { server_left_by(old, new, self.level()) };
+        if left.is_none() && !self.former_servers().contains(&old.name) {
+            return Ok(());
+        }
+        let to = server_address(new);
         let oldest = self.oldest_login_at(&old.name).unwrap_or(Time::MAX);
         let mut servers: Vec<FormerServer> = self
             .former_servers_of(&old.name, oldest)
             .filter(|server| server.address != to)
             .cloned()
             .collect();
-        if let Some((address, params)) = left.filter(|_| oldest <= self.now()) {
+        let has_logins = oldest <= self.now();
+        if has_logins && let Some((address, params)) = left {
             servers.retain(|server| server.address != address);
             servers.push(FormerServer {
                 address,

@@ -156,13 +156,16 @@ impl Identity {
             (old.declared_tasks.is_some() && self.has_more_task_authors_than(old), NoteCode::MoreTaskAuthors),
         ];
         let found = changes.into_iter().find_map(|(applies, description)| applies.then_some(description));
-        // Wider `authentication` is reported from level 4 on.
-        found.or_else(|| self.describe_trust_widening(old, state).filter(|_| state.level() >= Level::FOURTH))
+        found.or_else(|| self.describe_trust_widening(old, state))
     }
 
     /// Describes which proofs are accepted that `old` did not accept. Changes of the issuer, claims or certificate are
     /// left to [`Self::describe_widening`].
     fn describe_trust_widening(&self, old: &Self, state: &State) -> Option<NoteCode> {
+        // Wider `authentication` is reported from level 4 on.
+        if state.level() < Level::FOURTH {
+            return None;
+        }
         let new = self.authentication.as_ref()?;
         let Some(old) = &old.authentication else {
             return state.has_lease_template(&self.name).then_some(NoteCode::FirstProof);
@@ -453,15 +456,17 @@ impl State {
     #[must_use]
     pub fn usable_api_access(&self, name: &IdentityName) -> Option<&ApiAccess> {
         let identity = self.identities().get(name)?;
-        identity.api_access.as_deref().filter(|_| !self.is_locked(name) && identity.review_by > self.now())
+        let access = identity.api_access.as_deref()?;
+        (!self.is_locked(name) && identity.review_by > self.now()).then_some(access)
     }
 
     /// Whether a token was issued for the API access or for a consumer of an identity that has lost that right.
     #[must_use]
     pub fn has_lost_identity_access(&self, token: &Token) -> bool {
-        let Some(identity) = token.identity.as_ref().filter(|_| token.role != Role::Workload) else {
+        let Some(identity) = &token.identity else { return false };
+        if token.role == Role::Workload {
             return false;
-        };
+        }
         if let Some(consumer) = &token.consumer {
             return self.check_consumer_identity(consumer, identity).is_err();
         }

@@ -109,11 +109,15 @@ impl State {
     /// The key rings in which `changed` has another role than the stored consumer, with their current versions. They are
     /// announced from feature level 5 on.
     pub(crate) fn rings_with_changed_role(&self, changed: &Consumer) -> Vec<(CredentialName, u32)> {
+        if self.level() < Level::FIFTH {
+            return Vec::new();
+        }
         let has_other_roles = |old: &&Consumer| {
             (old.settings.key_role, &old.settings.keys) != (changed.settings.key_role, &changed.settings.keys)
         };
-        let old = self.consumers().get(&changed.name).filter(has_other_roles);
-        let Some(old) = old.filter(|_| self.level() >= Level::FIFTH) else { return Vec::new() };
+        let Some(old) = self.consumers().get(&changed.name).filter(has_other_roles) else {
+            return Vec::new();
+        };
         let rings = self.credentials().values().filter(|ring| {
             old.key_role(&ring.name) != changed.key_role(&ring.name)
                 && self.has_key_ring(ring)

@@ -252,7 +252,8 @@ impl State {
         old: Option<Provenance>,
     ) -> Option<Provenance> {
         let needs_approval = operator.is_some();
-        let Some(stored) = self.stores().get(&put.name).filter(|_| put.access.is_none()) else {
+        // A new store, or one with a new secret, belongs to the caller.
+        let (Some(stored), None) = (self.stores().get(&put.name), &put.access) else {
             return Some(Provenance { operator, needs_approval });
         };
         // The state machine does not know the kinds of stores, so every parameter but a timeout counts as the address.

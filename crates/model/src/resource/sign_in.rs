@@ -94,7 +94,8 @@ impl SignIn {
     #[must_use]
     pub fn stored_secret<'a>(&self, state: &'a State) -> Option<&'a Ciphertext> {
         let old = state.sign_ins().get(&self.name)?;
-        old.client_secret.as_ref().filter(|_| old.issuer == self.issuer && old.client_id == self.client_id)
+        let is_same_client = old.issuer == self.issuer && old.client_id == self.client_id;
+        if is_same_client { old.client_secret.as_ref() } else { None }
     }
 
     /// Returns the role for a member of these groups, if any of them is mapped to one.

@@ -272,14 +272,16 @@ impl State {
             Vec::from_iter(used.cloned())
         };
         let mut rows = Vec::new();
-        for target in self.targets().values().filter(|_| !limits.is_empty()) {
-            let teams = in_use(self.teams_at_target(&target.name));
-            let neighbours =
-                || self.index.targets_on_same_server(target).flat_map(|name| self.identities_at(name));
-            let reaches_others =
-                |team: &TeamAccess| team.has_every_user() && neighbours().any(|it| !team.includes(it));
-            let needs_review = teams.iter().any(reaches_others);
-            rows.push((format!("target/{}", target.name), ResourceTeams { teams, needs_review }));
+        if !limits.is_empty() {
+            for target in self.targets().values() {
+                let teams = in_use(self.teams_at_target(&target.name));
+                let neighbours =
+                    || self.index.targets_on_same_server(target).flat_map(|name| self.identities_at(name));
+                let reaches_others =
+                    |team: &TeamAccess| team.has_every_user() && neighbours().any(|it| !team.includes(it));
+                let needs_review = teams.iter().any(reaches_others);
+                rows.push((format!("target/{}", target.name), ResourceTeams { teams, needs_review }));
+            }
         }
         for store in self.stores().keys() {
             let credentials =

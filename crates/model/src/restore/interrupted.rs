@@ -167,10 +167,11 @@ impl State {
 
     /// Keeps the finding open if this rotation retires nothing of the user that has the lost value.
     pub(crate) fn report_unretired_lost_value(&mut self, rotation: &Rotation, published: u32) {
-        let name = &rotation.credential;
-        let Some(credential) = self.credentials().get(name).filter(|_| rotation.follows_lost_value) else {
+        if !rotation.follows_lost_value {
             return;
-        };
+        }
+        let name = &rotation.credential;
+        let Some(credential) = self.credentials().get(name) else { return };
         let Strategy::AlternatingUsers { usernames } = &credential.strategy else { return };
         let has_version = |user: &String| {
             let mut numbers = rotation.retiring.iter().chain([&published]);

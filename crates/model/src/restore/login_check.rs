@@ -165,7 +165,7 @@ impl Apply for RecordLoginChecks {
             }
             state.record_key_times(&key, result.times);
             let is_current = state.credentials().get(&key.0).is_some_and(|row| row.current == Some(key.1));
-            if let Some(rights) = result.rights.as_ref().filter(|_| is_current) {
+            if is_current && let Some(rights) = &result.rights {
                 state.record_rights(&key.0, key.1, rights);
             }
             let truncate = |text: &str| truncate_str(text, caps::LOGIN_CHECK_NOTE_BYTES).to_owned();
@@ -180,7 +180,7 @@ impl Apply for RecordLoginChecks {
             let (credential, version) = key.clone();
             let (found, note) = (result.found, truncate(&result.note));
             let was_awaited = state.login_checks().get(&key).is_some_and(|last| last.is_awaited);
-            let row = state.credentials().get(&key.0).filter(|_| was_awaited && is_current).cloned();
+            let row = if was_awaited && is_current { state.credentials().get(&key.0).cloned() } else { None };
             let is_explained = row.as_ref().is_some_and(|row| state.is_being_overwritten(row));
             let is_awaited =
                 was_awaited && (found == Liveness::Unknown || found != Liveness::Live && is_explained);
@@ -275,12 +275,8 @@ impl State {
             version.is_some_and(|version| version.state == VersionState::Active)
         };
         let is_refused = |result: &&LoginCheck| matches!(result.found, Liveness::Refused | Liveness::Absent);
-        self.login_checks()
-            .marked()
-            .map(|(_, row)| row)
-            .filter(is_refused)
-            .filter(is_active)
-            .filter(|_| !self.is_observing())
+        let checks = if self.is_observing() { None } else { Some(self.login_checks().marked()) };
+        checks.into_iter().flatten().map(|(_, row)| row).filter(is_refused).filter(is_active)
     }
 
     /// The checks of active versions that are missing from a store, or whose stores are not writable.

@@ -75,6 +75,9 @@ impl State {
 
     /// Refuses to report that `subject` has nothing left to revoke while a value that a restore has lost may still work.
     pub(crate) fn check_nothing_lost(&self, subject: &RevocationSubject) -> Result<(), Refusal> {
+        if !self.keeps_evidence() {
+            return Ok(());
+        }
         let is_covered = |object: &str| {
             let is_of = |name: &CredentialName| object.starts_with(&format!("version/{name}@"));
             match subject {
@@ -88,7 +91,7 @@ impl State {
             }
         };
         let lost = self.findings().values().rfind(|it| it.kind == Kind::SecretLost && is_covered(&it.object));
-        match lost.filter(|_| self.keeps_evidence()) {
+        match lost {
             Some(finding) => refuse(
                 Code::NothingToRevoke,
                 format!("cannot revoke {subject}: {}", finding.text.frozen_text()),
@@ -99,11 +102,10 @@ impl State {
 
     /// Closes the findings of lost versions that the published one has overwritten at the target.
     pub(crate) fn close_replaced_losses(&mut self, name: &CredentialName, published: u32) {
-        let Some(credential) =
-            self.credentials().get(name).filter(|_| self.keeps_evidence() && self.timeline() > 0)
-        else {
+        if !self.keeps_evidence() || self.timeline() == 0 {
             return;
-        };
+        }
+        let Some(credential) = self.credentials().get(name) else { return };
         let user = self.versions().get(&(name.clone(), published)).map(|version| &version.principal);
         let is_replaced = |principal: &String| match credential.strategy {
             _ if self.has_key_ring(credential) => !credential.key_ring_policy().encrypts_data,
@@ -122,7 +124,8 @@ impl State {
     /// Ends the test logins of a restore. A replacement does not wait for the archive, so a value that is refused after a
     /// restore from there may have a lost one. So may a target that issues keys, if a replacement had begun.
     pub(super) fn conclude_restore_checks(&mut self) {
-        let restored_at = self.restoration().get(&0).filter(|_| self.may_lack_replacements()).map(|it| it.at);
+        let restored_at =
+            if self.may_lack_replacements() { self.restoration().get(&0).map(|it| it.at) } else { None };
         let was_replacing = |rotation: &Rotation| {
             Some(rotation.started) < restored_at
                 && (rotation.is_urgent() || rotation.order == RotationOrder::RevokeFirst)

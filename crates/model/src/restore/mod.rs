@@ -336,7 +336,7 @@ impl State {
                 affected.credentials.insert(version.credential.clone());
                 let key = (version.credential.clone(), version.number);
                 let existing_secret = self.versions().get(&key).and_then(|old| old.sealed.clone());
-                let sealed = existing_secret.filter(|_| version.state != VersionState::Destroyed);
+                let sealed = if version.state == VersionState::Destroyed { None } else { existing_secret };
                 self.write_version(Version { sealed, ..version });
             }
             LedgerFact::Current { credential, version } => {
@@ -352,7 +352,7 @@ impl State {
                 self.counters.reserve_grant_id(grant.id);
                 let existing_secret = self.grants().get(&grant.id).and_then(|old| old.sealed.clone());
                 affected.grants.insert(grant.id);
-                let sealed = existing_secret.filter(|_| grant.refused_at.is_none());
+                let sealed = if grant.refused_at.is_some() { None } else { existing_secret };
                 self.write_restored_grant(Grant { sealed, ..*grant });
             }
             LedgerFact::TokenRevoked(name) => self.mark_token_revoked(&name),
@@ -478,9 +478,10 @@ impl State {
     }
 
     fn restart_retirement(&mut self, credential: &CredentialName, retiring: Vec<u32>) {
-        let Some(stored) = self.credentials().get(credential).filter(|_| !retiring.is_empty()) else {
+        if retiring.is_empty() {
             return;
-        };
+        }
+        let Some(stored) = self.credentials().get(credential) else { return };
         let needs_repair = |number: &u32| self.revocation_reason_of(credential, *number).needs_replacement();
         let needs_new_version = stored.current.is_none()
             && !self.is_withdrawn(credential)

@@ -216,14 +216,14 @@ impl State {
     /// A credential that was released gets back the value that it had then. A store that was taken from it stays away.
     fn credential_with_current_value(&self, old: &Credential, params: &UndoParams<'_>) -> Undo {
         let name = &old.name;
-        let source = params.before_removal.get(name).filter(|_| !self.credentials().contains(name));
+        let source = if self.credentials().contains(name) { None } else { params.before_removal.get(name) };
         let latest = source.unwrap_or(self).credentials().get(name);
         let mut stores = old.stores.clone();
         stores.retain(|placement| latest.is_some_and(|it| it.stores.contains(placement)));
         let value = source.and_then(|source| {
             let version = source.versions().get(&(name.clone(), latest?.current?))?;
             let is_usable = version.state == VersionState::Active && !source.is_held(name, version.number);
-            Some((source, version, version.sealed.as_ref().filter(|_| is_usable)?))
+            is_usable.then_some((source, version, version.sealed.as_ref()?))
         });
         // A credential that never had a value has withdrawn nothing.
         let had_no_value = source.is_some_and(|source| source.versions_of(name).next().is_none());

@@ -30,13 +30,17 @@ const TAGGED: [u8; 2] = [0x80, 0x00];
 
 /// Encodes a value of a type that feature level `since` introduced.
 pub(crate) fn encode<T: Serialize + Any>(value: &T, since: Level) -> Vec<u8> {
-    let positional = (since < Level::FOURTH).then(|| positional::encode(value)).flatten();
-    positional.unwrap_or_else(|| encode_tagged(value))
+    if since < Level::FOURTH
+        && let Some(bytes) = positional::encode(value)
+    {
+        return bytes;
+    }
+    encode_tagged(value)
 }
 
 /// Decodes what [`encode`] wrote in this or an earlier build. Returns `None` for damaged bytes and unknown fields.
 pub(crate) fn decode<T: Serialize + DeserializeOwned + Any>(bytes: &[u8], since: Level) -> Option<T> {
-    let positional = || (since < Level::FOURTH).then(|| positional::decode(bytes)).flatten();
+    let positional = || if since < Level::FOURTH { positional::decode(bytes) } else { None };
     let Some(body) = bytes.strip_prefix(&TAGGED) else { return positional() };
     let tagged = T::deserialize(&mut tagged_reader::TaggedReader::new(body));
     // A positional value that starts with a hash may start with the marker too. Encoding the result again rejects

@@ -347,5 +347,5 @@ impl CronField {
 
 /// Parses a number that consists only of digits, without a sign.
 fn parse_number(text: &str) -> Option<u32> {
-    text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
+    if text.bytes().all(|byte| byte.is_ascii_digit()) { text.parse().ok() } else { None }
 }

@@ -95,6 +95,9 @@ impl ParsedDate {
     }
 
     fn parse_local(text: &str) -> Option<Self> {
+        if !is_short_printable_ascii(text, "2027-11-26T18:00:00") {
+            return None;
+        }
         let with_time = |form| {
             NaiveDateTime::parse_from_str(text, form).map(|parsed| (parsed.date(), Some(parsed.time())))
         };
@@ -102,16 +105,18 @@ impl ParsedDate {
             .map(|day| (day, None))
             .or_else(|_| with_time("%Y-%m-%dT%H:%M"))
             .or_else(|_| with_time("%Y-%m-%dT%H:%M:%S"));
-        let (day, time) = parsed.ok().filter(|_| is_short_printable_ascii(text, "2027-11-26T18:00:00"))?;
+        let (day, time) = parsed.ok()?;
         Some(Self { day, time, offset: None })
     }
 
     /// Parses RFC 3339, with optional seconds.
     fn parse_with_offset(text: &str) -> Option<Self> {
+        if !is_short_printable_ascii(text, "2027-11-26T18:00:00.123456789+01:00") {
+            return None;
+        }
         let parsed = DateTime::parse_from_rfc3339(text)
             .or_else(|_| DateTime::parse_from_str(text, "%Y-%m-%dT%H:%M%#z"));
-        let at =
-            parsed.ok().filter(|_| is_short_printable_ascii(text, "2027-11-26T18:00:00.123456789+01:00"))?;
+        let at = parsed.ok()?;
         Some(Self { day: at.date_naive(), time: Some(at.time()), offset: Some(*at.offset()) })
     }
 

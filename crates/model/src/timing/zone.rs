@@ -104,7 +104,7 @@ impl ResolvedZone {
 
     /// Formats `at` as a local time. Past the [`HORIZON`], formats the plain instant.
     pub(super) fn format(&self, at: Time) -> String {
-        let ms = i64::try_from(at.0).ok().filter(|_| at < HORIZON);
+        let ms = if at < HORIZON { i64::try_from(at.0).ok() } else { None };
         let Some((ms, utc)) = ms.and_then(|ms| Some((ms, DateTime::from_timestamp_millis(ms)?))) else {
             return at.to_string();
         };

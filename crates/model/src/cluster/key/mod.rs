@@ -42,9 +42,8 @@ impl FromStr for RootKeyId {
             let text = std::str::from_utf8(pair).ok().filter(|text| !text.starts_with('+'))?;
             u8::from_str_radix(text, 16).ok()
         };
-        let bytes: Option<Vec<u8>> = pairs.iter().map(byte).collect();
+        let bytes: Option<Vec<u8>> = if rest.is_empty() { pairs.iter().map(byte).collect() } else { None };
         bytes
-            .filter(|_| rest.is_empty())
             .and_then(|bytes| bytes.try_into().ok())
             .map(Self)
             .ok_or_else(|| IdError::new(text, "00f1e2d3c4b5a697"))

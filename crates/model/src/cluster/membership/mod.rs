@@ -100,6 +100,6 @@ impl State {
     #[must_use]
     pub fn admission_of(&self, node: NodeId) -> Option<&NodeAdmission> {
         let membership = self.memberships().get(&node)?;
-        membership.admission.as_ref().filter(|_| membership.removal.is_none())
+        if membership.removal.is_some() { None } else { membership.admission.as_ref() }
     }
 }

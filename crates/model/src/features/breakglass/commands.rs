@@ -215,7 +215,9 @@ impl Apply for RevealGrant {
         if let Some(at) = grant.revealed.or(grant.lease.is_some().then_some(grant.requested)) {
             return refuse(Code::AlreadyRevealed, format!("the secret of {} was shown at {at}", grant.id));
         }
-        if let Some(at) = grant.starts.filter(|_| grant.stage == GrantStage::Scheduled) {
+        if grant.stage == GrantStage::Scheduled
+            && let Some(at) = grant.starts
+        {
             return refuse(Code::WrongStage, format!("{} has no login before its start at {at}", grant.id));
         }
         if !grant.is_live(state.now()) {

@@ -17,8 +17,10 @@ use crate::{
 
 impl<'a> FindingSearch<'a> {
     pub(crate) fn grant_waiting(self, grant: &Grant) -> Option<Finding> {
-        let owners =
-            (grant.stage == GrantStage::Requested).then(|| self.selected_owners_at(&grant.target))??;
+        if grant.stage != GrantStage::Requested {
+            return None;
+        }
+        let owners = self.selected_owners_at(&grant.target)?;
         let Grant { id, target, role, .. } = grant;
         let period = describe_period(grant);
         let (requester, role) = (sanitize_line(&grant.requester), sanitize_line(role));
@@ -47,14 +49,15 @@ impl<'a> FindingSearch<'a> {
         let (id, requester, target) = (grant.id, sanitize_line(&grant.requester), &grant.target);
         let reason = format!("{} ({})", sanitize_line(&grant.reason), sanitize_line(&grant.ticket));
         let role = sanitize_line(&grant.role);
-        let approved = grant.decided.as_ref().filter(|_| grant.envelope.is_none()).map(|(approver, at)| {
+        let decision = if grant.envelope.is_some() { None } else { grant.decided.as_ref() };
+        let approved = decision.map(|(approver, at)| {
             let (approver, period) = (sanitize_line(approver), describe_period(grant));
             let text = format!(
                 "{approver} approved access for {requester} to `{target}` as `{role}` {period}: {reason}"
             );
             ("approved", *at, text)
         });
-        let started = grant.starts.filter(|_| grant.stage != GrantStage::Scheduled);
+        let started = if grant.stage == GrantStage::Scheduled { None } else { grant.starts };
         let started =
             started.map(|at| ("started", at, format!("{id} of {requester} at `{target}` has started")));
         let revealed =
@@ -74,7 +77,10 @@ impl<'a> FindingSearch<'a> {
 
     /// A grant that was taken without an approver, until it is reviewed.
     pub(crate) fn breakglass_unapproved(self, grant: &Grant) -> Option<Finding> {
-        let owners = grant.without_approver.then(|| self.selected_owners_at(&grant.target))??;
+        if !grant.without_approver {
+            return None;
+        }
+        let owners = self.selected_owners_at(&grant.target)?;
         let Grant { id, target, duration, .. } = grant;
         let [requester, role, reason, ticket] =
             [&grant.requester, &grant.role, &grant.reason, &grant.ticket].map(|text| sanitize_line(text));
@@ -97,8 +103,12 @@ impl<'a> FindingSearch<'a> {
 
     /// Break-glass access should be reported on two channels, so that one broken or muted channel cannot hide it.
     pub(crate) fn breakglass_underreported(self, grant: &Grant) -> Option<Finding> {
-        let owners = (grant.lease.is_none() && grant.stage == GrantStage::Active && !grant.is_sealed())
-            .then(|| self.selected_owners_at(&grant.target))??;
+        let is_active_breakglass =
+            grant.lease.is_none() && grant.stage == GrantStage::Active && !grant.is_sealed();
+        if !is_active_breakglass {
+            return None;
+        }
+        let owners = self.selected_owners_at(&grant.target)?;
         let reports_grant = |notification: &&Notification| {
             grant.without_approver
                 || (notification.settings.events.is_empty()
@@ -162,7 +172,10 @@ impl<'a> FindingSearch<'a> {
         let is_overdue = due <= self.now;
         let (actual_kind, since) =
             if is_overdue { (Kind::ReviewOverdue, due) } else { (Kind::GrantUnreviewed, *ended_at) };
-        let owners = (actual_kind == kind).then(|| self.selected_owners_at(&grant.target))??;
+        if actual_kind != kind {
+            return None;
+        }
+        let owners = self.selected_owners_at(&grant.target)?;
         let (id, requester) = (grant.id, sanitize_line(&grant.requester));
         let mut text =
             format!("{id} of {requester} at `{}` has ended, and nobody has reviewed it", grant.target);

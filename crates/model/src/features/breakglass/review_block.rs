@@ -15,7 +15,10 @@ use crate::{
 
 impl Grant {
     pub(super) fn review_due_at(&self) -> Option<Time> {
-        let (_, ended_at) = self.ended.as_ref().filter(|_| self.stage == GrantStage::AwaitingReview)?;
+        if self.stage != GrantStage::AwaitingReview {
+            return None;
+        }
+        let (_, ended_at) = self.ended.as_ref()?;
         Some(ended_at.plus(caps::GRANT_REVIEW_DEADLINE))
     }
 }

@@ -300,12 +300,10 @@ impl State {
     }
 
     fn listeners_left_open_by(&self, revocation: &Revocation) -> Vec<PasswordEvidence<'_>> {
-        let has_effect = revocation.code != ReasonCode::Hold && !self.gate_passwords().is_empty();
-        let events = revocation
-            .revisions
-            .iter()
-            .filter(|_| has_effect)
-            .filter_map(|revision| self.events().get(revision));
+        if revocation.code == ReasonCode::Hold || self.gate_passwords().is_empty() {
+            return Vec::new();
+        }
+        let events = revocation.revisions.iter().filter_map(|revision| self.events().get(revision));
         let listeners = events.flat_map(|event| match &event.about {
             EventSubject::Version { credential, version } => {
                 self.listeners_accepting(&LeakSubject::Version(credential.clone(), *version))
@@ -396,10 +394,9 @@ impl State {
 
     /// The status of a password that a listener reports for the first time.
     fn initial_password_status(&self, gate: &ConsumerName, reported: &ReportedPassword) -> PasswordStatus {
-        let mut known = self.gate_passwords().values().flat_map(|row| &row.passwords);
-        if let Some(by) = known.find_map(|password| {
-            password.status.ended_by().filter(|_| password.fingerprint == reported.fingerprint)
-        }) {
+        let known = self.gate_passwords().values().flat_map(|row| &row.passwords);
+        let mut identical = known.filter(|password| password.fingerprint == reported.fingerprint);
+        if let Some(by) = identical.find_map(|password| password.status.ended_by()) {
             return PasswordStatus::ended(by);
         }
         let last_report = self.gate_passwords().get(gate).and_then(|row| row.reported);

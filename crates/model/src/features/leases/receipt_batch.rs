@@ -55,7 +55,9 @@ impl State {
         while keys.peek().is_some() {
             let (mut rows, mut batch) = (Vec::new(), ReceiptBatch { bytes: 0, until: Time(0) });
             // A long backlog, as after an upgrade, becomes several batches.
-            while let Some(key) = keys.next_if(|_| batch.bytes < 2 * caps::RECEIPT_BATCH_BYTES) {
+            while batch.bytes < 2 * caps::RECEIPT_BATCH_BYTES
+                && let Some(key) = keys.next()
+            {
                 let Some(record) = self.features.leases.archived_records.remove(&key) else { continue };
                 let row = stored::encode(&record, ArchivedRecord::SINCE);
                 batch = ReceiptBatch { bytes: batch.bytes + row.len() as u64, until: key.1 };

@@ -161,7 +161,8 @@ impl State {
 
     fn login_record(&self, grant: &Grant) -> Option<LoginRecord> {
         let measured = self.usage_of(grant.id);
-        let failure = grant.progress.retry.last_failure.as_ref().filter(|_| !grant.stage.is_terminal());
+        let failure =
+            if grant.stage.is_terminal() { None } else { grant.progress.retry.last_failure.as_ref() };
         // A signed receipt quotes the notes, so their wording must not change.
         let notes = grant.notes.iter().map(Note::frozen_text).chain(failure.map(|last| last.message.clone()));
         Some(LoginRecord {

@@ -94,7 +94,9 @@ impl Apply for RecordAccounts {
                 state.audit_system_change(before, "target.watch", object, text.frozen_text());
             }
             state.record_first_grant_use(target, &report.name, account);
-            if let Some(identity) = identity.filter(|_| report.is_in_use) {
+            if report.is_in_use
+                && let Some(identity) = identity
+            {
                 state.record_identity_use(&identity);
             }
             state.features.misuse.accounts.put(key, account.clone());
@@ -160,7 +162,9 @@ impl State {
             observe(Kind::UseOffHours, note!(UsedOffHours, from));
         }
         let previous_max = old.map_or(0, |old| old.most_clients);
-        if let Some(owner) = owner.filter(|_| account.most_clients > previous_max) {
+        if account.most_clients > previous_max
+            && let Some(owner) = owner
+        {
             let expected = self.expected_client_count(owner);
             if account.most_clients > expected {
                 observe(Kind::CredentialReused, note!(TooManyClients, account.most_clients, expected, from));

@@ -184,12 +184,13 @@ impl State {
 impl WatchedAccount {
     /// Replaces the account's rights and describes the new ones. Rights in the first observation do not count as new.
     fn replace_rights(&mut self, rights: &BTreeSet<String>) -> String {
-        let fingerprints = rights
-            .iter()
-            .filter(|_| rights.len() <= caps::MAX_ACCOUNT_RIGHTS)
-            .map(|right| right_fingerprint(right));
+        let fingerprints = if rights.len() <= caps::MAX_ACCOUNT_RIGHTS {
+            rights.iter().map(|right| right_fingerprint(right)).collect()
+        } else {
+            BTreeSet::new()
+        };
         let count = saturating_u32(rights.len());
-        match self.rights.replace((count, fingerprints.collect())) {
+        match self.rights.replace((count, fingerprints)) {
             Some((previous_count, previous))
                 if previous_count <= saturating_u32(caps::MAX_ACCOUNT_RIGHTS) =>
             {

@@ -136,8 +136,10 @@ impl Apply for ChangeDirectoryUser {
     }
 
     fn context(&self, state: &State) -> String {
-        let departure = state.departure_of(self.changes.name.as_ref().unwrap_or(&self.name));
-        let overruling = departure.filter(|_| self.changes.active == ActiveChange::Activate);
+        if self.changes.active != ActiveChange::Activate {
+            return String::new();
+        }
+        let overruling = state.departure_of(self.changes.name.as_ref().unwrap_or(&self.name));
         overruling
             .map(|departure| format!("the departure that {} recorded stays", departure.by))
             .unwrap_or_default()
@@ -160,7 +162,7 @@ impl Apply for ChangeDirectoryUser {
 
         let (digest_before, had_left) = (state.content_digest(), state.has_left(&user.name));
         let leaver = state.resolve_leaver(&user.name, Some(&user));
-        let inherited = state.departure_of(&before.name).filter(|_| is_renamed).cloned();
+        let inherited = if is_renamed { state.departure_of(&before.name).cloned() } else { None };
         if let Some(departure) = self.departure(&user, inherited, state.now(), actor) {
             state.record_departure(&leaver, &departure)?;
         } else if self.changes.active == ActiveChange::Activate || is_renamed && user.active == Some(true) {

@@ -90,7 +90,8 @@ impl Apply for RecordUsage {
         let mut run = self.measured.clone().truncated();
         if run.usage.coverage != UsageCoverage::Unmeasured {
             let is_known = state.usage_sum(&identity, &access).is_some();
-            let before = state.usage_counters().get(name).filter(|_| is_known).cloned().unwrap_or_default();
+            let counters = if is_known { state.usage_counters().get(name) } else { None };
+            let before = counters.cloned().unwrap_or_default();
             state.features.usage.usage_counters.put(name.clone(), before.subtract_from(&mut run.usage));
         }
         state.add_usage_run(&identity, access, (target, String::new()), &run);
@@ -161,12 +162,16 @@ impl State {
     pub(crate) fn record_lease_usage(&mut self, id: GrantId, measured: &UsageMeasurement) {
         let Some(grant) = self.grants().get(&id).cloned() else { return };
         let mut run = measured.clone();
-        if let Some(permissions) = grant.may.as_ref().filter(|_| run.granted.is_empty()) {
+        if run.granted.is_empty()
+            && let Some(permissions) = &grant.may
+        {
             run.granted = permissions.rights();
         }
         let run = run.truncated();
         // A login that was never revealed says nothing about what its task needs.
-        if let Some(lease) = grant.lease.filter(|_| grant.revealed.is_some()) {
+        if grant.revealed.is_some()
+            && let Some(lease) = grant.lease
+        {
             self.add_usage_run(
                 &lease.identity,
                 AccessSource::Template(lease.template),
@@ -237,7 +242,7 @@ impl State {
     ) {
         let now = self.now();
         let is_current = self.target_and_role_of(identity, &access) == Some((&target, role.as_str()));
-        let existing = self.usage_sum(identity, &access).filter(|_| is_current).cloned();
+        let existing = if is_current { self.usage_sum(identity, &access).cloned() } else { None };
         let mut sum = existing.unwrap_or_else(|| UsageSum::new(target.clone(), role, now));
         let volume = sum.run_volume(&access, &run.usage, now);
         let (noun, name) = access.kind_and_name();

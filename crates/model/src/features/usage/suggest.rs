@@ -91,11 +91,14 @@ impl State {
         let sum = self.usage_sum(identity, &AccessSource::Template(template.clone()));
         let (runs, since) = sum.and_then(|sum| sum.streak).unwrap_or((0, now));
         let (needed, age) = (threshold.runs.max(1), now.since(since));
-        if let Some(sum) = sum.filter(|_| runs >= needed && age >= threshold.age) {
+        let is_enough = runs >= needed && age >= threshold.age;
+        if is_enough && let Some(sum) = sum {
             return Ok(sum);
         }
         let gap = sum.and_then(|sum| sum.gap.as_ref());
-        if let Some((gap, _)) = gap.filter(|_| runs == 0) {
+        if runs == 0
+            && let Some((gap, _)) = gap
+        {
             let message = format!(
                 "the last task of `{identity}` by `{template}` was not wholly measured, so any right may be in use: {gap}"
             );

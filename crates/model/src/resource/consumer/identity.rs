@@ -73,6 +73,6 @@ impl Token {
     /// The identity whose leases and tasks the holder may use. A consumer token has none, however it was obtained.
     #[must_use]
     pub fn acting_identity(&self) -> Option<&IdentityName> {
-        self.identity.as_ref().filter(|_| self.consumer.is_none())
+        if self.consumer.is_some() { None } else { self.identity.as_ref() }
     }
 }

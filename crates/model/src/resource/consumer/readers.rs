@@ -170,9 +170,10 @@ impl State {
         token: Option<&Token>,
     ) {
         // Readers' addresses are recorded from level 3 on.
-        let Some(consumer) = self.consumers().get(reader).filter(|_| self.level() >= Level::THIRD) else {
+        if self.level() < Level::THIRD {
             return;
-        };
+        }
+        let Some(consumer) = self.consumers().get(reader) else { return };
         let (owner, instances) = (consumer.owner.clone(), self.instance_count(consumer).max(1));
         let mut readers = self.readers().get(name).cloned().unwrap_or_default();
         readers.consumers.retain(|consumer, _| self.consumers().contains(consumer));

@@ -58,7 +58,7 @@ impl State {
         let early_run = self.early_run_of(schedule);
         if early_run != schedule.early_run {
             let is_regular_run_due = schedule.regular_due_at().is_some_and(|due| due <= self.now());
-            let deferral = schedule.deferral.clone().filter(|_| is_regular_run_due);
+            let deferral = if is_regular_run_due { schedule.deferral.clone() } else { None };
             self.write_schedule(Schedule { early_run, deferral, ..schedule.clone() });
         }
     }
@@ -66,8 +66,10 @@ impl State {
     /// Whether the current version has to be replaced now, because it expires. From feature level 5 on, that renewal
     /// does not give up and does not wait for an earlier rotation.
     pub(crate) fn is_renewal_due(&self, credential: &CredentialName) -> bool {
-        let is_urgent = self.level() >= Level::FIFTH && !is_mutated(Mutation::RenewalWaits);
-        let schedule = self.schedule_of(credential).filter(|_| is_urgent);
+        if self.level() < Level::FIFTH || is_mutated(Mutation::RenewalWaits) {
+            return false;
+        }
+        let schedule = self.schedule_of(credential);
         schedule.and_then(|schedule| self.renewal_after(schedule, None)).is_some_and(|due| due <= self.now())
     }
 

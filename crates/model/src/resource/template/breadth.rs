@@ -18,11 +18,10 @@ use crate::{
 
 impl LeaseTemplate {
     pub(super) fn check_breadth(&self, naming: ObjectNaming) -> Result<(), Refusal> {
-        let reason = self
-            .may
-            .as_ref()
-            .and_then(|permissions| permissions.too_broad_reason(naming))
-            .filter(|_| self.exception.is_none());
+        if self.exception.is_some() {
+            return Ok(());
+        }
+        let reason = self.may.as_ref().and_then(|permissions| permissions.too_broad_reason(naming));
         reason.map_or(Ok(()), |reason| {
             let message = format!(
                 "`may` {reason}: declare a template for each action on one data set, or an `exception` with owner, reason and end"

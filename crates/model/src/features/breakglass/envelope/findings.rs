@@ -27,12 +27,12 @@ impl<'a> FindingSearch<'a> {
                 describe_envelope(grant),
                 sanitize_line(&envelope.describe_quorum())
             );
-            let (text, next_step) = match grant.expires.filter(|_| grant.ended.is_none()) {
-                Some(end) => (
+            let (text, next_step) = match grant.expires {
+                Some(end) if grant.ended.is_none() => (
                     format!("{text}; its login works until {}", format_to_second(end)),
                     format!("revolve breakglass end {id} --reason REASON"),
                 ),
-                None => (text, format!("revolve breakglass review {id} --note NOTE")),
+                Some(_) | None => (text, format!("revolve breakglass review {id} --note NOTE")),
             };
             Some(
                 Finding::new(Kind::EnvelopeOpened, format!("grant/{id}"), since, text, next_step)
@@ -97,9 +97,11 @@ impl<'a> FindingSearch<'a> {
         }
         let last_drill = envelope.drilled.unwrap_or(printed_at);
         let since = last_drill.plus(caps::ENVELOPE_DRILL_INTERVAL);
+        if self.now < since {
+            return None;
+        }
         let problem = format!("has had no drill since {}", format_to_second(last_drill));
         due_finding("drill", since, problem, "revolve breakglass drill FILE --holder NAME".to_owned())
-            .filter(|_| since <= self.now)
     }
 }
 

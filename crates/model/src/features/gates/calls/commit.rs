@@ -254,9 +254,8 @@ impl State {
     /// Makes room for a new chain of `gate`, and drops the chains of removed consumers.
     fn prune_chains(&mut self, gate: &ConsumerName) {
         let gate_chains = || self.chains().iter().filter(|(key, _)| key.0 == *gate);
-        let oldest = gate_chains()
-            .min_by_key(|(_, chain)| chain.committed)
-            .filter(|_| gate_chains().count() >= caps::MAX_CHAINS_PER_GATE);
+        let is_full = gate_chains().count() >= caps::MAX_CHAINS_PER_GATE;
+        let oldest = if is_full { gate_chains().min_by_key(|(_, chain)| chain.committed) } else { None };
         let orphaned = self.chains().keys().filter(|key| !self.consumers().contains(&key.0));
         for key in orphaned.chain(oldest.map(|(key, _)| key)).cloned().collect::<Vec<_>>() {
             self.features.gates.chains.remove(&key);

@@ -31,7 +31,10 @@ impl<'a> FindingSearch<'a> {
                     "give the application and the listener's `password.file` a new password, and restart the gate",
                 ),
             };
-            let owner = (actual_kind == kind).then(|| self.selected_owner_of(&password.credential))??;
+            if actual_kind != kind {
+                return None;
+            }
+            let owner = self.selected_owner_of(&password.credential)?;
             let owners = [owner, self.state.consumers().get(gate)?.owner.clone()];
             let object = format!("consumer/{gate}/listener/{listener}/{revocation}");
             Some(Finding::new(kind, object, since, text, next_step.to_owned()).with_owners(owners))

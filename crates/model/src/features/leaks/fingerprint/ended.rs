@@ -54,7 +54,10 @@ impl State {
 
     /// People who have read a released credential still know its value when it is adopted again.
     pub(crate) fn inherit_reads(&mut self, put: &PutCredential) {
-        let Some(adopt) = put.adopt.as_ref().filter(|_| self.level() >= Level::FIFTH) else { return };
+        if self.level() < Level::FIFTH {
+            return;
+        }
+        let Some(adopt) = &put.adopt else { return };
         let Some(activity) = self.identity_activities().get(&put.identity) else { return };
         let latest = activity.read_by.get(&put.name).into_iter().flatten();
         let earlier = activity.also_read.iter().filter(|(name, ..)| *name == put.name);

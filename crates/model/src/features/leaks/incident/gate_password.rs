@@ -76,13 +76,16 @@ impl State {
 
     /// A gate that is too old to say whether its fixed password is this adopted version.
     pub(super) fn gate_that_may_accept(&self, version: &Version) -> Option<&ConsumerName> {
+        if !self.keeps_evidence() {
+            return None;
+        }
         let is_unknown = |(_, password): &(_, &FixedPassword)| {
             password.credential == version.credential
                 && password.lookup.is_none()
                 && password.secret_status().0 == SecretStatus::Works
         };
-        let is_adopted = version.verified.is_none() && self.keeps_evidence();
-        is_adopted.then(|| self.passwords_of_gates().find(is_unknown))?.map(|(gate, _)| gate)
+        let is_adopted = version.verified.is_none();
+        if is_adopted { self.passwords_of_gates().find(is_unknown).map(|(gate, _)| gate) } else { None }
     }
 
     /// Ends the fixed passwords of `credential`. Its logins stay, because a gate does not reveal them.

@@ -79,7 +79,7 @@ impl Row for Leak {
 
 impl Leak {
     pub(crate) fn pending_deadline(&self) -> Option<Time> {
-        self.revoke_by.filter(|_| !self.is_past_deadline && self.closed_at.is_none())
+        if self.is_past_deadline || self.closed_at.is_some() { None } else { self.revoke_by }
     }
 }
 

@@ -198,7 +198,8 @@ impl State {
         let works = status == SecretStatus::Works;
         let rotation =
             self.leaked_credential(&leak.found).and_then(|row| self.rotations().get(&row.rotation?));
-        let deadline = match leak.revoke_by.filter(|_| works) {
+        let revoke_by = if works { leak.revoke_by } else { None };
+        let deadline = match revoke_by {
             Some(_) if self.would_lock_out(leak) => {
                 "; Revolve logs in with it, so it is revoked only after its replacement".to_owned()
             }
@@ -213,7 +214,7 @@ impl State {
         let open = |text: &str| (LeakState::Open, format!("{text}{deadline}"));
         let responding = |text: &str| (LeakState::Responding, format!("{text}{deadline}"));
         let revoke = format!("`revolve leak revoke --incident {}`", leak.id);
-        if let Some(refusal) = leak.refusal.as_ref().filter(|_| works) {
+        if works && let Some(refusal) = &leak.refusal {
             return open(&format!("not revoked, because {refusal}: replace it, then run {revoke}"));
         }
         if works && leak.action == LeakAction::Alert {
@@ -296,7 +297,8 @@ impl State {
                 None => (Refused, None),
             },
             LeakSubject::Token { .. } => {
-                match self.leaked_token(found).filter(|_| found.status == ValueStatus::Stored) {
+                let token = if found.status == ValueStatus::Stored { self.leaked_token(found) } else { None };
+                match token {
                     Some(token) if token.is_live(now) => (Works, None),
                     Some(token) => (Refused, token.revoked.into_iter().chain(token.expires).min()),
                     None => (Refused, None),
@@ -350,8 +352,8 @@ impl State {
     /// `None` if the status does not depend on a gate.
     fn explain_status_at_gates(&self, found: &FingerprintMatch) -> Option<String> {
         let at_issuer = self.status_at_issuer(found, self.now()).0;
-        if let Some((gate, password)) =
-            self.open_listener_of(&found.subject).filter(|_| at_issuer != SecretStatus::Works)
+        if at_issuer != SecretStatus::Works
+            && let Some((gate, password)) = self.open_listener_of(&found.subject)
         {
             let listener = format!("listener `{}` of gate `{gate}`", sanitize_line(&password.listener));
             return Some(match password.secret_status().0 {
@@ -366,9 +368,10 @@ impl State {
         if matches!(found.subject, LeakSubject::GatePassword(..)) {
             return Some("no gate accepts it as a fixed password any more".to_owned());
         }
-        let gate = self
-            .gate_that_may_accept(self.leaked_version(found)?)
-            .filter(|_| at_issuer == SecretStatus::Refused)?;
+        if at_issuer != SecretStatus::Refused {
+            return None;
+        }
+        let gate = self.gate_that_may_accept(self.leaked_version(found)?)?;
         Some(format!(
             "the target refuses it, but it may be a fixed password of gate `{gate}`, which is too old to say"
         ))

@@ -228,14 +228,22 @@ impl State {
             };
             declaration.by.as_ref().map_or(Ok(()), |declarer| self.check_declarer(declarer, identity))?;
         }
-        // From feature level 4 on, a subtask delegated to another identity also depends on the declared task's author.
-        if let Some(root) = self.declared_root(identity, task).filter(|_| self.level() >= Level::FOURTH)
+        self.check_root_declarer(identity, task)?;
+        if declared.is_some() { self.check_task_claims(requester, task) } else { Ok(()) }
+    }
+
+    /// From feature level 4 on, a subtask delegated to another identity also depends on the declared task's author.
+    fn check_root_declarer(&self, identity: &IdentityName, task: &str) -> Result<(), Refusal> {
+        if self.level() < Level::FOURTH {
+            return Ok(());
+        }
+        if let Some(root) = self.declared_root(identity, task)
             && let Some(declarer) = root.declaration.as_ref().and_then(|declaration| declaration.by.as_ref())
             && self.needs_declared_tasks(&root.identity)
         {
             self.check_declarer(declarer, &root.identity)?;
         }
-        declared.map_or(Ok(()), |_| self.check_task_claims(requester, task))
+        Ok(())
     }
 
     /// Like [`Self::check_declared_task`], for a command that names only the task.
@@ -255,8 +263,11 @@ impl State {
 
     /// Refuses a token whose proof lacks a claim that the task is bound to.
     pub(crate) fn check_task_claims(&self, requester: &Requester<'_>, task: &str) -> Result<(), Refusal> {
-        let bound = self.declared_task(task).filter(|_| requester.has_token);
-        let mut claims = bound.into_iter().flat_map(|(_, declaration)| &declaration.claims);
+        if !requester.has_token {
+            return Ok(());
+        }
+        let mut claims =
+            self.declared_task(task).into_iter().flat_map(|(_, declaration)| &declaration.claims);
         let Some((name, expected)) = claims.find(|(name, expected)| requester.claim(name) != Some(*expected))
         else {
             return Ok(());
