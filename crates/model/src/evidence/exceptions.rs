@@ -51,8 +51,10 @@ impl fmt::Display for RefusalExceptions {
 
 /// Whether every place has refused a new login, and only sessions may remain. Older nodes do not know this result.
 pub(crate) fn is_refused_except_sessions(places: &[PlaceObservation], level: Level) -> bool {
-    level >= Level::SIXTH
-        && RefusalExceptions::from_places(places).is_some_and(|it| it.places == [OPEN_SESSIONS])
+    if level < Level::SIXTH {
+        return false;
+    }
+    RefusalExceptions::from_places(places).is_some_and(|it| it.places == [OPEN_SESSIONS])
 }
 
 impl Version {

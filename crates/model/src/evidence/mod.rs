@@ -8,7 +8,7 @@
 //! Workers judge each test. This module stores their results, from feature level 5 on.
 
 mod exceptions;
-
+mod replay;
 mod revival;
 mod rights;
 mod switch;
@@ -27,7 +27,7 @@ pub use self::{
 use crate::{
     State,
     level::Level,
-    process::attempt::{Liveness, PlaceObservation, PlaceStatus},
+    process::attempt::{PlaceObservation, PlaceStatus},
     resource::credential::{Version, VersionState},
     time::{Span, Time},
 };
@@ -116,10 +116,8 @@ impl State {
         let name = &version.credential;
         // Keys and certificates are verified even if no place has seen them.
         if !self.is_key_ring(name) && !self.is_certificate(name) {
-            // Below level 5, the test just before the retirement cannot be stored.
-            let check = self.login_checks().get(&(name.clone(), version.number));
-            let check = check.filter(|check| check.found == Liveness::Live && !self.keeps_evidence());
-            if let Some(at) = version.verified.max(check.map(|check| check.at)) {
+            let last_accepted = version.verified.max(self.last_live_check_below_level_5(version));
+            if let Some(at) = last_accepted {
                 accepted.entry(String::new()).or_insert(at);
             }
         }

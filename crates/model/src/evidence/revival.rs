@@ -123,10 +123,12 @@ impl State {
     /// Call this before a version is published. If it replaces a refused login, and has overwritten the password that came
     /// back, then the target had gone back in time and is now repaired. A user that was merely enabled needs a person.
     pub(crate) fn close_repaired_revival(&mut self, name: &CredentialName, published: u32) {
-        if self.level() < Level::SIXTH || !self.refused_logins().any(|check| check.credential == *name) {
+        if self.level() < Level::SIXTH {
             return;
         }
-        if let Some(login) = self.versions().get(&(name.clone(), published)).map(EndedLogin::from) {
+        if self.refused_logins().any(|check| check.credential == *name)
+            && let Some(login) = self.versions().get(&(name.clone(), published)).map(EndedLogin::from)
+        {
             self.close_finding(Kind::EndOutstanding, &revival_object(&login));
         }
     }

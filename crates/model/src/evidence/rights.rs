@@ -17,8 +17,10 @@ impl State {
     /// Whether a difference in the rights of a rotation's new value would be news.
     #[must_use]
     pub fn must_report_rights(&self, rotation: &Rotation) -> bool {
-        self.keeps_evidence()
-            && self.recorded_finding(Kind::RightsChanged, &finding_object(rotation)).is_none()
+        if !self.keeps_evidence() {
+            return false;
+        }
+        self.recorded_finding(Kind::RightsChanged, &finding_object(rotation)).is_none()
     }
 
     pub(crate) fn report_other_rights(&mut self, rotation: &Rotation, difference: &str) {

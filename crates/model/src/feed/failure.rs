@@ -84,7 +84,10 @@ impl State {
 
     /// The credential and the version of an event, from feature level 5 on.
     pub(super) fn version_in_event(&self, revision: u64) -> Option<(&Credential, u32)> {
-        let event = self.events().get(&revision).filter(|_| self.level() >= Level::FIFTH)?;
+        if self.level() < Level::FIFTH {
+            return None;
+        }
+        let event = self.events().get(&revision)?;
         let EventSubject::Version { credential, version } = &event.about else { return None };
         Some((self.credentials().get(credential)?, *version))
     }

@@ -6,8 +6,8 @@
 //! - An instance that is not reported in time expires. It may have crashed, so it is still expected.
 //! - If the expiry timer fires late, the cluster was unavailable, so the instance is renewed instead.
 //!
-//! Running instances are tracked from feature level 4 on. Below it, and for waived events, only receipts count. From
-//! level 6 on, [the restart budget](super::budget) decides whether an instance may expire.
+//! Running instances are tracked from feature level 4 on. For waived events, only receipts count.
+//! [The restart budget](super::budget) decides whether an instance may expire.
 
 use std::collections::BTreeMap;
 
@@ -107,31 +107,12 @@ impl Apply for ReportInstance {
     }
 
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
-        if state.has_restart_budget() {
-            let connection = InstanceConnection::Polling;
-            return ConnectInstance { reader: self.clone(), connection, program: 0, replays_feed: false }
-                .apply(state, actor);
+        if !state.has_restart_budget() {
+            return state.report_instance_below_level_6(self);
         }
-        check_instance_name(&self.instance)?;
-        check::max_count("credentials", self.credentials.len(), caps::MAX_INSTANCE_CREDENTIALS)?;
-        let consumer = state.require_consumer(&self.consumer)?;
-        let key = (self.consumer.clone(), self.instance.clone());
-        let is_new = !state.instances().contains(&key);
-        if is_new {
-            let running = state.running_instances(&self.consumer).count() + 1;
-            check::max_count("instances", running, caps::MAX_INSTANCES)?;
-            let departed = consumer.departed.min(consumer.vacancies(running));
-            state.update_consumer_progress(&self.consumer, |consumer| consumer.departed = departed);
-        }
-        let is_changed = state.instances().get(&key).is_none_or(|old| old.credentials != self.credentials);
-        state.refresh_instance(key, self.credentials.clone());
-        if is_new {
-            state.join_held_rollout(&self.consumer, &self.instance);
-        }
-        if is_changed {
-            hooks::announce(state, CoreEvent::InstancesChanged);
-        }
-        Ok(CommandEffect::Changed)
+        let connection = InstanceConnection::Polling;
+        ConnectInstance { reader: self.clone(), connection, program: 0, replays_feed: false }
+            .apply(state, actor)
     }
 }
 
@@ -179,6 +160,12 @@ impl Consumer {
         usize::try_from(self.instances.saturating_sub(self.departed).max(1)).unwrap_or(usize::MAX)
     }
 
+    /// Whether the expected number of instances have enforced an event, whichever are running.
+    pub(super) fn has_expected_receipts(&self, revision: u64) -> bool {
+        let enforced = self.instance_enforced.values().filter(|enforced| enforced.contains(revision));
+        enforced.count() >= self.expected_instances()
+    }
+
     /// How many of the declared instances are not running.
     pub(super) fn vacancies(&self, running: usize) -> u32 {
         self.instances.saturating_sub(u32::try_from(running).unwrap_or(u32::MAX))
@@ -216,14 +203,21 @@ impl State {
     /// Whether a connected instance is due to be reported again.
     #[must_use]
     pub fn needs_instance_report(&self, report: &ReportInstance, now: Time) -> bool {
-        let running = self.instances().get(&(report.consumer.clone(), report.instance.clone()));
-        let is_due = |instance: &RunningInstance| {
-            instance.expires.plus(caps::INSTANCE_REPORT_INTERVAL) <= now.plus(caps::INSTANCE_TTL)
-                || instance.credentials != report.credentials
-                || self.has_restart_budget() && (instance.status.is_gone(now) || !instance.is_running())
+        if self.level() < Level::FOURTH {
+            return false;
+        }
+        let Some(instance) = self.instances().get(&(report.consumer.clone(), report.instance.clone())) else {
+            return true;
         };
-        // Running instances are tracked from level 4 on.
-        self.level() >= Level::FOURTH && running.is_none_or(is_due)
+        let is_due = instance.expires.plus(caps::INSTANCE_REPORT_INTERVAL) <= now.plus(caps::INSTANCE_TTL);
+        is_due || instance.credentials != report.credentials || self.is_recorded_as_absent(instance, now)
+    }
+
+    fn is_recorded_as_absent(&self, instance: &RunningInstance, now: Time) -> bool {
+        if !self.has_restart_budget() {
+            return false;
+        }
+        instance.status.is_gone(now) || !instance.is_running()
     }
 
     #[must_use]
@@ -262,12 +256,12 @@ impl State {
         consumer: &mut Consumer,
         revisions: impl Iterator<Item = u64>,
     ) {
+        if self.level() < Level::FOURTH {
+            return consumer.mark_enforced_below_level_4(revisions);
+        }
         for revision in revisions {
-            // Below level 4 running instances are unknown, so only the number of receipts counts.
-            let is_complete = if self.level() < Level::FOURTH || consumer.waived.contains(&revision) {
-                let enforced =
-                    consumer.instance_enforced.values().filter(|enforced| enforced.contains(revision));
-                enforced.count() >= consumer.expected_instances()
+            let is_complete = if consumer.waived.contains(&revision) {
+                consumer.has_expected_receipts(revision)
             } else {
                 self.awaited_instances(consumer, revision) == AwaitedInstances::default()
             };
@@ -279,17 +273,23 @@ impl State {
 
     /// Stores a consumer that may now expect fewer instances, and resumes the rotations that were waiting for them.
     pub(crate) fn recount_instances(&mut self, mut consumer: Consumer) {
-        // Below level 4, only a new receipt can complete an event.
-        if self.level() >= Level::FOURTH && !consumer.instance_enforced.is_empty() {
-            let announced = self.awaited_announcements();
-            let outstanding: Vec<u64> =
-                self.outstanding_events(&consumer).map(|event| event.revision).collect();
-            let revisions = announced.iter().map(|(revision, ..)| *revision).chain(outstanding);
-            self.mark_enforced_if_complete(&mut consumer, revisions);
-            self.advance_cursors(&mut consumer, &announced);
+        if !consumer.instance_enforced.is_empty() {
+            self.recount_receipts(&mut consumer);
         }
         self.write_consumer_progress(consumer);
         hooks::announce(self, CoreEvent::ConsumersChanged);
+    }
+
+    /// Completes the events for which no instance is awaited any more.
+    fn recount_receipts(&self, consumer: &mut Consumer) {
+        if self.level() < Level::FOURTH {
+            return;
+        }
+        let announced = self.awaited_announcements();
+        let outstanding: Vec<u64> = self.outstanding_events(consumer).map(|event| event.revision).collect();
+        let revisions = announced.iter().map(|(revision, ..)| *revision).chain(outstanding);
+        self.mark_enforced_if_complete(consumer, revisions);
+        self.advance_cursors(consumer, &announced);
     }
 
     /// Expires an instance that was not reported in time. It may have crashed, so it is still expected, unlike one that
@@ -302,13 +302,10 @@ impl State {
         if self.now().since(expires) > caps::JOB_TIMER_LATE {
             return self.refresh_instance(key.clone(), credentials);
         }
-        if self.has_restart_budget() {
-            return self.expire_unless_needed(key);
+        if !self.has_restart_budget() {
+            return self.expire_instance_below_level_6(key);
         }
-        self.drop_instance(key);
-        if let Some(consumer) = self.consumers().get(&key.0).cloned() {
-            self.recount_instances(consumer);
-        }
+        self.expire_unless_needed(key);
     }
 
     pub(crate) fn drop_instances_of(&mut self, consumer: &ConsumerName) {

@@ -12,8 +12,7 @@ mod record;
 mod replay;
 pub mod rollout;
 pub mod silence;
-
-pub use replay::turn;
+pub mod turn;
 
 use crate::table::group::owned_tables;
 

@@ -295,7 +295,7 @@ impl State {
         if self.has_restart_budget() {
             self.update_failures(&mut consumer, ack, instance);
         } else {
-            self.update_rollout(&mut consumer, ack, instance, announced.iter().map(|it| it.0));
+            self.update_rollout_below_level_6(&mut consumer, ack, instance, announced.iter().map(|it| it.0));
         }
         for &(first, last) in &ack.ranges {
             self.record_ack_latency(&mut consumer, &ack.receipt, last);
@@ -336,20 +336,32 @@ impl State {
             consumer.end_outage();
         }
         consumer.needs_snapshot &= ack.ranges.iter().all(|(first, _)| *first > 0);
-        if self.keeps_evidence() && consumer.required && ack.receipt == Receipt::Enforced {
-            for (revision, credential, target) in announced {
-                if ack.ranges.iter().any(|(first, last)| (first..=last).contains(&revision))
-                    && consumer.subscription.covers_credential(credential, target)
-                {
-                    hooks::announce(
-                        self,
-                        CoreEvent::VersionAcknowledged { revision: *revision, credential, ack },
-                    );
-                }
-            }
+        if consumer.required && ack.receipt == Receipt::Enforced {
+            self.announce_acknowledged_versions(&consumer, ack, announced);
         }
         self.write_consumer_progress(consumer);
         Ok(())
+    }
+
+    /// Lets the rotations whose events `ack` covers record what it rests on.
+    fn announce_acknowledged_versions(
+        &mut self,
+        consumer: &Consumer,
+        ack: &ConsumerAck,
+        announced: &[(u64, CredentialName, TargetName)],
+    ) {
+        if !self.keeps_evidence() {
+            return;
+        }
+        for (revision, credential, target) in announced {
+            let is_covered = ack.ranges.iter().any(|(first, last)| (first..=last).contains(&revision));
+            if is_covered && consumer.subscription.covers_credential(credential, target) {
+                hooks::announce(
+                    self,
+                    CoreEvent::VersionAcknowledged { revision: *revision, credential, ack },
+                );
+            }
+        }
     }
 
     /// Advances a consumer's cursors past events that are not for it, and drops per-event data behind the cursors.
@@ -378,8 +390,10 @@ impl State {
 
     /// Records how long the consumer took to acknowledge event `last`, unless it had already done so.
     fn record_ack_latency(&self, consumer: &mut Consumer, receipt: &Receipt, last: u64) {
-        // Latencies are stored from level 2 on.
-        let Some(event) = self.events().get(&last).filter(|_| self.level() >= Level::SECOND) else { return };
+        if self.level() < Level::SECOND {
+            return;
+        }
+        let Some(event) = self.events().get(&last) else { return };
         let latency = self.now().since(event.at);
         if !consumer.received.contains(last) {
             consumer.received_after = latency;

@@ -6,7 +6,8 @@ use crate::{
     hooks::{self, CoreEvent},
     level::Level,
     name::{CredentialName, RevocationId},
-    resource::{credential::PutCredential, schedule::RotationPolicy},
+    resource::{consumer::Consumer, credential::PutCredential, schedule::RotationPolicy},
+    time::Time,
 };
 
 impl State {
@@ -37,7 +38,7 @@ impl State {
         self.feed.revocations.put(revocation.id, revocation);
     }
 
-    pub(crate) fn lift_hold(&mut self, id: RevocationId, at: crate::time::Time, by: &str) {
+    pub(crate) fn lift_hold(&mut self, id: RevocationId, at: Time, by: &str) {
         if let Some(hold) = self.revocations().get(&id).cloned() {
             self.write_revocation(Revocation { lifted: Some((at, by.to_owned())), ..hold });
         }
@@ -86,12 +87,12 @@ impl State {
     /// Consumers reject a version that the feed has not mentioned. From feature level 5 on, those whose subscription already
     /// covers a new credential get an event for its adopted value.
     pub(crate) fn announce_adoption(&mut self, command: &PutCredential) {
+        if self.level() < Level::FIFTH {
+            return;
+        }
+        let is_subscribed = |it: &Consumer| it.subscription.covers_credential(&command.name, &command.target);
         if let Some(adopt) = &command.adopt
-            && self.level() >= Level::FIFTH
-            && self
-                .consumers()
-                .values()
-                .any(|it| it.subscription.covers_credential(&command.name, &command.target))
+            && self.consumers().values().any(is_subscribed)
         {
             let subject = EventSubject::Version { credential: command.name.clone(), version: adopt.version };
             let ack_within = RotationPolicy::default().ack_within;

@@ -73,7 +73,7 @@ impl State {
     #[must_use]
     pub fn halting_instances<'a>(&'a self, rotation: &'a Rotation, now: Time) -> Vec<HaltingInstance<'a>> {
         if !self.has_restart_budget() {
-            return self.instances_halting_turns(rotation, now).collect();
+            return self.halting_instances_below_level_6(rotation, now).collect();
         }
         let mut halting = Vec::new();
         if !self.is_overlapping(rotation) {
@@ -154,10 +154,10 @@ impl State {
 
     /// What is known to serve may stop doing so when one of its credentials changes, so it has to report again.
     pub(super) fn require_reports_after(&mut self, event: &Event) {
-        let EventSubject::Version { credential, .. } = &event.about else { return };
         if !self.has_restart_budget() {
             return;
         }
+        let EventSubject::Version { credential, .. } = &event.about else { return };
         let is_affected = |((consumer, _), row): &(&InstanceKey, &RunningInstance)| {
             // Leaving out those with nothing to discard keeps a mass revocation cheap.
             (row.status.state != InstanceState::Unknown || row.versions.contains_key(credential))

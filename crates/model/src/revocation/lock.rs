@@ -126,10 +126,12 @@ impl State {
 
     /// The credential's identity, if the credential has no live version and the identity's lock prevents a new one.
     pub(crate) fn locked_identity_of(&self, credential: &CredentialName) -> Option<&IdentityName> {
+        if self.level() < Level::SECOND {
+            return None;
+        }
         let has_live_version = self.versions_of(credential).any(|version| version.state.is_live());
         let identity = &self.credentials().get(credential)?.identity;
-        // Locks exist from level 2 on.
-        (self.level() >= Level::SECOND && !has_live_version && self.is_locked(identity)).then_some(identity)
+        (!has_live_version && self.is_locked(identity)).then_some(identity)
     }
 
     /// Starts a new version if the lock revoked the last one. A credential that was revoked before the lock stays

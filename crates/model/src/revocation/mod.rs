@@ -27,7 +27,7 @@ use crate::{
     name::{CredentialName, RevocationId, RotationId},
     note::{Note, note},
     outcome::{CommandEffect, CommandOutcome},
-    process::rotation::{RotationCause, RotationEvent, RotationOrder, transition},
+    process::rotation::{Rotation, RotationCause, RotationEvent, RotationOrder, transition},
     refusal::{Code, Refusal},
     resource::{
         credential::{Credential, Version},
@@ -308,12 +308,8 @@ impl State {
         let repair = |credential: &Credential| {
             let rotation = self.rotations().get(&credential.rotation?)?;
             let has_live_version = self.versions_of(&credential.name).any(|version| version.state.is_live());
-            // Below level 6, a rotation that has not created its version yet goes on.
-            let creates_login = rotation.order == RotationOrder::RevokeFirst
-                || self.level() >= Level::SIXTH
-                    && rotation.order != RotationOrder::RevokeOnly
-                    && rotation.ring.is_none()
-                    && rotation.to.is_none();
+            let creates_login =
+                rotation.order == RotationOrder::RevokeFirst || self.has_yet_to_prepare_login(rotation);
             (creates_login && !has_live_version).then_some(rotation.id)
         };
         match subject {
@@ -331,6 +327,14 @@ impl State {
             }
             RevocationSubject::Version(..) | RevocationSubject::Grant(_) => Vec::new(),
         }
+    }
+
+    /// Whether an ordinary rotation of a login has yet to create its version. Below feature level 6, it goes on.
+    fn has_yet_to_prepare_login(&self, rotation: &Rotation) -> bool {
+        if self.level() < Level::SIXTH {
+            return false;
+        }
+        rotation.order == RotationOrder::OverlapFirst && rotation.ring.is_none() && rotation.to.is_none()
     }
 
     /// Changes a rotation's order. It still retires the old versions, and `order` decides whether a new one follows.

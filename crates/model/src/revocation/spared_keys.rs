@@ -24,14 +24,13 @@ impl State {
         if command.code == ReasonCode::Hold {
             return Ok(Vec::new());
         }
-        let has_data =
-            |name: &CredentialName| self.versions_of(name).any(|version| self.protects_data(version));
+        let has_data = |name: &CredentialName| self.has_key_with_data(name);
         if command.code == ReasonCode::PrivilegeWithdrawn
             && matches!(&command.subject, RevocationSubject::Identity(name) if self.is_locked(name))
         {
             versions.retain(|name, _| !has_data(name));
         }
-        if self.level() >= Level::FIFTH && !versions.keys().all(has_data) {
+        if self.can_proceed_without_keys(versions) {
             let spared = versions.keys().filter(|name| has_data(name)).cloned().collect();
             versions.retain(|name, _| !has_data(name));
             return Ok(spared);
@@ -40,6 +39,18 @@ impl State {
             self.versions_of(name).filter(|version| numbers.contains(&version.number))
         });
         revoked.try_for_each(|version| self.check_protects_no_data(version)).map(|()| Vec::new())
+    }
+
+    /// Whether the revocation also covers a credential that protects no data.
+    fn can_proceed_without_keys(&self, versions: &BTreeMap<CredentialName, Vec<u32>>) -> bool {
+        if self.level() < Level::FIFTH {
+            return false;
+        }
+        versions.keys().any(|name| !self.has_key_with_data(name))
+    }
+
+    fn has_key_with_data(&self, name: &CredentialName) -> bool {
+        self.versions_of(name).any(|version| self.protects_data(version))
     }
 
     /// Names a key that revocation `id` has spared in a finding, and replaces it for new data.

@@ -1,4 +1,5 @@
-//! Rollouts whose new version is revoked or put on hold. These rules apply at feature level 5.
+//! Rollouts whose new version is revoked or put on hold. These rules are frozen, and only serve clusters and logs
+//! at feature level 5.
 //!
 //! The instances that had switched stop, and start again without a turn once there is a usable version. The others
 //! must keep running until then. So each stopped instance keeps a turn for the interrupted event, which permits
@@ -15,7 +16,7 @@ use crate::{
 impl State {
     /// Records the instances that have switched. Call it when the new version becomes unusable, because the others
     /// then acknowledge its event too.
-    pub(crate) fn interrupt_rollout(&mut self, rotation: &Rotation) {
+    pub(crate) fn interrupt_rollout_below_level_6(&mut self, rotation: &Rotation) {
         if self.has_restart_budget() {
             return;
         }
@@ -43,7 +44,7 @@ impl State {
     }
 
     /// An instance that starts during a hold gets no value, so it counts as stopped too.
-    pub(in crate::feed) fn join_held_rollout(&mut self, name: &ConsumerName, instance: &str) {
+    pub(super) fn join_held_rollout(&mut self, name: &ConsumerName, instance: &str) {
         let Some(consumer) = self.consumers().get(name) else { return };
         let is_held = |revision: &u64| {
             !self.is_about_unsubscribed_credential(consumer, *revision)
@@ -52,7 +53,9 @@ impl State {
         };
         let held =
             self.announced.iter().filter_map(|id| self.rotations().get(id)?.published_revision).find(is_held);
-        if let Some(revision) = held.filter(|_| consumer.turns.len() < caps::MAX_INSTANCES) {
+        if let Some(revision) = held
+            && consumer.turns.len() < caps::MAX_INSTANCES
+        {
             let turn = Turn { revision, since: self.now() };
             self.update_consumer_progress(name, |consumer| {
                 consumer.turns.entry(instance.to_owned()).or_insert(turn);
@@ -96,9 +99,7 @@ impl State {
 
     /// Whether the event comes after the turn's, and announces a usable version of the same credential.
     fn resumes(&self, turn: &Turn, revision: u64) -> bool {
-        let credential = |revision| self.version_in_event(revision).map(|(credential, _)| &credential.name);
-        turn.revision < revision
-            && credential(revision) == credential(turn.revision)
+        self.is_earlier_event_of_credential(turn.revision, revision)
             && self.announces_usable_version(revision)
     }
 

@@ -1,4 +1,5 @@
 //! Frozen rules of the feed. They only serve clusters and logs below feature level 6, and must keep their results.
 
+mod instance;
 mod interruption;
-pub mod turn;
+mod turn;

@@ -1,5 +1,5 @@
-//! The rules for rolling restarts at feature levels 3 to 5. They are frozen, so that those logs replay with the same
-//! result. From level 6 on, [the restart budget](crate::feed::budget) decides.
+//! The rules for rolling restarts at feature levels 3 to 5. They are frozen, and only serve clusters and logs below
+//! level 6.
 //!
 //! - Turns apply only while the old version still works. Otherwise every instance switches at once, except to a version
 //!   that an abort has withdrawn, or that was revoked during its rollout.
@@ -13,86 +13,21 @@
 //!
 //! Halts exist from feature level 4 on, and the rules about other versions and missing instances from level 5 on.
 
-use serde::{Deserialize, Serialize};
-
 use crate::{
-    Actor, State,
-    apply::{Apply, check, refuse},
-    caps,
+    State, caps,
     feed::{
-        event::{EventKind, EventSubject},
+        event::EventKind,
         failure::InstanceFailure,
         receipt::{ConsumerAck, Receipt},
         rollout::{HaltCause, HaltingInstance},
+        turn::{SwitchPermission, TakeTurn, Turn},
     },
     level::Level,
-    name::ConsumerName,
     outcome::{CommandEffect, CommandOutcome},
     process::rotation::{Rotation, RotationStage},
-    refusal::Code,
-    resource::{
-        consumer::Consumer,
-        credential::{Version, VersionState},
-    },
+    resource::{consumer::Consumer, credential::Version},
     time::Time,
 };
-
-/// An instance's permission to switch versions. It ends when the instance enforces the event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Turn {
-    pub revision: u64,
-    pub since: Time,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SwitchPermission {
-    Now,
-    /// The instance may switch after it takes a free turn.
-    WithTurn,
-    /// Other instances hold all turns, or the rollout is halted or withdrawn.
-    Later,
-}
-
-/// Gives an instance a turn, if one is free.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TakeTurn {
-    pub consumer: ConsumerName,
-    pub instance: String,
-    pub revision: u64,
-}
-
-impl Apply for TakeTurn {
-    const SINCE: Level = Level::THIRD;
-
-    fn object(&self) -> String {
-        format!("consumer/{}", self.consumer)
-    }
-
-    /// The acknowledgement is audited instead.
-    fn is_audited(&self) -> bool {
-        false
-    }
-
-    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
-        check::required_text("instance", &self.instance, Code::TextRequired)?;
-        if self.instance.len() > caps::INSTANCE_BYTES {
-            let message = format!("`instance` is longer than {} bytes", caps::INSTANCE_BYTES);
-            return refuse(Code::TooLong, message);
-        }
-        let mut consumer = state.require_consumer(&self.consumer)?.clone();
-        if state.switch_permission(&consumer, &self.instance, self.revision) != SwitchPermission::WithTurn {
-            return Ok(CommandEffect::Unchanged);
-        }
-        if state.has_restart_budget() {
-            return state.take_turn_from_budget(self, actor);
-        }
-        let since = state.now();
-        consumer.turns.retain(|_, turn| state.is_turn_held(turn) || state.is_interrupted(turn.revision));
-        consumer.turns.insert(self.instance.clone(), Turn { revision: self.revision, since });
-        state.write_consumer_progress(consumer);
-        Ok(CommandEffect::Changed)
-    }
-}
 
 impl Turn {
     fn is_overdue(&self, now: Time) -> bool {
@@ -101,30 +36,39 @@ impl Turn {
 }
 
 impl State {
-    /// Whether an instance of a consumer may switch to the event's version now.
-    #[must_use]
-    pub fn switch_permission(&self, consumer: &Consumer, instance: &str, revision: u64) -> SwitchPermission {
-        if self.is_version_withdrawn(revision) || self.is_revoked_during_rollout(revision) {
-            return SwitchPermission::Later;
-        }
-        if self.has_restart_budget() {
-            return self.turn_from_budget(consumer, instance, revision);
-        }
+    pub(in crate::feed) fn take_turn_below_level_6(&mut self, command: &TakeTurn) -> CommandOutcome {
+        let mut consumer = self.require_consumer(&command.consumer)?.clone();
+        consumer.turns.retain(|_, turn| self.is_turn_held(turn) || self.is_interrupted(turn.revision));
+        consumer
+            .turns
+            .insert(command.instance.clone(), Turn { revision: command.revision, since: self.now() });
+        self.write_consumer_progress(consumer);
+        Ok(CommandEffect::Changed)
+    }
+
+    pub(in crate::feed) fn switch_permission_below_level_6(
+        &self,
+        consumer: &Consumer,
+        instance: &str,
+        revision: u64,
+    ) -> SwitchPermission {
         let is_for_event = |turn: &Turn| turn.revision == revision;
         if !self.is_in_overlap(revision) || consumer.turns.get(instance).is_some_and(is_for_event) {
             return SwitchPermission::Now;
         }
-        // From level 4 on, an overdue turn halts the rollout too.
-        let is_halted = consumer
+        let has_other_failure = consumer
             .failures()
-            .any(|(name, failure)| name != instance && self.halts(consumer, name, failure, revision))
-            || self.level() >= Level::FOURTH
-                && consumer.turns.values().any(|turn| is_for_event(turn) && turn.is_overdue(self.now()))
-            || self.waits_for_stopped_instance(consumer, instance, revision)
-            // Clients of earlier releases are not known to be running.
-            || self.instances().contains(&(consumer.name.clone(), instance.to_owned()))
-                && self.failure_of(consumer, instance, revision).is_none()
-                && self.waits_for_missing_instance(consumer, revision);
+            .any(|(name, failure)| name != instance && self.halts(consumer, name, failure, revision));
+        let has_overdue_turn = self.level() >= Level::FOURTH
+            && consumer.turns.values().any(|turn| is_for_event(turn) && turn.is_overdue(self.now()));
+        // Clients of earlier releases are not known to be running.
+        let lacks_peer = self.instances().contains(&(consumer.name.clone(), instance.to_owned()))
+            && self.failure_of(consumer, instance, revision).is_none()
+            && self.waits_for_missing_instance(consumer, revision);
+        let is_halted = has_other_failure
+            || has_overdue_turn
+            || lacks_peer
+            || self.waits_for_stopped_instance(consumer, instance, revision);
         if is_halted && self.replaces_expiring_version(revision) {
             return SwitchPermission::Now;
         }
@@ -136,7 +80,7 @@ impl State {
     }
 
     /// The instances of required consumers that keep the others from switching to a rotation's new version.
-    pub(in crate::feed) fn instances_halting_turns<'a>(
+    pub(in crate::feed) fn halting_instances_below_level_6<'a>(
         &'a self,
         rotation: &'a Rotation,
         now: Time,
@@ -177,7 +121,7 @@ impl State {
     }
 
     /// Applies a receipt to the rollouts of the `announced` events. Call it before the receipt itself is recorded.
-    pub(in crate::feed) fn update_rollout(
+    pub(in crate::feed) fn update_rollout_below_level_6(
         &self,
         consumer: &mut Consumer,
         ack: &ConsumerAck,
@@ -277,10 +221,13 @@ impl State {
 
     /// Whether a failure is about this event or, from feature level 5 on, about an earlier one of its credential.
     fn precedes(&self, failure: &InstanceFailure, revision: u64) -> bool {
+        failure.revision == revision || self.is_earlier_event_of_credential(failure.revision, revision)
+    }
+
+    /// Whether `earlier` comes before `later`, and both are known to be about the same credential.
+    pub(super) fn is_earlier_event_of_credential(&self, earlier: u64, later: u64) -> bool {
         let credential = |revision| self.version_in_event(revision).map(|(credential, _)| &credential.name);
-        failure.revision == revision
-            || failure.revision < revision
-                && credential(revision).is_some_and(|name| credential(failure.revision) == Some(name))
+        earlier < later && credential(later).is_some_and(|name| credential(earlier) == Some(name))
     }
 
     fn announces_current_version(&self, revision: u64) -> bool {
@@ -306,15 +253,6 @@ impl State {
         replaced.peek().is_some() && replaced.all(|version| version.is_about_to_expire(self.now()))
     }
 
-    /// The versions that still work, and that the event's version replaces.
-    fn versions_replaced_by(&self, revision: u64) -> impl Iterator<Item = &Version> {
-        self.version_in_event(revision).into_iter().flat_map(|(credential, number)| {
-            let is_replaced =
-                move |old: &&Version| old.state == VersionState::Tainted && old.number != number;
-            self.versions_of(&credential.name).filter(is_replaced)
-        })
-    }
-
     /// Whether the next rotation has taken over the event's rollout, and has not published its version, or was aborted.
     fn is_overtaken(&self, revision: u64) -> bool {
         self.version_in_event(revision).is_some_and(|(credential, number)| {
@@ -330,43 +268,12 @@ impl State {
     }
 
     /// Below feature level 4 a turn expires. From then on it is held for as long as the old version works.
-    pub(in crate::feed) fn is_turn_held(&self, turn: &Turn) -> bool {
+    pub(super) fn is_turn_held(&self, turn: &Turn) -> bool {
         if self.level() < Level::FOURTH {
             !turn.is_overdue(self.now())
         } else {
             self.is_in_overlap(turn.revision) && !self.is_interrupted(turn.revision)
         }
-    }
-
-    /// Whether the event announces a version that an abort is rolling back. A later event names the version to use.
-    fn is_version_withdrawn(&self, revision: u64) -> bool {
-        let event = self.events().get(&revision).filter(|event| event.kind == EventKind::CredentialRotated);
-        let Some(EventSubject::Version { credential, version }) = event.map(|event| &event.about) else {
-            return false;
-        };
-        let Some(stored) =
-            self.credentials().get(credential).filter(|credential| credential.strategy.has_overlap())
-        else {
-            return false;
-        };
-        let rotation = stored.rotation.and_then(|id| self.rotations().get(&id));
-        let is_rolling_back = rotation.is_some_and(|rotation| {
-            rotation.stage == RotationStage::Rollback && rotation.to == Some(*version)
-        });
-        // Below level 4, instances may still switch to such a version.
-        self.level() >= Level::FOURTH
-            && (is_rolling_back || stored.current.is_some_and(|current| current < *version))
-    }
-
-    /// Whether the event announces a version that has ended while an older one works. Its replacement needs a new turn.
-    fn is_revoked_during_rollout(&self, revision: u64) -> bool {
-        self.events().get(&revision).is_some_and(|event| event.kind == EventKind::CredentialRotated)
-            && self.version_in_event(revision).is_some_and(|(credential, number)| {
-                credential.strategy.has_overlap()
-                    && !self.has_key_ring(credential)
-                    && !self.is_live(&credential.name, number)
-                    && self.versions_replaced_by(revision).any(|old| old.number < number)
-            })
     }
 
     /// Whether the previous version still works while the event's version is rolled out.

@@ -8,7 +8,6 @@
 use crate::{
     Actor, State,
     apply::Apply as _,
-    caps,
     feed::{
         budget::{
             InstanceConnection, InstanceFleet, InstanceState, InstanceStatus, StateReport, ValueCondition,
@@ -21,41 +20,9 @@ use crate::{
     name::ConsumerName,
     outcome::{CommandEffect, CommandOutcome},
     resource::{consumer::Consumer, credential::Credential},
-    time::Time,
 };
 
 impl State {
-    /// Converts turns and failures to states, when the cluster reaches feature level 6.
-    pub(crate) fn convert_turns_to_states(&mut self) {
-        for key in Vec::from_iter(self.instances().keys().cloned()) {
-            let Some(consumer) = self.consumers().get(&key.0) else { continue };
-            let state = if consumer.failures().any(|(name, _)| *name == key.1) {
-                InstanceState::Down
-            } else if consumer.turns.get(&key.1).is_some_and(|turn| self.is_turn_held(turn)) {
-                InstanceState::Restarting
-            } else {
-                InstanceState::Unknown
-            };
-            let saw_rollout = self.is_rolling_out(consumer);
-            let status = InstanceStatus {
-                state,
-                saw_rollout,
-                joined: Time(0),
-                ..InstanceStatus::new(self.now(), false)
-            };
-            self.feed.instances.update(&key, |row| {
-                row.status = InstanceStatus {
-                    seen: Time(row.expires.0.saturating_sub(caps::INSTANCE_TTL.0)),
-                    ..status
-                };
-            });
-        }
-        let with_turns = self.consumers().values().filter(|consumer| !consumer.turns.is_empty());
-        for name in Vec::from_iter(with_turns.map(|consumer| consumer.name.clone())) {
-            self.update_consumer_progress(&name, |consumer| consumer.turns.clear());
-        }
-    }
-
     /// The answer to [`TakeTurn`]. [`SwitchPermission::WithTurn`] means that the command has something to record.
     pub(in crate::feed) fn turn_from_budget(
         &self,
@@ -109,9 +76,11 @@ impl State {
         instance: &str,
         receipt: &Receipt,
     ) {
+        if !self.has_restart_budget() {
+            return;
+        }
         let key = (name.clone(), instance.to_owned());
-        let row =
-            self.instances().get(&key).filter(|row| self.has_restart_budget() && row.status.program == 0);
+        let row = self.instances().get(&key).filter(|row| row.status.program == 0);
         let Some((consumer, row)) = self.consumers().get(name).zip(row) else { return };
         let state = match receipt {
             Receipt::Failed { .. } => InstanceState::Down,

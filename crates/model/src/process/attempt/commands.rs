@@ -14,7 +14,7 @@ use crate::{
     name::NodeId,
     outcome::{CommandEffect, CommandOutcome},
     process::{Job, JobProcess, attempt::UsageMeasurement},
-    refusal::Code,
+    refusal::{Code, Refusal},
     stored,
 };
 
@@ -75,9 +75,7 @@ impl Apply for BeginAttempt {
             let message = format!("another rotation of the same credential is at work beside {job}");
             return refuse(Code::AttemptInFlight, message);
         }
-        if state.level() >= Level::SIXTH && state.waits_for_ending(job, state.now()) {
-            return refuse(Code::NotYet, format!("{job} waits until revoked logins at its server are ended"));
-        }
+        state.check_no_ending_comes_first(job)?;
         let deadline = state.now().plus(process.step_timeout()).plus(caps::ATTEMPT_GRACE);
         if state.defer_if_untouched(job) || state.begin_delivery_check(job) {
             return Ok(CommandEffect::Changed);
@@ -155,15 +153,15 @@ impl Apply for FinishAttempt {
             let message = format!("attempt {} is not the one in flight for {}", self.fence, self.job);
             return refuse(Code::StaleAttempt, message);
         };
-        // These steps report their tests from feature level 5 on. Only a grant tests its login when it installs it.
-        let is_unexpected = matches!(self.outcome, StepOutcome::Observed { .. })
-            && (matches!(attempt.step, Step::Install | Step::Watch | Step::Rollback)
-                && !state.keeps_evidence()
-                || matches!((attempt.step, self.job), (Step::Install, Job::Rotation(_))));
-        let is_for_grant = matches!(self.outcome, StepOutcome::Unfinished(UnfinishedStep::Grant(_)));
-        if is_unexpected
-            || is_for_grant && matches!(self.job, Job::Rotation(_))
-            || !self.outcome.is_valid_for(attempt.step)
+        // Only a grant tests its login when it installs it.
+        let is_only_for_grants = matches!(
+            (&self.outcome, attempt.step),
+            (StepOutcome::Observed { .. }, Step::Install)
+                | (StepOutcome::Unfinished(UnfinishedStep::Grant(_)), _)
+        );
+        if !self.outcome.is_valid_for(attempt.step)
+            || is_only_for_grants && matches!(self.job, Job::Rotation(_))
+            || state.is_outcome_invalid_below_level_5(attempt.step, &self.outcome)
         {
             let message = format!("that is not an outcome of `{}`", attempt.step.as_str());
             return refuse(Code::OutcomeMismatch, message);
@@ -179,6 +177,16 @@ impl State {
     pub(super) fn describe_next_attempt(&self, job: Job) -> String {
         let next = self.job_process(job).and_then(|process| process.progress().attempt.as_ref());
         next.map(|next| format!("next: {} on {}", next.step.as_str(), next.node)).unwrap_or_default()
+    }
+
+    fn check_no_ending_comes_first(&self, job: Job) -> Result<(), Refusal> {
+        if self.level() < Level::SIXTH {
+            return Ok(());
+        }
+        if self.waits_for_ending(job, self.now()) {
+            return refuse(Code::NotYet, format!("{job} waits until revoked logins at its server are ended"));
+        }
+        Ok(())
     }
 
     /// Begins a step that `node` would otherwise begin with its next command. Retries are left to the backoff, and the

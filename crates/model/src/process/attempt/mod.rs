@@ -5,6 +5,7 @@ pub(super) mod commands;
 mod measurement;
 mod place;
 mod prepared;
+mod replay;
 mod unfinished;
 
 use serde::{Deserialize, Serialize};
@@ -12,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use crate::{
     caps,
     evidence::UseCheckResult,
-    level::Level,
     name::NodeId,
     note::{Note, note},
     sealed::Ciphertext,
@@ -156,11 +156,6 @@ impl RetryState {
         Self { not_before: now.plus(delay.min(caps::RETRY_MAX)), ..self.reset() }
     }
 
-    /// Delays the next attempt until at least `at`.
-    pub(crate) fn no_sooner_than(self, at: Time) -> Self {
-        Self { not_before: self.not_before.max(at), ..self }
-    }
-
     /// Counts a failed attempt.
     pub(crate) fn after_failure(&self, failure: &StepFailure, now: Time, delay: Span) -> Self {
         let counted_failures = match failure.class {
@@ -280,33 +275,6 @@ impl StepOutcome {
             | Self::Observed { .. }
             | Self::Unfinished(_)
             | Self::InUse { .. } => false,
-        }
-    }
-
-    /// Downgrades the outcome to the cluster's feature level. At a level without places, an unreachable place fails
-    /// the step.
-    #[must_use]
-    pub fn downgrade_to(self, level: Level) -> Self {
-        match self {
-            Self::Issued { principal, sealed, .. } if level < Level::FOURTH => {
-                Self::Issued { principal, sealed, expires: None }
-            }
-            Self::Unfinished(unfinished) if level < Level::FOURTH => unfinished.to_failure(),
-            Self::Observed { note, places } if level < Level::FIFTH => place::downgrade(note, places, level),
-            Self::InUse { by, retry_after, .. } if level < Level::SIXTH => {
-                Self::InUse { by, retry_after, new_use: None }
-            }
-            Self::Prepared { .. }
-            | Self::Done { .. }
-            | Self::Failed { .. }
-            | Self::Unknown { .. }
-            | Self::Probed(_)
-            | Self::StillLive { .. }
-            | Self::Reserved { .. }
-            | Self::Issued { .. }
-            | Self::Observed { .. }
-            | Self::Unfinished(_)
-            | Self::InUse { .. } => self,
         }
     }
 

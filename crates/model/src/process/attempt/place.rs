@@ -2,8 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{FailureClass, StepFailure, StepOutcome, UnfinishedStep};
-use crate::{apply::truncate_str, caps, evidence::PlaceTest, level::Level, stored, time::Span};
+use crate::{apply::truncate_str, caps, evidence::PlaceTest, stored};
 
 /// The observed status of one version at one place.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,37 +58,5 @@ impl PlaceStatus {
         CannotBeAsked = "cannot be asked",
         RefusedSoFar = "refused so far",
         NotProven = "not proven",
-    }
-}
-
-/// The closest outcome below feature level 5, where a test cannot be provisional. A refusal that is not final is then
-/// no proof. Below level 3, which has no places, an unreachable place fails the step.
-pub(super) fn downgrade(note: String, mut places: Vec<VersionObservation>, level: Level) -> StepOutcome {
-    let working =
-        places.iter().map(|place| &place.observation).filter(|place| place.found == PlaceStatus::Works);
-    if let Some(retry_after) = working.filter_map(|place| place.test.repeat_after).min() {
-        return StepOutcome::Unfinished(UnfinishedStep::Waiting { note, retry_after }).downgrade_to(level);
-    }
-    // Only a lease, which has no version, records the refusal of a target that is a single place.
-    places.retain(|VersionObservation { version, observation }| {
-        *version == 0 || !observation.place.is_empty() || observation.found != PlaceStatus::Refused
-    });
-    for VersionObservation { observation, .. } in &mut places {
-        observation.test = PlaceTest::default();
-        if matches!(observation.found, PlaceStatus::RefusedSoFar | PlaceStatus::NotProven) {
-            observation.note = format!("{}: {}", observation.found.as_str(), observation.note);
-            observation.found = PlaceStatus::CannotBeAsked;
-        }
-    }
-    if level >= Level::THIRD && !places.is_empty() {
-        return StepOutcome::Observed { note, places };
-    }
-    match places.iter().find(|place| place.observation.found == PlaceStatus::NotReached) {
-        None => StepOutcome::Done { note },
-        Some(VersionObservation { observation, .. }) => {
-            let message = format!("{}: {}", observation.place, observation.note);
-            let failure = StepFailure { class: FailureClass::Unreachable, message };
-            StepOutcome::Failed { failure, retry_after: Span::seconds(5) }
-        }
     }
 }

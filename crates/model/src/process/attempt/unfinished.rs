@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{FailureClass, Step, StepFailure, StepOutcome};
+use super::Step;
 use crate::{
     note::{Note, note},
     process::grant::GrantObservation,
@@ -81,29 +81,6 @@ impl UnfinishedStep {
             Self::StoreChanged { change } => Note::Text(change.clone()),
             Self::StoreRepaired { repairs } => note!(StoreRepaired, repairs),
             Self::Irreversible => note!(Irreversible),
-        }
-    }
-
-    /// The closest outcome below feature level 4: a failure that is retried without limit.
-    pub(super) fn to_failure(&self) -> StepOutcome {
-        let (message, retry_after) = match self {
-            Self::Waiting { retry_after, .. } => (self.note().frozen_text(), *retry_after),
-            Self::Placeholder(_)
-            | Self::Irreversible
-            | Self::StoresConfirmed
-            | Self::Overwritten
-            | Self::Grant(_)
-            | Self::LeftOut
-            | Self::OtherRights { .. }
-            | Self::StoreChanged { .. }
-            | Self::StoreRepaired { .. } => (
-                format!("{}; this needs feature level 4: finish the upgrade", self.note().frozen_text()),
-                Span::minutes(1),
-            ),
-        };
-        StepOutcome::Failed {
-            failure: StepFailure { class: FailureClass::Unreachable, message },
-            retry_after,
         }
     }
 }

@@ -77,7 +77,10 @@ impl State {
 
     /// Adds a note for the requester and the reviewer. Notes are stored from feature level 2 on.
     pub(crate) fn add_grant_note(&self, grant: &mut Grant, note: Note) {
-        if self.level() >= Level::SECOND && grant.notes.len() < caps::MAX_GRANT_NOTES {
+        if self.level() < Level::SECOND {
+            return;
+        }
+        if grant.notes.len() < caps::MAX_GRANT_NOTES {
             grant.notes.push(note.bounded_for(self.level()));
         }
     }

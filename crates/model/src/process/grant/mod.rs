@@ -6,6 +6,7 @@ mod envelope;
 mod evidence;
 mod lease;
 mod outcomes;
+mod replay;
 
 use serde::{Deserialize, Serialize};
 
@@ -29,8 +30,9 @@ pub use comparison::{
 };
 pub(crate) use envelope::format_quorum;
 pub use envelope::{Envelope, EnvelopeKeyHolder, ExpiringKey};
-pub use evidence::{GrantEvidence, TestedPlaces};
+pub use evidence::GrantEvidence;
 pub use lease::Lease;
+pub use replay::TestedPlaces;
 
 owned_tables! {
     (grant):

@@ -94,13 +94,15 @@ impl State {
         Ok(CommandEffect::Changed)
     }
 
-    /// Records the first report that an ended login still works. The note raises a finding, from feature level 4 on.
+    /// Records the first report that an ended login still works. The note raises a finding.
     fn add_still_live_note(&self, grant: &mut Grant, outcome: &StepOutcome) {
-        if self.level() >= Level::FOURTH && grant.still_live_note().is_none() {
+        if self.level() < Level::FIFTH {
+            return self.add_still_live_note_below_level_5(grant, outcome);
+        }
+        if grant.still_live_note().is_none() {
             self.add_grant_note(grant, outcome.note());
             // The list of notes may be full.
-            grant.still_live =
-                (self.level() >= Level::FIFTH).then(|| outcome.note().bounded_for(self.level()));
+            grant.still_live = Some(outcome.note().bounded_for(self.level()));
         }
     }
 

@@ -63,12 +63,7 @@ impl Apply for AbortRotation {
             rotation.order,
             rotation.completed_stages,
         ) else {
-            // The audit log has the message, so it stays as it was below feature level 5.
-            let reason = match rotation.order {
-                _ if state.level() < Level::FIFTH => "",
-                RotationOrder::OverlapFirst => ": the old version is already being retired",
-                RotationOrder::RevokeFirst | RotationOrder::RevokeOnly => ": it began by ending a version",
-            };
+            let reason = state.past_abort_suffix(rotation.order);
             let message =
                 format!("{} is in `{}` and cannot go back{reason}", self.id, rotation.stage.as_str());
             return refuse(Code::PastAbort, message);
@@ -248,6 +243,17 @@ impl State {
             self.reissue_if_outdated(&credential);
         }
         self.check_issuer_wait(self.issuer_of(&credential));
+    }
+
+    /// Says why it is too late for an abort. The audit log has the message, so it gains this from feature level 5 on.
+    fn past_abort_suffix(&self, order: RotationOrder) -> &'static str {
+        if self.level() < Level::FIFTH {
+            return "";
+        }
+        match order {
+            RotationOrder::OverlapFirst => ": the old version is already being retired",
+            RotationOrder::RevokeFirst | RotationOrder::RevokeOnly => ": it began by ending a version",
+        }
     }
 
     /// When a repair finishes, queues the other versions that are still live for an ordinary drain and retirement.

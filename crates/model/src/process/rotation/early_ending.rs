@@ -52,8 +52,11 @@ impl State {
     }
 
     fn rotation_that_may_end_early(&self, id: RotationId) -> Option<Rotation> {
+        if self.level() < Level::SIXTH {
+            return None;
+        }
         let rotation = self.rotations().get(&id)?;
         let is_ending = rotation.ending_since().is_some() && rotation.ring.is_none();
-        (self.level() >= Level::SIXTH && is_ending).then(|| rotation.clone())
+        is_ending.then(|| rotation.clone())
     }
 }

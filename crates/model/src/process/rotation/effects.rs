@@ -49,22 +49,32 @@ impl State {
     /// From feature level 5 on, the cluster serves the replacement of a value that is revoked or about to expire while a
     /// store is still retried.
     pub(super) fn publish_despite_stores(&mut self, rotation: &mut Rotation) {
+        if !self.keeps_evidence() {
+            return;
+        }
         let current = self.credentials().get(&rotation.credential).and_then(|row| row.current);
         let is_urgent =
             match current.and_then(|number| self.versions().get(&(rotation.credential.clone(), number))) {
                 Some(version) => version.is_about_to_expire(self.now()),
                 None => rotation.order == RotationOrder::RevokeFirst,
             };
-        if self.keeps_evidence() && is_urgent {
+        if is_urgent {
             self.publish_candidate(rotation);
         }
     }
 
+    /// Whether the candidate is current and announced already, as it is after [`Self::publish_despite_stores`].
+    fn is_candidate_published(&self, rotation: &Rotation) -> bool {
+        if !self.keeps_evidence() {
+            return false;
+        }
+        rotation.published_revision.is_some()
+            && self.credentials().get(&rotation.credential).is_some_and(|row| row.current == rotation.to)
+    }
+
     fn publish_candidate(&mut self, rotation: &mut Rotation) {
         let Some(to) = rotation.to else { return };
-        let is_current =
-            self.credentials().get(&rotation.credential).is_some_and(|row| row.current == Some(to));
-        if is_current && self.keeps_evidence() && rotation.published_revision.is_some() {
+        if self.is_candidate_published(rotation) {
             return;
         }
         self.close_repaired_revival(&rotation.credential, to);
@@ -94,63 +104,59 @@ impl State {
         self.reissue_certificates(rotation);
     }
 
-    /// Erases the secrets of the old versions and notifies consumers, once no further test of them is due.
+    /// Destroys the old versions of which no further test is due.
     fn destroy_retired_versions(&mut self, rotation: &Rotation) {
-        let (now, keeps_evidence) = (self.now(), self.keeps_evidence());
-        // A person's confirmation does not count as proof.
-        let is_probed =
-            self.target_of_job(Job::Rotation(rotation.id)).is_none_or(|target| !target.is_manual());
-        for number in &rotation.retiring {
-            let key = (rotation.credential.clone(), *number);
-            if self
-                .versions()
-                .get(&key)
-                .is_some_and(|row| row.needs_cleanup() || keeps_evidence && row.is_destroyed())
-            {
-                continue;
+        if !self.keeps_evidence() {
+            return self.destroy_retired_versions_below_level_5(rotation);
+        }
+        for &number in &rotation.retiring {
+            let Some(version) = self.versions().get(&(rotation.credential.clone(), number)) else { continue };
+            // Only check URLs can show that a key is refused, and a version without a value cannot be tried.
+            let needs_place = rotation.ring.is_some() || version.sealed.is_none();
+            if !version.needs_cleanup() && !version.is_destroyed() {
+                self.destroy_retired_version(rotation, number, needs_place);
             }
-            let is_announced =
-                self.versions().get(&key).is_none_or(|version| version.revoked_revision.is_some());
-            let revision = if is_announced {
-                None
-            } else {
-                let subject = EventSubject::Version { credential: key.0.clone(), version: *number };
-                let ack_within = rotation.policy.ack_within;
-                self.append_event(
-                    EventKind::CredentialRevoked,
-                    subject,
-                    ReasonCode::Superseded,
-                    None,
-                    ack_within,
-                )
-            };
-            self.update_version(&key, |version| {
-                version.state = VersionState::Destroyed;
-                // Only check URLs can show that a key is refused, and a version without a value cannot be tried.
-                let needs_place = rotation.ring.is_some() || keeps_evidence && version.sealed.is_none();
-                version.sealed = None;
-                if let Some(evidence) = &mut version.evidence {
-                    evidence.accepted.clear();
-                }
-                let is_proven = (!needs_place || !version.places.is_empty())
-                    && version.places.iter().all(|place| place.found == PlaceStatus::Refused);
-                version.refused = (is_probed && is_proven).then_some(now);
-                version.revoked_revision = version.revoked_revision.or(revision);
-            });
         }
     }
 
-    /// Restores the old version in the model after the target and the stores were rolled back. Notifies consumers if
-    /// the new version had been published.
-    fn roll_back_versions(&mut self, rotation: &mut Rotation) {
-        let (now, keeps_evidence) = (self.now(), self.keeps_evidence());
-        let was_published = rotation.published_revision.is_some();
+    /// Erases a version's secret and notifies consumers. With `needs_place`, it counts as refused only if a place says so.
+    pub(super) fn destroy_retired_version(&mut self, rotation: &Rotation, number: u32, needs_place: bool) {
+        let (key, now) = ((rotation.credential.clone(), number), self.now());
+        // A person's confirmation does not count as proof.
+        let is_probed =
+            self.target_of_job(Job::Rotation(rotation.id)).is_none_or(|target| !target.is_manual());
+        let is_announced = self.versions().get(&key).is_none_or(|version| version.revoked_revision.is_some());
+        let revision = if is_announced {
+            None
+        } else {
+            let subject = EventSubject::Version { credential: key.0.clone(), version: number };
+            let ack_within = rotation.policy.ack_within;
+            self.append_event(EventKind::CredentialRevoked, subject, ReasonCode::Superseded, None, ack_within)
+        };
+        self.update_version(&key, |version| {
+            (version.state, version.sealed) = (VersionState::Destroyed, None);
+            if let Some(evidence) = &mut version.evidence {
+                evidence.accepted.clear();
+            }
+            let is_proven = (!needs_place || !version.places.is_empty())
+                && version.places.iter().all(|place| place.found == PlaceStatus::Refused);
+            version.refused = (is_probed && is_proven).then_some(now);
+            version.revoked_revision = version.revoked_revision.or(revision);
+        });
+    }
+
+    /// Destroys the candidate of a rollback, unless a further test of it is due.
+    fn end_aborted_candidate(&mut self, rotation: &Rotation) {
+        if !self.keeps_evidence() {
+            return self.end_aborted_candidate_below_level_5(rotation);
+        }
+        let now = self.now();
         self.update_versions(rotation, rotation.to, |version| {
-            let is_tested = keeps_evidence && !version.places.is_empty() && !version.is_destroyed();
+            let is_tested = !version.places.is_empty() && !version.is_destroyed();
             version.state = VersionState::Revoked;
             version.revoked.get_or_insert(now);
             let is_pending = is_tested && version.needs_cleanup();
-            if keeps_evidence && was_published || is_pending {
+            if rotation.published_revision.is_some() || is_pending {
                 version.evidence_mut().retired = Some(now);
             }
             if !is_pending {
@@ -160,6 +166,12 @@ impl State {
                 }
             }
         });
+    }
+
+    /// Restores the old version in the model after the target and the stores were rolled back. Notifies consumers if
+    /// the new version had been published.
+    fn roll_back_versions(&mut self, rotation: &mut Rotation) {
+        self.end_aborted_candidate(rotation);
         self.schedule_pending_retirements(&Rotation {
             retiring: Vec::from_iter(rotation.to),
             ..rotation.clone()
@@ -170,7 +182,7 @@ impl State {
             }
         });
         self.announce_dropped_keys(rotation, rotation.staged_version().as_slice());
-        if was_published {
+        if rotation.published_revision.is_some() {
             self.set_current_version(&rotation.credential, rotation.from);
             let ack_within = rotation.policy.ack_within;
             let subject =

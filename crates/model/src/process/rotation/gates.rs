@@ -45,6 +45,9 @@ impl State {
     /// Extends an expired overlap once, if it waits only for gates that can use the new version. Returns whether it
     /// was extended.
     pub(super) fn extend_overlap_for_gates(&mut self, id: RotationId) -> bool {
+        if self.level() < Level::FOURTH {
+            return false;
+        }
         let Some(rotation) =
             self.rotations().get(&id).filter(|rotation| rotation.stage == RotationStage::Drain)
         else {
@@ -54,9 +57,7 @@ impl State {
             consumer.settings.gate
                 && rotation.published_revision.is_none_or(|revision| !consumer.has_failed_instance(revision))
         };
-        // Gates close overdue connections from feature level 4 on.
-        let is_due = self.level() >= Level::FOURTH
-            && !rotation.is_closing_gate_connections
+        let is_due = !rotation.is_closing_gate_connections
             && rotation.drain_until.is_some_and(|end| end <= self.now())
             && self.overlap_end_of(rotation) != OverlapEndAction::Retire
             && self.awaited_consumers(rotation).next().is_some()

@@ -28,13 +28,18 @@ impl State {
     }
 
     pub(crate) fn hold_on_new_version(&self, rotation: &Rotation) -> Option<RevocationId> {
-        let version = rotation.to.filter(|_| self.level() >= Level::FIFTH)?;
-        self.find_hold(&rotation.credential, version)
+        if self.level() < Level::FIFTH {
+            return None;
+        }
+        self.find_hold(&rotation.credential, rotation.to?)
     }
 
     /// Without an overlap, setting the new value ends the old one, so the rotation could not wait for the hold.
     pub(crate) fn check_rotation_can_wait_for_hold(&self, credential: &Credential) -> Result<(), Refusal> {
-        if self.level() < Level::FIFTH || credential.strategy.has_overlap() || credential.current.is_none() {
+        if self.level() < Level::FIFTH {
+            return Ok(());
+        }
+        if credential.strategy.has_overlap() || credential.current.is_none() {
             return Ok(());
         }
         let name = &credential.name;
@@ -71,7 +76,7 @@ impl State {
         if self.rotations().get(&id).is_some_and(|rotation| rotation.ring.is_some()) {
             self.check_ring_wait(id);
         } else if let Some(rotation) = self.rotations().get(&id).cloned() {
-            self.interrupt_rollout(&rotation);
+            self.interrupt_rollout_below_level_6(&rotation);
             self.suspend_overlap_if_held(id);
         }
     }
@@ -82,7 +87,6 @@ impl State {
             self.credentials().get(name).and_then(|credential| self.rotations().get(&credential.rotation?));
         if let Some(rotation) = open.filter(|rotation| self.has_pending_switch(rotation)).cloned()
             && let Some(version) = rotation.to
-            && self.level() >= Level::FIFTH
             && versions.contains(&version)
             && !self.is_held(name, version)
         {
@@ -107,6 +111,9 @@ impl State {
     }
 
     fn announce_again(&mut self, mut rotation: Rotation, version: u32) {
+        if self.level() < Level::FIFTH {
+            return;
+        }
         let (kind, reason) = if rotation.is_reverted() {
             (EventKind::CredentialRestored, ReasonCode::Unspecified)
         } else {

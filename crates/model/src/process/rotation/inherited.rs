@@ -24,8 +24,10 @@ impl State {
         &self,
         command: &CreateRevocation,
     ) -> Vec<(CredentialName, Vec<String>)> {
-        // Revocations cover inherited users from feature level 3 on.
-        if self.level() < Level::THIRD || command.code == ReasonCode::Hold {
+        if self.level() < Level::THIRD {
+            return Vec::new();
+        }
+        if command.code == ReasonCode::Hold {
             return Vec::new();
         }
         let credentials: Vec<&Credential> = match &command.subject {

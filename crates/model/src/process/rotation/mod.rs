@@ -25,6 +25,7 @@ mod overtake;
 pub(super) mod pending_retirement;
 mod places;
 mod reorder;
+mod replay;
 mod revert;
 mod scheduled;
 mod stores;

@@ -1,12 +1,11 @@
 //! Applies the outcome of a step to its rotation: derives the event, records the result and schedules the next attempt.
 //!
 //! - An outcome that does not fit the stage is refused, as is a second candidate or one for an unexpected user.
-//! - From feature level 2 on, a rotation never gives up where that would lock users out or leave a revoked login
-//!   working. This covers retirement, rollback, verifying and publishing a replacement, and replacing a revoked current
-//!   version.
+//! - A rotation never gives up where that would lock users out or leave a revoked login working. This covers retirement,
+//!   rollback, verifying and publishing a replacement, and replacing a revoked current version.
 //! - Such a step repeats until it succeeds. After `caps::MAX_PERMANENT_FAILURES` failures, one that is not transient
-//!   rolls the rotation back if possible. From level 5 on, a permanent failure to verify does so at once, unless a
-//!   rollback was already tried.
+//!   rolls the rotation back if possible. A permanent failure to verify does so at once, unless a rollback was already
+//!   tried.
 //! - While a renewal is due, preparing and installing give up only on a permanent failure.
 
 use crate::{
@@ -77,15 +76,7 @@ impl State {
         if stage == RotationStage::Rollback && rotation.is_reverted() {
             (next, completed) = (RotationStage::Drain, rotation.completed_stages);
         }
-        // An old user that somebody else has locked may still have sessions, so its consumers get their time to switch.
-        if event == RotationEvent::Irreversible
-            && self.level() >= Level::FIFTH
-            && rotation.completed_stages.contains(RotationStage::Publish)
-            && self
-                .credentials()
-                .get(&rotation.credential)
-                .is_some_and(|row| row.strategy.usernames().len() > 1)
-        {
+        if event == RotationEvent::Irreversible && self.must_drain_after_failed_rollback(&rotation) {
             (next, completed) = (RotationStage::Drain, completed.without(RotationStage::Drain));
             if let Some(old) =
                 rotation.from.and_then(|it| self.versions().get(&(rotation.credential.clone(), it)))
@@ -107,10 +98,8 @@ impl State {
         .with_uncertain_until(attempt.as_ref(), outcome);
         if matches!(event, RotationEvent::StillLive { .. } | RotationEvent::PlaceUnreachable) {
             rotation.failed_retirements = rotation.failed_retirements.saturating_add(1);
-            // Repeated retirements back off from feature level 3 on.
-            if self.level() >= Level::THIRD && next == RotationStage::Retire {
-                let retry_at = self.now().plus(retire_backoff(rotation.failed_retirements));
-                rotation.progress.retry = rotation.progress.retry.no_sooner_than(retry_at);
+            if next == RotationStage::Retire {
+                self.delay_repeated_retirement(&mut rotation);
             }
         }
         if event == RotationEvent::Drained {
@@ -120,6 +109,24 @@ impl State {
         let next = self.repeat_early_ending(&mut rotation, next);
         self.enter_rotation_stage(rotation, next);
         Ok(CommandEffect::Changed)
+    }
+
+    /// An old user that somebody else has locked may still have sessions, so its consumers get their time to switch.
+    fn must_drain_after_failed_rollback(&self, rotation: &Rotation) -> bool {
+        if self.level() < Level::FIFTH {
+            return false;
+        }
+        let credential = self.credentials().get(&rotation.credential);
+        rotation.completed_stages.contains(RotationStage::Publish)
+            && credential.is_some_and(|row| row.strategy.usernames().len() > 1)
+    }
+
+    fn delay_repeated_retirement(&self, rotation: &mut Rotation) {
+        if self.level() < Level::THIRD {
+            return;
+        }
+        let retry_at = self.now().plus(retire_backoff(rotation.failed_retirements));
+        rotation.progress.retry.not_before = rotation.progress.retry.not_before.max(retry_at);
     }
 
     pub(super) fn apply_outcome(&mut self, rotation: &mut Rotation, outcome: &StepOutcome) {
@@ -133,8 +140,7 @@ impl State {
                 self.add_candidate(rotation, principal, None);
             }
             StepOutcome::Issued { principal, sealed, expires } => {
-                let is_backed_up = self.level() >= Level::SIXTH && self.backup_progress().is_some();
-                rotation.issued_at = is_backed_up.then_some(self.now());
+                self.record_issue_time(rotation);
                 if self.credentials().get(&rotation.credential).is_some_and(|row| row.placeholder.is_some()) {
                     self.set_placeholder(&rotation.credential, None);
                 }
@@ -153,11 +159,7 @@ impl State {
             }
             StepOutcome::InUse { by, .. } => {
                 rotation.used_by = truncate_str(by, caps::TEXT_BYTES).to_owned();
-                // The time of the last use is stored from feature level 4 on.
-                rotation.last_used = (self.level() >= Level::FOURTH).then_some(self.now());
-                if let (Some(used_at), &[only]) = (rotation.last_used, &rotation.retiring[..]) {
-                    self.update_versions(rotation, [only], |version| version.times.last_used = Some(used_at));
-                }
+                self.record_old_version_used(rotation);
             }
             StepOutcome::Unfinished(UnfinishedStep::Placeholder(key)) => {
                 self.set_placeholder(&rotation.credential, Some(key.clone()));
@@ -185,58 +187,36 @@ impl State {
         }
     }
 
+    fn record_issue_time(&self, rotation: &mut Rotation) {
+        if self.level() < Level::SIXTH {
+            return;
+        }
+        rotation.issued_at = self.backup_progress().is_some().then_some(self.now());
+    }
+
+    fn record_old_version_used(&mut self, rotation: &mut Rotation) {
+        if self.level() < Level::FOURTH {
+            return;
+        }
+        let now = self.now();
+        rotation.last_used = Some(now);
+        // With several old versions, it is not known which of them was used.
+        if let [only] = rotation.retiring[..] {
+            self.update_versions(rotation, [only], |version| version.times.last_used = Some(now));
+        }
+    }
+
     /// Adjusts `event` where giving up would lock users out or leave a revoked login working. The step then repeats
     /// until it succeeds, or the rotation rolls back.
     fn prevent_giving_up(&self, rotation: &Rotation, event: RotationEvent) -> RotationEvent {
         if self.must_retry_renewal(rotation, event) {
             return RotationEvent::Failed { class: FailureClass::Unreachable, exhausted: false };
         }
-        let must_finish = match rotation.stage {
-            RotationStage::Retire
-            | RotationStage::Sever
-            | RotationStage::ProveRefused
-            | RotationStage::Rollback => true,
-            // The target may accept only the new value.
-            RotationStage::Verify | RotationStage::Publish => {
-                rotation.from.is_some() || rotation.cause == RotationCause::Revoked
-            }
-            RotationStage::Prepare | RotationStage::Install | RotationStage::Uncertain => {
-                let current =
-                    self.credentials().get(&rotation.credential).and_then(|credential| credential.current);
-                // A rotation that a revocation has reordered keeps its original cause. From feature level 3 on, it
-                // must finish too.
-                let is_reordered =
-                    self.level() >= Level::THIRD && rotation.order == RotationOrder::RevokeFirst;
-                (rotation.cause == RotationCause::Revoked || is_reordered) && current.is_none()
-            }
-            RotationStage::Distribute
-            | RotationStage::Drain
-            | RotationStage::Quarantined
-            | RotationStage::Settled
-            | RotationStage::Aborted => false,
-        };
-        // Below feature level 2, a rotation may give up in any stage.
-        if self.level() < Level::SECOND || !must_finish {
+        if !self.must_finish_stage(rotation) {
             return event;
         }
-        // A rollback that could not restore the old version leads back here, and must not repeat without a pause.
-        let stage_aborts_at_once = rotation.stage == RotationStage::Verify
-            && self.level() >= Level::FIFTH
-            && rotation.history.iter().all(|entry| entry.stage != RotationStage::Rollback);
         match event {
-            RotationEvent::Failed { class, .. }
-                if !class.is_transient()
-                    && (rotation.progress.retry.counted_failures + 1 >= caps::MAX_PERMANENT_FAILURES
-                        || class == FailureClass::Permanent && stage_aborts_at_once)
-                    && rotation.from.is_some()
-                    && transition(
-                        rotation.stage,
-                        RotationEvent::AbortRequested,
-                        rotation.order,
-                        rotation.completed_stages,
-                    )
-                    .is_ok() =>
-            {
+            RotationEvent::Failed { class, .. } if self.must_roll_back_after(rotation, class) => {
                 RotationEvent::AbortRequested
             }
             RotationEvent::Failed { .. } => {
@@ -259,12 +239,64 @@ impl State {
         }
     }
 
+    fn must_finish_stage(&self, rotation: &Rotation) -> bool {
+        if self.may_give_up_below_level_3(rotation) {
+            return false;
+        }
+        match rotation.stage {
+            RotationStage::Retire
+            | RotationStage::Sever
+            | RotationStage::ProveRefused
+            | RotationStage::Rollback => true,
+            // The target may accept only the new value.
+            RotationStage::Verify | RotationStage::Publish => {
+                rotation.from.is_some() || rotation.cause == RotationCause::Revoked
+            }
+            RotationStage::Prepare | RotationStage::Install | RotationStage::Uncertain => {
+                // A rotation that a revocation has reordered keeps its original cause.
+                let is_replacement =
+                    rotation.cause == RotationCause::Revoked || rotation.order == RotationOrder::RevokeFirst;
+                is_replacement
+                    && self.credentials().get(&rotation.credential).is_none_or(|row| row.current.is_none())
+            }
+            RotationStage::Distribute
+            | RotationStage::Drain
+            | RotationStage::Quarantined
+            | RotationStage::Settled
+            | RotationStage::Aborted => false,
+        }
+    }
+
+    /// Whether a failure of this class is not expected to pass, and there is an old version to return to.
+    fn must_roll_back_after(&self, rotation: &Rotation, class: FailureClass) -> bool {
+        let is_lasting = rotation.progress.retry.counted_failures + 1 >= caps::MAX_PERMANENT_FAILURES
+            || class == FailureClass::Permanent && self.may_roll_back_at_once(rotation);
+        let abort = transition(
+            rotation.stage,
+            RotationEvent::AbortRequested,
+            rotation.order,
+            rotation.completed_stages,
+        );
+        !class.is_transient() && is_lasting && rotation.from.is_some() && abort.is_ok()
+    }
+
+    /// A rollback that could not restore the old version leads back to `verify`, and must not repeat without a pause.
+    fn may_roll_back_at_once(&self, rotation: &Rotation) -> bool {
+        if self.level() < Level::FIFTH {
+            return false;
+        }
+        rotation.stage == RotationStage::Verify
+            && rotation.history.iter().all(|entry| entry.stage != RotationStage::Rollback)
+    }
+
     /// Whether a candidate that the target refuses should be installed again. That happens by itself only once within the
     /// retained history, so that a target that never accepts it is reported as failing.
     #[must_use]
     pub fn may_install_again(&self, rotation: &Rotation) -> bool {
-        self.level() >= Level::SIXTH
-            && rotation.stage == RotationStage::Verify
+        if self.level() < Level::SIXTH {
+            return false;
+        }
+        rotation.stage == RotationStage::Verify
             && rotation.progress.retry.counted_failures + 1 >= caps::MAX_PERMANENT_FAILURES
             && !self.was_installed_again(rotation)
     }
@@ -272,9 +304,11 @@ impl State {
     /// Whether the rotation is verifying a candidate that it had to install a second time.
     #[must_use]
     pub fn was_installed_again(&self, rotation: &Rotation) -> bool {
+        if self.level() < Level::SIXTH {
+            return false;
+        }
         let stages = || rotation.history.iter().map(|entry| entry.stage);
-        self.level() >= Level::SIXTH
-            && rotation.stage == RotationStage::Verify
+        rotation.stage == RotationStage::Verify
             && stages().zip(stages().skip(1)).any(|it| it == (RotationStage::Verify, RotationStage::Install))
     }
 
@@ -368,14 +402,8 @@ impl State {
             }
             StepOutcome::Unknown { message } => {
                 let is_probed = next == RotationStage::Uncertain && next != rotation.stage;
-                let retry =
-                    old.after_inconclusive(now, if is_probed { Span(0) } else { old.lost_attempt_backoff() });
-                // An unknown outcome is stored as the last failure from feature level 2 on.
-                if self.level() < Level::SECOND {
-                    return retry;
-                }
-                let failure = StepFailure { class: FailureClass::Retryable, message: message.clone() };
-                RetryState { last_failure: Some(truncate_failure(&failure)), ..retry }
+                let delay = if is_probed { Span(0) } else { old.lost_attempt_backoff() };
+                self.with_unknown_as_failure(old.after_inconclusive(now, delay), message)
             }
             StepOutcome::Probed(probed) => match probed.candidate {
                 Liveness::Live => old.reset(),
@@ -393,6 +421,15 @@ impl State {
         }
     }
 
+    /// Stores an unknown outcome as the last failure.
+    fn with_unknown_as_failure(&self, retry: RetryState, message: &str) -> RetryState {
+        if self.level() < Level::SECOND {
+            return retry;
+        }
+        let failure = StepFailure { class: FailureClass::Retryable, message: message.to_owned() };
+        RetryState { last_failure: Some(truncate_failure(&failure)), ..retry }
+    }
+
     /// Adds the outcome to the history. An identical outcome of a step that goes on is not repeated.
     fn record_outcome_in_history(&self, rotation: &mut Rotation, outcome: &StepOutcome) {
         let note = outcome.note().bounded_for(self.level());
@@ -403,7 +440,7 @@ impl State {
             self.add_history_entry(rotation, note);
         }
         if let (StepOutcome::StillLive { .. }, Some(entry)) = (outcome, rotation.history.last_mut()) {
-            entry.is_still_live = self.level() >= crate::level::Level::FIFTH;
+            entry.is_still_live = self.level() >= Level::FIFTH;
         }
     }
 }

@@ -74,10 +74,7 @@ impl State {
     /// What happens at `overlapMax`. A halted rollout and an application that may ignore the new login never lose
     /// the old one, and an abort is not aborted again.
     pub(crate) fn overlap_end_of(&self, rotation: &Rotation) -> OverlapEndAction {
-        if self.level() >= Level::SIXTH
-            && rotation.replaces_exposed_value()
-            && self.is_timed_overlap(rotation)
-        {
+        if self.must_end_at_deadline(rotation) {
             return OverlapEndAction::Retire;
         }
         match rotation.policy.on_overlap_end {
@@ -97,6 +94,14 @@ impl State {
                 declared
             }
         }
+    }
+
+    /// An exposed value must not stay valid merely because someone keeps using it.
+    fn must_end_at_deadline(&self, rotation: &Rotation) -> bool {
+        if self.level() < Level::SIXTH {
+            return false;
+        }
+        rotation.replaces_exposed_value() && self.is_timed_overlap(rotation)
     }
 
     /// Advances a rotation that waits for consumers, if it can.
@@ -130,8 +135,7 @@ impl State {
         if rotation.held_until.is_some_and(|end| end > self.now()) {
             return;
         }
-        // From feature level 2 on, the overlap runs its full length if no consumer can acknowledge.
-        let is_timed = self.level() >= Level::SECOND && self.is_timed_overlap(rotation);
+        let is_timed = self.waits_for_overlap_deadline(rotation);
         if is_timed && !is_expired {
             return self.end_min_overlap(id);
         }
@@ -170,14 +174,22 @@ impl State {
         self.audit_system_change(before, "rotation.drain", format!("rotation/{id}"), note.frozen_text());
     }
 
+    fn waits_for_overlap_deadline(&self, rotation: &Rotation) -> bool {
+        if self.level() < Level::SECOND {
+            return false;
+        }
+        self.is_timed_overlap(rotation)
+    }
+
     /// Whether the old version can still be in use, so that the target may be able to report its users. Targets are
     /// queried for them from feature level 3 on.
     fn can_detect_old_version_use(&self, rotation: &Rotation) -> bool {
-        self.level() >= Level::THIRD
-            && self
-                .credentials()
-                .get(&rotation.credential)
-                .is_some_and(|credential| credential.strategy.has_overlap())
+        if self.level() < Level::THIRD {
+            return false;
+        }
+        self.credentials()
+            .get(&rotation.credential)
+            .is_some_and(|credential| credential.strategy.has_overlap())
     }
 
     /// Starts querying the target for users of the old version, once every required consumer has acknowledged.
@@ -304,15 +316,20 @@ impl State {
     pub(crate) fn unfinished_rotation(&self, credential: &CredentialName) -> Option<RotationId> {
         let id = self.credentials().get(credential)?.rotation?;
         let rotation = self.rotations().get(&id)?;
-        // From feature level 2 on, the next rotation can take over an overlap that only waits to expire.
-        let may_follow = self.level() >= Level::SECOND
-            && rotation.stage == RotationStage::Drain
+        (!self.can_take_over_overlap(rotation)).then_some(id)
+    }
+
+    /// Whether the overlap only waits to expire, so that the next rotation can take it over.
+    fn can_take_over_overlap(&self, rotation: &Rotation) -> bool {
+        if self.level() < Level::SECOND {
+            return false;
+        }
+        rotation.stage == RotationStage::Drain
             && rotation.held_until.is_none()
             && rotation.job_wait_until.is_none()
             && self.blocking_hold(rotation).is_none()
             && self.runs_full_overlap(rotation)
-            && self.awaited_consumers(rotation).next().is_none();
-        (!may_follow).then_some(id)
+            && self.awaited_consumers(rotation).next().is_none()
     }
 
     /// Rechecks every rotation that waits for consumers.

@@ -79,10 +79,12 @@ impl State {
 
     /// The rotation whose signers have switched, and that keeps the old key only for stored data.
     fn rotation_keeping_data_key(&self, name: &CredentialName) -> Option<&Rotation> {
+        if self.level() < Level::FIFTH {
+            return None;
+        }
         let credential = self.credentials().get(name).filter(|row| row.key_ring_policy().encrypts_data)?;
         self.rotations().get(&credential.rotation?).filter(|rotation| {
-            self.level() >= Level::FIFTH
-                && rotation.stage == RotationStage::Drain
+            rotation.stage == RotationStage::Drain
                 && rotation.ring.as_ref().is_some_and(|ring| ring.switched_at.is_some())
         })
     }

@@ -107,18 +107,26 @@ impl State {
 
     fn extend_follow_up(&mut self, mut follow_up: Rotation, mut numbers: Vec<u32>) {
         numbers.retain(|number| !follow_up.retiring.contains(number));
-        // The result of a proof that is in flight would say nothing about these versions.
-        if self.keeps_evidence() && !numbers.is_empty() {
-            follow_up.progress.cancel_attempt();
-            // A version cannot be pruned while an open rotation lists it.
-            let name = &follow_up.credential;
-            follow_up.retiring.retain(|number| {
-                let version = self.versions().get(&(name.clone(), *number));
-                !(version.is_some_and(Version::is_destroyed) && self.has_expired(name, *number))
-            });
+        if !numbers.is_empty() {
+            self.make_room_in_follow_up(&mut follow_up);
         }
         follow_up.retiring.extend(numbers);
         self.write_rotation(follow_up);
+    }
+
+    /// Prepares a follow-up rotation for further versions.
+    fn make_room_in_follow_up(&self, follow_up: &mut Rotation) {
+        if !self.keeps_evidence() {
+            return;
+        }
+        // The result of a proof that is in flight would say nothing about them.
+        follow_up.progress.cancel_attempt();
+        // A version cannot be pruned while an open rotation lists it.
+        let name = &follow_up.credential;
+        follow_up.retiring.retain(|number| {
+            let version = self.versions().get(&(name.clone(), *number));
+            !(version.is_some_and(Version::is_destroyed) && self.has_expired(name, *number))
+        });
     }
 
     /// Stops retrying, because the credential is no longer managed.
@@ -149,9 +157,11 @@ impl State {
     /// A follow-up rotation spares only the user of the current version. From feature level 5 on, it waits while a
     /// later version has the user of one that it retires, and is installed but not current.
     fn would_disable_reused_user(&self, follow_up: &Rotation) -> bool {
+        if !self.keeps_evidence() {
+            return false;
+        }
         let Some(credential) = self.credentials().get(&follow_up.credential) else { return false };
-        if !self.keeps_evidence()
-            || credential.owed != Some(follow_up.id)
+        if credential.owed != Some(follow_up.id)
             || matches!(credential.strategy, Strategy::Overlapping { .. })
         {
             return false;

@@ -5,27 +5,27 @@ use crate::{
     State, caps,
     evidence::RefusalControl,
     process::attempt::{PlaceObservation, PlaceStatus, StepOutcome, VersionObservation},
+    resource::credential::Version,
     time::Time,
 };
 
 impl State {
     pub(super) fn record_places(&mut self, rotation: &mut Rotation, outcome: &StepOutcome) {
-        let (stage, keeps_evidence) = (rotation.stage, self.keeps_evidence());
+        if !self.keeps_evidence() {
+            return self.record_places_below_level_5(rotation, outcome);
+        }
+        let stage = rotation.stage;
+        // These steps replace the earlier results even if they have no place to report.
+        let clears_places = stage == RotationStage::Sever
+            || stage == RotationStage::Retire && rotation.ring.is_some()
+            || stage == RotationStage::Rollback && rotation.reverting.is_none();
         if stage == RotationStage::Drain {
-            if keeps_evidence {
-                self.record_use_check(rotation, outcome);
-            }
+            self.record_use_check(rotation, outcome);
         } else if let StepOutcome::Observed { places, .. } = outcome {
             self.record_place_statuses(rotation, places);
-        } else if matches!(outcome, StepOutcome::Done { .. })
-            && (stage == RotationStage::Sever
-                || stage == RotationStage::Retire && rotation.ring.is_some()
-                || stage == RotationStage::Rollback && rotation.reverting.is_none() && keeps_evidence)
-        {
+        } else if clears_places && matches!(outcome, StepOutcome::Done { .. }) {
             self.record_place_statuses(rotation, &[]);
-        } else if keeps_evidence
-            && (stage == RotationStage::Verify || matches!(outcome, StepOutcome::StillLive { .. }))
-        {
+        } else if stage == RotationStage::Verify || matches!(outcome, StepOutcome::StillLive { .. }) {
             // Any other result ends a series of tests that agreed.
             self.update_versions(rotation, tested_versions(rotation), |version| {
                 version.places.retain(|place| place.test.repeat_after.is_none());
@@ -35,50 +35,26 @@ impl State {
 
     /// Starts the target's delay, and keeps the acceptances that later refusals need as their control.
     pub(super) fn record_retirement(&mut self, rotation: &Rotation) {
-        let now = self.now();
-        if self.keeps_evidence() {
-            self.keep_acceptances(rotation);
-            self.update_versions(rotation, rotation.retiring.clone(), |version| {
-                version.evidence_mut().retired.get_or_insert(now);
-                version.places.retain(|place| place.found != PlaceStatus::Works);
-            });
+        if !self.keeps_evidence() {
+            return;
         }
+        let now = self.now();
+        self.keep_acceptances(rotation);
+        self.update_versions(rotation, rotation.retiring.clone(), |version| {
+            version.evidence_mut().retired.get_or_insert(now);
+            version.places.retain(|place| place.found != PlaceStatus::Works);
+        });
     }
 
     fn record_place_statuses(&mut self, rotation: &Rotation, places: &[VersionObservation]) {
-        let is_verification = rotation.stage == RotationStage::Verify;
-        let is_proof = rotation.stage == RotationStage::ProveRefused;
-        let now = self.keeps_evidence().then_some(self.now());
-        if now.is_some() && !is_verification {
+        let now = Some(self.now());
+        if rotation.stage != RotationStage::Verify {
             self.keep_acceptances(rotation);
         }
         self.update_versions(rotation, tested_versions(rotation), |version| {
-            // The rotation may go on for other versions, and no longer tests this one.
-            if now.is_some() && version.is_destroyed() {
-                return;
-            }
-            let previous = std::mem::take(&mut version.places);
-            let observed =
-                places.iter().filter(|place| place.version == version.number).take(caps::MAX_PLACES);
-            version.places = observed.map(|place| place.observation.truncated()).collect();
-            let names = version.places.iter_mut().filter_map(|place| place.test.listed_as.take());
-            if let Some(name) = Vec::from_iter(names).pop().filter(|name| name.len() <= caps::TEXT_BYTES) {
-                version.evidence_mut().listed_as = Some(name);
-            }
-            for current in &mut version.places {
-                let earlier = previous.iter().find(|earlier| earlier.place == current.place);
-                let is_refusal = matches!(
-                    current.found,
-                    PlaceStatus::Refused | PlaceStatus::RefusedSoFar | PlaceStatus::NotProven
-                );
-                // A refused login counts as ended only where its sessions were terminated.
-                match earlier
-                    .filter(|earlier| is_proof && is_refusal && earlier.found == PlaceStatus::NotReached)
-                {
-                    Some(unreached) => current.clone_from(unreached),
-                    None if is_verification && current.test.repeat_after.is_none() => {}
-                    None => date_test(current, earlier, now),
-                }
+            // The rotation may go on for other versions, and no longer tests a destroyed one.
+            if !version.is_destroyed() {
+                replace_places(version, places, rotation.stage, now);
             }
         });
         // Some targets report a late control as a use, which must not be taken for an application's.
@@ -106,7 +82,39 @@ impl State {
     }
 }
 
-fn tested_versions(rotation: &Rotation) -> Vec<u32> {
+/// Stores the results that are about `version`. Without `now`, they stay undated.
+pub(super) fn replace_places(
+    version: &mut Version,
+    places: &[VersionObservation],
+    stage: RotationStage,
+    now: Option<Time>,
+) {
+    let previous = std::mem::take(&mut version.places);
+    let observed = places.iter().filter(|place| place.version == version.number).take(caps::MAX_PLACES);
+    version.places = observed.map(|place| place.observation.truncated()).collect();
+    let names = version.places.iter_mut().filter_map(|place| place.test.listed_as.take());
+    if let Some(name) = Vec::from_iter(names).pop().filter(|name| name.len() <= caps::TEXT_BYTES) {
+        version.evidence_mut().listed_as = Some(name);
+    }
+    for current in &mut version.places {
+        let earlier = previous.iter().find(|earlier| earlier.place == current.place);
+        let is_refusal = matches!(
+            current.found,
+            PlaceStatus::Refused | PlaceStatus::RefusedSoFar | PlaceStatus::NotProven
+        );
+        let is_refused_in_proof = stage == RotationStage::ProveRefused && is_refusal;
+        match earlier {
+            // A refused login counts as ended only where its sessions were terminated.
+            Some(unreached) if is_refused_in_proof && unreached.found == PlaceStatus::NotReached => {
+                current.clone_from(unreached)
+            }
+            _ if stage == RotationStage::Verify && current.test.repeat_after.is_none() => {}
+            _ => date_test(current, earlier, now),
+        }
+    }
+}
+
+pub(super) fn tested_versions(rotation: &Rotation) -> Vec<u32> {
     if matches!(rotation.stage, RotationStage::Verify | RotationStage::Rollback) {
         Vec::from_iter(rotation.to)
     } else {

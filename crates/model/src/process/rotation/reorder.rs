@@ -29,7 +29,7 @@ impl State {
         if rotation.to.is_some_and(|to| numbers.contains(&to)) {
             // A hold has interrupted the rollout already.
             if self.hold_on_new_version(&rotation).is_none() {
-                self.interrupt_rollout(&rotation);
+                self.interrupt_rollout_below_level_6(&rotation);
             }
             rotation.to = None;
             rotation.published_revision = None;

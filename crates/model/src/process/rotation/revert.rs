@@ -20,8 +20,11 @@ use crate::{
 impl State {
     /// Why consumers could not be served after an abort of a published version. It is refused from feature level 5 on.
     pub(super) fn why_no_return(&self, rotation: &Rotation) -> Option<String> {
-        let is_published = rotation.published_revision.is_some() && self.level() >= Level::FIFTH;
-        let (name, old) = (&rotation.credential, rotation.from.filter(|_| is_published)?);
+        if self.level() < Level::FIFTH {
+            return None;
+        }
+        let (Some(old), Some(_)) = (rotation.from, rotation.published_revision) else { return None };
+        let name = &rotation.credential;
         if rotation.follows_lost_value {
             return Some(format!("`{name}@{old}` was replaced by a value that a restore has lost"));
         }
@@ -41,20 +44,28 @@ impl State {
         if rotation.ring.is_some() {
             return self.may_sign_with_candidate(rotation) && self.version_in_use(rotation).is_some();
         }
-        // Some targets keep both passwords of a single user, which replicas need in order to switch back in turn.
-        let has_replicas = |consumer: &Consumer| self.running_instances(&consumer.name).nth(1).is_some();
-        let restarts_in_turn = self.has_restart_budget()
-            && self.keeps_old_value(credential)
-            && self.required_consumers_of(rotation).any(has_replicas);
         // Below feature level 4, an abort always retires the new version immediately.
-        self.level() >= Level::FOURTH
-            && (credential.strategy.has_overlap() || restarts_in_turn)
+        if self.level() < Level::FOURTH {
+            return false;
+        }
+        let do_both_work = (credential.strategy.has_overlap()
+            || self.switches_back_in_turn(credential, rotation))
             && rotation.completed_stages.contains(RotationStage::Verify)
-            && self.version_in_use(rotation).is_some()
+            && self.version_in_use(rotation).is_some();
+        do_both_work
             && (!credential.stores.is_empty()
                 || self.has_served_certificate(&credential.name)
                 || rotation.published_revision.is_some() && self.has_unseen_users(credential, |_| false)
                 || !self.consumers_that_may_have_switched(rotation).is_empty())
+    }
+
+    /// Some targets keep both passwords of a single user, which replicas need in order to switch back in turn.
+    fn switches_back_in_turn(&self, credential: &Credential, rotation: &Rotation) -> bool {
+        if !self.has_restart_budget() {
+            return false;
+        }
+        let has_replicas = |consumer: &Consumer| self.running_instances(&consumer.name).nth(1).is_some();
+        self.keeps_old_value(credential) && self.required_consumers_of(rotation).any(has_replicas)
     }
 
     /// Whether an application that the abort does not wait for may still use the aborted version. From feature level 5 on,
@@ -75,69 +86,55 @@ impl State {
         credential: &Credential,
         is_accounted_for: impl Fn(&Consumer) -> bool,
     ) -> bool {
+        if self.level() < Level::FIFTH {
+            return false;
+        }
         let has_stores = !credential.stores.is_empty();
         let consumers = || {
             self.consumers().values().filter(|consumer| {
                 consumer.subscription.covers_credential(&credential.name, &credential.target)
             })
         };
-        self.level() >= Level::FIFTH
-            && (has_stores && !consumers().any(|consumer| consumer.required)
-                || consumers()
-                    .any(|it| (it.settings.gate || it.required && has_stores) && !is_accounted_for(it)))
+        let has_unrepresented_readers = has_stores && !consumers().any(|consumer| consumer.required);
+        let may_use_unseen = |consumer: &Consumer| consumer.settings.gate || consumer.required && has_stores;
+        has_unrepresented_readers || consumers().any(|it| may_use_unseen(it) && !is_accounted_for(it))
     }
 
     fn consumers_that_may_have_switched(&self, rotation: &Rotation) -> BTreeSet<ConsumerName> {
         let Some(revision) = rotation.published_revision else { return BTreeSet::new() };
-        let has_stores = self.credentials().get(&rotation.credential).is_some_and(|it| !it.stores.is_empty());
-        let switched = self.required_consumers_of(rotation).filter(|consumer| {
-            // The Kubernetes operator has no running instances. It acknowledges receipt before it changes a Secret.
-            (consumer.settings.identity.is_some() && consumer.received.contains(revision))
-                || consumer.enforced.contains(revision)
-                || consumer.instance_enforced.values().any(|receipts| receipts.contains(revision))
-                || self.running_instances(&consumer.name).next().is_some()
-                // A gate has no running instances either, and acknowledges only after its last connection has moved.
-                || (consumer.settings.gate && self.level() >= Level::FIFTH)
+        if self.level() < Level::FIFTH {
+            return self.switched_consumers_below_level_5(rotation, revision);
+        }
+        let Some(credential) = self.credentials().get(&rotation.credential) else { return BTreeSet::new() };
+        let required = self.required_consumers_of(rotation).filter(|consumer| {
+            self.shows_signs_of_switch(consumer, revision)
+                // A gate has no running instances, and acknowledges only after its last connection has moved.
+                || consumer.settings.gate
                 // It gets its values from a store, so it may be deploying the new one unseen.
-                || (consumer.settings.listen_only && has_stores && self.level() >= Level::FIFTH)
+                || consumer.settings.listen_only && !credential.stores.is_empty()
         });
-        let optional = self.optional_consumers_with_new_version(rotation, revision);
-        let later = self.later_readers(rotation, revision);
-        switched.chain(optional).chain(later).map(|consumer| consumer.name.clone()).collect()
+        // A rotation does not wait for these, but an abort does.
+        let optional = self.consumers().values().filter(|consumer| {
+            let is_optional_reader = !consumer.required && consumer.may_read(credential);
+            let is_active = || {
+                consumer.enforced.contains(revision)
+                    || self.running_instances(&consumer.name).next().is_some()
+            };
+            rotation.ring.is_none() && is_optional_reader && is_active()
+        });
+        // These were declared after the new version was published, and so have read only that one.
+        let readers = self.readers_of(credential).into_iter().filter_map(|name| self.consumers().get(name));
+        let later = readers.filter(|consumer| consumer.since >= revision);
+        required.chain(optional).chain(later).map(|consumer| consumer.name.clone()).collect()
     }
 
-    /// The consumers that were declared after the new version was published, and so have read only that one. An abort
-    /// waits for them from feature level 5 on.
-    fn later_readers<'a>(
-        &'a self,
-        rotation: &'a Rotation,
-        revision: u64,
-    ) -> impl Iterator<Item = &'a Consumer> {
-        let credential =
-            self.credentials().get(&rotation.credential).filter(|_| self.level() >= Level::FIFTH);
-        let readers = credential.into_iter().flat_map(|credential| self.readers_of(credential));
-        readers
-            .filter_map(|name| self.consumers().get(name))
-            .filter(move |consumer| consumer.since >= revision)
-    }
-
-    /// A rotation does not wait for these, but from feature level 5 on an abort does.
-    fn optional_consumers_with_new_version<'a>(
-        &'a self,
-        rotation: &'a Rotation,
-        revision: u64,
-    ) -> impl Iterator<Item = &'a Consumer> {
-        let credential =
-            self.credentials().get(&rotation.credential).filter(|_| self.level() >= Level::FIFTH);
-        credential.filter(|_| rotation.ring.is_none()).into_iter().flat_map(move |credential| {
-            self.consumers().values().filter(move |consumer| {
-                !consumer.required
-                    && !consumer.settings.listen_only
-                    && consumer.subscription.covers_credential(&credential.name, &credential.target)
-                    && (consumer.enforced.contains(revision)
-                        || self.running_instances(&consumer.name).next().is_some())
-            })
-        })
+    /// Whether the consumer's receipts or running instances suggest that it has the version of an event.
+    pub(super) fn shows_signs_of_switch(&self, consumer: &Consumer, revision: u64) -> bool {
+        // The Kubernetes operator has no running instances. It acknowledges receipt before it changes a Secret.
+        consumer.settings.identity.is_some() && consumer.received.contains(revision)
+            || consumer.enforced.contains(revision)
+            || consumer.instance_enforced.values().any(|receipts| receipts.contains(revision))
+            || self.running_instances(&consumer.name).next().is_some()
     }
 
     /// Announces the previous version, which works and is back in the stores, and starts to drain the aborted one.

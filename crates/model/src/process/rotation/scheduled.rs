@@ -164,11 +164,17 @@ impl State {
         match self.blocking_rotation(credential) {
             Some(rotation) => Some(format!("{rotation} is under way")),
             None if self.is_withdrawn(credential) => Some("it was revoked without a replacement".to_owned()),
-            // No consumer could read the new value, and the old one would be retired.
-            None => (self.level() >= Level::SECOND
-                && self.is_held(credential, self.next_version(credential)))
-            .then(|| "it is on hold".to_owned()),
+            None if self.does_hold_skip_run(credential) => Some("it is on hold".to_owned()),
+            None => None,
         }
+    }
+
+    /// No consumer could read the new value, and the old one would be retired.
+    fn does_hold_skip_run(&self, credential: &CredentialName) -> bool {
+        if self.level() < Level::SECOND {
+            return false;
+        }
+        self.is_held(credential, self.next_version(credential))
     }
 
     /// Defers a run. Each reason is audited once, however often the run is postponed.

@@ -76,11 +76,13 @@ impl State {
 
     /// Nothing delays the end of a value that is revoked, exposed or expired, or a renewal that is needed now.
     fn may_delay_retirement(&self, rotation: &Rotation) -> bool {
+        if self.level() < Level::SIXTH {
+            return false;
+        }
         let name = &rotation.credential;
         let current =
             self.credentials().get(name).and_then(|it| self.versions().get(&(name.clone(), it.current?)));
-        self.level() >= Level::SIXTH
-            && current.is_some_and(|it| !it.is_about_to_expire(self.now()))
+        current.is_some_and(|it| !it.is_about_to_expire(self.now()))
             && !rotation.replaces_exposed_value()
             && rotation.retiring.iter().all(|number| self.is_live(name, *number))
             && rotation.retiring.iter().any(|number| !self.has_expired(name, *number))
@@ -98,7 +100,10 @@ impl State {
 
     /// Must be called when the replacement of an exposed value depends on a rotation that is already running.
     pub(crate) fn waive_reader_guard(&mut self, id: RotationId) {
-        let is_guarded = |it: &&Rotation| self.level() >= Level::SIXTH && !it.readers.is_waived;
+        if self.level() < Level::SIXTH {
+            return;
+        }
+        let is_guarded = |it: &&Rotation| !it.readers.is_waived;
         let Some(mut rotation) = self.rotations().get(&id).filter(is_guarded).cloned() else { return };
         rotation.readers.is_waived = true;
         if rotation.stage == RotationStage::Retire {
@@ -109,10 +114,11 @@ impl State {
 
     /// Key rings do not count, because a late write to a store would make verifiers trust a revoked key again.
     fn is_store_failure(&self, rotation: &Rotation, outcome: &StepOutcome) -> bool {
+        if self.level() < Level::SIXTH {
+            return false;
+        }
         let StepOutcome::Failed { failure, .. } = outcome else { return false };
-        self.level() >= Level::SIXTH
-            && rotation.ring.is_none()
-            && failure.message.starts_with(STORE_FAILURE_PREFIX)
+        rotation.ring.is_none() && failure.message.starts_with(STORE_FAILURE_PREFIX)
     }
 
     /// Must be called before `outcome` changes the retry state.

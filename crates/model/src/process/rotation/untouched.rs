@@ -43,9 +43,12 @@ impl TargetChange {
 impl State {
     /// Manual targets are not tracked, because a person may change one at any time without notifying Revolve.
     pub(super) fn initial_target_change(&self, credential: &CredentialName) -> TargetChange {
+        if self.level() < Level::FOURTH {
+            return TargetChange::Possible;
+        }
         let target =
             self.credentials().get(credential).and_then(|credential| self.targets().get(&credential.target));
-        let is_tracked = self.level() >= Level::FOURTH && target.is_some_and(|target| !target.is_manual());
+        let is_tracked = target.is_some_and(|target| !target.is_manual());
         if is_tracked { TargetChange::NotYet } else { TargetChange::Possible }
     }
 

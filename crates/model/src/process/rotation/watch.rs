@@ -103,8 +103,10 @@ impl State {
 
     /// Revolve knows when it has stopped using its own logins, and a certificate is watched only at its addresses.
     pub(super) fn can_watch(&self, rotation: &Rotation) -> bool {
-        self.level() >= Level::SIXTH
-            && rotation.ring.is_none()
+        if self.level() < Level::SIXTH {
+            return false;
+        }
+        rotation.ring.is_none()
             && !self.is_certificate(&rotation.credential)
             && self.credentials().get(&rotation.credential).is_some_and(|credential| {
                 credential.strategy.has_overlap()

@@ -77,13 +77,7 @@ impl State {
 
     fn distribution_wait(&self, rotation: &Rotation, credential: &Credential) -> PhaseWait {
         let staged_at = rotation.ring.as_ref().and_then(|ring| ring.staged_at);
-        let has_verifiers = rotation.ring.as_ref().is_some_and(|ring| !ring.verifiers.is_empty());
-        // Applications that only read a store cannot acknowledge, so they get the whole overlap.
-        let overlap =
-            if has_verifiers || credential.stores.is_empty() { Span(0) } else { rotation.policy.overlap_max };
-        let until = staged_at.map(|at| credential.jwks_refreshed_at(at).max(at.plus(overlap)));
-        let is_replacement = rotation.order == RotationOrder::RevokeFirst && credential.current.is_none();
-        if is_replacement && self.keeps_evidence() && self.awaited_consumers(rotation).next().is_some() {
+        if self.do_verifiers_delay_replacement(rotation, credential) {
             let patience = rotation.policy.ack_within.min(caps::KEYLESS_PATIENCE);
             return PhaseWait {
                 is_acknowledged: staged_at.is_some(),
@@ -91,6 +85,11 @@ impl State {
                 note: NoteCode::VerifiersLate,
             };
         }
+        let has_verifiers = rotation.ring.as_ref().is_some_and(|ring| !ring.verifiers.is_empty());
+        // Applications that only read a store cannot acknowledge, so they get the whole overlap.
+        let overlap =
+            if has_verifiers || credential.stores.is_empty() { Span(0) } else { rotation.policy.overlap_max };
+        let until = staged_at.map(|at| credential.jwks_refreshed_at(at).max(at.plus(overlap)));
         PhaseWait {
             is_acknowledged: staged_at.is_some()
                 && (self.awaited_consumers(rotation).next().is_none()
@@ -99,6 +98,15 @@ impl State {
             until: credential.current.and(until),
             note: if has_verifiers { NoteCode::VerifiersHaveKey } else { NoteCode::NoVerifierRequired },
         }
+    }
+
+    /// Whether signers have no key since a revocation, and a verifier has yet to acknowledge the next one.
+    fn do_verifiers_delay_replacement(&self, rotation: &Rotation, credential: &Credential) -> bool {
+        if !self.keeps_evidence() {
+            return false;
+        }
+        let is_replacement = rotation.order == RotationOrder::RevokeFirst && credential.current.is_none();
+        is_replacement && self.awaited_consumers(rotation).next().is_some()
     }
 
     /// Also records when the signers have switched, which is when the token lifetime starts.
