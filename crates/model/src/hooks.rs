@@ -318,7 +318,7 @@ impl FeatureTimer {
 
     pub(crate) fn due_at(self, state: &State) -> Option<Time> {
         let Self::Leak(id) = self;
-        state.incidents().get(&id)?.pending_deadline().filter(|_| !state.is_observing())
+        if state.is_observing() { None } else { state.incidents().get(&id)?.pending_deadline() }
     }
 
     pub(crate) fn fire(self, state: &mut State) {

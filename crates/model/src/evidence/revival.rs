@@ -102,9 +102,12 @@ impl State {
         let is_testable = self.targets().get(&credential.target).is_some_and(|target| {
             !target.is_manual() && !target.profile().has_key_ring && !target.profile().is_certificate
         });
+        if !is_testable || self.lost().get(&credential.name).is_some() {
+            return Vec::new();
+        }
         // A rotation that the backup lacks may have taken up a user again.
         let known_since = self.restoration().get(&0).map_or(Time(0), |restore| restore.at);
-        let (users, is_lost) = (credential.strategy.usernames(), self.lost().get(&credential.name).is_some());
+        let users = credential.strategy.usernames();
         let was_ended = |version: &&Version| {
             let ended = version.evidence.as_ref().and_then(|known| known.retired.or(known.revived));
             // A deleted key may stay listed for a while, so only one that was proven refused counts.
@@ -113,7 +116,7 @@ impl State {
                     || version.is_login_refused(self.level())
                     || version.places.iter().any(|place| place.found == PlaceStatus::Works))
         };
-        let newest_first = || self.versions_of(&credential.name).rev().filter(|_| is_testable && !is_lost);
+        let newest_first = || self.versions_of(&credential.name).rev();
         let needed = newest_first().filter(|version| version.state != VersionState::Destroyed);
         let mut seen: BTreeSet<_> = needed.map(Version::listed_name).collect();
         let ended = newest_first().filter(was_ended).filter(|version| seen.insert(version.listed_name()));

@@ -138,9 +138,13 @@ impl State {
         consumer: &'a Consumer,
         credential: &Credential,
     ) -> impl Iterator<Item = DeliveringInstance<'a>> + use<'a> {
-        let reports = consumer.delivery_reports.get_key_value(&credential.name);
-        let reports = reports.filter(|_| consumer.may_read(credential)).into_iter();
+        let reports = if consumer.may_read(credential) {
+            consumer.delivery_reports.get_key_value(&credential.name)
+        } else {
+            None
+        };
         reports
+            .into_iter()
             .flat_map(move |(credential, reports)| self.expected_reports(consumer, credential, reports))
             .map(move |(name, report)| DeliveringInstance { consumer, name, report })
     }

@@ -183,9 +183,10 @@ impl State {
     pub fn ranges_for_credentials(&self, ack: &ConsumerAck, followed: &[CredentialName]) -> Vec<(u64, u64)> {
         let is_valid = ack.ranges.iter().all(|(first, last)| first <= last && *last <= self.revision());
         // An invalid acknowledgement is refused when it is applied.
-        let Some(consumer) = self.consumers().get(&ack.consumer).filter(|_| is_valid) else {
+        if !is_valid {
             return ack.ranges.clone();
-        };
+        }
+        let Some(consumer) = self.consumers().get(&ack.consumer) else { return ack.ranges.clone() };
         let others = self.revisions_of_other_credentials(consumer, followed);
         let (mut ranges, mut next) = (Vec::new(), 0);
         for &(first, last) in BTreeSet::from_iter(&ack.ranges) {

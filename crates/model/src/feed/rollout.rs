@@ -245,9 +245,9 @@ impl State {
         if may_expire {
             self.release_instances(&key.0, &[(key.1.clone(), true)]);
         } else if let Some(row) = self.instances().get(key) {
-            let stopped = self.consumers().get(&key.0).filter(|_| row.status.has_exited()).cloned();
+            let has_exited = row.status.has_exited();
             self.refresh_instance(key.clone(), row.credentials.clone());
-            if let Some(consumer) = stopped {
+            if has_exited && let Some(consumer) = self.consumers().get(&key.0).cloned() {
                 self.recount_instances(consumer);
             }
         }
@@ -304,8 +304,9 @@ impl State {
             };
         };
         let is_overwritten = is_replaced && !self.keeps_old_value(credential);
+        let is_unusable = !version.state.is_live() || self.is_held(name, number) || is_overwritten;
         // A ring keeps working in part when one of its keys ends, so its instances still restart in turn.
-        if !is_ring && (!version.state.is_live() || self.is_held(name, number) || is_overwritten) {
+        if is_unusable && !is_ring {
             ValueCondition::Ended
         } else if !version.state.is_live() || is_replaced && version.is_about_to_expire(self.now()) {
             ValueCondition::AboutToExpire

@@ -56,9 +56,14 @@ impl State {
 
     pub(super) fn unblocked_work(&self, job: Job) -> Option<WorkItem> {
         let work = self.work_item(job)?;
-        let may_begin = (!self.is_observing() || work.step.is_check_only() && !self.is_rehearsal())
-            && !(work.step.has_side_effects() && self.is_blocked_by_other_rotation(job))
-            && !(work.step.has_side_effects() && self.is_awaiting_key_recovery(job))
+        // Until a restore is confirmed only checks run, and in a rehearsal not even those.
+        let is_allowed = !self.is_observing() || work.step.is_check_only() && !self.is_rehearsal();
+        let must_delay_change = || {
+            work.step.has_side_effects()
+                && (self.is_blocked_by_other_rotation(job) || self.is_awaiting_key_recovery(job))
+        };
+        let may_begin = is_allowed
+            && !must_delay_change()
             && !self.awaits_test_of_successor(job, work.step)
             && self.archive_problem_blocking(job, work.step).is_none()
             && self.pending_manual_step(job).is_none();

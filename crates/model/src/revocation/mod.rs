@@ -177,6 +177,7 @@ impl State {
             self.check_nothing_lost(&command.subject)?;
         }
         let announced = match existing {
+            // A hold that is in force already covers every version of its subject.
             Some(existing) if nothing_new || is_hold && leases.is_empty() => {
                 return Ok(CommandEffect::Revoked { id: existing.id, revisions: existing.revisions });
             }

@@ -25,9 +25,9 @@ impl State {
             return Ok(Vec::new());
         }
         let has_data = |name: &CredentialName| self.has_key_with_data(name);
-        if command.code == ReasonCode::PrivilegeWithdrawn
-            && matches!(&command.subject, RevocationSubject::Identity(name) if self.is_locked(name))
-        {
+        let is_part_of_lock = command.code == ReasonCode::PrivilegeWithdrawn
+            && matches!(&command.subject, RevocationSubject::Identity(name) if self.is_locked(name));
+        if is_part_of_lock {
             versions.retain(|name, _| !has_data(name));
         }
         if self.can_proceed_without_keys(versions) {

@@ -105,10 +105,15 @@ impl State {
                     && !self.is_interrupted(turn.revision)
                     && self.failure_of(consumer, name, turn.revision).is_none()
             });
-            let missing = announced.filter(|revision| self.waits_for_missing_instance(consumer, *revision));
+            let is_missing =
+                announced.is_some_and(|revision| self.waits_for_missing_instance(consumer, revision));
             let since = rotation.stage_entered_at();
-            let missing =
-                missing.map(|_| HaltingInstance { consumer, name: "", since, cause: HaltCause::Missing });
+            let missing = is_missing.then_some(HaltingInstance {
+                consumer,
+                name: "",
+                since,
+                cause: HaltCause::Missing,
+            });
             failed
                 .chain(turns.map(move |(name, turn)| HaltingInstance {
                     consumer,
@@ -134,6 +139,7 @@ impl State {
         let is_rolling_out = |revision: &u64| self.level() >= Level::FOURTH && self.is_in_overlap(*revision);
         let consumer_name = consumer.name.clone();
         let is_running = |name: &str| self.instances().contains(&(consumer_name.clone(), name.to_owned()));
+        // A failure is kept for as long as it can halt this rollout or the next one.
         consumer.retain_failures(|name, failure| {
             is_rolling_out(&failure.revision)
                 || self.is_still_rotating(failure.revision)

@@ -150,7 +150,7 @@ impl State {
     /// unrelated event, so it decides only if no rotation waits for the instance.
     fn condition_before(&self, consumer: &Consumer, instance: &str, revision: u64) -> ValueCondition {
         let condition = |credential: &Credential| {
-            let current_key = credential.current.filter(|_| self.has_key_ring(credential));
+            let current_key = if self.has_key_ring(credential) { credential.current } else { None };
             // The rotation has ended without this instance, whose key may have been retired.
             if current_key.is_some() && credential.rotation.is_none() {
                 return ValueCondition::AboutToExpire;

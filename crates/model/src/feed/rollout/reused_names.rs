@@ -19,15 +19,17 @@ impl State {
         if running.is_some_and(|row| row.status.program == program) {
             return self.rename_instance(&moved, key);
         }
-        let is_occupied = running.is_some();
-        let old = self
-            .instances()
-            .get(key)
-            .map(|row| row.status)
-            .filter(|it| it.program != program && !is_occupied);
-        let Some((consumer, old)) = self.consumers().get(&key.0).zip(old) else { return };
+        let Some((consumer, row)) = self.consumers().get(&key.0).zip(self.instances().get(key)) else {
+            return;
+        };
+        let (old, is_other_name_taken) = (row.status, running.is_some());
+        if old.program == program || is_other_name_taken {
+            return;
+        }
         let index = self.instances_of(&key.0).take_while(|(name, _)| *name != key.1).count();
-        if old.program >= SIDECAR_BIT && (1..SIDECAR_BIT).contains(&program) && !old.has_exited() {
+        let is_running_sidecar = old.program >= SIDECAR_BIT && !old.has_exited();
+        let is_application = (1..SIDECAR_BIT).contains(&program);
+        if is_running_sidecar && is_application {
             self.rename_instance(key, &moved);
         } else if self.fleet_of(consumer, self.now()).is_displaced_by(index, program) {
             self.move_instance_row(key, &moved);

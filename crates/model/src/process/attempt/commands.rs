@@ -132,13 +132,14 @@ impl Apply for FinishAttempt {
     }
 
     fn context(&self, state: &State) -> String {
-        self.begin_next_on.map(|_| state.describe_next_attempt(self.job)).unwrap_or_default()
+        if self.begin_next_on.is_some() { state.describe_next_attempt(self.job) } else { String::new() }
     }
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         let process = state.job_process(self.job).filter(|process| process.step().is_some());
         let progress = process.map(JobProcess::progress).cloned().unwrap_or_default();
-        if progress.attempt.is_none() && progress.retry.cancelled_fence == Some(self.fence) {
+        let was_cancelled = progress.attempt.is_none() && progress.retry.cancelled_fence == Some(self.fence);
+        if was_cancelled {
             let is_recorded = state.record_attempt_ended(self.job, self.fence, &self.outcome);
             // A failed request may still reach the target or store, so wait for the deadline.
             return Ok(match (state.must_await_deadline(self.job, &self.outcome), is_recorded) {

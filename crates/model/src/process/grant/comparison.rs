@@ -126,6 +126,7 @@ impl State {
         if !is_due || grant.may.is_some() {
             return None;
         }
+        // A missing baseline counts as empty, unless none could be recorded: for an envelope, or below feature level 6.
         let is_empty =
             grant.stage == GrantStage::Install || grant.envelope.is_none() && grant.requested >= level.since;
         let unrecorded =

@@ -146,7 +146,7 @@ impl JobProcess for Grant {
 
     fn next_change_at(&self, is_observing: bool) -> Option<Time> {
         // No grant starts before a restore is confirmed.
-        self.stage_expires_at().filter(|_| !is_observing || self.stage != GrantStage::Scheduled)
+        if is_observing && self.stage == GrantStage::Scheduled { None } else { self.stage_expires_at() }
     }
 }
 

@@ -65,14 +65,10 @@ impl State {
         if let (GrantStage::Active, Some(envelope)) = (grant.stage, &mut grant.envelope) {
             envelope.last_tested_at = self.now();
         }
-        if matches!(outcome, StepOutcome::Failed { .. })
-            && grant.stage == GrantStage::Retire
-            && stage != grant.stage
-        {
+        let begins_teardown = grant.stage == GrantStage::Retire && stage != GrantStage::Retire;
+        if begins_teardown && let StepOutcome::Failed { failure, .. } = outcome {
             grant.ended = Some((GrantEnd::ActivationFailed, self.now()));
-            if let StepOutcome::Failed { failure, .. } = outcome {
-                self.add_grant_note(&mut grant, Note::Text(failure.message.clone()));
-            }
+            self.add_grant_note(&mut grant, Note::Text(failure.message.clone()));
         }
         if matches!(outcome, StepOutcome::StillLive { .. }) {
             self.add_still_live_note(&mut grant, outcome);

@@ -181,6 +181,7 @@ impl State {
             has_restored_candidate: false,
             retire_again_at: None,
         };
+        // Without a current version, there is nothing to drain or retire.
         if rotation.retiring.is_empty() && order == RotationOrder::OverlapFirst {
             for stage in [
                 RotationStage::Drain,
@@ -218,10 +219,12 @@ impl State {
         let (id, stage, credential) = (rotation.id, rotation.stage, rotation.credential.clone());
         rotation.reset_ring_wait(self.now());
         rotation.readers.are_stores_confirmed = false;
-        if stage != RotationStage::Drain || !rotation.is_acknowledged {
+        // Each check of an acknowledged overlap enters `drain` again, which must not restart the overlap.
+        let continues_overlap = stage == RotationStage::Drain && rotation.is_acknowledged;
+        if !continues_overlap {
             rotation.watch = OverlapWatch::default();
         }
-        if stage == RotationStage::Drain && !rotation.is_acknowledged && rotation.ring.is_none() {
+        if stage == RotationStage::Drain && !continues_overlap && rotation.ring.is_none() {
             let has_deadline = !self.has_served_certificate(&credential);
             rotation.drain_until = has_deadline.then(|| self.now().plus(rotation.policy.overlap_max));
             rotation.is_closing_gate_connections = false;

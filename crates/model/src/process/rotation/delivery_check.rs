@@ -44,7 +44,7 @@ impl Rotation {
 
     pub(super) fn delivery_wait_until(&self) -> Option<Time> {
         let DeliveryCheck::Waiting { until, .. } = self.delivery_check else { return None };
-        until.filter(|_| self.may_wait_for_delivery())
+        if self.may_wait_for_delivery() { until } else { None }
     }
 
     fn may_wait_for_delivery(&self) -> bool {

@@ -40,9 +40,10 @@ impl State {
 
     /// Returns the stage to enter instead of `next`, which is `retire` if an early ending has to be repeated first.
     pub(super) fn repeat_early_ending(&self, rotation: &mut Rotation, next: RotationStage) -> RotationStage {
-        let Some(at) = rotation.retire_again_at.take_if(|_| next == RotationStage::ProveRefused) else {
+        if next != RotationStage::ProveRefused {
             return next;
-        };
+        }
+        let Some(at) = rotation.retire_again_at.take() else { return next };
         let note = note!(EndingRepeated, at);
         self.add_history_entry(rotation, note);
         rotation.completed_stages =

@@ -23,9 +23,9 @@ impl State {
     #[must_use]
     pub fn overdue_versions_of(&self, credential: &Credential) -> &[u32] {
         let is_overdue = |rotation: &&Rotation| {
-            rotation.stage == RotationStage::Drain
-                && (rotation.is_closing_gate_connections || rotation.is_past_deadline())
-                || is_held_in_drain(rotation) && rotation.drain_until.is_some_and(|end| end <= self.now())
+            let is_extended = rotation.is_closing_gate_connections || rotation.is_past_deadline();
+            let has_expired = rotation.drain_until.is_some_and(|end| end <= self.now());
+            rotation.stage == RotationStage::Drain && is_extended || is_held_in_drain(rotation) && has_expired
         };
         self.open_rotation_of(&credential.name).filter(is_overdue).map_or(&[], |rotation| &rotation.retiring)
     }

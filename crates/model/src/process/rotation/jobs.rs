@@ -160,9 +160,9 @@ impl State {
         let Some(version) = read_version.or(consumer_version) else {
             return refuse(Code::NoSecret, format!("credential `{name}` has no active version"));
         };
-        if credential.current != Some(version)
-            && !overlap.is_some_and(|rotation| rotation.retiring.contains(&version))
-        {
+        let is_in_use = credential.current == Some(version)
+            || overlap.is_some_and(|rotation| rotation.retiring.contains(&version));
+        if !is_in_use {
             let message = format!("version {version} of `{name}` is not in use: read the current one");
             return refuse(Code::NoSecret, message);
         }

@@ -179,14 +179,15 @@ impl JobProcess for Rotation {
     }
 
     fn step(&self) -> Option<Step> {
+        let is_waiting = self.job_wait_until.is_some()
+            || self.deferred_until.is_some()
+            || self.delivery_wait_since().is_some()
+            || self.is_in_ring_wait();
+        if is_waiting {
+            return None;
+        }
         let is_watched = self.stage == RotationStage::Drain && (self.is_acknowledged || self.watch.is_active);
-        let step = if is_watched { Some(Step::Watch) } else { self.stage.step() };
-        step.filter(|_| {
-            self.job_wait_until.is_none()
-                && self.deferred_until.is_none()
-                && self.delivery_wait_since().is_none()
-                && !self.is_in_ring_wait()
-        })
+        if is_watched { Some(Step::Watch) } else { self.stage.step() }
     }
 
     fn step_timeout(&self) -> Span {
@@ -212,16 +213,22 @@ impl JobProcess for Rotation {
     }
 
     fn next_change_at(&self, is_observing: bool) -> Option<Time> {
+        if is_observing || self.is_finished() {
+            return None;
+        }
         let deadline = if self.is_past_deadline() { None } else { self.drain_until };
-        let overlap = self.held_until.into_iter().chain(deadline).min();
+        let overlap = if self.stage == RotationStage::Drain {
+            self.held_until.into_iter().chain(deadline).min()
+        } else {
+            None
+        };
         let waits_until = self
             .job_wait_until
             .into_iter()
             .chain(self.deferred_until)
             .chain(self.delivery_wait_until())
             .min();
-        let next = waits_until.or(overlap.filter(|_| self.stage == RotationStage::Drain));
-        next.or(self.ring_wait_until()).filter(|_| !is_observing && !self.is_finished())
+        waits_until.or(overlap).or(self.ring_wait_until())
     }
 }
 

@@ -34,6 +34,7 @@ use crate::{
 impl State {
     pub(crate) fn finish_rotation_step(&mut self, id: RotationId, outcome: &StepOutcome) -> CommandOutcome {
         let Some(mut rotation) = self.rotations().get(&id).cloned() else { return unknown_rotation(id) };
+        // A failed check shows nothing, so the quiet period starts again after it.
         if rotation.is_seen_in_use() && rotation.progress.retry.count > 0 {
             rotation.watch.resumed_at = Some(self.now());
         }
@@ -68,6 +69,7 @@ impl State {
         };
         let attempt = rotation.progress.attempt.take();
         self.track_target_doubt(&mut rotation, outcome);
+        // The check has shown no use of the old version, but the overlap cannot end yet.
         let awaits_quiet = event == RotationEvent::InUse && !matches!(outcome, StepOutcome::InUse { .. });
         if !awaits_quiet {
             self.record_outcome_in_history(&mut rotation, outcome);
@@ -90,7 +92,9 @@ impl State {
             rotation.progress.retry.after_cancelling(None)
         } else if awaits_quiet {
             rotation.progress.retry.reset_with_delay(self.now(), self.watch_pause(&rotation))
-        } else if let Some(pause) = outcome.repeat_after().filter(|_| event == RotationEvent::Unfinished) {
+        } else if event == RotationEvent::Unfinished
+            && let Some(pause) = outcome.repeat_after()
+        {
             rotation.progress.retry.reset_with_delay(self.now(), pause)
         } else {
             self.rotation_retry(&rotation, outcome, next)
@@ -433,9 +437,9 @@ impl State {
     /// Adds the outcome to the history. An identical outcome of a step that goes on is not repeated.
     fn record_outcome_in_history(&self, rotation: &mut Rotation, outcome: &StepOutcome) {
         let note = outcome.note().bounded_for(self.level());
-        let is_repeat = (matches!(outcome, StepOutcome::InUse { .. } | StepOutcome::Unfinished(_))
-            || outcome.repeat_after().is_some())
-            && rotation.history.last().is_some_and(|last| last.note == note);
+        let goes_on = matches!(outcome, StepOutcome::InUse { .. } | StepOutcome::Unfinished(_))
+            || outcome.repeat_after().is_some();
+        let is_repeat = goes_on && rotation.history.last().is_some_and(|last| last.note == note);
         if !is_repeat {
             self.add_history_entry(rotation, note);
         }

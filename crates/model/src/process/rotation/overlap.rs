@@ -77,14 +77,11 @@ impl State {
         if self.must_end_at_deadline(rotation) {
             return OverlapEndAction::Retire;
         }
+        let is_halted = || {
+            self.halting_instances(rotation, self.now()).iter().any(|it| it.cause != HaltCause::Disconnected)
+        };
         match rotation.policy.on_overlap_end {
-            OverlapEndAction::Retire
-                if self
-                    .halting_instances(rotation, self.now())
-                    .iter()
-                    .any(|it| it.cause != HaltCause::Disconnected)
-                    || self.awaits_first_use(rotation) =>
-            {
+            OverlapEndAction::Retire if is_halted() || self.awaits_first_use(rotation) => {
                 OverlapEndAction::Hold
             }
             OverlapEndAction::Abort if rotation.is_reverted() || self.why_no_return(rotation).is_some() => {
@@ -117,6 +114,7 @@ impl State {
     /// still needs it.
     fn check_overlap(&mut self, id: RotationId) {
         let is_suspended = self.suspend_overlap_if_held(id);
+        // Each of these calls may update the rotation, and returns whether the overlap has to go on.
         if self.update_job_wait(id)
             || is_suspended
             || self.extend_overlap_for_gates(id)
@@ -140,7 +138,8 @@ impl State {
             return self.end_min_overlap(id);
         }
         let is_used = !rotation.used_by.is_empty() || self.awaits_first_use(rotation);
-        if missing.is_empty() && !is_timed && !is_expired && self.can_detect_old_version_use(rotation) {
+        let may_end_early = missing.is_empty() && !is_timed && !is_expired;
+        if may_end_early && self.can_detect_old_version_use(rotation) {
             return self.start_watching_old_version(id);
         }
         let is_use_seen = rotation.watch.is_active && is_used;
@@ -234,14 +233,16 @@ impl State {
     /// Whether the overlap runs its full length because no consumer is registered to acknowledge.
     fn runs_full_overlap(&self, rotation: &Rotation) -> bool {
         let Some(credential) = self.credentials().get(&rotation.credential) else { return false };
-        credential.strategy.has_overlap()
+        let is_ordinary_overlap = credential.strategy.has_overlap()
             && rotation.ring.is_none()
-            && !self.has_served_certificate(&credential.name)
-            && if rotation.is_reverted() {
-                self.may_use_aborted_version(credential, rotation)
-            } else {
-                self.required_consumers_of(rotation).next().is_none()
-            }
+            && !self.has_served_certificate(&credential.name);
+        if !is_ordinary_overlap {
+            false
+        } else if rotation.is_reverted() {
+            self.may_use_aborted_version(credential, rotation)
+        } else {
+            self.required_consumers_of(rotation).next().is_none()
+        }
     }
 
     /// Starts the next rotation of a credential. If the previous one is only waiting for its overlap to expire, the new

@@ -48,16 +48,21 @@ impl State {
         let is_stuck = (is_publication_failing || is_retirement_failing)
             && rotation.to.is_none_or(|to| Some(to) == credential.current);
         let is_waiting = rotation.stage == RotationStage::Drain || is_held_in_drain(rotation) || is_stuck;
-        (is_waiting && has_room && rotation.ring.is_none())
-            .then(|| rotation.clone())
-            .map(|it| self.overtake(it, cause, policy))
+        if !is_waiting || !has_room || rotation.ring.is_some() {
+            return None;
+        }
+        Some(self.overtake(rotation.clone(), cause, policy))
     }
 
     /// The rotation that prevents one that a person or a leak asks for. A key that encrypts data can be replaced while
     /// an older one is still kept. A schedule does not do that, because no key would ever leave the ring.
     #[must_use]
     pub fn rotation_blocking_request(&self, credential: &CredentialName) -> Option<RotationId> {
-        self.blocking_rotation(credential).filter(|_| self.rotation_keeping_data_key(credential).is_none())
+        if self.rotation_keeping_data_key(credential).is_some() {
+            None
+        } else {
+            self.blocking_rotation(credential)
+        }
     }
 
     /// Starts a rotation that [`Self::rotation_blocking_request`] allows.

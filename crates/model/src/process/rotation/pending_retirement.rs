@@ -52,10 +52,10 @@ impl State {
     }
 
     pub(super) fn hand_to_follow_up(&mut self, rotation: &Rotation, numbers: Vec<u32>) {
-        let Some(credential) = self.credentials().get(&rotation.credential).filter(|_| !numbers.is_empty())
-        else {
+        if numbers.is_empty() {
             return;
-        };
+        }
+        let Some(credential) = self.credentials().get(&rotation.credential) else { return };
         if let Some(existing) = credential.owed.and_then(|id| self.rotations().get(&id)).cloned() {
             return self.extend_follow_up(existing, numbers);
         }
@@ -82,7 +82,7 @@ impl State {
             last_used: None,
             reverting: None,
             is_closing_gate_connections: false,
-            ring: rotation.ring.as_ref().map(|_| Box::default()),
+            ring: rotation.ring.is_some().then(Box::default),
             switch: None,
             foreign_keys: Vec::new(),
             delivery_check: super::DeliveryCheck::NotStarted,
@@ -92,12 +92,13 @@ impl State {
         };
         let provisional = self.versions_pending_retirement(rotation).flat_map(Version::provisional_places);
         let pause = provisional.filter_map(|place| place.test.repeat_after).min();
-        let (pause, note) = match pause.filter(|_| !self.has_unreachable_places(rotation)) {
-            Some(pause) => {
-                follow_up.skip_to_proof();
-                (pause, note!(RepeatsTests, rotation.id))
-            }
-            None => (super::outcomes::retire_backoff(1), note!(FinishesRetirement, rotation.id)),
+        let (pause, note) = if let Some(pause) = pause
+            && !self.has_unreachable_places(rotation)
+        {
+            follow_up.skip_to_proof();
+            (pause, note!(RepeatsTests, rotation.id))
+        } else {
+            (super::outcomes::retire_backoff(1), note!(FinishesRetirement, rotation.id))
         };
         follow_up.progress.retry = follow_up.progress.retry.reset_with_delay(self.now(), pause);
         self.add_history_entry(&mut follow_up, note);
@@ -169,7 +170,7 @@ impl State {
         let Some(open) = credential.rotation.and_then(|id| self.rotations().get(&id)) else { return false };
         let version = |number: u32| self.versions().get(&(credential.name.clone(), number));
         let current_user = credential.current.and_then(version).map(|current| &current.principal);
-        let installed = open.to.filter(|_| open.completed_stages.contains(RotationStage::Install));
+        let installed = if open.completed_stages.contains(RotationStage::Install) { open.to } else { None };
         let mut needed = installed.into_iter().chain(open.from).filter_map(version);
         needed.any(|needed| {
             needed.state.is_live()

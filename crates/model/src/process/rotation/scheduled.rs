@@ -90,10 +90,11 @@ impl State {
     /// target, most overdue first.
     fn decide_due_actions(&self, schedule: &Schedule) -> Vec<(Schedule, DueAction)> {
         let (now, mut cache) = (self.now(), TimingCache::new(self.cron_rules()));
-        let target = schedule
-            .settings
-            .stagger
-            .and_then(|_| Some(&self.credentials().get(&schedule.credential)?.target));
+        let target = if schedule.settings.stagger.is_some() {
+            self.credentials().get(&schedule.credential).map(|credential| &credential.target)
+        } else {
+            None
+        };
         let mut candidates = target.map_or_else(Vec::new, |target| self.schedules_at(target));
         candidates.retain(|other| other.name != schedule.name);
         candidates.push(schedule);

@@ -120,9 +120,11 @@ impl State {
         let is_watched = |it: &&Rotation| it.stage == RotationStage::Drain && self.can_watch(it);
         let Some(old) = self.rotations().get(&id).filter(is_watched) else { return false };
         let (now, is_awaiting) = (self.now(), self.awaited_consumers(old).next().is_some());
+        // A use that was seen while a consumer was awaited is expected, and has no `last_used`.
         let is_sighting_outdated = !is_awaiting && old.last_used.is_none() && !old.used_by.is_empty();
         let goes_on = !is_awaiting && self.must_pass_deadline(old);
-        if old.watch.is_active && !is_sighting_outdated && goes_on == old.is_past_deadline() {
+        let is_unchanged = old.watch.is_active && !is_sighting_outdated && goes_on == old.is_past_deadline();
+        if is_unchanged {
             return goes_on;
         }
         let mut rotation = old.clone();

@@ -26,10 +26,8 @@ impl State {
         &'a self,
         rotation: &'a Rotation,
     ) -> impl Iterator<Item = &'a Credential> {
-        let names = self
-            .index
-            .certificates_of(&rotation.credential)
-            .filter(|_| rotation.stage == RotationStage::Drain);
+        let drained = (rotation.stage == RotationStage::Drain).then_some(&rotation.credential);
+        let names = drained.into_iter().flat_map(move |bundle| self.index.certificates_of(bundle));
         names.filter_map(|name| self.credentials().get(name)).filter(|certificate| {
             self.versions_of(&certificate.name)
                 .any(|version| version.state.is_live() && version.number < certificate.reissue_below)
@@ -38,7 +36,8 @@ impl State {
 
     /// Replaces the certificates of a trust bundle whose current authority has just changed.
     pub(in crate::process::rotation) fn reissue_certificates(&mut self, rotation: &Rotation) {
-        if rotation.from.is_none() && rotation.retiring.is_empty() {
+        let is_first_authority = rotation.from.is_none() && rotation.retiring.is_empty();
+        if is_first_authority {
             return;
         }
         for name in self.index.certificates_of(&rotation.credential).cloned().collect::<Vec<_>>() {

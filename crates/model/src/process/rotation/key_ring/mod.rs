@@ -96,7 +96,7 @@ impl Rotation {
     /// Until when the current phase waits for caches or tokens to expire.
     #[must_use]
     pub fn ring_wait_until(&self) -> Option<Time> {
-        self.ring.as_ref().filter(|_| self.is_in_ring_wait())?.wait_until
+        if self.is_in_ring_wait() { self.ring.as_ref()?.wait_until } else { None }
     }
 
     pub(crate) fn is_in_ring_wait(&self) -> bool {
@@ -132,13 +132,13 @@ impl State {
         let role = consumer.key_role(&rotation.credential);
         match rotation.phase()? {
             1 => rotation.staged_version().and(ring.verifiers.get(&consumer.name).copied()),
-            2 => rotation.published_revision.filter(|_| role.signs()),
-            _ => {
+            2 if role.signs() => rotation.published_revision,
+            3 if role.verifies() => {
+                // An event that the consumer has yet to settle comes before a newer one that it has.
                 let dropped = self.retiring_versions(rotation).filter_map(|version| version.revoked_revision);
-                dropped
-                    .max_by_key(|revision| (!consumer.has_settled(*revision), *revision))
-                    .filter(|_| role.verifies())
+                dropped.max_by_key(|revision| (!consumer.has_settled(*revision), *revision))
             }
+            _ => None,
         }
     }
 
@@ -181,7 +181,10 @@ impl State {
 
     /// Notifies consumers that these keys have left the ring, unless a revocation has done so.
     pub(super) fn announce_dropped_keys(&mut self, rotation: &Rotation, numbers: &[u32]) {
-        for number in numbers.iter().filter(|_| rotation.ring.is_some()) {
+        if rotation.ring.is_none() {
+            return;
+        }
+        for number in numbers {
             let key = (rotation.credential.clone(), *number);
             if self.versions().get(&key).is_some_and(|version| version.revoked_revision.is_none()) {
                 let revision = self.announce_key(rotation, EventKind::CredentialRevoked, *number);
@@ -212,8 +215,8 @@ impl State {
         let (cause, policy) = (super::RotationCause::Revoked, self.rotation_policy_of(name));
         let id = self.start_rotation(name, cause, RotationOrder::RevokeFirst, policy);
         self.rotation.rotations.update(&id, |rotation| {
-            let nothing_revoked = [Retire, ProveRefused].into_iter().filter(|_| revoked.is_empty());
-            let skipped = [Prepare, Install, Distribute, Verify].into_iter().chain(nothing_revoked);
+            let unneeded: &[RotationStage] = if revoked.is_empty() { &[Retire, ProveRefused] } else { &[] };
+            let skipped = [Prepare, Install, Distribute, Verify].into_iter().chain(unneeded.iter().copied());
             rotation.completed_stages = skipped.fold(rotation.completed_stages, CompletedStages::with);
             rotation.stage = rotation.order.next_stage(rotation.completed_stages);
             (rotation.from, rotation.to, rotation.retiring) = (Some(older), current, revoked.to_vec());

@@ -125,7 +125,8 @@ impl State {
 
     /// The consumers that have yet to report. Those that are waived or not required may have data too.
     pub fn awaited_reencryption<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
-        rotation.ring.iter().filter(|_| self.drains_encryption_key(rotation)).flat_map(|ring| {
+        let ring = if self.drains_encryption_key(rotation) { rotation.ring.as_ref() } else { None };
+        ring.into_iter().flat_map(|ring| {
             self.key_readers(&rotation.credential).filter(|consumer| {
                 ring.reencrypted.as_ref().is_none_or(|names| !names.contains(&consumer.name))
             })

@@ -56,15 +56,17 @@ impl State {
         let Some(to) = rotation.to else { return };
         let mut ring = rotation.ring.take().unwrap_or_default();
         let is_held = self.is_held(&credential.name, to);
-        if ring.staged.replace(to) != Some(to) || is_held {
+        let is_new_candidate = ring.staged.replace(to) != Some(to);
+        if is_new_candidate || is_held {
             ring.staged_at = None;
             ring.verifiers.clear();
         }
         let required = self.verifiers_of(credential).filter(|consumer| consumer.required);
         let required: Vec<ConsumerName> = required.map(|consumer| consumer.name.clone()).collect();
         ring.verifiers.retain(|name, _| required.binary_search(name).is_ok());
-        if !is_held
-            && (ring.staged_at.is_none() || ring.verifiers.len() < required.len())
+        let needs_announcement = ring.staged_at.is_none() || ring.verifiers.len() < required.len();
+        if needs_announcement
+            && !is_held
             && let Some(revision) = self.announce_key(rotation, EventKind::CredentialStaged, to)
         {
             ring.staged_at.get_or_insert(self.now());
