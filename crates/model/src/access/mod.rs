@@ -6,6 +6,7 @@ pub(crate) mod purpose;
 mod record;
 pub mod renewal;
 mod repeated_reads;
+mod replay;
 mod role;
 pub mod scope;
 pub mod store_scan;

@@ -5,7 +5,10 @@
 
 use crate::{
     State,
-    access::token::{Role, ScopedRole, Token},
+    access::{
+        replay,
+        token::{Role, ScopedRole, Token},
+    },
     feed::event::RevocationSubject,
     level::Level,
     name::{
@@ -277,12 +280,10 @@ impl ScopeCheck<'_> {
     }
 
     fn advice(&self, entry: &str) -> String {
-        if self.state.level() >= Level::SIXTH {
-            format!("an admin has to add {entry} there")
-        } else {
-            "until all nodes run the new version, that needs a target that has only this team's credentials"
-                .to_owned()
+        if self.state.level() < Level::SIXTH {
+            return replay::TEAM_ADVICE_BELOW_LEVEL_6.to_owned();
         }
+        format!("an admin has to add {entry} there")
     }
 
     /// A consumer can delay the rotations of all that it subscribes to, so all of that must be the team's own.
@@ -309,19 +310,27 @@ impl ScopeCheck<'_> {
             return Some(reason);
         }
         let has_environment = !settings.environment.is_empty() && other_owners.is_empty();
-        let cause = if self.state.level() < Level::SIXTH {
-            "not all nodes run the new version"
-        } else if settings.listen_only {
-            "the consumer is `listenOnly`"
-        } else if !limits.environments.is_empty() && !has_environment {
-            "the consumer is not restricted to one `environment`"
-        } else {
-            return None;
-        };
+        let cause = self.reason_to_cover_other_teams(subscriber, has_environment)?;
         let is_shared = |target: &TargetName| self.target_use(target, TargetUse::Everything).is_some();
         (!subscriber.labels.is_empty() || subscriber.targets.iter().any(is_shared)).then(|| {
             format!("changes a subscription by labels or targets that can cover other teams' credentials, because {cause}")
         })
+    }
+
+    /// Why a subscription by labels or targets would not be restricted to what this role may change.
+    fn reason_to_cover_other_teams(
+        &self,
+        subscriber: Subscriber<'_>,
+        has_environment: bool,
+    ) -> Option<&'static str> {
+        if self.state.level() < Level::SIXTH {
+            return Some(replay::UNRESTRICTED_SUBSCRIPTION_BELOW_LEVEL_6);
+        }
+        if subscriber.settings.listen_only {
+            return Some("the consumer is `listenOnly`");
+        }
+        let lacks_environment = !self.limits.environments.is_empty() && !has_environment;
+        lacks_environment.then_some("the consumer is not restricted to one `environment`")
     }
 
     fn freeze(&self, name: &FreezeName, owner: &str, selector: &ResourceSelector) -> Option<String> {

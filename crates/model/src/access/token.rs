@@ -231,11 +231,35 @@ impl Apply for IssueToken {
         let actor = actor.principal.as_str();
         check::required_text("principal", &self.principal, Code::TextRequired)?;
         check::optional_text("reason", &self.reason)?;
-        // Below level 4 even a refused command prunes, and replaying a log must give the same state.
-        let prunes_before_checks = state.level() < Level::FOURTH;
-        if prunes_before_checks {
-            state.prune_exchanged_tokens();
+        if state.level() < Level::FOURTH {
+            return self.issue_below_level_4(state, actor);
         }
+        let scoped_roles = self.admit(state, actor)?;
+        state.prune_exchanged_tokens();
+        Ok(self.store(state, actor, scoped_roles))
+    }
+}
+
+impl IssueToken {
+    #[must_use]
+    pub const fn admin(name: TokenName, principal: String, hash: [u8; 32]) -> Self {
+        Self {
+            name,
+            principal,
+            role: Role::Admin,
+            consumer: None,
+            hash,
+            expires: None,
+            reason: String::new(),
+            environments: Vec::new(),
+            owners: Vec::new(),
+            identity: None,
+            terms: TokenTerms::Fixed,
+        }
+    }
+
+    /// Checks the command, binds a person's account and revokes a replaced worker. Returns the scoped roles of a session.
+    pub(super) fn admit(&self, state: &mut State, actor: &str) -> Result<Vec<ScopedRole>, Refusal> {
         let replaces_worker = self.replaces_worker(state);
         if state.tokens().contains(&self.name) && !replaces_worker {
             return refuse(Code::AlreadyExists, format!("a token named `{}` exists or existed", self.name));
@@ -264,9 +288,15 @@ impl Apply for IssueToken {
         if replaces_worker {
             state.revoke_worker(&self.name, actor, "replaced by a new invitation")?;
         }
-        if !prunes_before_checks {
-            state.prune_exchanged_tokens();
-        }
+        Ok(scoped_roles)
+    }
+
+    pub(super) fn store(
+        &self,
+        state: &mut State,
+        issued_by: &str,
+        scoped_roles: Vec<ScopedRole>,
+    ) -> CommandEffect {
         let mut token = Token {
             name: self.name.clone(),
             principal: self.principal.clone(),
@@ -276,8 +306,7 @@ impl Apply for IssueToken {
             issued: state.now(),
             expires: self.expires,
             revoked: None,
-            // The issuer is stored from level 2 on.
-            issued_by: if state.level() >= Level::SECOND { actor.to_owned() } else { String::new() },
+            issued_by: issued_by.to_owned(),
             reason: self.reason.clone(),
             environments: self.environments.clone(),
             owners: self.owners.clone(),
@@ -292,33 +321,15 @@ impl Apply for IssueToken {
             token.environments = ScopedRole::span(&token.scoped_roles, |it| &it.environments);
             token.owners = ScopedRole::span(&token.scoped_roles, |it| &it.owners);
         }
-        token.is_personal =
-            state.level() >= Level::FIFTH && token.is_refreshable() && hooks::is_personal(state, &token);
+        if state.level() >= Level::FIFTH {
+            token.is_personal = token.is_refreshable() && hooks::is_personal(state, &token);
+        }
         if let Some((_, identity)) = self.exchanged_consumer() {
             state.record_identity_use(identity);
         }
         state.detect_proof_reuse(&token);
         state.access.tokens.put(self.name.clone(), token);
-        Ok(CommandEffect::Changed)
-    }
-}
-
-impl IssueToken {
-    #[must_use]
-    pub const fn admin(name: TokenName, principal: String, hash: [u8; 32]) -> Self {
-        Self {
-            name,
-            principal,
-            role: Role::Admin,
-            consumer: None,
-            hash,
-            expires: None,
-            reason: String::new(),
-            environments: Vec::new(),
-            owners: Vec::new(),
-            identity: None,
-            terms: TokenTerms::Fixed,
-        }
+        CommandEffect::Changed
     }
 
     /// The consumer and the proven identity, if a workload signs in as a consumer.
@@ -419,7 +430,7 @@ impl State {
     }
 
     /// Removes expired workload and sign-in tokens, because every exchange creates one.
-    fn prune_exchanged_tokens(&mut self) {
+    pub(super) fn prune_exchanged_tokens(&mut self) {
         let now = self.now();
         let oldest_with_prefix = |prefix: &str| {
             let from: TokenName = prefix.parse().expect("the prefix is a valid name");
@@ -504,12 +515,12 @@ impl Apply for RevokeToken {
         if token.revoked.is_some() {
             return Ok(CommandEffect::Unchanged);
         }
-        let is_admin = |token: &Token| token.role == Role::Admin && token.is_live(now);
+        let is_admin = token.role == Role::Admin && token.is_live(now);
         let has_other_admin =
             state.tokens().values().any(|other| other.name != self.name && other.is_non_expiring_admin(now));
         // A session expires within a day, so keeping it would not prevent a lockout.
-        let is_session = state.level() >= Level::FIFTH && token.is_exchanged();
-        if is_admin(token) && !has_other_admin && !is_session {
+        let is_protected = !token.is_exchanged() || state.protects_admin_sessions_below_level_5();
+        if is_admin && is_protected && !has_other_admin {
             let message = format!("`{}` is the last admin token that does not expire", self.name);
             return refuse(Code::LastAdmin, message);
         }

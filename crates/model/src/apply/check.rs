@@ -9,6 +9,7 @@ use crate::{
     refusal::{Code, Refusal},
     resource::{
         credential::{Credential, Version},
+        replay,
         target::Target,
     },
     time::Span,
@@ -108,12 +109,16 @@ pub(crate) fn params(
     params: &std::collections::BTreeMap<String, String>,
 ) -> Result<(), Refusal> {
     check::max_count("params", params.len(), caps::MAX_PARAMS)?;
-    // Feature level 2 raised the limit for all parameters, and level 4 raised it again for CA bundles.
-    let max_bytes = if level >= Level::SECOND { caps::PARAM_BYTES } else { caps::TEXT_BYTES };
     for (key, value) in params {
         check::required_text("params", key, Code::TextRequired)?;
-        let is_ca_bundle = key == "ca_cert" && level >= Level::FOURTH;
-        max_length(key, value, if is_ca_bundle { caps::CA_CERT_BYTES } else { max_bytes })?;
+        max_length(key, value, max_param_bytes(level, key))?;
     }
     Ok(())
+}
+
+fn max_param_bytes(level: Level, key: &str) -> usize {
+    if level < Level::FOURTH {
+        return replay::max_param_bytes_below_level_4(level);
+    }
+    if key == "ca_cert" { caps::CA_CERT_BYTES } else { caps::PARAM_BYTES }
 }

@@ -3,6 +3,7 @@
 pub mod key;
 pub mod membership;
 pub mod node;
+mod replay;
 pub mod signing;
 pub mod zones;
 

@@ -40,7 +40,7 @@ impl State {
     /// The rules for evaluating schedules.
     #[must_use]
     pub fn cron_rules(&self) -> CronRules<'_> {
-        CronRules { zones: self, fires_in_repeated_hour: self.level() >= Level::SECOND }
+        CronRules { zones: self, fires_in_repeated_hour: !self.skips_repeated_hour_below_level_2() }
     }
 
     /// The zones of schedules and freezes for which the cluster has no rules of `release` or a later one.

@@ -5,6 +5,7 @@ mod attempt_batch;
 mod conditional;
 mod idempotency;
 mod internal_steps;
+mod replay;
 mod tick;
 mod upgrade;
 
@@ -110,15 +111,15 @@ impl State {
         let decision = stamped.actor.decision.as_deref();
         if !command.is_audited() {
             let outcome = command.apply(self, &stamped.actor);
-            // From feature level 3 on, a refusal is audited even if the command is not.
-            if outcome.is_ok() || self.level().max(command.level()) < Level::THIRD {
+            // A refusal is audited even if the command is not.
+            if outcome.is_ok() || self.skips_refusal_audit_below_level_3(command) {
                 return outcome;
             }
         }
         let before = self.content_digest();
         let authorized = decision.map_or(Ok(()), |decision| decision.check(self));
-        let outcome =
-            authorized.and_then(|()| self.transition(command, &stamped.actor, self.level() >= Level::FIFTH));
+        let records_provenance = self.level() >= Level::FIFTH;
+        let outcome = authorized.and_then(|()| self.transition(command, &stamped.actor, records_provenance));
         let mut detail = command.detail();
         let refusal_code = match &outcome {
             Ok(effect) => {

@@ -12,7 +12,6 @@ pub use crate::caps::expiry_warning_period;
 use crate::{
     access::{certificate::Certificate, purpose::TokenPurpose, token::Token},
     caps,
-    level::Level,
     name::{ConsumerName, IdentityName},
     time::{Span, Time},
 };
@@ -100,11 +99,11 @@ impl<'a> FindingSearch<'a> {
         let lifetime = expiry.since(token.renewed.unwrap_or(token.issued));
         let period = if !token.is_refreshable() {
             expiry_warning_period(lifetime)?
-        } else if self.state.level() >= Level::FOURTH || token.terms.has_sliding_expiry() {
+        } else if self.state.is_renewed_late_below_level_4(token) {
+            renewal_warning_period(lifetime)?
+        } else {
             // Its holder refreshes it halfway through, or at its first run after that.
             expiry_warning_period(lifetime)?.min(Span(lifetime.0 / 3))
-        } else {
-            renewal_warning_period(lifetime)?
         };
         let since = Some(Time(expiry.0.saturating_sub(period.0))).filter(|since| *since <= self.now)?;
         let is_history = self.now.since(expiry) > caps::EXPIRED_ACCESS_REPORTED_FOR;

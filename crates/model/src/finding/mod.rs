@@ -31,8 +31,8 @@ mod network;
 mod operation;
 mod reach;
 mod recorded;
+mod replay;
 mod review;
-
 mod rollout;
 mod teams;
 mod upgrade;

@@ -175,11 +175,7 @@ impl State {
             RecordedFinding { id, kind, object, since, text, owners, count, target: None, identity: None },
         );
         if self.level() < Level::FOURTH {
-            let surplus = self.findings().len().saturating_sub(caps::MAX_RECORDED_FINDINGS_BELOW_LEVEL_4);
-            let oldest: Vec<_> = self.findings().keys().take(surplus).copied().collect();
-            for id in oldest {
-                self.finding.findings.remove(&id);
-            }
+            self.drop_oldest_findings_below_level_4();
         } else if kind != Kind::FindingsDropped && self.findings().len() > caps::MAX_RECORDED_FINDINGS {
             self.drop_least_important_finding(id);
         }
@@ -187,14 +183,14 @@ impl State {
 
     /// The text of `existing` after another occurrence. `None` if it is full, so that the occurrence needs a new finding.
     fn merged_text(&self, existing: &RecordedFinding, text: &Note) -> Option<Note> {
-        if existing.kind != Kind::PrivilegeGrown || self.level() < Level::THIRD {
+        if self.level() < Level::FOURTH {
+            return Some(self.merged_text_below_level_4(existing, text));
+        }
+        if existing.kind != Kind::PrivilegeGrown {
             return Some(text.clone());
         }
         // Append, so that a harmless privilege grant does not hide an earlier one.
         let both = Note::list([existing.text.clone(), text.clone()]);
-        if self.level() < Level::FOURTH {
-            return Some(both.bounded_for(self.level()));
-        }
         (both.frozen_text().len() <= LISTED_OCCURRENCES_BYTES).then(|| both.stored_at(self.level()))
     }
 

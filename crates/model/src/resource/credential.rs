@@ -25,7 +25,7 @@ use crate::{
     outcome::CommandOutcome,
     process::attempt::PlaceholderKey,
     refusal::{Code, Refusal},
-    resource::{key_ring::KeyRingPolicy, target::Target},
+    resource::{key_ring::KeyRingPolicy, replay, target::Target},
     sealed::Ciphertext,
     stored,
     table::Row,
@@ -371,10 +371,12 @@ impl State {
     /// The identity is immutable, and the strategy can only gain a second user. The target may change only to another
     /// target for the same server.
     fn check_immutable_fields(&self, old: &Credential, command: &PutCredential) -> Result<(), Refusal> {
+        if self.level() < Level::FOURTH {
+            return self.check_immutable_fields_below_level_4(old, command);
+        }
         let server = |name| self.targets().get(name).map(Target::server_key);
-        // Changing the target needs level 2, and adding a second user needs level 4.
-        let same_server = self.level() >= Level::SECOND && server(&old.target) == server(&command.target);
-        let gains_user = self.level() >= Level::FOURTH && old.strategy.gains_second_user(&command.strategy);
+        let same_server = server(&old.target) == server(&command.target);
+        let gains_user = old.strategy.gains_second_user(&command.strategy);
         let changed = [
             ("identity", old.identity != command.identity),
             ("target", old.target != command.target && !same_server),
@@ -382,14 +384,10 @@ impl State {
         ];
         let name = &old.name;
         if let Some((field, _)) = changed.into_iter().find(|(_, differs)| *differs) {
-            let mut message = format!("`{field}` of credential `{name}` cannot be changed");
-            // Refusals are stored in the audit log, so lower levels keep the old text.
-            if self.level() >= Level::FOURTH {
-                message.push_str(&format!(
-                    ": save its value with `revolve secret get {name}`, run `revolve credential release {name} --reason \
-                     REASON`, and declare it again with `adoptPassword`"
-                ));
-            }
+            let message = format!(
+                "`{field}` of credential `{name}` cannot be changed: save its value with `revolve secret get {name}`, run \
+                 `revolve credential release {name} --reason REASON`, and declare it again with `adoptPassword`"
+            );
             return refuse(Code::Immutable, message);
         }
         if gains_user && let Some(id) = old.rotation {
@@ -415,17 +413,11 @@ impl State {
                 format!("the value was sealed for version {}, which is taken", adopt.version),
             );
         }
-        // From level 4 on, `username` may also be the id of a value that the target issued.
-        if self.level() >= Level::FOURTH {
-            return check::required_text("username", &adopt.username, Code::TextRequired);
+        if self.level() < Level::FOURTH {
+            return replay::check_adopted_user_below_level_4(command, adopt);
         }
-        if !command.strategy.usernames().contains(&adopt.username.as_str()) {
-            return refuse(
-                Code::OutOfRange,
-                format!("`{}` is not a user of credential `{}`", adopt.username, command.name),
-            );
-        }
-        Ok(())
+        // `username` may also be the id of a value that the target issued.
+        check::required_text("username", &adopt.username, Code::TextRequired)
     }
 }
 

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 use crate::{
     State,
     apply::{check, refuse},
-    level::Level,
     refusal::{Code, Refusal},
     time::Time,
 };
@@ -24,8 +23,7 @@ impl RuleException {
         check::required_text(&format!("{field}.owner"), &self.owner, code)?;
         check::required_text(&format!("{field}.reason"), &self.reason, code)?;
         if self.ends <= state.now() {
-            // The message is part of the audit log, and so of the state. Release 0.3 renamed the field.
-            let expiry = if state.level() >= Level::THIRD { "expires" } else { "ends" };
+            let expiry = state.expiry_field_below_level_3().unwrap_or("expires");
             return refuse(code, format!("`{field}.{expiry}` is missing or lies in the past"));
         }
         Ok(())

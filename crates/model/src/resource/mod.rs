@@ -20,6 +20,7 @@ mod own_login;
 pub mod permissions;
 pub mod policy;
 pub mod provenance;
+pub(crate) mod replay;
 pub mod schedule;
 pub mod sign_in;
 pub mod signals;

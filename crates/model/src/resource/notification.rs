@@ -35,7 +35,7 @@ pub use recurrence::Recurrence;
 pub(crate) use sent::SentFinding;
 
 /// Most keys that a notification's own row holds. Release 0.3 enforces this value, so it must not change.
-const MAX_SENT_FINDINGS: usize = 102 * finding::Kind::RolloutHalted as usize;
+pub(super) const MAX_SENT_FINDINGS: usize = 102 * finding::Kind::RolloutHalted as usize;
 
 /// A channel for findings. It remembers what it has sent, so that a new leader can resume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -352,11 +352,10 @@ impl Apply for RecordNotificationDelivery {
         for key in &self.cleared {
             notification.sent.remove(key);
         }
-        if state.level() >= Level::FOURTH {
-            state.record_sent_findings(&mut notification, self);
+        if state.level() < Level::FOURTH {
+            notification.record_sent_below_level_4(self, now)?;
         } else {
-            notification.sent.extend(self.sent.iter().map(|key| (key.clone(), now)));
-            check::max_count("told", notification.sent.len(), MAX_SENT_FINDINGS)?;
+            state.record_sent_findings(&mut notification, self);
         }
         // Flapping findings are tracked from level 3 on.
         if state.level() >= Level::THIRD {

@@ -141,9 +141,10 @@ impl State {
     }
 
     fn is_store_approved(&self, store: &StoreName) -> bool {
-        // Nothing can be recorded until all nodes are upgraded, and pipelines must keep working meanwhile.
-        let row = self.provenances().get(&format!("store/{store}"));
-        row.map_or(self.level() < Level::FIFTH, |row| !row.needs_approval)
+        if self.level() < Level::FIFTH {
+            return self.is_store_approved_below_level_5(store);
+        }
+        self.provenances().get(&format!("store/{store}")).is_some_and(|row| !row.needs_approval)
     }
 
     /// Whether one operator supplied the secrets of both, and Revolve has not taken over that of the target.
@@ -165,10 +166,12 @@ impl State {
     /// Whether an admin lets operators put any content at this path.
     #[must_use]
     pub fn is_path_offered(&self, store: &StoreName, path: &str) -> bool {
+        if self.level() < Level::FIFTH {
+            return self.is_store_approved_below_level_5(store);
+        }
         let matches = |pattern: &str| matches_pattern(pattern, path);
         self.is_store_approved(store)
-            && (self.level() < Level::FIFTH
-                || self.operator_paths(store).is_some_and(|list| list.split(' ').any(matches)))
+            && self.operator_paths(store).is_some_and(|list| list.split(' ').any(matches))
     }
 
     /// Reserves the names of removed credentials that consumers still subscribe to, when the cluster reaches level 5.

@@ -428,17 +428,6 @@ impl State {
         self.index.add_schedule(&schedule);
         self.write_with_timer(timer, |state| state.resource.schedules.put(schedule.name.clone(), schedule));
     }
-
-    /// What the confirmation of a restore does below feature level 6.
-    pub(crate) fn skip_missed_runs(&mut self) {
-        let now = self.now();
-        let missed =
-            self.schedules().values().filter(|schedule| schedule.fires_at().is_some_and(|at| at <= now));
-        for mut schedule in missed.cloned().collect::<Vec<_>>() {
-            schedule.next = schedule.next_nominal_time(self.cron_rules(), now);
-            self.resource.schedules.put(schedule.name.clone(), schedule);
-        }
-    }
 }
 
 fn check_rotation_policy(policy: &RotationPolicy) -> Result<(), Refusal> {

@@ -19,7 +19,7 @@ use crate::{
     name::{StoreName, TargetName},
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
-    resource::{ResourceKind, identity::Identity, notification::ResourceSelector},
+    resource::{ResourceKind, identity::Identity, notification::ResourceSelector, replay},
     table::Row,
 };
 
@@ -68,11 +68,6 @@ pub struct SetTeams {
 }
 
 impl TeamAccess {
-    /// An entry for every team, which allows nothing but adopting a login with its password.
-    fn for_everyone() -> Self {
-        Self { owner: EVERYTHING.to_owned(), environment: EVERYTHING.to_owned(), ..Self::default() }
-    }
-
     /// Whether the holder of these limits belongs to the team.
     pub(crate) fn serves(&self, limits: &ScopedRole) -> bool {
         is_within(&limits.owners, &self.owner) && is_within(&limits.environments, &self.environment)
@@ -229,37 +224,20 @@ impl State {
     }
 
     pub(crate) fn teams_at_target(&self, target: &TargetName) -> Cow<'_, [TeamAccess]> {
-        if self.level() >= Level::SIXTH {
-            return self.teams_of(&format!("target/{target}")).into();
+        if self.level() < Level::SIXTH {
+            return self.teams_at_target_below_level_6(target).into();
         }
-        let identities = Vec::from_iter(self.identities_at(target));
-        let join = |field: fn(&Identity) -> &str| {
-            let names: BTreeSet<&str> = identities.iter().map(|identity| field(identity)).collect();
-            let joined = Vec::from_iter(names).join(", ");
-            if joined.len() <= caps::TEXT_BYTES { joined } else { String::new() }
-        };
-        let owners = TeamAccess {
-            owner: join(|identity| &identity.owner),
-            environment: join(|identity| &identity.environment),
-            users: vec![EVERYTHING.to_owned()],
-            break_glass_roles: vec![EVERYTHING.to_owned()],
-            paths: Vec::new(),
-        };
-        let mut teams = vec![TeamAccess::for_everyone()];
-        if !identities.is_empty() {
-            teams.insert(0, owners);
-        }
-        teams.into()
+        self.teams_of(&format!("target/{target}")).into()
     }
 
     pub(crate) fn teams_at_store(&self, store: &StoreName) -> Cow<'_, [TeamAccess]> {
-        if self.level() >= Level::SIXTH {
-            return self.teams_of(&format!("store/{store}")).into();
+        if self.level() < Level::SIXTH {
+            return replay::teams_at_store_below_level_6().into();
         }
-        vec![TeamAccess { paths: vec![EVERYTHING.to_owned()], ..TeamAccess::for_everyone() }].into()
+        self.teams_of(&format!("store/{store}")).into()
     }
 
-    fn identities_at(&self, target: &TargetName) -> impl Iterator<Item = &Identity> {
+    pub(super) fn identities_at(&self, target: &TargetName) -> impl Iterator<Item = &Identity> {
         let credentials = self.index.credentials_at(target).filter_map(|name| self.credentials().get(name));
         credentials.filter_map(|credential| self.identities().get(&credential.identity))
     }

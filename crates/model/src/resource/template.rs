@@ -136,19 +136,11 @@ impl LeaseTemplate {
         Ok(())
     }
 
-    /// Describes the access that a new template gives to established identities: those that have been used, are older
-    /// than an hour, or already have a template.
+    /// Describes the access that a new template gives to established identities.
     fn describe_new_access(&self, state: &State) -> Option<Note> {
-        // Level 3 added this finding, and level 4 extended it to identities that already have a template.
-        let is_established = |name: &&IdentityName| {
-            let activity = state.identity_activity(name);
-            activity.used.is_some()
-                || state.now().since(activity.since) > Span::hours(1)
-                || state.level() >= Level::FOURTH && state.has_lease_template(name)
-        };
-        let names: Vec<_> = self.identities.iter().filter(is_established).map(IdentityName::as_str).collect();
-        (state.level() >= Level::THIRD && !names.is_empty())
-            .then(|| note!(AccessGiven, self.describe_access(), names.join(", ")))
+        let established = self.identities.iter().filter(|name| state.is_established(name));
+        let names: Vec<_> = established.map(IdentityName::as_str).collect();
+        (!names.is_empty()).then(|| note!(AccessGiven, self.describe_access(), names.join(", ")))
     }
 
     /// Describes how this template widens access compared with `old`, if it does.
@@ -286,6 +278,17 @@ impl State {
             Some(template) => refuse(Code::InUse, format!("template `{}` speaks of it", template.name)),
             None => Ok(()),
         }
+    }
+
+    /// Whether the identity has been used, is older than an hour, or already has a template.
+    fn is_established(&self, name: &IdentityName) -> bool {
+        if self.level() < Level::FOURTH {
+            return self.is_established_below_level_4(name);
+        }
+        let activity = self.identity_activity(name);
+        activity.used.is_some()
+            || self.now().since(activity.since) > Span::hours(1)
+            || self.has_lease_template(name)
     }
 
     pub(crate) fn has_lease_template(&self, identity: &IdentityName) -> bool {

@@ -228,7 +228,8 @@ impl State {
         let has_only_copy = step == Step::Publish
             && rotation.issued_at.is_some_and(|at| at >= progress.archived.at)
             && self.credentials().get(&rotation.credential).is_some_and(|it| it.strategy.has_overlap());
-        let follows_install = self.level() >= Level::SIXTH && step != Step::Install && !has_only_copy;
+        let follows_install =
+            step != Step::Install && !has_only_copy && !self.awaits_archive_after_install_below_level_6();
         let is_urgent = is_revocation
             || follows_install
             || rotation.is_urgent()

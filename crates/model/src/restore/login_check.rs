@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Actor, State,
     access::scope::ChangeScope,
-    apply::{Apply, check, refuse, truncate_str},
+    apply::{Apply, check, truncate_str},
     caps,
     evidence::KeyRights,
     ledger::{LastBackup, LoginCheck},
@@ -147,13 +147,7 @@ impl Apply for RecordLoginChecks {
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::max_count("looks", self.login_checks.len(), caps::MAX_LOGIN_CHECKS)?;
         check::max_count("stores", self.stores.len(), caps::MAX_LOGIN_CHECKS)?;
-        // Level 1 checks logins only after a restore. Periodic checks need level 2.
-        if !state.is_observing() && state.level() < Level::SECOND {
-            return refuse(
-                Code::NotObserving,
-                "nothing is looked at: the restore was confirmed, or there was none",
-            );
-        }
+        state.refuse_periodic_checks_below_level_2()?;
         if !state.is_observing() {
             state.remove_inactive_login_checks();
         }
@@ -224,8 +218,7 @@ impl State {
             Some(key) => (std::ops::Bound::Excluded(key.clone()), std::ops::Bound::Unbounded),
             None => (std::ops::Bound::Unbounded, std::ops::Bound::Unbounded),
         };
-        // Periodic checks need level 2.
-        let is_enabled = (self.is_observing() || self.level() >= Level::SECOND) && !self.is_rehearsal();
+        let is_enabled = !self.is_rehearsal() && !self.skips_login_checks_below_level_2();
         let versions = is_enabled.then(|| self.versions().range(range));
         versions.into_iter().flatten().map(|(_, version)| version).filter(move |version| {
             if self.is_observing() {

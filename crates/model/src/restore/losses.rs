@@ -134,12 +134,16 @@ impl State {
         };
         let may_be_replaced = |credential: &&Credential| {
             let rotation = credential.rotation.and_then(|id| self.rotations().get(&id));
-            restored_at.is_some()
-                && !self.has_key_ring(credential)
-                && !(self.level() >= Level::SIXTH && self.is_being_overwritten(credential))
-                && (self.is_current_refused(credential)
-                    && rotation.is_none_or(|it| !it.completed_stages.contains(RotationStage::Install))
-                    || issues_keys(credential) && rotation.is_some_and(was_replacing))
+            let is_explained =
+                self.is_being_overwritten(credential) && !self.ignores_overwrites_below_level_6();
+            if restored_at.is_none() || self.has_key_ring(credential) || is_explained {
+                return false;
+            }
+            let has_installed =
+                rotation.is_some_and(|it| it.completed_stages.contains(RotationStage::Install));
+            let is_refused_without_cause = self.is_current_refused(credential) && !has_installed;
+            let may_have_lost_key = issues_keys(credential) && rotation.is_some_and(was_replacing);
+            is_refused_without_cause || may_have_lost_key
         };
         let replaced: Vec<Credential> =
             self.credentials().values().filter(may_be_replaced).cloned().collect();
@@ -189,9 +193,12 @@ impl State {
 
     /// A complete ledger names every replacement, but the archive and a data directory may lack the last moments.
     pub(super) fn may_lack_replacements(&self) -> bool {
-        self.restoration().get(&0).is_some_and(|restore| {
-            restore.is_from_archive || restore.accepted_loss.is_some() && self.level() >= Level::SIXTH
-        })
+        if self.level() < Level::SIXTH {
+            return self.may_lack_replacements_below_level_6();
+        }
+        self.restoration()
+            .get(&0)
+            .is_some_and(|restore| restore.is_from_archive || restore.accepted_loss.is_some())
     }
 
     pub(super) fn record_lost_replacement(&mut self, credential: &Credential) {

@@ -54,6 +54,7 @@ mod login_check;
 mod losses;
 mod lost_keys;
 mod lost_users;
+mod replay;
 mod undo;
 mod withholding;
 
@@ -170,10 +171,8 @@ impl Apply for RecordRestore {
 
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         let actor = actor.principal.as_str();
-        // From level 6 on, the disk of a restored node may be restored again, before anything was confirmed.
-        if state.is_observing() && state.level() < Level::SIXTH {
-            return refuse(Code::Observing, "the state was put back already, and is not confirmed yet");
-        }
+        // An unconfirmed restore is no obstacle, because the disk of a restored node may be restored again.
+        state.refuse_second_restore_below_level_6()?;
         let restoration = RestoreRecord {
             at: state.now(),
             by: actor.to_owned(),
@@ -214,11 +213,11 @@ impl Apply for ConfirmRestore {
         let confirmed = Some((now, actor.to_owned(), self.reason.clone()));
         state.restore.restoration.update(&0, |restore| restore.confirmed = confirmed);
         state.conclude_restore_checks();
-        if state.level() >= Level::SIXTH {
+        if state.level() < Level::SIXTH {
+            state.skip_missed_runs_below_level_6();
+        } else {
             state.record_possibly_lost_users();
             state.retest_interrupted_candidates();
-        } else {
-            state.skip_missed_runs();
         }
         state.flush_and_rebuild_derived();
         state.reevaluate_deferrals();

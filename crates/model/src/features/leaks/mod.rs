@@ -9,6 +9,7 @@ mod findings;
 pub mod fingerprint;
 pub mod incident;
 mod index;
+mod replay;
 
 pub(crate) use index::LeakIndex;
 

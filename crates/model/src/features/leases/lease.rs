@@ -129,8 +129,8 @@ impl Apply for IssueLease {
         state.write_grant(Grant {
             stage: GrantStage::Prepare,
             expires: Some(expires),
-            // Only the response to this call reveals the secret. Below level 3, no separate command records when.
-            revealed: (state.level() < Level::THIRD).then_some(now),
+            // Only the response to this call reveals the secret, and a separate command records when.
+            revealed: state.lease_revealed_at_below_level_3(),
             lease: Some(lease),
             may: permissions,
             ..base

@@ -5,6 +5,7 @@ use crate::table::group::owned_tables;
 pub mod lease;
 pub mod origin;
 pub mod receipt_batch;
+mod replay;
 pub mod task;
 pub mod task_receipt;
 mod template;

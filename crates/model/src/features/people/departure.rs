@@ -6,8 +6,6 @@
 //!   working, and a finding lists them. A departure that would revoke the last non-expiring admin token is refused.
 //! - A person knows a secret if they read a version that is still live, or own a login that has not been rotated yet.
 //!   No rotation starts during a pause, a hold, a rotation exception or an unconfirmed restore.
-//!
-//! Feature level 2 only records departures. Level 3 revokes machine tokens too, but only under newly recorded names.
 
 use serde::{Deserialize, Serialize};
 
@@ -105,12 +103,7 @@ impl Apply for RecordDeparture {
         if !self.has_left {
             return Ok(state.record_return(&leaver, |_| true));
         }
-        // The source of a departure is stored from level 4 on.
-        let source = if state.level() >= Level::FOURTH {
-            DepartureSource::Person
-        } else {
-            DepartureSource::Unrecorded
-        };
+        let source = state.departure_source_below_level_4().unwrap_or(DepartureSource::Person);
         let (owner, reason) = (self.owner.clone(), self.reason.clone());
         let departure = Departure { owner, at: state.now(), by: actor.to_owned(), reason, source };
         state.record_departure(&leaver, &departure)
@@ -146,18 +139,7 @@ impl State {
         let new_names: Vec<String> =
             leaver.names.iter().filter(|name| !self.has_left(name)).cloned().collect();
         let is_new = !new_names.is_empty();
-        let is_level_4 = self.level() >= Level::FOURTH;
-        if is_new {
-            let limit = if is_level_4 { caps::MAX_DEPARTURES } else { caps::MAX_DEPARTURES_BELOW_LEVEL_4 };
-            check::max_count("owners who have left", self.departures().len() + new_names.len(), limit)?;
-        }
-        // Level 3 revokes access only under new names, and level 2 revokes nothing.
-        if is_level_4 {
-            self.revoke_leaver_access(leaver, departure, is_new)?;
-            self.replace_directory_departure(leaver, departure);
-        } else if is_new && self.level() >= Level::THIRD {
-            self.revoke_leaver_access(&DepartedPerson::with_names(new_names.clone()), departure, is_new)?;
-        }
+        self.offboard(leaver, departure, &new_names)?;
         for owner in new_names {
             self.features
                 .people
@@ -172,6 +154,27 @@ impl State {
         } else {
             CommandEffect::Changed
         })
+    }
+
+    /// Checks that there is room for the names that have no departure yet, and revokes the leaver's access.
+    fn offboard(
+        &mut self,
+        leaver: &DepartedPerson,
+        departure: &Departure,
+        new_names: &[String],
+    ) -> Result<(), Refusal> {
+        if self.level() < Level::FOURTH {
+            return self.offboard_below_level_4(departure, new_names);
+        }
+        let is_new = !new_names.is_empty();
+        if is_new {
+            let count = self.departures().len() + new_names.len();
+            check::max_count("owners who have left", count, caps::MAX_DEPARTURES)?;
+        }
+        let (to_revoke, to_keep) = self.partition_leaver_tokens(leaver, departure);
+        self.revoke_leaver_access(leaver, departure, &to_revoke, &to_keep, is_new)?;
+        self.replace_directory_departure(leaver, departure);
+        Ok(())
     }
 
     /// Lifts the leaver's departures for which `may_lift` returns true.
@@ -236,8 +239,7 @@ impl State {
         };
         let (mut to_revoke, mut to_keep) = (Vec::new(), Vec::new());
         for token in leaver.live_tokens(self) {
-            // Below level 4, machine tokens are revoked too.
-            if self.level() < Level::FOURTH || self.is_personal_token(token) && !is_directory_itself(token) {
+            if self.is_personal_token(token) && !is_directory_itself(token) {
                 to_revoke.push(token.name.clone());
             } else if !token.is_exchanged_by_workload() {
                 to_keep.push(token.name.clone());
@@ -248,14 +250,15 @@ impl State {
 
     /// Revokes a person's tokens and ends the break-glass grants that they requested. A repeated departure records a
     /// finding only if it revokes something.
-    fn revoke_leaver_access(
+    pub(super) fn revoke_leaver_access(
         &mut self,
         leaver: &DepartedPerson,
         departure: &Departure,
+        to_revoke: &[TokenName],
+        to_keep: &[TokenName],
         is_new: bool,
     ) -> Result<(), Refusal> {
         let (now, person) = (self.now(), &departure.owner);
-        let (to_revoke, to_keep) = self.partition_leaver_tokens(leaver, departure);
         let is_permanent_admin = |token: &Token| token.is_non_expiring_admin(now);
         let admin_remains =
             self.tokens().values().any(|token| is_permanent_admin(token) && !to_revoke.contains(&token.name));
@@ -263,7 +266,7 @@ impl State {
             let message = format!("`{person}` has the last admin token that does not expire");
             return refuse(Code::LastAdmin, message);
         }
-        for name in &to_revoke {
+        for name in to_revoke {
             self.mark_token_revoked(name);
         }
         // The person who sealed an envelope has never seen its login.

@@ -15,14 +15,10 @@ pub(super) struct DepartedPerson {
     /// The name that was reported comes first.
     pub(super) names: Vec<String>,
     /// Names that now belong to another person, each with the time until which it was the leaver's.
-    reassigned_names: Vec<(String, Time)>,
+    pub(super) reassigned_names: Vec<(String, Time)>,
 }
 
 impl DepartedPerson {
-    pub(super) const fn with_names(names: Vec<String>) -> Self {
-        Self { names, reassigned_names: Vec::new() }
-    }
-
     /// Whether `name` belonged to the leaver at time `at`.
     pub(super) fn acted_as(&self, state: &State, name: &str, at: Time) -> bool {
         match self.reassigned_names.iter().find(|(reassigned, _)| is_same_name(reassigned, name)) {
@@ -96,11 +92,12 @@ impl State {
         match token.role {
             _ if token.is_personal => true,
             Role::Operator | Role::Approver | Role::Auditor => true,
-            // A cluster's first token and spare admin tokens act under their own names and have fixed lifetimes. From
-            // level 5 on, a token that expires counts as a spare one only if it was issued with a reason.
+            // A cluster's first token and spare admin tokens act under their own names and have fixed lifetimes. A token
+            // that expires counts as a spare one only if it was issued with a reason.
             Role::Admin => {
+                let is_unexplained = token.expires.is_some() && token.reason.is_empty();
                 !token.acts_under_own_name()
-                    || self.level() >= Level::FIFTH && token.expires.is_some() && token.reason.is_empty()
+                    || is_unexplained && !self.accepts_unexplained_spares_below_level_5()
                     || token.terms != TokenTerms::Fixed
                     || self.has_known_person(token)
                     || self.identities().values().any(|identity| is_same_name(&identity.owner, principal))

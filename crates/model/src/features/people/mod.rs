@@ -11,6 +11,7 @@ mod findings;
 mod leaver;
 mod ledger;
 pub mod person;
+mod replay;
 
 owned_tables! {
     (features.people):

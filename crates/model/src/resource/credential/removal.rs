@@ -11,7 +11,7 @@ use crate::{
     name::CredentialName,
     outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
-    resource::{credential::VersionState, schedule::RemoveSchedule},
+    resource::{credential::VersionState, replay, schedule::RemoveSchedule},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,18 +45,7 @@ impl Apply for RemoveCredential {
             return refuse(Code::InUse, format!("credential `{}` is being rotated by {rotation}", self.name));
         }
         if let Some(live) = state.versions_of(&self.name).find(|version| version.state.is_live()) {
-            let (number, name) = (live.number, &self.name);
-            // `credential release` exists from level 2 on.
-            let message = if state.level() < Level::SECOND {
-                format!("version {number} of credential `{name}` is still honoured; revoke it first")
-            } else {
-                format!(
-                    "version {number} of credential `{name}` is still honoured; leave its login working with `revolve credential \
-                     release {name} --reason REASON`, or end it: `revolve revocation create credential {name} --reason-code \
-                     cessation-of-operation --reason REASON`"
-                )
-            };
-            return refuse(Code::InUse, message);
+            return refuse(Code::InUse, describe_live_version(state.level(), &self.name, live.number));
         }
         if let Some(schedule) = state.index.schedule_of(&self.name) {
             return refuse(Code::InUse, format!("schedule `{schedule}` rotates credential `{}`", self.name));
@@ -130,4 +119,15 @@ impl State {
             hooks::announce(self, CoreEvent::IssuerLeft(removed.settings.issued_by.clone()));
         }
     }
+}
+
+fn describe_live_version(level: Level, name: &CredentialName, number: u32) -> String {
+    if level < Level::SECOND {
+        return replay::describe_live_version_below_level_2(name, number);
+    }
+    format!(
+        "version {number} of credential `{name}` is still honoured; leave its login working with `revolve credential \
+         release {name} --reason REASON`, or end it: `revolve revocation create credential {name} --reason-code \
+         cessation-of-operation --reason REASON`"
+    )
 }

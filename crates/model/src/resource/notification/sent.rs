@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{FindingChanges, Notification, RecordNotificationDelivery};
 use crate::{
-    State, caps,
+    State,
     level::Level,
     name::{NodeId, NotificationName},
     table::Row,
@@ -49,9 +49,7 @@ impl State {
         let findings = self.findings_for_notification(notification, now, unreachable_nodes);
         let mut changes = notification.pending_changes(findings, now);
         if self.level() < Level::FOURTH {
-            let room = caps::MAX_SENT_FINDINGS_BELOW_LEVEL_4.saturating_sub(notification.sent.len());
-            let new = changes.to_send.partition_point(|alert| !notification.sent.contains_key(&alert.key()));
-            changes.to_send.drain(room.min(new)..new);
+            notification.limit_delivery_below_level_4(&mut changes);
         }
         changes
     }

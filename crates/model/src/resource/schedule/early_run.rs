@@ -78,7 +78,7 @@ impl State {
         let rotation = credential.rotation.and_then(|id| self.rotations().get(&id));
         let is_replacing = |rotation: &Rotation| {
             let is_stuck = rotation.stage == RotationStage::Quarantined || rotation.is_retirement_failing();
-            rotation.from == credential.current && (!is_stuck || self.level() < Level::FIFTH)
+            rotation.from == credential.current && (!is_stuck || self.awaits_stuck_rotations_below_level_5())
         };
         if rotation.is_some_and(is_replacing) { None } else { self.renewal_after(schedule, schedule.last) }
     }

@@ -10,7 +10,6 @@ use crate::{
     evidence::{RefusalExceptions, is_refused_except_sessions},
     features::leaks::fingerprint::{FingerprintMatch, LeakSubject, ValueStatus},
     finding::sanitize_line,
-    level::Level,
     name::{ConsumerName, TargetName},
     process::{
         attempt::{Job, Liveness, PlaceObservation},
@@ -284,9 +283,7 @@ impl State {
             },
             LeakSubject::Grant(_) => match self.leaked_grant(found) {
                 Some(grant) if grant.proven_refused_at().is_some() => (Refused, grant.refused_at),
-                Some(grant) if self.level() < Level::SIXTH && grant.refused_where_tried_at().is_some() => {
-                    (Refused, grant.refused_at)
-                }
+                Some(grant) if self.counts_as_refused_below_level_6(grant) => (Refused, grant.refused_at),
                 Some(grant) if grant.refused_at.is_some() && self.may_have_open_sessions(found) => {
                     (Refused, None)
                 }
