@@ -206,20 +206,16 @@ pub(super) async fn invalidate_logins(
             Err(fault) => (PlaceStatus::NotReached, with_advice(former, &fault)),
         };
         if let (Job::Grant(_), PlaceStatus::NotReached) = (job, status) {
-            let failure = StepFailure {
-                class: FailureClass::Unreachable,
-                message: format!("{}: {detail}", former.place),
-            };
+            let failure = StepFailure::new(FailureClass::Unreachable, format!("{}: {detail}", former.place));
             return StepOutcome::Failed { failure, retry_after: RETRY_AFTER };
         }
         note.push_str(&format!("; at {}: {}, {detail}", former.place, status.as_str()));
-        let mut observation = PlaceObservation::new(&former.place, status, detail);
-        observation.test.control = control;
-        places.push(VersionObservation { version: former.version, observation });
-    }
-    // Below feature level 5, a grant records only the places of its present target.
-    if matches!(job, Job::Grant(_)) && !keeps_evidence {
-        places.retain(|observation| !observation.observation.place.starts_with(PLACE_PREFIX));
+        // Below feature level 5, a grant records only the places of its present target.
+        if keeps_evidence || !matches!(job, Job::Grant(_)) {
+            let mut observation = PlaceObservation::new(&former.place, status, detail);
+            observation.test.control = control;
+            places.push(VersionObservation { version: former.version, observation });
+        }
     }
     if places.is_empty() { StepOutcome::Done { note } } else { StepOutcome::Observed { note, places } }
 }

@@ -399,8 +399,7 @@ impl Fleet {
 
     fn quarantine_rotation(&self, name: &str) -> RotationId {
         let id = self.begin_rotation(name);
-        let failure =
-            StepFailure { class: FailureClass::WrongCredential, message: EXPIRED_TOKEN_ERROR.into() };
+        let failure = StepFailure::new(FailureClass::WrongCredential, EXPIRED_TOKEN_ERROR.into());
         self.finish_step(id, Step::Install, StepOutcome::Failed { failure, retry_after: Span(0) });
         id
     }

@@ -137,10 +137,7 @@ pub async fn perform_with_valid_access(
         _ => return perform_step(state, secrets, task, tools, timeout).await,
     };
     let failed = |fault: Fault, retry_after| {
-        Ok(StepOutcome::Failed {
-            failure: StepFailure { class: fault.class, message: fault.message },
-            retry_after,
-        })
+        Ok(StepOutcome::Failed { failure: StepFailure::new(fault.class, fault.message), retry_after })
     };
     if task.step == Step::Install
         && let Err(fault) = fail_if_blocking(&shared_admin_issues(state, secrets, own))

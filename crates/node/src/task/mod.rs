@@ -86,7 +86,7 @@ impl TaskError {
     #[must_use]
     pub fn to_outcome(&self) -> StepOutcome {
         let class = if self.may_work_elsewhere() { FailureClass::Retryable } else { FailureClass::Permanent };
-        let failure = StepFailure { class, message: self.to_string_with_causes() };
+        let failure = StepFailure::new(class, self.to_string_with_causes());
         StepOutcome::Failed { failure, retry_after: Span::seconds(1) }
     }
 

@@ -256,5 +256,5 @@ fn log_outcome(job: Job, fence: u64, outcome: &CommandOutcome) {
 }
 
 pub(super) fn failed_outcome(class: FailureClass, message: String) -> StepOutcome {
-    StepOutcome::Failed { failure: StepFailure { class, message }, retry_after: Span::seconds(1) }
+    StepOutcome::Failed { failure: StepFailure::new(class, message), retry_after: Span::seconds(1) }
 }

@@ -222,7 +222,11 @@ fn failure_outcome(task: &StepTask, tools: &dyn StepTools, fault: Fault) -> Step
         (Step::Install, Effect::Unknown) => StepOutcome::Unknown { message: fault.message },
         _ => StepOutcome::Failed {
             retry_after: retry_delay(task, tools, fault.class),
-            failure: StepFailure { class: fault.class, message: fault.message },
+            failure: StepFailure {
+                class: fault.class,
+                message: fault.message,
+                is_at_store: fault.is_at_store,
+            },
         },
     }
 }

@@ -156,7 +156,7 @@ fn refused_for_consumers(version: &OpenedVersion, place: &str, reason: &str) -> 
          passwords up at the target",
         version.login.principal
     );
-    let failure = StepFailure { class: FailureClass::RejectedByTarget, message };
+    let failure = StepFailure::new(FailureClass::RejectedByTarget, message);
     StepOutcome::Failed { failure, retry_after: REFUSAL_RETRY_DELAY }
 }
 

@@ -390,7 +390,7 @@ pub(super) fn without_effect(mut fault: Fault) -> Fault {
     fault
 }
 
+/// Marks a fault as a store's, and names the store and the secret in its message.
 pub(super) fn with_store_context(fault: Fault, store: &str, path: &str) -> Fault {
-    let prefix = model::process::attempt::STORE_FAILURE_PREFIX;
-    fault.with_context(&format!("{prefix}{store}`, secret `{path}`"))
+    Fault { is_at_store: true, ..fault }.with_context(&format!("store `{store}`, secret `{path}`"))
 }

@@ -63,7 +63,7 @@ pub(super) async fn confirm(
     let message = format!("the old login is kept, because the new one is refused: {advice} ({reason})");
     let (first, longest) = if is_database { DATABASE_PAUSES } else { OTHER_PAUSES };
     Some(StepOutcome::Failed {
-        failure: StepFailure { class: FailureClass::RejectedByTarget, message },
+        failure: StepFailure::new(FailureClass::RejectedByTarget, message),
         retry_after: Span(first.0 << (3 * task.failures.min(2))).min(longest),
     })
 }

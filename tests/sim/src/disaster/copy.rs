@@ -190,7 +190,7 @@ impl ClusterCopy {
                 || self.state.archive_wait(job, work.step) != ArchiveWait::UntilArchived
         });
         let Some(work) = work else {
-            let failure = StepFailure { class: FailureClass::Unreachable, message: "not started".into() };
+            let failure = StepFailure::new(FailureClass::Unreachable, "not started".into());
             return StepOutcome::Failed { failure, retry_after: Span::seconds(1) };
         };
         match task::build_task(&self.state, &PlaintextSeal, &work) {

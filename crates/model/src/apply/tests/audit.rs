@@ -50,10 +50,8 @@ fn long_failure_messages_are_truncated() {
     let id = machine.trigger();
     machine.perform(id, &[crate::process::attempt::Step::Prepare]);
     let message = "ä".repeat(1_000_000);
-    let failure = crate::process::attempt::StepFailure {
-        class: crate::process::attempt::FailureClass::Retryable,
-        message,
-    };
+    let failure =
+        crate::process::attempt::StepFailure::new(crate::process::attempt::FailureClass::Retryable, message);
     let outcome = crate::process::attempt::StepOutcome::Failed { failure, retry_after: Span(0) };
     machine.attempt(
         crate::process::attempt::Job::Rotation(id),

@@ -42,7 +42,7 @@ pub(super) fn sealed(byte: u8) -> Ciphertext {
 }
 
 pub(super) fn failed(class: FailureClass, retry_after: Span) -> StepOutcome {
-    StepOutcome::Failed { failure: StepFailure { class, message: "it failed".into() }, retry_after }
+    StepOutcome::Failed { failure: StepFailure::new(class, "it failed".into()), retry_after }
 }
 
 pub(super) fn unknown() -> StepOutcome {

@@ -248,10 +248,11 @@ fn the_first_servers_of_a_secret_are_read_soon_and_kept_while_it_is_declared() {
 
 #[test]
 fn a_revocation_waits_for_a_failed_request_only_at_the_target() {
-    let [store, target] = ["store `kv`: it is down", "it is down"].map(|message| StepOutcome::Failed {
-        failure: StepFailure { class: FailureClass::Unreachable, message: message.into() },
+    let [store, target] = [true, false].map(|is_at_store| StepOutcome::Failed {
+        failure: StepFailure { class: FailureClass::Unreachable, message: "it is down".into(), is_at_store },
         retry_after: Span(0),
     });
+    assert_eq!(store.clone().downgrade_to(Level::FIFTH), target);
     for (level, earlier, in_flight, waits) in [
         (Level::SIXTH, [&store, &store], None, false),
         (Level::SIXTH, [&store, &store], Some(&store), false),
@@ -266,7 +267,7 @@ fn a_revocation_waits_for_a_failed_request_only_at_the_target() {
         let job = Job::Rotation(id);
         machine.perform(id, &[Step::Prepare]);
         for outcome in earlier {
-            machine.attempt(job, Step::Install, outcome.clone());
+            machine.attempt(job, Step::Install, outcome.clone().downgrade_to(level));
         }
         let cancelled = in_flight.map(|outcome| (machine.begin(job, Step::Install), outcome.clone()));
         machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));

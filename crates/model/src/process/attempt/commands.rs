@@ -225,5 +225,5 @@ impl State {
 
 /// Truncates the failure message, which comes from the target.
 pub(in crate::process) fn truncate_failure(failure: &StepFailure) -> StepFailure {
-    StepFailure { class: failure.class, message: truncate_str(&failure.message, caps::TEXT_BYTES).to_owned() }
+    StepFailure { message: truncate_str(&failure.message, caps::TEXT_BYTES).to_owned(), ..*failure }
 }

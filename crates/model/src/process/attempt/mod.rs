@@ -28,9 +28,6 @@ pub use prepared::RecordPrepared;
 pub use types::observation::{FailureClass, Liveness};
 pub use unfinished::{PlaceholderKey, UnfinishedStep};
 
-/// Starts the message of a step that has failed at a store, with no request to the target outstanding.
-pub const STORE_FAILURE_PREFIX: &str = "store `";
-
 /// One action that a worker performs at a target or store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Step {
@@ -191,6 +188,17 @@ pub struct StepFailure {
     pub class: FailureClass,
     /// A human-readable description. Contains no secret.
     pub message: String,
+    /// Whether the step has failed at a store, with no request to the target outstanding.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub is_at_store: bool,
+}
+
+impl StepFailure {
+    /// A failure that is not known to be a store's.
+    #[must_use]
+    pub const fn new(class: FailureClass, message: String) -> Self {
+        Self { class, message, is_at_store: false }
+    }
 }
 
 /// The outcome of a step, as reported by a worker.

@@ -18,6 +18,9 @@ impl StepOutcome {
             Self::InUse { by, retry_after, .. } if level < Level::SIXTH => {
                 Self::InUse { by, retry_after, new_use: None }
             }
+            Self::Failed { failure, retry_after } if level < Level::SIXTH => {
+                Self::Failed { failure: StepFailure { is_at_store: false, ..failure }, retry_after }
+            }
             Self::Prepared { .. }
             | Self::Done { .. }
             | Self::Failed { .. }
@@ -60,10 +63,7 @@ impl UnfinishedStep {
                 Span::minutes(1),
             ),
         };
-        StepOutcome::Failed {
-            failure: StepFailure { class: FailureClass::Unreachable, message },
-            retry_after,
-        }
+        StepOutcome::Failed { failure: StepFailure::new(FailureClass::Unreachable, message), retry_after }
     }
 }
 
@@ -93,7 +93,7 @@ fn downgrade_places(note: String, mut places: Vec<VersionObservation>, level: Le
         None => StepOutcome::Done { note },
         Some(VersionObservation { observation, .. }) => {
             let message = format!("{}: {}", observation.place, observation.note);
-            let failure = StepFailure { class: FailureClass::Unreachable, message };
+            let failure = StepFailure::new(FailureClass::Unreachable, message);
             StepOutcome::Failed { failure, retry_after: Span::seconds(5) }
         }
     }

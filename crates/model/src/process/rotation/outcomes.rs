@@ -430,7 +430,7 @@ impl State {
         if self.level() < Level::SECOND {
             return retry;
         }
-        let failure = StepFailure { class: FailureClass::Retryable, message: message.to_owned() };
+        let failure = StepFailure::new(FailureClass::Retryable, message.to_owned());
         RetryState { last_failure: Some(truncate_failure(&failure)), ..retry }
     }
 

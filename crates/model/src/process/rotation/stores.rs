@@ -13,7 +13,7 @@ use crate::{
     level::Level,
     name::{CredentialName, RotationId},
     note::{Note, note},
-    process::attempt::{FailureClass, Job, STORE_FAILURE_PREFIX, StepFailure, StepOutcome},
+    process::attempt::{FailureClass, Job, StepFailure, StepOutcome},
     resource::schedule::OverlapEndAction,
     time::Time,
 };
@@ -118,7 +118,7 @@ impl State {
             return false;
         }
         let StepOutcome::Failed { failure, .. } = outcome else { return false };
-        rotation.ring.is_none() && failure.message.starts_with(STORE_FAILURE_PREFIX)
+        rotation.ring.is_none() && failure.is_at_store
     }
 
     /// Must be called before `outcome` changes the retry state.
@@ -167,8 +167,7 @@ impl State {
         if rotation.readers.store_repairs.is_multiple_of(MAX_REPAIRS) {
             let message =
                 format!("another writer keeps changing a secret, and has to be stopped first: {repairs}");
-            rotation.progress.retry.last_failure =
-                Some(StepFailure { class: FailureClass::Permanent, message });
+            rotation.progress.retry.last_failure = Some(StepFailure::new(FailureClass::Permanent, message));
             next = RotationStage::Quarantined;
         }
         self.enter_rotation_stage(rotation, next);

@@ -16,6 +16,9 @@ pub struct Fault {
     /// Set for the few causes that callers treat specially. A worker of release 0.4 or earlier sends none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<FaultCause>,
+    /// Whether a rotation's call to a store has failed. The node that runs the step sets it, so no remote worker sends it.
+    #[serde(skip)]
+    pub is_at_store: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +49,7 @@ pub enum Effect {
 
 impl Fault {
     pub fn new(class: FailureClass, message: impl Display) -> Self {
-        Self { class, message: message.to_string(), effect: Effect::None, cause: None }
+        Self { class, message: message.to_string(), effect: Effect::None, cause: None, is_at_store: false }
     }
 
     /// A transient failure.
