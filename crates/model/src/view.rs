@@ -230,9 +230,10 @@ impl State {
     pub fn required_consumers_of<'a>(&'a self, rotation: &'a Rotation) -> impl Iterator<Item = &'a Consumer> {
         let target = self.credentials().get(&rotation.credential).map(|credential| &credential.target);
         let published = rotation.published_revision.zip(target);
+        let awaits_optional_consumers = self.keeps_evidence() && rotation.reverting.is_some();
         published.into_iter().flat_map(move |(revision, target)| {
             self.consumers().values().filter(move |consumer| {
-                (consumer.required || rotation.reverting.is_some() && self.keeps_evidence())
+                (consumer.required || awaits_optional_consumers)
                     && rotation.reverting.as_ref().is_none_or(|awaited| awaited.contains(&consumer.name))
                     && revision > consumer.since
                     && consumer.subscription.covers_credential(&rotation.credential, target)

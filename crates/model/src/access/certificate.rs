@@ -208,6 +208,7 @@ impl Apply for RevokeCertificate {
         match &self.party {
             CertificateSubject::Certificate(serial) => {
                 let effect = state.revoke_serial(serial, revoked.clone())?;
+                // The renewals of a superseded certificate stay valid. Any other reason revokes the whole series.
                 let has_revoked_more =
                     self.code != ReasonCode::Superseded && state.revoke_renewals(serial, &revoked);
                 Ok(if has_revoked_more { CommandEffect::Changed } else { effect })
@@ -231,6 +232,7 @@ impl State {
     #[must_use]
     pub fn root_key_replaced_at(&self) -> Option<Time> {
         let find = |state| self.root_keys().values().find(|key| key.state == state);
+        // Without a former key, the active one has replaced nothing.
         find(RootKeyState::Leaving).or_else(|| find(RootKeyState::Retired))?;
         find(RootKeyState::Active).map(|key| key.since)
     }

@@ -121,7 +121,8 @@ impl Token {
         let lifetime = expiry.since(self.renewed.unwrap_or(self.issued));
         let latest_expiry = self.issued.plus(renewal_window);
         let renewed = now.plus(lifetime).min(latest_expiry);
-        (expiry.since(now).0 <= lifetime.0 / 3 && renewed > expiry).then_some(renewed)
+        let is_in_last_third = expiry.since(now).0 <= lifetime.0 / 3;
+        (is_in_last_third && renewed > expiry).then_some(renewed)
     }
 
     const fn idle_timeout(&self) -> Span {
@@ -164,8 +165,9 @@ impl RefreshToken {
         let renewed = Token { expires: Some(now.plus(ttl)), renewed: Some(now), ..token.clone() };
         let (lifetime, secret_expiry) = (token.secret_lifetime(), secrets[own].expires);
         let is_token_due = expires.since(now).0 <= ttl.0 / 2;
-        let is_secret_due = secret_expiry.since(now).0 <= lifetime.0 / 2
-            || secret_expiry < if is_token_due { now.plus(ttl) } else { expires };
+        let token_expiry = if is_token_due { now.plus(ttl) } else { expires };
+        // A secret is due after half of its lifetime, or if the token would outlive it.
+        let is_secret_due = secret_expiry.since(now).0 <= lifetime.0 / 2 || secret_expiry < token_expiry;
         if !is_secret_due {
             return is_token_due.then_some(renewed);
         }
@@ -231,8 +233,8 @@ impl Apply for RefreshToken {
     }
 
     fn context(&self, state: &State) -> String {
-        let is_replaced = self.successor.zip(state.tokens().get(&self.name));
-        let is_replaced = is_replaced.is_some_and(|(hash, token)| token.accepts_secret(&hash, state.now()));
+        let offered = self.successor.zip(state.tokens().get(&self.name));
+        let is_replaced = offered.is_some_and(|(hash, token)| token.accepts_secret(&hash, state.now()));
         if is_replaced { "its holder got a new secret".to_owned() } else { String::new() }
     }
 

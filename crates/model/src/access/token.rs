@@ -164,8 +164,9 @@ impl Token {
     #[must_use]
     pub fn is_exchanged(&self) -> bool {
         let name = self.name.as_str();
-        self.identity.is_some() && name.starts_with(EXCHANGED_TOKEN_PREFIX)
-            || name.starts_with(SIGN_IN_TOKEN_PREFIX) && self.issued_by.starts_with("sign-in/")
+        let is_for_proof = self.identity.is_some() && name.starts_with(EXCHANGED_TOKEN_PREFIX);
+        let is_session = name.starts_with(SIGN_IN_TOKEN_PREFIX) && self.issued_by.starts_with("sign-in/");
+        is_for_proof || is_session
     }
 }
 
@@ -344,7 +345,7 @@ impl IssueToken {
             return state.check_consumer_identity(consumer, identity);
         }
         match (&self.consumer, self.role) {
-            (Some(consumer), Role::Consumer) => drop(state.require_consumer(consumer)?.name.clone()),
+            (Some(consumer), Role::Consumer) => state.require_consumer(consumer).map(drop)?,
             (
                 None,
                 Role::Admin
@@ -368,10 +369,11 @@ impl IssueToken {
             }
         }
         match (&self.identity, self.role) {
-            (Some(identity), Role::Workload) => drop(state.require_identity(identity)?.name.clone()),
+            (Some(identity), Role::Workload) => state.require_identity(identity).map(drop)?,
             (None, Role::Workload) => {
                 return refuse(Code::IdentityBinding, "a token with role `workload` must name its identity");
             }
+            // A workload has exchanged its proof for the `apiAccess` of its identity.
             (Some(identity), role)
                 if matches!(self.terms, TokenTerms::Exchanged { .. })
                     && state.usable_api_access(identity).is_some_and(|access| access.role == role) => {}

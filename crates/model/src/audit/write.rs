@@ -1,7 +1,11 @@
 //! Appends records to the audit log.
 
 use super::{AuditHead, AuditRecord, describe_attachment};
-use crate::{State, apply::SYSTEM_ACTOR_NAME, caps};
+use crate::{
+    State,
+    apply::{SYSTEM_ACTOR_NAME, truncate_str},
+    caps,
+};
 
 impl State {
     /// Writes an audit record of an automatic change.
@@ -54,7 +58,7 @@ impl State {
         refusal_code: Option<&str>,
     ) -> AuditRecord {
         let truncate = |mut text: String| {
-            text.truncate(text.floor_char_boundary(caps::AUDIT_TEXT_BYTES));
+            text.truncate(truncate_str(&text, caps::AUDIT_TEXT_BYTES).len());
             text
         };
         let head = self.counters.audit;

@@ -172,6 +172,7 @@ impl Apply for ChangeCluster {
     /// Only audits the request. The nodes carry it out.
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
+        // An admitted node may not have announced itself yet.
         if !state.nodes().contains(&self.node) && state.admission_of(self.node).is_none() {
             return refuse(Code::UnknownNode, format!("there is no `{}`", self.node));
         }

@@ -28,18 +28,20 @@ impl Apply for RaiseLevel {
     }
 
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
-        if self.to <= state.level() {
+        let from = state.level();
+        if self.to <= from {
             return Ok(CommandEffect::Unchanged);
         }
-        if state.level() < Level::FOURTH && self.to >= Level::FOURTH {
+        let reaches = |level: Level| from < level && level <= self.to;
+        if reaches(Level::FOURTH) {
             hooks::announce(state, CoreEvent::FourthLevelReached);
             state.start_generations();
             state.detach_audit_log();
         }
-        if state.level() < Level::FIFTH && self.to >= Level::FIFTH {
+        if reaches(Level::FIFTH) {
             state.reserve_subscribed_names();
         }
-        if state.level() < Level::SIXTH && self.to >= Level::SIXTH {
+        if reaches(Level::SIXTH) {
             state.convert_turns_to_states();
             state.record_effective_teams();
         }

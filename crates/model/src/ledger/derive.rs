@@ -9,6 +9,7 @@ use crate::{
     access::certificate::RevokedNode,
     access::renewal::RefreshedToken,
     access::token::Token,
+    apply::truncate_str,
     caps,
     command::StampedCommand,
     feed::event::Event,
@@ -43,9 +44,8 @@ impl State {
             return;
         }
         let reason = reason();
-        let reason = reason.get(..reason.floor_char_boundary(caps::LEDGER_TEXT_BYTES)).unwrap_or_default();
-        let actor = &stamped.actor.principal;
-        let actor = actor.get(..actor.floor_char_boundary(caps::LEDGER_TEXT_BYTES)).unwrap_or_default();
+        let reason = truncate_str(&reason, caps::LEDGER_TEXT_BYTES);
+        let actor = truncate_str(&stamped.actor.principal, caps::LEDGER_TEXT_BYTES);
         let mut head = self.ledger_head();
         for fact in facts {
             let statement = LedgerStatement {
@@ -122,6 +122,7 @@ impl State {
             return;
         }
         let declared = resources.into_iter().filter(|(resource, old)| {
+            // The empty key holds the highest generation of any removed resource, and is no resource itself.
             !resource.is_empty() && self.generation_of(resource) > old.as_ref().map_or(0, |old| old.number)
         });
         facts.extend(declared.map(|(resource, _)| LedgerFact::Declared(resource.into())));
@@ -131,7 +132,9 @@ impl State {
         for (name, old) in self.take_previous_rows::<Token>() {
             hooks::add_ledger_facts(self, LedgerPoint::Token(&name, old.as_deref().map(|old| &**old)), facts);
             let Some(new) = self.tokens().get(&name) else { continue };
-            if !new.secrets.is_empty() && old.as_ref().is_some_and(|old| old.secrets != new.secrets) {
+            let is_refreshed =
+                !new.secrets.is_empty() && old.as_ref().is_some_and(|old| old.secrets != new.secrets);
+            if is_refreshed {
                 facts.push(LedgerFact::TokenRefreshed(RefreshedToken::of(new)));
             }
             if new.revoked.is_some() && old.is_none_or(|old| old.revoked.is_none()) {

@@ -223,8 +223,11 @@ impl State {
 
     /// Records that an identity was used, at most once a day.
     pub(crate) fn record_identity_use(&mut self, name: &IdentityName) {
+        if self.level() < Level::SECOND {
+            return;
+        }
         let now = self.now();
-        if self.level() >= Level::SECOND && self.is_use_unrecorded(name, now) {
+        if self.is_use_unrecorded(name, now) {
             self.update_activity(name, |activity| activity.used = Some(now));
         }
     }

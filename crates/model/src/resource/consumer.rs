@@ -349,8 +349,9 @@ impl Apply for PutConsumer {
         let mut consumer = old.cloned().unwrap_or_else(|| self.new_consumer(state.revision()));
         let has_server_cursor = channel.has_server_cursor();
         let gains_server_cursor = has_server_cursor && consumer.channel == Channel::Feed;
-        consumer.needs_snapshot = has_server_cursor && consumer.needs_snapshot
-            || gains_server_cursor && state.has_missed_pruned_events(&consumer);
+        let is_snapshot_pending = has_server_cursor && consumer.needs_snapshot;
+        consumer.needs_snapshot =
+            is_snapshot_pending || gains_server_cursor && state.has_missed_pruned_events(&consumer);
         if consumer.channel != channel {
             consumer.channel = channel;
             consumer.end_outage();
@@ -368,7 +369,9 @@ impl Apply for PutConsumer {
         if consumer.settings.gate && !self.settings.gate {
             hooks::announce(state, CoreEvent::GateClosed { gate: &self.name, actor });
         }
-        if consumer.settings.identity.is_some() && consumer.settings.identity != self.settings.identity {
+        let loses_identity =
+            consumer.settings.identity.is_some() && consumer.settings.identity != self.settings.identity;
+        if loses_identity {
             state.revoke_exchanged_consumer_tokens(|token| token.consumer.as_ref() == Some(&self.name));
         }
         consumer.settings.clone_from(&self.settings);
@@ -464,13 +467,19 @@ impl State {
     pub(crate) fn resubscribe(&self, consumer: &mut Consumer, subscription: Subscription) {
         self.skip_unsubscribed_events(consumer);
         consumer.needs_snapshot = consumer.channel.has_server_cursor();
-        let is_added = |event: &Event| subscription.covers(event) && !consumer.subscription.covers(event);
-        if self.level() >= Level::FIFTH
-            && (self.history_starts_after() > 0 || self.events().values().any(is_added))
-        {
+        if self.may_gain_earlier_events(&consumer.subscription, &subscription) {
             consumer.widened_at = self.revision();
         }
         consumer.subscription = subscription;
+    }
+
+    /// Whether `new` may cover an existing event that `old` does not. Any pruned event could be one.
+    fn may_gain_earlier_events(&self, old: &Subscription, new: &Subscription) -> bool {
+        if self.level() < Level::FIFTH {
+            return false;
+        }
+        let is_added = |event: &Event| new.covers(event) && !old.covers(event);
+        self.history_starts_after() > 0 || self.events().values().any(is_added)
     }
 
     /// Whether events that the consumer has not received may have been pruned from the history.

@@ -165,7 +165,8 @@ fn server_left_by(target: &Target, new: &Target, level: Level) -> Option<(String
         return Some((address, params));
     }
     // The hosts may go on reading the former file.
-    if level >= Level::FIFTH && params.get(KEY_FILE_PARAM) != new.params.get(KEY_FILE_PARAM) {
+    let has_other_key_file = params.get(KEY_FILE_PARAM) != new.params.get(KEY_FILE_PARAM);
+    if level >= Level::FIFTH && has_other_key_file {
         let file = params.get(KEY_FILE_PARAM).map_or("the default file", String::as_str);
         return Some((format!("{} ({file})", Vec::from_iter(listed_hosts(target)).join(",")), params));
     }

@@ -214,24 +214,10 @@ impl Apply for PutIdentity {
         if self.validate(state, state.now())? == CommandEffect::Unchanged {
             return Ok(CommandEffect::Unchanged);
         }
-        let old = state.identities().get(&self.name);
-        match old.map(|old| self.describe_widening(old, state)) {
-            None => state.start_tracking_activity(&self.name),
-            // Widened identities raise a finding from level 3 on.
-            Some(Some(widening)) if state.level() >= Level::THIRD => {
-                let mut widening = Note::from(widening);
-                if let Some(old) = old.filter(|old| self.autonomy < old.autonomy) {
-                    widening = note!(BeforeAndAfter, widening, old.autonomy.as_str(), self.autonomy.as_str());
-                }
-                let text = note!(IdentityWidened, actor, self.name, widening);
-                state.record_finding(
-                    Kind::PrivilegeGrown,
-                    self.object(),
-                    text,
-                    state.owners_of([&self.name]),
-                );
-            }
-            Some(_) => {}
+        if state.identities().contains(&self.name) {
+            self.report_widening(state, actor);
+        } else {
+            state.start_tracking_activity(&self.name);
         }
         if state.level() >= Level::FIFTH {
             self.revoke_unmatched_tokens(state);
@@ -265,6 +251,20 @@ impl Identity {
             return refuse(Code::ReviewDateRequired, "`reviewBy` is missing or lies in the past");
         }
         Ok(CommandEffect::Changed)
+    }
+
+    /// Raises a finding, from level 3 on, if this declaration widens access. Call it before the row is written.
+    fn report_widening(&self, state: &mut State, actor: &str) {
+        if state.level() < Level::THIRD {
+            return;
+        }
+        let Some(old) = state.identities().get(&self.name) else { return };
+        let Some(mut widening) = self.describe_widening(old, state).map(Note::from) else { return };
+        if self.autonomy < old.autonomy {
+            widening = note!(BeforeAndAfter, widening, old.autonomy.as_str(), self.autonomy.as_str());
+        }
+        let text = note!(IdentityWidened, actor, self.name, widening);
+        state.record_finding(Kind::PrivilegeGrown, self.object(), text, state.owners_of([&self.name]));
     }
 
     /// Revokes the tokens of workloads that this declaration no longer describes. Call it before the row is written.
@@ -487,10 +487,13 @@ impl State {
         }
         let name = identity.name.clone();
         self.resource.identities.put(name.clone(), identity);
-        if has_moved && self.level() >= Level::SIXTH {
+        if !has_moved {
+            return;
+        }
+        if self.level() >= Level::SIXTH {
             self.reevaluate_identity_selectors(&name);
         }
-        if has_moved && !self.freezes().is_empty() {
+        if !self.freezes().is_empty() {
             hooks::announce(self, CoreEvent::StartLimitsChanged(None));
         }
     }

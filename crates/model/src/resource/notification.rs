@@ -151,12 +151,12 @@ impl Notification {
     #[must_use]
     pub fn pending_changes(&self, findings: Vec<Finding>, now: Time) -> FindingChanges {
         let current_keys: BTreeSet<String> = findings.iter().map(Finding::key).collect();
-        // What an upgrade has raised is sent once it is more than a notice.
-        let has_lasted = |finding: &Finding| {
-            finding.severity <= finding.kind.severity()
-                && (finding.is_about_revocation
-                    || finding.since.plus(finding.kind.notify_delay()) <= now
-                    || self.sent.contains_key(&finding.key()))
+        let is_reportable = |finding: &Finding| {
+            // After an upgrade, some findings are only notices for a while. They are sent once that is over.
+            let is_softened = finding.severity > finding.kind.severity();
+            let has_lasted = finding.since.plus(finding.kind.notify_delay()) <= now;
+            !is_softened
+                && (finding.is_about_revocation || has_lasted || self.sent.contains_key(&finding.key()))
         };
         let is_due = |alert: &Finding| {
             self.sent.get(&alert.key()).is_none_or(|at| {
@@ -164,7 +164,7 @@ impl Notification {
                 has_escalated || self.repeat_every.is_some_and(|every| at.plus(every) <= now)
             })
         };
-        let alerts = finding::merge_into_alerts(findings.into_iter().filter(has_lasted));
+        let alerts = finding::merge_into_alerts(findings.into_iter().filter(is_reportable));
         let counted =
             self.recurrences.iter().filter(|(_, recurrence)| recurrence.is_open).map(|(key, _)| key);
         let reported: BTreeSet<&String> = self.sent.keys().chain(counted).collect();
@@ -174,6 +174,7 @@ impl Notification {
             let key = finding.key();
             match self.recurrences.get(&key).filter(|recurrence| recurrence.is_recent(now)) {
                 None => changes.to_send.push(finding),
+                // Neither a finding about a revocation nor the repeat of a sent one is ever suppressed.
                 Some(recurrence)
                     if finding.is_about_revocation
                         || self.sent.contains_key(&key)

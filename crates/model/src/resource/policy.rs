@@ -102,15 +102,17 @@ impl Policy {
         let permits = |text: &str| text.contains("permit");
         let before = state.policies().get(&self.name).map_or("", |old| old.text.trim());
         let added = self.text.trim().strip_prefix(before);
-        // A Cedar string can also spell the action with escapes.
-        let may_name_execute = |text: &str| {
-            // Permitting `execute` counts as widening from level 4 on.
-            state.level() >= Level::FOURTH
-                && (text.contains("execute") || text.contains("\\u") || text.contains("\\x"))
-        };
         let has_permit = state.policies().values().any(|policy| permits(&policy.text));
-        added.is_none_or(|added| permits(added) && (has_permit || may_name_execute(added)))
+        added.is_none_or(|added| permits(added) && (has_permit || may_name_execute(state.level(), added)))
     }
+}
+
+/// Permitting `execute` counts as widening from level 4 on. A Cedar string can also spell the action with escapes.
+fn may_name_execute(level: Level, text: &str) -> bool {
+    if level < Level::FOURTH {
+        return false;
+    }
+    text.contains("execute") || text.contains("\\u") || text.contains("\\x")
 }
 
 impl State {

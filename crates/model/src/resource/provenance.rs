@@ -242,7 +242,10 @@ impl State {
     ) -> Option<Provenance> {
         let is_admin = operator.is_none();
         let stored = self.targets().get(&put.name);
-        if put.admin.is_some() || stored.is_none_or(|stored| is_admin && stored.admin.is_none()) {
+        // The caller supplies the secret, creates the target, or is an admin who applies one without a secret.
+        let belongs_to_caller =
+            put.admin.is_some() || stored.is_none_or(|stored| is_admin && stored.admin.is_none());
+        if belongs_to_caller {
             return Some(Provenance { operator, needs_approval: false });
         }
         old.map(|old| Provenance { needs_approval: old.needs_approval && !is_admin, ..old })
@@ -261,8 +264,9 @@ impl State {
         };
         // The state machine does not know the kinds of stores, so every parameter but a timeout counts as the address.
         let is_address = |(name, _): &(&String, &String)| !name.ends_with("timeout");
-        if needs_approval && stored.params.iter().filter(is_address).eq(put.params.iter().filter(is_address))
-        {
+        let has_same_address =
+            stored.params.iter().filter(is_address).eq(put.params.iter().filter(is_address));
+        if needs_approval && has_same_address {
             return old;
         }
         Some(Provenance { needs_approval, ..old.unwrap_or_default() })
@@ -274,8 +278,8 @@ impl State {
         token.is_none_or(|token| token.role != Role::Admin).then(|| actor.principal.to_lowercase())
     }
 
-    /// The restore must not count as an admin's approval of what an operator had declared. Consumers subscribe by the
-    /// labels of credentials and identities, and those of a store offer paths to operators, so these stay as they are.
+    /// Copies the provenance and the labels of a resource that a restore has put back, so that the restore does not count
+    /// as an admin's approval. The labels of credentials, identities and stores decide access, and stay as they are.
     pub(crate) fn copy_metadata(&mut self, kind: ResourceKind, resource: &str, earlier: &Self) {
         let resource = resource.to_owned();
         match earlier.provenances().get(&resource) {

@@ -180,7 +180,7 @@ impl Apply for ChangeStream {
             StreamChange::Verified { numbers } => {
                 let stream = require_stream(&mut consumer, &self.stream)?;
                 stream.verifications.retain(|number, _| !numbers.contains(number));
-                // The receiver is responding again.
+                // The receiver is responding again, which ends an outage from level 3 on, unless delivery was stopped.
                 if state.level() >= Level::THIRD && !consumer.is_gone {
                     consumer.end_outage();
                 }

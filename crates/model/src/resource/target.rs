@@ -181,17 +181,21 @@ fn check_break_glass(target: &Target) -> Result<(), Refusal> {
 /// Returns the break-glass roles that this declaration adds. A new target is compared with the other targets on
 /// the same server, if there are any.
 fn added_break_glass_roles<'a>(target: &'a Target, state: &State) -> Vec<&'a str> {
-    // Targets on the same server are compared from level 4 on.
-    let is_comparable = state.level() >= Level::FOURTH && target.params.contains_key("host");
-    let before: Vec<&Target> = match state.targets().get(&target.name) {
-        Some(old) => vec![old],
-        None if is_comparable && !target.break_glass_roles.is_empty() => {
-            state.index.targets_on_same_server(target).filter_map(|name| state.targets().get(name)).collect()
-        }
-        None => Vec::new(),
-    };
+    let before =
+        state.targets().get(&target.name).map_or_else(|| comparable_targets(target, state), |old| vec![old]);
     let is_added = |role: &&String| {
         !before.is_empty() && before.iter().all(|other| !other.break_glass_roles.contains(role))
     };
     target.break_glass_roles.iter().filter(is_added).map(String::as_str).collect()
+}
+
+/// The targets on the same server as a new one that has break-glass roles. They are compared from level 4 on.
+fn comparable_targets<'a>(target: &Target, state: &'a State) -> Vec<&'a Target> {
+    if state.level() < Level::FOURTH {
+        return Vec::new();
+    }
+    if !target.params.contains_key("host") || target.break_glass_roles.is_empty() {
+        return Vec::new();
+    }
+    state.index.targets_on_same_server(target).filter_map(|name| state.targets().get(name)).collect()
 }

@@ -158,6 +158,7 @@ impl LeaseTemplate {
         if !others.is_empty() {
             widenings.push(note!(MoreIdentities, others.join(", ")));
         }
+        // A limit of 0 means unlimited.
         let is_raised = |new: u32, old: u32| old > 0 && (new == 0 || new > old);
         let exception_expiry = |template: &Self| template.exception.as_ref().map(|exception| exception.ends);
         let limits = [
@@ -168,8 +169,10 @@ impl LeaseTemplate {
             (exception_expiry(self) > exception_expiry(old), NoteCode::LongerException),
         ];
         // Relaxed limits are reported from level 3 on.
-        let lifted = limits.into_iter().filter(|(applies, _)| *applies && level >= Level::THIRD);
-        widenings.extend(lifted.map(|(_, code)| Note::from(code)));
+        if level >= Level::THIRD {
+            let lifted = limits.into_iter().filter(|(applies, _)| *applies);
+            widenings.extend(lifted.map(|(_, code)| Note::from(code)));
+        }
         (!widenings.is_empty()).then(|| Note::list(widenings))
     }
 

@@ -146,7 +146,9 @@ impl Apply for RecordBackupProgress {
             BackupStep::FullStored { point, .. }
                 if progress.full.is_some_and(|it| it.index >= point.index) => {}
             BackupStep::FullStored { point, root_key, restarts_log } => {
-                if *restarts_log || progress.full.is_none() || progress.root_key != *root_key {
+                let starts_new_log =
+                    *restarts_log || progress.full.is_none() || progress.root_key != *root_key;
+                if starts_new_log {
                     (progress.archived, progress.problem) = (*point, None);
                 }
                 (progress.full, progress.root_key) = (Some(*point), *root_key);
@@ -230,13 +232,13 @@ impl State {
             && self.credentials().get(&rotation.credential).is_some_and(|it| it.strategy.has_overlap());
         let follows_install =
             step != Step::Install && !has_only_copy && !self.awaits_archive_after_install_below_level_6();
-        let is_urgent = is_revocation
+        let may_skip_archive = is_revocation
             || follows_install
             || rotation.is_urgent()
             || step == Step::Rollback
             || self.is_renewal_due(&rotation.credential)
             || current.is_some_and(|version| version.is_about_to_expire(self.now()));
-        match (is_urgent, &progress.problem) {
+        match (may_skip_archive, &progress.problem) {
             (false, _) => ArchiveWait::UntilArchived,
             (true, None) => ArchiveWait::Briefly,
             (true, Some(_)) => ArchiveWait::Never,

@@ -36,7 +36,10 @@ pub enum ReplacementDoubt {
 impl State {
     #[must_use]
     pub fn replacement_doubt(&self, name: &CredentialName) -> Option<ReplacementDoubt> {
-        if self.level() < Level::SIXTH || !self.may_lack_replacements() {
+        if self.level() < Level::SIXTH {
+            return None;
+        }
+        if !self.may_lack_replacements() {
             return None;
         }
         let credential = self.credentials().get(name)?;
@@ -67,10 +70,13 @@ impl State {
         if let Some(from) = rotation.from {
             return user_of(from);
         }
+        if self.level() < Level::SIXTH {
+            return None;
+        }
         let lost_user = user_of(self.lost().get(name)?.version)?;
         // A second user that has never had a value may not exist yet.
         let has_other_user = self.versions_of(name).any(|version| version.principal != lost_user);
-        (self.level() >= Level::SIXTH && has_other_user).then_some(lost_user)
+        has_other_user.then_some(lost_user)
     }
 
     /// Makes the open rotations test their candidates again. It is called when a restore is confirmed.
@@ -98,10 +104,10 @@ impl State {
 
     /// Returns the stage in which a rotation that is about to install its candidate goes on.
     pub(crate) fn discard_restored_candidate(&mut self, rotation: &mut Rotation) -> RotationStage {
-        if self.is_observing()
-            || !rotation.has_restored_candidate
-            || !self.has_unpublished_candidate(rotation)
-        {
+        let must_discard = !self.is_observing()
+            && rotation.has_restored_candidate
+            && self.has_unpublished_candidate(rotation);
+        if !must_discard {
             return RotationStage::Install;
         }
         let now = self.now();
@@ -113,7 +119,7 @@ impl State {
         let note = note!(CandidateDiscarded);
         self.add_history_entry(rotation, note);
         rotation.completed_stages = rotation.completed_stages.without(RotationStage::Prepare);
-        // Here, no new value overwrites one that may have replaced the candidate.
+        // If the target issues keys, the next one does not overwrite a key that may have replaced the candidate.
         let credential = self.credentials().get(&rotation.credential).filter(|it| issues_keys(it)).cloned();
         if let Some(credential) = credential
             && (rotation.target_change != TargetChange::NotYet || rotation.is_urgent())
@@ -126,13 +132,15 @@ impl State {
     /// Whether the rotation has an unpublished value that Revolve itself would write to a target, in a cluster that may
     /// lack later changes.
     fn has_unpublished_candidate(&self, rotation: &Rotation) -> bool {
+        if self.level() < Level::SIXTH {
+            return false;
+        }
         let name = &rotation.credential;
         let Some(candidate) = rotation.to.and_then(|to| self.versions().get(&(name.clone(), to))) else {
             return false;
         };
         let is_manual = self.target_of_job(Job::Rotation(rotation.id)).is_some_and(Target::is_manual);
-        self.level() >= Level::SIXTH
-            && self.may_lack_replacements()
+        self.may_lack_replacements()
             && candidate.state == VersionState::Prepared
             && candidate.sealed.is_some()
             && rotation.ring.is_none()
@@ -158,6 +166,7 @@ impl State {
         is_kept.then_some(rotation)
     }
 
+    /// Whether the retirement can wait, because the old versions are neither revoked nor exposed.
     fn retires_without_haste(&self, rotation: &Rotation) -> bool {
         rotation.order != RotationOrder::RevokeOnly
             && !rotation.replaces_exposed_value()

@@ -176,8 +176,9 @@ impl Apply for RecordLoginChecks {
             let was_awaited = state.login_checks().get(&key).is_some_and(|last| last.is_awaited);
             let row = if was_awaited && is_current { state.credentials().get(&key.0).cloned() } else { None };
             let is_explained = row.as_ref().is_some_and(|row| state.is_being_overwritten(row));
-            let is_awaited =
-                was_awaited && (found == Liveness::Unknown || found != Liveness::Live && is_explained);
+            // A refusal proves nothing while a rotation is overwriting the value.
+            let is_inconclusive = found == Liveness::Unknown || found != Liveness::Live && is_explained;
+            let is_awaited = was_awaited && is_inconclusive;
             state
                 .restore
                 .login_checks
@@ -243,9 +244,8 @@ impl State {
         if !is_used || self.credentials().get(&version.credential).is_none_or(is_rotating) {
             return false;
         }
-        if self.ended_without_store_check(&version.credential)
-            > last_check.map(|it| it.at).max(version.verified)
-        {
+        let last_tested = last_check.map(|it| it.at).max(version.verified);
+        if self.ended_without_store_check(&version.credential) > last_tested {
             return true;
         }
         let lacks_servers =

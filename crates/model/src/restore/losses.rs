@@ -102,7 +102,11 @@ impl State {
 
     /// Closes the findings of lost versions that the published one has overwritten at the target.
     pub(crate) fn close_replaced_losses(&mut self, name: &CredentialName, published: u32) {
-        if !self.keeps_evidence() || self.timeline() == 0 {
+        if !self.keeps_evidence() {
+            return;
+        }
+        let was_restored = self.timeline() > 0;
+        if !was_restored {
             return;
         }
         let Some(credential) = self.credentials().get(name) else { return };
@@ -121,8 +125,9 @@ impl State {
         }
     }
 
-    /// Ends the test logins of a restore. A replacement does not wait for the archive, so a value that is refused after a
-    /// restore from there may have a lost one. So may a target that issues keys, if a replacement had begun.
+    /// Ends the test logins of a restore, and records the credentials whose replacement it may have lost. A replacement does
+    /// not wait for the archive, so that is possible if the current value is refused, or if the target issues keys and a
+    /// replacement had begun.
     pub(super) fn conclude_restore_checks(&mut self) {
         let restored_at =
             if self.may_lack_replacements() { self.restoration().get(&0).map(|it| it.at) } else { None };
@@ -164,12 +169,11 @@ impl State {
     /// The check that keeps a version withheld until it has passed a test after the confirmation, because the original may
     /// have replaced it since an earlier one. Only a person can test a manual target.
     fn awaited_check(&self, credential: &Credential) -> Option<LoginCheck> {
+        if self.level() < Level::SIXTH {
+            return None;
+        }
         let is_manual = self.targets().get(&credential.target).is_some_and(Target::is_manual);
-        if self.level() < Level::SIXTH
-            || !self.may_lack_replacements()
-            || is_manual
-            || self.has_key_ring(credential)
-        {
+        if !self.may_lack_replacements() || is_manual || self.has_key_ring(credential) {
             return None;
         }
         let version = self.versions().get(&(credential.name.clone(), credential.current?))?;
@@ -233,12 +237,18 @@ impl State {
     /// The number that follows a credential's last version. Applications must never see two values with one number.
     pub(crate) fn version_after(&self, last: &Version) -> u32 {
         let restore = self.restoration().get(&0);
-        // A lost key is recorded when an application reports it.
-        let is_lost = self.level() >= Level::SIXTH
-            && self.lost().get(&last.credential).is_some_and(|it| it.version == last.number);
-        let may_lack_later =
-            restore.is_some_and(|it| it.is_from_archive && (last.created <= it.at || is_lost));
+        let may_lack_later = restore.is_some_and(|it| {
+            it.is_from_archive && (last.created <= it.at || self.is_recorded_as_lost(last))
+        });
         last.number.saturating_add(1 + if may_lack_later { SKIPPED_VERSIONS } else { 0 })
+    }
+
+    /// From level 6 on, an application can report a lost key, whose row is then newer than the restore.
+    fn is_recorded_as_lost(&self, version: &Version) -> bool {
+        if self.level() < Level::SIXTH {
+            return false;
+        }
+        self.lost().get(&version.credential).is_some_and(|it| it.version == version.number)
     }
 
     /// The open finding about a lost key of this ring that encrypts data.

@@ -26,11 +26,14 @@ impl ReportLostKey {
     /// Whether the change can have happened after the archive's end, and is not known yet.
     #[must_use]
     pub fn is_news(&self, state: &State) -> bool {
+        if state.level() < Level::SIXTH {
+            return false;
+        }
         let (name, number) = (&self.credential, self.version);
         let ring = state.credentials().get(name).filter(|it| state.has_key_ring(it));
         let is_holder =
             state.consumers().get(&self.consumer).zip(ring).is_some_and(|(it, ring)| it.holds_key_ring(ring));
-        if !is_holder || state.level() < Level::SIXTH || !state.may_lack_replacements() {
+        if !is_holder || !state.may_lack_replacements() {
             return false;
         }
         let Some(last_restored) = state.versions_of(name).rfind(|it| it.created.0 < state.timeline()) else {

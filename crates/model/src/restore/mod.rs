@@ -290,7 +290,7 @@ impl State {
         let raise = needs_level.then(|| RaiseLevel { to: Level::SIXTH }.into());
         for command in raise.into_iter().chain([command.into()]) {
             let outcome = self.apply(&StampedCommand { at: now, actor: options.by.as_str().into(), command });
-            debug_assert!(outcome.is_ok(), "a mark is never refused: {outcome:?}");
+            debug_assert!(outcome.is_ok(), "the record of a restore is never refused: {outcome:?}");
         }
         Ok(summary)
     }
@@ -419,7 +419,7 @@ impl State {
         let mut retiring = Vec::new();
         let versions: Vec<Version> = self.versions_of(credential).cloned().collect();
         for version in versions {
-            let (number, live) = (version.number, version.state.is_live());
+            let number = version.number;
             let is_current = current == Some(number) && version.state == VersionState::Active;
             let state = match (version.state, &version.sealed) {
                 (VersionState::Destroyed, _) => continue,
@@ -439,7 +439,7 @@ impl State {
                 version.state = state;
                 version.revoked.get_or_insert(now);
             });
-            if is_current && live {
+            if is_current {
                 self.set_current_version(credential, None);
                 let lost = LostSecret { credential: credential.clone(), version: number, since: now };
                 self.restore.lost.put(credential.clone(), lost);

@@ -77,6 +77,9 @@ impl State {
     /// The steps after `install` do not wait for the archive, so applications may have the candidate although the old
     /// version still works.
     fn may_have_published(&self, credential: &Credential, rotation: &Rotation) -> bool {
+        if self.level() < Level::SIXTH {
+            return false;
+        }
         let is_manual = self.targets().get(&credential.target).is_some_and(Target::is_manual);
         // A rotation that is back in `prepare` has discarded a candidate.
         let is_installing = matches!(
@@ -85,7 +88,7 @@ impl State {
         );
         let may_be_installed = matches!(rotation.stage, RotationStage::Verify | RotationStage::Publish)
             || is_installing && rotation.target_change != TargetChange::NotYet && !is_manual;
-        may_be_installed && rotation.to != credential.current && self.level() >= Level::SIXTH
+        may_be_installed && rotation.to != credential.current
     }
 
     fn reason_to_withhold_ring(

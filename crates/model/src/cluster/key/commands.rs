@@ -228,7 +228,8 @@ impl Apply for RewrapDataKeys {
         let live_ids = state.data_keys().values().filter(|key| key.state != DataKeyState::Destroyed);
         let live_ids: BTreeSet<u32> = live_ids.map(|key| key.id).collect();
         let given: BTreeSet<u32> = self.keys.iter().map(|(id, _)| *id).collect();
-        if live_ids.is_empty() || given != live_ids || given.len() != self.keys.len() {
+        let has_each_key_once = given == live_ids && given.len() == self.keys.len();
+        if live_ids.is_empty() || !has_each_key_once {
             return refuse(Code::Conflict, "the data keys are not those that were wrapped anew");
         }
         state.check_root_key_held(self.to, &self.nodes)?;
@@ -327,12 +328,9 @@ impl State {
     /// Replaces a stored ciphertext with its resealed form. Returns `false` if it has changed since it was read.
     fn replace_sealed(&mut self, from: u32, value: &ResealedValue) -> bool {
         let stored = self.sealed_value_at(&value.location);
-        if !stored
-            .is_some_and(|stored| stored.data_key_id() == Some(from) && stored.digest() == value.old_digest)
-        {
-            return false;
-        }
-        self.write_sealed(&value.location, &value.sealed)
+        let is_unchanged = stored
+            .is_some_and(|stored| stored.data_key_id() == Some(from) && stored.digest() == value.old_digest);
+        is_unchanged && self.write_sealed(&value.location, &value.sealed)
     }
 
     /// Overwrites the ciphertext at a location. Returns `false` if there is no such row.

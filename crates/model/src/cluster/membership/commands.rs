@@ -218,6 +218,7 @@ impl State {
             return refuse(Code::NodeRemoved, message);
         }
         if let Some(Invitation { token, hash }) = &command.invitation {
+            // The token that admitted this node is used up, but still serves for its retry.
             let is_used_by_node = |token: &JoinToken| token.hash == *hash && token.used_by == Some(id);
             if !self.join_tokens().get(token).is_some_and(is_used_by_node) {
                 self.check_invitation(&Invitation { token: token.clone(), hash: *hash })?;

@@ -328,7 +328,10 @@ impl State {
     /// A restore also calls this for each revocation in the ledger.
     pub(crate) fn end_fixed_passwords(&mut self, revocation: &Revocation) {
         // Gates report their passwords from feature level 4 on.
-        if revocation.code != ReasonCode::KeyCompromise || self.level() < Level::FOURTH {
+        if self.level() < Level::FOURTH {
+            return;
+        }
+        if revocation.code != ReasonCode::KeyCompromise {
             return;
         }
         let leaked = self.accepted_fingerprints(&revocation.subject);

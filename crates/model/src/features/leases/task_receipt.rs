@@ -191,9 +191,12 @@ impl State {
     }
 
     fn archive_record(&mut self, record: ArchivedRecord) {
-        let key = record.key();
         // Records are archived from feature level 3 on.
-        if self.level() < Level::THIRD || self.archived_records().contains(&key) {
+        if self.level() < Level::THIRD {
+            return;
+        }
+        let key = record.key();
+        if self.archived_records().contains(&key) {
             return;
         }
         let (identity, bytes) = (key.0.clone(), record.encoded_size());

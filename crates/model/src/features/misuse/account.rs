@@ -180,10 +180,13 @@ impl State {
     }
 
     fn record_first_grant_use(&mut self, target: &TargetName, user: &str, account: &WatchedAccount) {
+        if self.level() < Level::SIXTH {
+            return;
+        }
         let Some(LoginOwner::Grant(&Grant { id, lease: None, .. })) = self.login_owner(target, user) else {
             return;
         };
-        if self.level() >= Level::SIXTH && !account.clients.is_empty() {
+        if !account.clients.is_empty() {
             self.record_first_use(id, Vec::from_iter(account.clients.iter().map(String::as_str)).join(", "));
         }
     }

@@ -302,7 +302,10 @@ impl State {
     /// first rotation.
     pub(crate) fn exposing_departure(&self, credential: &Credential) -> Option<&Departure> {
         // Exposed secrets are tracked from level 3 on.
-        if self.departures().is_empty() || self.level() < Level::THIRD {
+        if self.level() < Level::THIRD {
+            return None;
+        }
+        if self.departures().is_empty() {
             return None;
         }
         let version = |number: u32| self.versions().get(&(credential.name.clone(), number));

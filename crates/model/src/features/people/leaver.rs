@@ -122,11 +122,13 @@ impl State {
     /// Whether a person reads with this consumer token. Such reads count as theirs from level 5 on.
     #[must_use]
     pub fn is_held_by_person(&self, token: &str) -> bool {
+        if self.level() < Level::FIFTH {
+            return false;
+        }
         let token = token.parse().ok().and_then(|name| self.tokens().get(&name));
-        self.level() >= Level::FIFTH
-            && token.is_some_and(|token| {
-                token.is_personal || token.principal.contains('@') && self.is_personal_token(token)
-            })
+        token.is_some_and(|token| {
+            token.is_personal || token.principal.contains('@') && self.is_personal_token(token)
+        })
     }
 
     /// Whether something other than the token itself shows that its principal is a person.

@@ -74,8 +74,11 @@ impl State {
     #[must_use]
     pub fn is_same_person(&self, one: &str, other: &str) -> bool {
         // Level 1 compares names exactly.
-        if one == other || self.level() < Level::SECOND {
+        if self.level() < Level::SECOND {
             return one == other;
+        }
+        if one == other {
+            return true;
         }
         let (one, other) = (normalize_name(one), normalize_name(other));
         let rows = self.persons().get(&one).zip(self.persons().get(&other));

@@ -129,11 +129,14 @@ impl State {
     /// The lease of `job`, if its login is about to be removed and its usage is not recorded yet.
     #[must_use]
     pub fn lease_to_measure(&self, job: Job) -> Option<&Grant> {
+        // Usage is measured from level 3 on.
+        if self.level() < Level::THIRD {
+            return None;
+        }
         let Job::Grant(id) = job else { return None };
         let grant = self.grants().get(&id).filter(|grant| grant.stage == GrantStage::Remove)?;
         let has_login = grant.lease.is_some() && grant.principal.is_some();
-        // Usage is measured from level 3 on.
-        (has_login && self.level() >= Level::THIRD && !self.login_usages().contains(&id)).then_some(grant)
+        (has_login && !self.login_usages().contains(&id)).then_some(grant)
     }
 
     /// The templates and credentials of an identity, with their targets.

@@ -45,8 +45,11 @@ impl State {
         detail: &str,
     ) -> Result<(), Refusal> {
         check::required_text("detail", detail, Code::TextRequired)?;
+        let mut since = consumer.undelivered_since;
         // The start of an outage is stored from level 3 on.
-        let since = consumer.undelivered_since.or((self.level() >= Level::THIRD).then(|| self.now()));
+        if self.level() >= Level::THIRD {
+            since.get_or_insert(self.now());
+        }
         let has_changed = consumer.undelivered != detail || consumer.undelivered_since != since;
         if consumer.channel.has_server_cursor() && !consumer.is_gone && has_changed {
             (consumer.undelivered, consumer.undelivered_since) = (detail.to_owned(), since);

@@ -112,6 +112,7 @@ impl State {
     pub(super) fn check_isolation(&self, put: &PutConsumer) -> Result<(), Refusal> {
         check::optional_text("environment", &put.settings.environment)?;
         let old = self.consumers().get(&put.name);
+        // The credentials that it already lists are checked again only if one of these settings changes.
         let old = old.filter(|old| {
             old.settings.environment == put.settings.environment
                 && old.settings.listen_only == put.settings.listen_only
@@ -182,10 +183,7 @@ impl State {
         }
         let addresses = readers.consumers.entry(reader.clone()).or_default();
         // Each new pod proves its identity from a new address. A proof that is used twice has a finding of its own.
-        let has_signed_in_here = token.is_some_and(
-            |token| matches!(&token.terms, TokenTerms::Exchanged { from, .. } if from == address),
-        );
-        if has_signed_in_here && self.level() >= Level::FIFTH {
+        if self.has_signed_in_from(token, address) {
             addresses.clear();
         }
         let in_use =
@@ -196,6 +194,16 @@ impl State {
             let text = text.bounded_for(self.level());
             self.record_finding(Kind::CredentialReused, format!("consumer/{reader}"), text, vec![owner]);
         }
+    }
+
+    /// Whether the token was exchanged for a proof at this address. That counts from level 5 on.
+    fn has_signed_in_from(&self, token: Option<&Token>, address: &str) -> bool {
+        if self.level() < Level::FIFTH {
+            return false;
+        }
+        token.is_some_and(
+            |token| matches!(&token.terms, TokenTerms::Exchanged { from, .. } if from == address),
+        )
     }
 
     /// Removes a consumer's reads, so that a later consumer with the same name does not inherit them.

@@ -102,13 +102,15 @@ impl State {
     }
 
     fn may_receive(&self, subscriber: Subscriber<'_>, credential: &Credential) -> bool {
-        if self.level() < Level::SIXTH || subscriber.named.contains(&credential.name) {
+        if self.level() < Level::SIXTH {
             return true;
         }
-        self.identities().get(&credential.identity).is_some_and(|identity| {
-            let others = || self.teams_of(&format!("consumer/{}", subscriber.name)).iter();
-            !subscriber.is_foreign(identity) || others().any(|team| is_named(&team.owner, &identity.owner))
-        })
+        subscriber.named.contains(&credential.name)
+            || self.identities().get(&credential.identity).is_some_and(|identity| {
+                let others = || self.teams_of(&format!("consumer/{}", subscriber.name)).iter();
+                !subscriber.is_foreign(identity)
+                    || others().any(|team| is_named(&team.owner, &identity.owner))
+            })
     }
 
     /// Whether a credential belongs in the `credentials` of a subscription, and whether in its `excluded`.

@@ -57,6 +57,9 @@ impl State {
     }
 
     pub(crate) fn is_withdrawal_reason(&self, code: ReasonCode) -> bool {
-        code != ReasonCode::Hold && !code.needs_replacement() && self.level() >= Level::SIXTH
+        if self.level() < Level::SIXTH {
+            return false;
+        }
+        code != ReasonCode::Hold && !code.needs_replacement()
     }
 }

@@ -72,8 +72,8 @@ impl Notification {
             let kind = key.split(' ').next();
             let has_room =
                 self.recurrences.len() < super::MAX_SENT_FINDINGS || self.recurrences.contains_key(key);
-            if !has_room || !SUPPRESSIBLE_KINDS.iter().any(|suppressible| Some(suppressible.as_str()) == kind)
-            {
+            let is_suppressible = SUPPRESSIBLE_KINDS.iter().any(|it| Some(it.as_str()) == kind);
+            if !has_room || !is_suppressible {
                 continue;
             }
             let first = Recurrence { since: now, times: 0, is_open: false, changed: now, announced: None };

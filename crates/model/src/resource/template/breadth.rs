@@ -65,6 +65,7 @@ impl State {
         let naming = self.require_target(&template.target)?.profile().naming;
         let expiry =
             template.exception.as_ref().map(|exception| exception.ends).filter(|ends| *ends > self.now());
+        // `Some(Some(_))` is a `may` that is too broad, and `None` is a role. A lease that needs the exception expires with it.
         match (template.may.as_ref().map(|permissions| permissions.too_broad_reason(naming)), expiry) {
             (Some(Some(reason)), None) => {
                 let message = format!(

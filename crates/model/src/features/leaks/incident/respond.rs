@@ -193,14 +193,15 @@ impl State {
 
     /// Whether the replacement is on hold, or was announced again after a hold and is still awaited.
     fn is_switch_delayed_by_hold(&self, leak: &Leak) -> bool {
+        if self.level() < Level::FIFTH {
+            return false;
+        }
         let open = self.leaked_credential(&leak.found).and_then(|row| self.rotations().get(&row.rotation?));
-        open.filter(|rotation| self.level() >= Level::FIFTH && rotation.to == leak.replacement).is_some_and(
-            |rotation| {
-                self.blocking_hold(rotation).is_some()
-                    || rotation.published_revision != leak.replacement_revision
-                        && self.awaited_consumers(rotation).next().is_some()
-            },
-        )
+        open.filter(|rotation| rotation.to == leak.replacement).is_some_and(|rotation| {
+            self.blocking_hold(rotation).is_some()
+                || rotation.published_revision != leak.replacement_revision
+                    && self.awaited_consumers(rotation).next().is_some()
+        })
     }
 
     /// Closes the incident once the secret is no longer accepted and the consumers have its replacement, if one follows.
