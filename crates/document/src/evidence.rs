@@ -31,6 +31,9 @@ document! {
         subject: String,
         /// The target or one of its servers, a consumer or a gate
         place: String,
+        /// What was tested: a `certificate`, the `fixed-password` of a gate, or any `other` value
+        #[schemars(extend("enum" = names!(TestKind)))]
+        kind: String = (kind_name),
         /// What was tried
         tried: String,
         at: Timestamp = at_ms,
@@ -54,6 +57,30 @@ string_enum! {
     }
 }
 
+string_enum! {
+    /// The kinds of values whose tests are reported in their own way.
+    enum TestKind {
+        Certificate = "certificate",
+        FixedPassword = "fixed-password",
+        Other = "other",
+    }
+}
+
+fn kind_name(wire: &v1::TestResult) -> String {
+    if !wire.kind.is_empty() {
+        return wire.kind.clone();
+    }
+    // Fallback for older nodes: they send no kind.
+    let kind = if wire.subject.starts_with(PasswordEvidence::SUBJECT) {
+        TestKind::FixedPassword
+    } else if [ISSUER_TEST, HANDSHAKE_TEST].contains(&wire.tried.as_str()) {
+        TestKind::Certificate
+    } else {
+        TestKind::Other
+    };
+    kind.as_str().to_owned()
+}
+
 impl TestResult {
     /// Whether the version was seen in use. `None` if this test does not show that.
     #[must_use]
@@ -65,7 +92,12 @@ impl TestResult {
     /// Such a test shows what the issuer and the servers do, and not what clients accept.
     #[must_use]
     pub fn is_of_certificate(&self) -> bool {
-        self.tried == ISSUER_TEST || self.tried == HANDSHAKE_TEST
+        self.kind == TestKind::Certificate.as_str()
+    }
+
+    #[must_use]
+    pub fn is_of_fixed_password(&self) -> bool {
+        self.kind == TestKind::FixedPassword.as_str()
     }
 
     #[must_use]
@@ -159,9 +191,9 @@ pub fn at_place(state: &State, version: &Version, observation: &PlaceObservation
     let PlaceObservation { place, found, note, test } = observation;
     let at = test.at.or(if *found == PlaceStatus::Works { version.verified } else { version.refused });
     let was_revived = version.evidence.as_ref().is_some_and(|evidence| evidence.revived.is_some());
-    let tried = match test.control {
-        Some(RefusalControl::IssuerStatement) => ISSUER_TEST,
-        _ if was_revived => "asking whether it is enabled",
+    let (kind, tried) = match test.control {
+        Some(RefusalControl::IssuerStatement) => (TestKind::Certificate, ISSUER_TEST),
+        _ if was_revived => (TestKind::Other, "asking whether it is enabled"),
         Some(
             RefusalControl::AcceptsCurrent
             | RefusalControl::AcceptsAdmin
@@ -172,6 +204,7 @@ pub fn at_place(state: &State, version: &Version, observation: &PlaceObservation
     };
     v1::TestResult {
         place: if place.is_empty() { target_name(state, version) } else { place.clone() },
+        kind: kind.as_str().to_owned(),
         note: note.clone(),
         control: describe_control(observation),
         provisional: test.repeat_after.is_some(),
@@ -184,6 +217,7 @@ pub fn of_gate_password(evidence: &PasswordEvidence<'_>) -> v1::TestResult {
     v1::TestResult {
         subject: evidence.subject(),
         place: format!("gate {}", evidence.gate),
+        kind: TestKind::FixedPassword.as_str().to_owned(),
         tried: "asking the gate".to_owned(),
         at_ms: or_zero(evidence.refused_at),
         result: evidence.status.as_str().to_owned(),
@@ -211,6 +245,7 @@ pub fn of_grant_at(grant: &Grant, observation: &PlaceObservation) -> v1::TestRes
     v1::TestResult {
         subject: grant.id.to_string(),
         place: if place.is_empty() { grant.target.to_string() } else { place.clone() },
+        kind: TestKind::Other.as_str().to_owned(),
         tried: "a login".to_owned(),
         at_ms: or_zero(grant.refused_at),
         result: found.as_str().to_owned(),
@@ -250,8 +285,10 @@ pub fn verification(state: &State, new: &Version) -> Vec<v1::TestResult> {
     let to_test = |place: &PlaceObservation| {
         let is_final = place.found == PlaceStatus::Works && new.verified.is_some();
         let control = if is_final { "a wrong value was refused" } else { "" };
+        let (kind, tried) = kind_of_test(state, new);
         v1::TestResult {
-            tried: kind_of_test(state, new).to_owned(),
+            kind: kind.as_str().to_owned(),
+            tried: tried.to_owned(),
             control: control.to_owned(),
             ..at_place(state, new, place)
         }
@@ -262,7 +299,7 @@ pub fn verification(state: &State, new: &Version) -> Vec<v1::TestResult> {
 fn switch_tests(state: &State, rotation: &Rotation, new: &Version) -> Vec<v1::TestResult> {
     let acknowledgements = rotation.acknowledgements().map(|(consumer, basis, at)| v1::TestResult {
         place: format!("consumer {consumer}"),
-        note: basis.describe().to_owned(),
+        note: basis.code().sentence().to_owned(),
         ..new_test(new, "switching to it", Some(at), TestVerdict::Acknowledged.as_str())
     });
     let use_check = rotation.use_check().map(|check| {
@@ -284,6 +321,7 @@ fn switch_tests(state: &State, rotation: &Rotation, new: &Version) -> Vec<v1::Te
 fn new_test(version: &Version, tried: &str, at: Option<Time>, result: &str) -> v1::TestResult {
     v1::TestResult {
         subject: format!("{}@{}", version.credential, version.number),
+        kind: TestKind::Other.as_str().to_owned(),
         tried: tried.to_owned(),
         at_ms: or_zero(at),
         result: result.to_owned(),
@@ -291,14 +329,14 @@ fn new_test(version: &Version, tried: &str, at: Option<Time>, result: &str) -> v
     }
 }
 
-fn kind_of_test(state: &State, version: &Version) -> &'static str {
+fn kind_of_test(state: &State, version: &Version) -> (TestKind, &'static str) {
     let target =
         state.credentials().get(&version.credential).and_then(|row| state.targets().get(&row.target));
     match target.map(|target| target.profile()) {
-        Some(profile) if profile.has_key_ring => "a token signed with it",
-        Some(profile) if profile.is_certificate => HANDSHAKE_TEST,
-        Some(profile) if profile.is_tested_by_lookup => "a lookup of the value",
-        Some(_) | None => "a login",
+        Some(profile) if profile.has_key_ring => (TestKind::Other, "a token signed with it"),
+        Some(profile) if profile.is_certificate => (TestKind::Certificate, HANDSHAKE_TEST),
+        Some(profile) if profile.is_tested_by_lookup => (TestKind::Other, "a lookup of the value"),
+        Some(_) | None => (TestKind::Other, "a login"),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use model::{finding, time::Time};
 
-use crate::{FieldError, FromRow, Severity, Timestamp, Tone, field::document, names::names};
+use crate::{FieldError, FromRow, Severity, Timestamp, Tone, code_name, field::document, names::names};
 use api::v1;
 
 document! {
@@ -15,6 +15,9 @@ document! {
         object: String,
         since: Timestamp = since_ms,
         text: String,
+        /// What the text of a recorded finding says, such as `ProofReused`
+        #[serde(skip_serializing_if = "Option::is_none")]
+        code: Option<String>,
         /// The responsible owners; empty means everyone
         owners: Vec<String>,
         /// The command to run next
@@ -42,6 +45,7 @@ impl FromRow<finding::Finding> for v1::Finding {
             object: finding.object,
             since_ms: finding.since.0,
             text: finding.text,
+            code: code_name(finding.code),
             owners: finding.owners,
             next: finding.next_step,
             severity: finding.severity.as_str().to_owned(),

@@ -2,6 +2,7 @@
 
 use model::{
     command::RequestGrant,
+    note::Note,
     process::grant::{self, GrantEnd},
     time,
 };
@@ -9,8 +10,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    FieldError, FromRequest, FromRow, Span, TestResult, Timestamp, field::document, names::names, or_zero,
-    parse,
+    FieldError, FromRequest, FromRow, Span, TestResult, Timestamp, code_name, field::document, names::names,
+    or_zero, parse,
 };
 use api::v1;
 
@@ -45,6 +46,9 @@ document! {
         ended_revision: Option<u64>,
         /// Why activation failed, and what was left behind at the target
         notes: Vec<String>,
+        /// The code of each note, such as `GrantDenied`, or an empty string for free text
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        note_codes: Vec<String>,
         /// For an envelope: how many holders are needed to open it
         threshold: Option<u32>,
         /// For an envelope: each holder's name and the fingerprint of their key
@@ -163,7 +167,8 @@ impl FromRow<&grant::Grant> for v1::Grant {
                 .map(|last| last.message.clone())
                 .unwrap_or_default(),
             ended_revision: grant.ended_revision.unwrap_or_default(),
-            notes: grant.notes.clone(),
+            notes: grant.notes.iter().map(Note::describe).collect(),
+            note_codes: note_codes(&grant.notes),
             threshold: envelope.map_or(0, |envelope| envelope.threshold.into()),
             holders: holders.map(|holder| format!("{} {}", holder.name, holder.fingerprint)).collect(),
             drilled_ms: or_zero(envelope.and_then(|envelope| envelope.drilled)),
@@ -180,4 +185,11 @@ pub fn end_reason(end: &GrantEnd) -> String {
         GrantEnd::ActivationFailed => "activation failed".to_owned(),
         GrantEnd::Opened => "opened".to_owned(),
     }
+}
+
+fn note_codes(notes: &[Note]) -> Vec<String> {
+    if notes.iter().all(|note| note.code().is_none()) {
+        return Vec::new();
+    }
+    notes.iter().map(|note| code_name(note.code())).collect()
 }

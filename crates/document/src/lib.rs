@@ -46,6 +46,7 @@ mod resource_schema;
 pub mod response;
 pub mod revocation;
 pub mod rotation;
+mod rotation_wait;
 mod scalar;
 pub mod schedule;
 pub mod secret;
@@ -87,6 +88,7 @@ pub use problem::Problem;
 pub use resource::{API_VERSION, Declaration, Metadata, Moment, Resource, Summary, Tone, fields, schema};
 pub use revocation::{Evidence, Receipt, Revocation, RevocationResult, RevocationStatus};
 pub use rotation::{HistoryEntry, Rotation, RotationReference};
+pub use rotation_wait::{RotationWait, WaitCode};
 pub use scalar::{Date, Hex, Span, Timestamp};
 pub use schedule::Fire;
 pub use secret::{Login, SecretRef};
@@ -98,4 +100,9 @@ pub use webhook::WebhookBody;
 /// Converts an optional instant to its wire form, in which 0 means none.
 fn or_zero(time: Option<model::time::Time>) -> u64 {
     time.map_or(0, |time| time.0)
+}
+
+/// Converts the optional code of a note to its wire form, in which an empty string means none.
+fn code_name(code: Option<model::note::NoteCode>) -> String {
+    code.map(|code| code.as_str().to_owned()).unwrap_or_default()
 }

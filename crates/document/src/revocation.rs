@@ -162,8 +162,13 @@ impl Evidence {
     /// Returns what an operator must do now that a gate's listener refuses its fixed password.
     #[must_use]
     pub fn next_step(&self) -> Option<&str> {
-        let is_password = self.subject.starts_with(PasswordEvidence::SUBJECT) && self.refused.0 > 0;
-        self.places.first().map(|place| place.note.as_str()).filter(|note| is_password && !note.is_empty())
+        let is_password = match self.tests.first() {
+            Some(test) => test.is_of_fixed_password(),
+            // Fallback for older nodes: they send no tests.
+            None => self.subject.starts_with(PasswordEvidence::SUBJECT),
+        };
+        let note = self.places.first()?.note.as_str();
+        (is_password && self.refused.0 > 0 && !note.is_empty()).then_some(note)
     }
 
     /// Whether every place has refused it, and only the target's delay keeps that from being final.

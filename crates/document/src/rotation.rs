@@ -2,6 +2,7 @@
 
 use model::{
     State,
+    note::{Note, NoteCode},
     process::{
         attempt::{FailureClass, Job, Step},
         rotation::{self, RotationCause, RotationStage},
@@ -12,10 +13,11 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    ConsumerJob, FromRow, TestResult, Timestamp, consumer_job, evidence,
+    ConsumerJob, FromRow, RotationWait, TestResult, Timestamp, code_name, consumer_job, evidence,
     field::document,
     names::{names, string_enum},
     or_zero,
+    rotation_wait::{StateFacts, decide_waits},
 };
 use api::v1;
 
@@ -39,6 +41,9 @@ document! {
         #[schemars(extend("enum" = names!(FailureClass)))]
         failure_class: Option<String>,
         failure: Option<String>,
+        /// Why the rotation waits
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        waits: Vec<RotationWait> = (waits),
         /// Required consumers that have not switched yet
         waiting_for: Vec<String>,
         /// Their running instances that have not switched yet, as `CONSUMER/INSTANCE`
@@ -107,16 +112,14 @@ impl Rotation {
         };
         Some(format!("phase {phase} of 3: {activity}"))
     }
+}
 
-    /// Describes what `wait_until` waits for.
-    #[must_use]
-    pub fn timer_purpose(&self) -> &'static str {
-        if self.stage == RotationStage::Drain.as_str() {
-            "old tokens to expire"
-        } else {
-            "cached keys to expire"
-        }
+fn waits(wire: &v1::Rotation) -> Vec<RotationWait> {
+    if wire.waits.is_empty() {
+        // Fallback for older nodes: they send only the fields from which the reasons follow.
+        return decide_waits(wire, &StateFacts::default()).iter().map(RotationWait::from).collect();
     }
+    wire.waits.iter().map(RotationWait::from).collect()
 }
 
 fn job_wait_until(wire: &v1::Rotation) -> Option<Timestamp> {
@@ -134,6 +137,9 @@ document! {
         stage: String,
         #[serde(skip_serializing_if = "Option::is_none")]
         note: Option<String>,
+        /// What the note says, such as `AbortRequested`
+        #[serde(skip_serializing_if = "Option::is_none")]
+        code: Option<String>,
         at: Timestamp = at_ms,
     }
 }
@@ -155,9 +161,55 @@ string_enum! {
     }
 }
 
-/// Converts a rotation to its message, including the consumers and jobs that it waits for.
+/// Converts a rotation to its message, including what it waits for.
 #[must_use]
 pub fn to_wire(state: &State, rotation: &rotation::Rotation) -> v1::Rotation {
+    let facts = StateFacts::collect(state, rotation);
+    let mut wire = to_wire_without_waits(state, rotation, facts.archive_problem);
+    wire.waits = decide_waits(&wire, &facts);
+    wire
+}
+
+/// Returns the stage that a rotation is in, or was in when it stopped.
+#[must_use]
+pub fn effective_stage(rotation: &rotation::Rotation) -> RotationStage {
+    if rotation.completed_stages.contains(RotationStage::Rollback) {
+        return RotationStage::Rollback;
+    }
+    let stage = if rotation.stage == RotationStage::Quarantined {
+        rotation.order.next_stage(rotation.completed_stages)
+    } else {
+        rotation.stage
+    };
+    if stage == RotationStage::Uncertain { RotationStage::Install } else { stage }
+}
+
+/// Whether the note of a history entry has this code.
+#[must_use]
+pub fn has_code(passage: &v1::Passage, code: NoteCode) -> bool {
+    if passage.code.is_empty() {
+        // Fallback for older nodes: they send only the sentence, as does a cluster below feature level 6.
+        return Note::Text(passage.note.clone()).has_code(code);
+    }
+    passage.code == code.as_str()
+}
+
+/// The result of the step, if the history entry records that the step took effect.
+#[must_use]
+pub fn step_result(passage: &v1::Passage) -> Option<&str> {
+    if passage.code.is_empty() {
+        // Fallback for older nodes: they send only the sentence, as does a cluster below feature level 6.
+        return passage.note.strip_prefix("done: ").or_else(|| passage.note.strip_prefix("so far: "));
+    }
+    let has_result = has_code(passage, NoteCode::Done) || has_code(passage, NoteCode::DoneSoFar);
+    has_result.then_some(passage.result.as_str())
+}
+
+fn to_wire_without_waits(
+    state: &State,
+    rotation: &rotation::Rotation,
+    archive_problem: Option<&str>,
+) -> v1::Rotation {
     let (cause, schedule, due_ms) = match &rotation.cause {
         RotationCause::Due { schedule, at } => (CauseKind::Due.as_str(), schedule.to_string(), at.0),
         RotationCause::Departure => (CauseKind::Departure.as_str(), String::new(), 0),
@@ -166,9 +218,6 @@ pub fn to_wire(state: &State, rotation: &rotation::Rotation) -> v1::Rotation {
         RotationCause::Revoked => (CauseKind::Revoked.as_str(), String::new(), 0),
     };
     let last_failure = rotation.progress.retry.last_failure.as_ref();
-    let archive_problem = (rotation.stage.step())
-        .and_then(|step| state.archive_problem_blocking(model::process::Job::Rotation(rotation.id), step))
-        .map(|problem| format!("waiting for the continuous backup: {problem}"));
     v1::Rotation {
         id: rotation.id.to_string(),
         credential: rotation.credential.to_string(),
@@ -182,6 +231,7 @@ pub fn to_wire(state: &State, rotation: &rotation::Rotation) -> v1::Rotation {
         not_before_ms: rotation.progress.retry.not_before.0,
         failure_class: last_failure.map(|failure| failure.class.as_str().to_owned()).unwrap_or_default(),
         failure: archive_problem
+            .map(|problem| format!("waiting for the continuous backup: {problem}"))
             .or_else(|| last_failure.map(|failure| failure.message.clone()))
             .unwrap_or_default(),
         drain_until_ms: or_zero(rotation.drain_until),
@@ -224,15 +274,15 @@ pub fn to_wire(state: &State, rotation: &rotation::Rotation) -> v1::Rotation {
             && (rotation.use_check().is_some() || !rotation.used_by.is_empty()),
         waiting_for_delivery: state
             .awaited_delivery(rotation)
-            .map(|it| it.describe_obstacle())
+            .map(|it| it.obstacle().describe())
             .unwrap_or_default(),
         first_use_advice: state.first_use_advice(rotation).unwrap_or_default(),
+        waits: Vec::new(),
     }
 }
 
 /// Names the hold that a rotation waits for, and the command that lifts it. The text follows "waiting for".
-#[must_use]
-pub fn describe_hold(state: &State, rotation: &rotation::Rotation) -> Option<String> {
+fn describe_hold(state: &State, rotation: &rotation::Rotation) -> Option<String> {
     let hold = state.blocking_hold(rotation)?;
     Some(format!("the hold to be lifted with `revolve revocation lift {hold} --reason REASON`"))
 }
@@ -287,7 +337,18 @@ fn describe_manual_step(state: &State, rotation: &rotation::Rotation) -> Option<
 
 impl FromRow<&rotation::HistoryEntry> for v1::Passage {
     fn from_row(entry: &rotation::HistoryEntry) -> Self {
-        Self { at_ms: entry.at.0, stage: entry.stage.as_str().to_owned(), note: entry.note.clone() }
+        let result = if let Note::Coded(NoteCode::Done | NoteCode::DoneSoFar, arguments) = &entry.note {
+            arguments.first().map(Note::describe)
+        } else {
+            None
+        };
+        Self {
+            at_ms: entry.at.0,
+            stage: entry.stage.as_str().to_owned(),
+            note: entry.note.describe(),
+            code: code_name(entry.note.code()),
+            result: result.unwrap_or_default(),
+        }
     }
 }
 
@@ -306,4 +367,19 @@ fn awaited_instances(state: &State, rotation: &rotation::Rotation) -> Vec<String
         running.into_iter().map(move |instance| format!("{}/{instance}", consumer.name))
     });
     instances.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_text_of_a_history_entry_counts_only_without_a_code() {
+        let old = v1::Passage { note: "done: 2 sessions closed".into(), ..Default::default() };
+        assert_eq!((has_code(&old, NoteCode::Done), step_result(&old)), (true, Some("2 sessions closed")));
+        let other = v1::Passage { code: "AbortRequested".into(), ..old };
+        assert_eq!((has_code(&other, NoteCode::Done), step_result(&other)), (false, None));
+        let done = v1::Passage { code: "Done".into(), result: "written".into(), ..Default::default() };
+        assert_eq!((has_code(&done, NoteCode::Done), step_result(&done)), (true, Some("written")));
+    }
 }

@@ -44,7 +44,7 @@ async fn rotate_with_lost_reply(strategy: &Strategy, changed_role: &str) {
         describe_rotation(&rotation)
     );
     assert_eq!(
-        count_history_entries(&rotation, "prepare", "candidate sealed"),
+        count_history_entries(&rotation, "prepare", "the new value was generated"),
         1,
         "{}",
         describe_rotation(&rotation)

@@ -11,6 +11,7 @@ use model::{
     features::leases::task::TaskLogin,
     level::Level,
     name::GrantId,
+    note::Note,
     outcome::CommandEffect,
     process::grant::{Grant, GrantStage, Lease},
     refusal::Code,
@@ -243,6 +244,7 @@ pub(crate) async fn wait_until_active(call: &ApiCall, id: GrantId) -> Result<Gra
 }
 
 fn lease_ended_error(grant: &Grant) -> CallError {
-    let reason = grant.notes.first().map_or("it was ended during this request", String::as_str);
+    let reason =
+        grant.notes.first().map_or_else(|| "it was ended during this request".to_owned(), Note::describe);
     CallError::refused(Code::WrongStage, format!("{} has no login: {reason}", grant.id))
 }
