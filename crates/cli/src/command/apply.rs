@@ -2,7 +2,10 @@
 
 use std::path::PathBuf;
 
-use api::v1::{ApplyRequest, Resource, resource::Kind as Message};
+use api::{
+    note::{NoteCode, coded_notes},
+    v1::{ApplyRequest, Resource, resource::Kind as Message},
+};
 use document::Change;
 use model::{caps, level::Level};
 use revolve_client::Client;
@@ -230,7 +233,13 @@ fn drop_resolved_warnings(changes: &mut [Change], declared: &[LocatedResource]) 
     let scheduled: std::collections::BTreeSet<&String> =
         schedules.map(|schedule| &schedule.credential).collect();
     for change in changes.iter_mut().filter(|change| scheduled.contains(&change.name)) {
-        change.notes.retain(|note| note != model::resource::credential::NO_SCHEDULE_WARNING);
+        let warning =
+            coded_notes(&change.notes, &change.note_codes).position(|(code, _)| code == NoteCode::NoSchedule);
+        let Some(index) = warning else { continue };
+        change.notes.remove(index);
+        if index < change.note_codes.len() {
+            change.note_codes.remove(index);
+        }
     }
 }
 

@@ -1,11 +1,17 @@
 //! `revolve rotate`: rotates a credential now, and shows the steps as they happen.
 
 use api::v1::{self, GetRotationRequest, TriggerScheduleRequest, resource::Kind as Message};
-use document::{Rotation, Span, TestResult, evidence::find_exceptions, kind::Kind, wording};
+use document::{
+    Rotation, Span, TestResult, WaitCode,
+    evidence::find_exceptions,
+    kind::Kind,
+    rotation::{has_code, step_result},
+    wording,
+};
 use model::{
     caps,
     evidence::{UNSEEN_CLIENTS, describe_login_use},
-    features::gates::gate_password::PasswordEvidence,
+    note::NoteCode,
     process::attempt::PlaceStatus,
     time::Time,
 };
@@ -17,7 +23,7 @@ use crate::{
     exit::{CommandError, CommandResult, ExitKind},
     output::{escape_line, time_format::format_utc},
     query::{self, unexpected_response},
-    show::rotation::waiting_for_text,
+    show::rotation::list_waits,
     wait::{self, PollStatus},
 };
 
@@ -98,12 +104,18 @@ pub async fn follow_rotation(
         let rotation = client.get_rotation(GetRotationRequest { id: id.to_owned() }).await?.rotation;
         let rotation = rotation.ok_or_else(unexpected_response)?;
         has_key_ring |= is_key_rotation(&rotation);
+        let is_newly_published =
+            rotation.history.iter().any(|it| it.stage == "publish" && !printed.contains(it));
+        let has_no_store = is_newly_published
+            && query::fetch_credential(client, &rotation.credential)
+                .await
+                .is_ok_and(|it| it.stores.is_empty());
         for passage in rotation.history.iter().filter(|passage| !printed.contains(passage)) {
-            wait::print_step(&describe_step(passage, has_key_ring));
+            wait::print_step(&describe_step(passage, has_key_ring, has_no_store));
         }
         printed.clone_from(&rotation.history);
         let document = Rotation::from(&rotation);
-        let awaited = waiting_for_text(&document);
+        let awaited = list_waits(&document, is_reported_separately);
         waiting = (!rotation.waiting_for.is_empty()).then(|| Rotation::from(&rotation));
         let advice = if rotation.never_connected.is_empty() { "" } else { START_CONSUMER };
         let has_ended = ["settled", "aborted", "quarantined"].contains(&rotation.stage.as_str());
@@ -166,6 +178,19 @@ pub fn describe_partial_publication(rotation: &v1::Rotation) -> String {
     )
 }
 
+/// Whether the command reports this wait as a step, a failure or its last sentence, instead of listing it.
+const fn is_reported_separately(code: WaitCode) -> bool {
+    code.is_overlap()
+        || matches!(
+            code,
+            WaitCode::FirstUse
+                | WaitCode::OldLoginInUse
+                | WaitCode::ConclusiveTest
+                | WaitCode::ContinuousBackup
+                | WaitCode::Retry
+        )
+}
+
 /// Whether two logins work side by side, with a deadline, and no person has to act.
 fn is_in_overlap(rotation: &v1::Rotation) -> bool {
     rotation.stage == "drain"
@@ -218,11 +243,12 @@ async fn is_overlap_long(client: &Client, rotation: &v1::Rotation) -> Result<boo
 }
 
 /// Describes a step with its result, unless the result only repeats the step.
-fn describe_step(passage: &v1::Passage, has_key_ring: bool) -> String {
-    let note = passage.note.trim_start_matches("done: ").trim_start_matches("so far: ");
-    let is_redundant = note == "candidate sealed" || note.starts_with("no stores beside");
+fn describe_step(passage: &v1::Passage, has_key_ring: bool, has_no_store: bool) -> String {
+    let result = step_result(passage);
+    let is_plain_publication = passage.stage == "publish" && result.is_some() && has_no_store;
+    let is_redundant = is_plain_publication || has_code(passage, NoteCode::Prepared);
     // The overlap has two entries: the acknowledgements, and then the result of watching the target.
-    let is_watch = passage.stage == "drain" && note != passage.note;
+    let is_watch = passage.stage == "drain" && result.is_some();
     let step = if has_key_ring {
         describe_key_stage(&passage.stage)
     } else if is_watch {
@@ -230,7 +256,8 @@ fn describe_step(passage: &v1::Passage, has_key_ring: bool) -> String {
     } else {
         describe_stage(&passage.stage)
     };
-    format!("  {step:<24} {}", escape_line(&wording::step_note(if is_redundant { "done" } else { note })))
+    let note = if is_redundant { "done" } else { result.unwrap_or(&passage.note) };
+    format!("  {step:<24} {}", escape_line(note))
 }
 
 /// Describes what a rotation does in a stage.
@@ -301,7 +328,7 @@ fn describe_proof(rotation: &v1::Rotation, credential: &v1::Credential, details:
 fn describe_fixed_passwords(tests: &[TestResult]) -> String {
     let listeners: Vec<String> = tests
         .iter()
-        .filter(|test| test.subject.starts_with(PasswordEvidence::SUBJECT))
+        .filter(|test| test.is_of_fixed_password())
         .map(|test| format!("the {} at {}", test.subject, test.place))
         .collect();
     if listeners.is_empty() {
@@ -353,7 +380,7 @@ fn conclude(rotation: &v1::Rotation, credential: &v1::Credential) -> (String, Ex
             (format!("The rotation of `{name}` is waiting for {}.", rotation.by_hand), ExitKind::Attention)
         }
         _ if is_key_rotation(rotation) && rotation.deferred_until_ms == 0 => {
-            let awaited = waiting_for_text(&rotation.into());
+            let awaited = list_waits(&Rotation::from(rotation), is_reported_separately);
             if credential.current_version == *new {
                 (format!("{rotated}, and the rotation is waiting for {awaited}."), ExitKind::Done)
             } else {

@@ -4,7 +4,12 @@ use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, anyhow, bail};
 use api::v1::{self, resource::Kind};
-use document::wording;
+use document::{
+    TestResult,
+    rotation::{has_code, step_result},
+    wording,
+};
+use model::{note::NoteCode, process::attempt::PlaceStatus};
 use provider_sdk::http::OutboundHttpClient;
 use revolve_client::Client;
 use tokio::sync::mpsc;
@@ -422,7 +427,10 @@ async fn current_version(admin: &Client) -> anyhow::Result<Option<u32>> {
 /// Describes an entry of a rotation's history. Returns `None` for entries that are not worth printing.
 fn stage_text(rotation: &v1::Rotation, entry: &v1::Passage) -> Option<String> {
     let (from, to) = (rotation.from_version, rotation.to_version);
-    let done = entry.note.strip_prefix("done: ");
+    let done = if has_code(entry, NoteCode::Done) { step_result(entry) } else { None };
+    let mut tests = rotation.evidence.iter().map(TestResult::from);
+    let is_unproven =
+        tests.any(|test| test.has_status(PlaceStatus::NotReached) || test.has_status(PlaceStatus::NotProven));
     match (entry.stage.as_str(), done) {
         ("prepare", None) => {
             Some(format!("new password      v{to}, stored encrypted before the target is changed"))
@@ -430,12 +438,10 @@ fn stage_text(rotation: &v1::Rotation, entry: &v1::Passage) -> Option<String> {
         ("install", Some(_)) => Some(format!("installed         v{to} at the demo target")),
         ("verify", Some(_)) => Some(format!("verified          v{to} logs in")),
         ("publish", Some(_)) => Some(format!("rotated           v{from} → v{to}, published to applications")),
-        ("drain", None) => Some(format!("wait ended        {}", wording::step_note(&entry.note))),
+        ("drain", None) => Some(format!("wait ended        {}", entry.note)),
         ("retire", Some(_)) => Some(format!("disabled          v{from} at the demo target")),
-        ("sever", Some(note)) => Some(format!("old sessions      {}", wording::step_note(note))),
-        ("prove-refused", Some(note)) if ["not reached", "not proven"].iter().any(|it| note.contains(it)) => {
-            Some(format!("not yet proven    {note}"))
-        }
+        ("sever", Some(note)) => Some(format!("old sessions      {note}")),
+        ("prove-refused", Some(note)) if is_unproven => Some(format!("not yet proven    {note}")),
         ("prove-refused", Some(_)) => Some(format!("proven refused    a login with v{from} was refused")),
         _ => None,
     }

@@ -88,9 +88,11 @@ fn a_table_has_headers_two_spaces_between_columns_and_no_borders() {
 
 #[test]
 fn a_waiting_rotation_names_the_users_of_the_old_login() {
-    let mut waiting = rotation();
-    waiting.waiting_for.clear();
-    waiting.used_by = Some("1 session".to_owned());
+    let waiting = Rotation::from(&v1::Rotation {
+        stage: "drain".into(),
+        used_by: "1 session".into(),
+        ..Default::default()
+    });
     let text = output(OutputFormat::Table).render_list(&[waiting]).unwrap();
     assert!(text.ends_with("users of the old login (1 session)\n"), "{text}");
 }
