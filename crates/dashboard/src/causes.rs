@@ -19,7 +19,7 @@ use model::{
     table::StateDigest,
     time::Time,
 };
-pub(super) use rotations::{RotationActivity, effective_stage};
+pub(super) use rotations::RotationActivity;
 
 use crate::{change_kind::Change, estate::EstateSummary};
 

@@ -5,6 +5,7 @@ use maud::{Markup, html};
 use model::{
     State,
     finding::{Kind, Severity},
+    process::grant::GrantStage,
     time::Span,
 };
 
@@ -115,7 +116,7 @@ pub(super) fn render_card(request: &PageRequest, state: &State, cause: &FindingC
             @if first.text != cause.title { p { @if cause.total > 1 { "The first: " (object_link(&first.object)) ". " } (render_message(&first.text)) } }
             p.plain { (render_message(cause.advice)) }
             @if cause.total == 1 {
-                div.remedies { (render_remedies(request, first, |_| true)) (render_item_links(cause, first)) }
+                div.remedies { (render_remedies(request, first, |_| true)) (render_item_links(state, cause, first)) }
                 @if cause.kind() != Kind::GrantWaiting { (render_next_step(first)) }
             } @else {
                 div.remedies { (render_bulk_remedies(request, state, cause)) }
@@ -174,12 +175,18 @@ fn render_owners(request: &PageRequest, cause: &FindingCause) -> Markup {
 }
 
 /// Renders the links for a cause that has only one item.
-fn render_item_links(cause: &FindingCause, item: &CauseItem) -> Markup {
+fn render_item_links(state: &State, cause: &FindingCause, item: &CauseItem) -> Markup {
+    let calls_for_review = matches!(
+        cause.kind(),
+        Kind::GrantUnreviewed | Kind::ReviewOverdue | Kind::BreakglassUnapproved | Kind::EnvelopeOpened
+    );
+    let awaits_review = |id: &str| {
+        let grant = id.parse().ok().and_then(|id| state.grants().get(&id));
+        grant.is_some_and(|grant| grant.stage == GrantStage::AwaitingReview)
+    };
     let grant_link = match item.object.split_once('/') {
         Some(("grant", id)) if cause.kind() == Kind::GrantWaiting => Some((id, "Review request")),
-        Some(("grant", id)) if item.next_step.starts_with("revolve breakglass review") => {
-            Some((id, "Review access"))
-        }
+        Some(("grant", id)) if calls_for_review && awaits_review(id) => Some((id, "Review access")),
         Some(_) | None => None,
     };
     let related = item

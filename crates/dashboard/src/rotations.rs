@@ -224,7 +224,7 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
     let rotation = id.parse().ok().and_then(|id| state.rotations().get(&id)).ok_or_else(unknown)?;
     let step_rows = html! {
         @for entry in &rotation.history {
-            tr { td { (render_time(entry.at.0, request.now)) } td { (wording::stage(entry.stage.as_str())) } td { (render_message(&wording::step_note(&entry.note))) } }
+            tr { td { (render_time(entry.at.0, request.now)) } td { (wording::stage(entry.stage.as_str())) } td { (render_message(&entry.note.describe())) } }
         }
     };
     let object = format!("rotation/{}", rotation.id);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use document::rotation::effective_stage;
 use model::{
     State,
     finding::Kind,
@@ -180,23 +181,10 @@ impl<'a> RotationProblem<'a> {
 
 fn describe_failure(rotation: &Rotation, has_login: bool) -> String {
     let reason = match &rotation.progress.retry.last_failure {
-        Some(failure) => failure.message.as_str(),
-        None => rotation.history.last().map_or("", |last| last.note.as_str()),
+        Some(failure) => failure.message.clone(),
+        None => rotation.history.last().map(|last| last.note.describe()).unwrap_or_default(),
     };
     let login = if has_login { "" } else { ", which currently has no working login" };
     let stage = document::wording::stage(effective_stage(rotation).as_str());
     format!("“{reason}” at the step “{stage}” of `{}`{login}.", rotation.credential)
-}
-
-/// Returns the stage that a rotation is in, or was in when it stopped.
-pub(crate) fn effective_stage(rotation: &Rotation) -> RotationStage {
-    if rotation.completed_stages.contains(RotationStage::Rollback) {
-        return RotationStage::Rollback;
-    }
-    let stage = if rotation.stage == RotationStage::Quarantined {
-        rotation.order.next_stage(rotation.completed_stages)
-    } else {
-        rotation.stage
-    };
-    if stage == RotationStage::Uncertain { RotationStage::Install } else { stage }
 }

@@ -49,10 +49,8 @@ pub(super) fn refusal_page(
     Ok(page)
 }
 
-/// Renders the reason for a refusal. A trailing "see `revolve …`" hint is dropped because the links replace it.
 pub(super) fn render_reason(problem: ProblemResponse) -> Markup {
-    let detail = problem.into_document().detail;
-    link_ids(detail.split(": see `revolve ").next().unwrap_or_default())
+    link_ids(&problem.into_document().detail)
 }
 
 /// Renders `text` with each ID linked to its page.

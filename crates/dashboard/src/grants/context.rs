@@ -104,7 +104,7 @@ pub(super) async fn render_context(
             }
             @if may_decide { dt { "Privileges" } dd { (render_rights(RoleRightsCache::get_or_fetch(request.context(), &grant.target, &grant.role))) } }
             @if let Some(privilege_finding) = privilege_finding {
-                dt { "Changed" } dd { (badge(Tone::Warn, "privileges increased")) " " (render_message(&privilege_finding.text)) ", " (render_time(privilege_finding.since.0, request.now)) }
+                dt { "Changed" } dd { (badge(Tone::Warn, "privileges increased")) " " (render_message(&privilege_finding.text.describe())) ", " (render_time(privilege_finding.since.0, request.now)) }
             }
         }
         (render_earlier_grants(request, state, grant))

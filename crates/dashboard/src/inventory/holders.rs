@@ -10,6 +10,7 @@ use model::{
     State, caps,
     feed::event::{EventKind, EventSubject},
     feed::rollout::HaltCause,
+    note::NoteCode,
     process::rotation::{Rotation, RotationStage},
     resource::{
         consumer::Consumer,
@@ -115,8 +116,8 @@ fn has_received(placement: &SecretPlacement, version: Option<u32>, rotations: &[
     let rotations = rotations.iter().filter(|rotation| version.is_none() || rotation.to == version);
     rotations.flat_map(|rotation| &rotation.history).any(|entry| {
         entry.stage == RotationStage::Publish
-            && entry.note.starts_with("done: ")
-            && entry.note.contains(&label)
+            && entry.note.has_code(NoteCode::Done)
+            && entry.note.describe().contains(&label)
     })
 }
 
@@ -232,7 +233,7 @@ impl<'a> HolderSearch<'a> {
             Some((_, basis, _)) if basis.is_weak() => HolderStatus::new(
                 Some(newest),
                 Tone::Plain,
-                format!("reported the switch: {}", basis.describe()),
+                format!("reported the switch: {}", basis.code().sentence()),
             ),
             Some((.., at)) => HolderStatus {
                 confirmed_at: Some(at),

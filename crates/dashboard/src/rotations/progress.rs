@@ -1,27 +1,21 @@
 //! Renders a rotation's progress, what it is waiting for, and its evidence.
 //!
 //! - Steps appear in the order in which the rotation runs them. A rotation with no old version to retire shows no
-//!   overlap or retirement steps, unless it revokes first. Key rotations have their own steps and wait reasons.
+//!   overlap or retirement steps, unless it revokes first. Key rotations have their own steps.
 //! - A rollback shows only the completed steps that introduced the new version, followed by the rollback step.
 //! - The current step is marked as stopped if the rotation is quarantined, and otherwise as failing if it has a
 //!   failure.
-//! - One main reason explains an overlap, and awaited consumers take precedence. Remaining use of the old login, jobs,
-//!   manual steps, deferrals and the deadline are listed in addition.
 
-use document::{TestResult, kind::Kind};
+use document::{RotationWait, TestResult, WaitCode, kind::Kind, rotation::effective_stage};
 use maud::{Markup, html};
 use model::{
     State,
     evidence::describe_login_use,
-    process::{
-        attempt::Job,
-        rotation::{Rotation, RotationOrder, RotationStage},
-    },
+    process::rotation::{Rotation, RotationOrder, RotationStage},
     time::Time,
 };
 
 use crate::{
-    causes::effective_stage,
     components::{badge, render_message, render_time, resource_link, table},
     forms::capitalize,
     request::PageRequest,
@@ -131,55 +125,10 @@ pub(crate) fn render_names(kind: Kind, names: &[String]) -> Markup {
     }
 }
 
-/// Describes the phase of a key rotation and its unmet conditions.
-fn render_key_waits(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
-    let rotation = document::Rotation::from(&document::rotation::to_wire(state, rotation));
-    let instances = &rotation.waiting_for_instances;
-    html! {
-        @if let Some(phase) = rotation.describe_phase() { p { "This is " (phase) "." } }
-        @if !rotation.waiting_for.is_empty() {
-            p { "Waiting for " (render_names(Kind::Consumer, &rotation.waiting_for)) " to acknowledge." }
-        }
-        @if !instances.is_empty() {
-            p {
-                "Instances that have not acknowledged yet: " (instances[..instances.len().min(MAX_NAMES)].join(", "))
-                @if instances.len() > MAX_NAMES { " and " (instances.len() - MAX_NAMES) " more" }
-                "."
-            }
-        }
-        @if !rotation.waiting_for_certificates.is_empty() {
-            p { "Waiting for the replacement of " (render_names(Kind::Credential, &rotation.waiting_for_certificates)) "." }
-        }
-        @if rotation.awaits_reencryption {
-            p {
-                "Waiting for "
-                @if rotation.waiting_for_reencryption.is_empty() { "an admin" }
-                (render_names(Kind::Consumer, &rotation.waiting_for_reencryption))
-                " to report re-encryption with "
-                code { "revolve consumer reencrypted " (rotation.credential) " --key-version " (rotation.to_version) } "."
-            }
-        }
-        @if let Some(until) = rotation.wait_until {
-            p { "Waiting for " (rotation.timer_purpose()) " " (render_time(until.0, request.now)) "." }
-        }
-    }
-}
-
 fn describe_old_login_use(rotation: &Rotation) -> String {
     match rotation.is_new_login_seen() {
         Some(is_seen) => capitalize(&describe_login_use(Some(is_seen), &rotation.used_by)),
         None => format!("The old login is still used: {}", rotation.used_by),
-    }
-}
-
-fn describe_longer_overlap(rotation: &Rotation) -> Option<&'static str> {
-    if rotation.stage != RotationStage::Drain {
-        None
-    } else if rotation.is_past_deadline() {
-        Some("The old login keeps working beyond the deadline, until a check of the target finds it idle.")
-    } else {
-        (rotation.readers.store_repairs > 0)
-            .then_some("Revolve has repaired a store, so its readers get the full overlap again.")
     }
 }
 
@@ -190,72 +139,106 @@ fn find_deadline(rotation: &Rotation) -> Option<Time> {
 
 /// Describes what an unfinished rotation is waiting for.
 pub(crate) fn render_wait_reasons(request: &PageRequest, state: &State, rotation: &Rotation) -> Markup {
-    let is_draining = !rotation.stage.is_terminal() && effective_stage(rotation) == RotationStage::Drain;
-    let awaited: Vec<_> = if is_draining {
-        state.awaited_consumers(rotation).map(|consumer| consumer.name.to_string()).collect()
-    } else {
-        Vec::new()
-    };
-    let jobs: Vec<_> = state.jobs_awaited_by(rotation).take(MAX_NAMES).collect();
-    let jobs = jobs.into_iter().map(|job| document::consumer_job::to_wire(state, job));
+    let shown = document::Rotation::from(&document::rotation::to_wire(state, rotation));
+    let (consumers, others): (Vec<&RotationWait>, Vec<&RotationWait>) =
+        shown.waits.iter().partition(|wait| wait.is_for_consumer());
     let aborted_version = if rotation.is_reverted() { rotation.from } else { None };
     html! {
-        @if let Some(hold) = document::rotation::describe_hold(state, rotation) {
-            p { "Applications cannot read the secret while it is on hold. Waiting for " (render_message(&hold)) "." }
-        } @else if rotation.ring.is_some() {
-            (render_key_waits(request, state, rotation))
-        } @else if !awaited.is_empty() {
-            p {
-                "Waiting for " (render_names(Kind::Consumer, &awaited))
-                @if rotation.is_reverted() { " to switch back." } @else { " to confirm that the new secret is in use." }
-            }
-            @for consumer in state.awaited_consumers(rotation).filter(|row| !row.undelivered.is_empty()).take(MAX_NAMES) {
-                p { "Events do not reach " (consumer.name) ": " (consumer.undelivered) }
-            }
-            @let absent = document::rotation::to_wire(state, rotation).never_connected;
-            @if !absent.is_empty() {
-                p { "Never connected: " (render_names(Kind::Consumer, &absent)) ". Run the application with " code { "revolve exec" } ", the agent or a client." }
-            }
-            @let instances = document::rotation::to_wire(state, rotation).waiting_for_instances;
-            @if !instances.is_empty() {
-                p {
-                    "Instances that have not switched yet: " (instances[..instances.len().min(MAX_NAMES)].join(", "))
-                    @if instances.len() > MAX_NAMES { " and " (instances.len() - MAX_NAMES) " more" }
-                    @if state.credentials().get(&rotation.credential).is_some_and(|row| row.strategy.has_overlap()) {
-                        ". The old login keeps working for them."
-                    } @else {
-                        ". The old login has already stopped working."
-                    }
-                }
-            }
-        } @else if rotation.stage == RotationStage::Drain && rotation.drain_until.is_none() {
-            p { "The old version is revoked when it is no longer in use." }
-        } @else if let Some(reason) = describe_longer_overlap(rotation) {
-            p { (reason) }
-        } @else if rotation.stage == RotationStage::Drain && rotation.is_reverted() {
-            p { "The previous version is published again. Gates and the readers of a store may get the full overlap to switch back." }
-        } @else if rotation.stage == RotationStage::Drain && state.required_consumers_of(rotation).next().is_none() {
-            p { "The new version is published. No required consumer can confirm the switch, so the full overlap applies." }
-        } @else if state.awaits_first_use(rotation) && rotation.used_by.is_empty() {
-            p { "Waiting for an application to be seen with the new login." }
-        } @else if rotation.stage == RotationStage::Drain {
-            p { "Every required consumer has acknowledged the switch." @if rotation.used_by.is_empty() { " The old version is revoked after the minimum overlap." } }
-        }
-        @if is_draining && !rotation.used_by.is_empty() { p { (render_message(&describe_old_login_use(rotation))) "." } }
-        @for job in jobs { p { "Waiting for job " (job.name) " of " (resource_link(Kind::Consumer, &job.consumer)) "." } }
-        @if state.pending_manual_step(Job::Rotation(rotation.id)).is_some() {
-            p { "Waiting for a manual step: " (render_message(&document::rotation::to_wire(state, rotation).by_hand)) "." }
-        }
-        @if let Some(until) = rotation.deferred_until {
-            p { "Nothing has changed yet. The rotation is waiting for its window or for a freeze to end, and continues " (render_time(until.0, request.now)) "." }
-        }
-        @if let Some(instance) = state.awaited_delivery(rotation) {
-            p { "Nothing has changed yet, because " (render_message(&instance.describe_obstacle())) }
+        @if let Some(phase) = shown.describe_phase() { p { "This is " (phase) "." } }
+        @if !consumers.is_empty() { (render_awaited_consumers(state, rotation, &consumers)) }
+        @for same_code in others.chunk_by(|one, other| one.code == other.code) {
+            @for wait in same_code.iter().take(MAX_NAMES) { p { (render_wait(request, rotation, wait)) } }
         }
         @if let Some(aborted) = aborted_version {
             p { "The rotation is being rolled back. Version " (aborted) " is revoked after its users have had time to switch back." }
         }
         @if let Some(wait_deadline) = find_deadline(rotation) { p { "The deadline " (if wait_deadline < request.now { "was " } else { "is " }) (render_time(wait_deadline.0, request.now)) "." } }
+    }
+}
+
+fn render_awaited_consumers(state: &State, rotation: &Rotation, waits: &[&RotationWait]) -> Markup {
+    let names: Vec<String> = waits.iter().flat_map(|wait| wait.names.clone()).collect();
+    let instances: Vec<String> = waits.iter().flat_map(|wait| wait.instances.clone()).collect();
+    let absent = waits.iter().filter(|wait| wait.known_code() == Some(WaitCode::NeverConnected));
+    let absent: Vec<String> = absent.flat_map(|wait| wait.names.clone()).collect();
+    let rows = names.iter().filter_map(|name| state.consumers().get(&name.parse().ok()?));
+    let unreached: Vec<_> = rows.filter(|row| !row.undelivered.is_empty()).take(MAX_NAMES).collect();
+    let is_key = rotation.ring.is_some();
+    let has_overlap =
+        state.credentials().get(&rotation.credential).is_some_and(|row| row.strategy.has_overlap());
+    html! {
+        p {
+            "Waiting for " (render_names(Kind::Consumer, &names))
+            @if is_key { " to acknowledge." }
+            @else if rotation.is_reverted() { " to switch back." }
+            @else { " to confirm that the new secret is in use." }
+        }
+        @for consumer in unreached { p { "Events do not reach " (consumer.name) ": " (consumer.undelivered) } }
+        @if !absent.is_empty() {
+            p { "Never connected: " (render_names(Kind::Consumer, &absent)) ". Run the application with " code { "revolve exec" } ", the agent or a client." }
+        }
+        @if !instances.is_empty() {
+            p {
+                "Instances that have not " (if is_key { "acknowledged" } else { "switched" }) " yet: "
+                (instances[..instances.len().min(MAX_NAMES)].join(", "))
+                @if instances.len() > MAX_NAMES { " and " (instances.len() - MAX_NAMES) " more" }
+                @if is_key { "." }
+                @else if has_overlap { ". The old login keeps working for them." }
+                @else { ". The old login has already stopped working." }
+            }
+        }
+    }
+}
+
+fn render_wait(request: &PageRequest, rotation: &Rotation, wait: &RotationWait) -> Markup {
+    let (text, detail) = (render_message(&wait.text), wait.detail.as_deref().unwrap_or_default());
+    let until = html! { @if let Some(until) = wait.until { " " (render_time(until.0, request.now)) } };
+    match wait.known_code() {
+        Some(WaitCode::Hold) => {
+            html! { "Applications cannot read the secret while it is on hold. Waiting for " (text) "." }
+        }
+        Some(WaitCode::ManualStep) => html! { "Waiting for a manual step: " (text) "." },
+        Some(WaitCode::TrialDelivery) => {
+            html! { "Nothing has changed yet, because " (render_message(detail)) }
+        }
+        Some(WaitCode::Job) => {
+            html! { "Waiting for job " (detail) " of " (render_names(Kind::Consumer, &wait.names)) "." }
+        }
+        Some(WaitCode::Window) => html! {
+            "Nothing has changed yet. The rotation is waiting for its window or for a freeze to end, and continues" (until) "."
+        },
+        Some(WaitCode::FirstUse) => html! { "Waiting for an application to be seen with the new login." },
+        Some(WaitCode::Certificates) => {
+            html! { "Waiting for the replacement of " (render_names(Kind::Credential, &wait.names)) "." }
+        }
+        Some(WaitCode::Reencryption) => html! {
+            "Waiting for "
+            @if wait.names.is_empty() { "an admin" }
+            (render_names(Kind::Consumer, &wait.names))
+            " to report re-encryption with "
+            code { "revolve consumer reencrypted " (rotation.credential) " --key-version " (rotation.to.unwrap_or_default()) } "."
+        },
+        Some(WaitCode::OldLoginInUse) => html! { (render_message(&describe_old_login_use(rotation))) "." },
+        Some(WaitCode::OverlapUntilUnused) => {
+            html! { "The old version is revoked when it is no longer in use." }
+        }
+        Some(WaitCode::OverlapPastDeadline) => html! {
+            "The old login keeps working beyond the deadline, until a check of the target finds it idle."
+        },
+        Some(WaitCode::OverlapAfterRepair) => {
+            html! { "Revolve has repaired a store, so its readers get the full overlap again." }
+        }
+        Some(WaitCode::OverlapAfterAbort) => html! {
+            "The previous version is published again. Gates and the readers of a store may get the full overlap to switch back."
+        },
+        Some(WaitCode::FullOverlap) => html! {
+            "The new version is published. No required consumer can confirm the switch, so the full overlap applies."
+        },
+        Some(WaitCode::MinimumOverlap) => html! {
+            "Every required consumer has acknowledged the switch."
+            @if rotation.used_by.is_empty() { " The old version is revoked after the minimum overlap." }
+        },
+        Some(_) | None => html! { "Waiting for " (text) (until) "." },
     }
 }
 
