@@ -58,8 +58,7 @@ impl From<Status> for FormError {
         let problem = ProblemResponse::from(status);
         let (status, problem) = (problem.status(), problem.into_document());
         // The position in the request and the advice for invalid requests only help somebody who wrote a file.
-        let positioned = api::position::split(&problem.detail).and_then(|(_, rest)| rest.split_once("): "));
-        let message = positioned.map_or(problem.detail.as_str(), |(_, message)| message);
+        let message = api::position::strip_named_prefix(&problem.detail).unwrap_or(&problem.detail);
         let remedy = if status == StatusCode::BAD_REQUEST { String::new() } else { problem.remedy.clone() };
         Self { remedy, ..Self::new(status, message) }
     }

@@ -115,12 +115,11 @@ pub(super) async fn plan_changes(
     }
     let mut ordered = BTreeMap::new();
     for (index, resource) in resources.into_iter().enumerate() {
-        let position = api::position::prefix(index);
         let Some((kind, name)) = resource.key() else {
-            return Err(FieldError::new(position, "has no kind").into());
+            return Err(FieldError::new(api::position::prefix(index), "has no kind").into());
         };
         let key = (kind, name.to_owned());
-        if ordered.insert(key, (position, resource)).is_some() {
+        if ordered.insert(key, (index, resource)).is_some() {
             return Err(
                 FieldError::new(api::position::prefix(index), "is declared twice in this request").into()
             );
@@ -138,9 +137,9 @@ pub(super) async fn plan_changes(
     };
     let mut planned = Vec::with_capacity(ordered.len());
     let mut yield_timer = YieldTimer::new();
-    for ((kind, name), (position, resource)) in ordered {
+    for ((kind, name), (index, resource)) in ordered {
         call.record_object(kind.as_str(), &name);
-        let position = format!("{position} ({kind} `{name}`)");
+        let position = api::position::named_prefix(index, kind.as_str(), &name);
         let follow_ups = plan_follow_ups(call, state, kind, &name, &resource)
             .map_err(|error| with_position(error.into(), &position))?;
         let (expected_generation, source) = (resource.expected_generation, resource.source.clone());
