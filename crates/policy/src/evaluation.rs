@@ -9,17 +9,17 @@ use cedar_policy::{
 use serde_json::json;
 
 use super::{
-    Action, OTHER_DATABASE_REMEDY, PASSWORD_PROOF, PolicyEngine, PolicyEntity, PolicyError, PolicyRequest,
-    names_action,
+    Action, DecisionVerdict, OTHER_DATABASE_REMEDY, PASSWORD_PROOF, PolicyEngine, PolicyEntity, PolicyError,
+    PolicyRequest, names_action,
     request::ARGUMENTS_ENTITY_TYPE,
     sql_names::{SqlView, with_qualified_names},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PolicyOutcome {
-    /// Names the policies that allow the request. Empty if no `permit` is required.
+    /// Has the ids of the matching `permit` statements. Empty if no `permit` is required.
     Allowed {
-        by: String,
+        by: Vec<String>,
     },
     Denied(PolicyDenial),
 }
@@ -46,6 +46,25 @@ struct MatchedStatements {
     missing_arguments: Vec<(bool, String)>,
 }
 
+impl PolicyOutcome {
+    /// The ids of the statements that have decided, such as `night`, or `night#2` for that policy's second statement.
+    #[must_use]
+    pub fn deciding_ids(&self) -> &[String] {
+        match self {
+            Self::Allowed { by } => by,
+            Self::Denied(denial) => &denial.forbidden_by,
+        }
+    }
+
+    #[must_use]
+    pub fn to_verdict(&self, action: Action) -> DecisionVerdict {
+        match self {
+            Self::Allowed { by } => DecisionVerdict::Allowed { by: format_policy_names(by) },
+            Self::Denied(denial) => DecisionVerdict::Denied { reason: denial.message(action) },
+        }
+    }
+}
+
 impl PolicyDenial {
     /// Returns the start of the denial message, such as "policy `night` forbids".
     #[must_use]
@@ -57,7 +76,7 @@ impl PolicyDenial {
         }
     }
 
-    pub(crate) fn message(&self, action: Action) -> String {
+    fn message(&self, action: Action) -> String {
         let verb =
             if self.forbidden_by.is_empty() { format!("to {} ", action.as_str()) } else { String::new() };
         let missing_argument =
@@ -166,7 +185,7 @@ impl PolicyEngine {
         matches: MatchedStatements,
     ) -> Result<PolicyOutcome, PolicyError> {
         Ok(if self.is_allowed(request, &matches)? {
-            PolicyOutcome::Allowed { by: format_policy_names(&id_strings(&matches.permits)) }
+            PolicyOutcome::Allowed { by: id_strings(&matches.permits) }
         } else {
             PolicyOutcome::Denied(self.build_denial(matches))
         })

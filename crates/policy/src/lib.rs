@@ -184,12 +184,7 @@ impl PolicyEngine {
 
     /// Like [`Self::authorize`], but fails if the request does not fit the schema or cannot be evaluated.
     pub fn try_authorize(&self, request: &PolicyRequest) -> Result<DecisionVerdict, PolicyError> {
-        Ok(match self.evaluate_request(request)? {
-            PolicyOutcome::Allowed { by } => DecisionVerdict::Allowed { by },
-            PolicyOutcome::Denied(denial) => {
-                DecisionVerdict::Denied { reason: denial.message(request.action) }
-            }
-        })
+        Ok(self.evaluate_request(request)?.to_verdict(request.action))
     }
 
     /// Whether any statement applies to the action. If none does, every request is allowed.

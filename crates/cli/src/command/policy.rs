@@ -166,19 +166,21 @@ fn evaluate_case(policies: &PolicyEngine, case: PolicyTestCase, now: Time) -> Ca
     let now = at.map_or(now, |at| Time(at.0));
     let request = PolicyRequest { context, ..PolicyRequest::new(action, principal, resource, now) };
     // An invalid case must fail, rather than count as a denial.
-    let verdict = match policies.try_authorize(&request) {
-        Ok(verdict) => verdict,
+    let outcome = match policies.evaluate_request(&request) {
+        Ok(outcome) => outcome,
         Err(error) => return CaseResult { case, passed: false, verdict: format!("not judged: {error}") },
     };
-    let (decision, reason) = match verdict {
+    let (decision, reason) = match outcome.to_verdict(action) {
         DecisionVerdict::Allowed { by } if by.is_empty() => {
             (ExpectedDecision::Allowed, "no policy matches".to_owned())
         }
         DecisionVerdict::Allowed { by } => (ExpectedDecision::Allowed, by),
         DecisionVerdict::Denied { reason: why } => (ExpectedDecision::Denied, why),
     };
-    let is_by_expected_policy =
-        by.is_none_or(|by| reason.contains(&format!("`{by}`")) || reason.contains(&format!("`{by}#")));
+    // `by` names one statement, such as `night#2`, or its whole policy.
+    let is_by_expected_policy = by.is_none_or(|by| {
+        outcome.deciding_ids().iter().any(|id| *id == by || id.split('#').next() == Some(by.as_str()))
+    });
     let label = if decision == ExpectedDecision::Allowed { "allowed" } else { "denied" };
     CaseResult {
         case,
@@ -196,6 +198,19 @@ mod tests {
         forbid (principal, action == Action::"request", resource) unless { context.path like "/orders/*" };
         forbid (principal, action == Action::"call", resource)
         when { context.server == "shop" && context.arguments.getTag("amount") != "5" } unless { context.approved };"#;
+
+    #[test]
+    fn by_names_a_deciding_policy_or_statement() {
+        let policies = PolicyEngine::parse([("shop", POLICY)]).unwrap();
+        for (by, passed) in [("shop", true), ("shop#1", true), ("shop#2", false), ("other", false)] {
+            let case = format!(
+                "{{case: it, action: query, context: {{writes: [shop.orders]}}, expect: denied, by: '{by}', \
+                 principal: {{type: Identity, name: agent}}, resource: {{type: Target, name: db}}}}"
+            );
+            let result = evaluate_case(&policies, serde_saphyr::from_str(&case).unwrap(), Time(0));
+            assert_eq!(result.passed, passed, "{case}: {}", result.verdict);
+        }
+    }
 
     #[test]
     fn cases_can_test_gate_actions() {
