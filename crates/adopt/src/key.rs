@@ -138,7 +138,7 @@ impl KeyAdoption {
     pub fn check_dry_run(changes: &[Change]) -> Result<(), AdoptError> {
         let mut notes = changes.iter().flat_map(|change| coded_notes(&change.notes, &change.note_codes));
         let Some((_, note)) = notes.find(|(code, _)| *code == NoteCode::UntestedValue) else { return Ok(()) };
-        Err(AdoptError::Untested(note.split_once(": ").map_or(note, |(_, reason)| reason).to_owned()))
+        Err(AdoptError::Untested(note.to_owned()))
     }
 }
 

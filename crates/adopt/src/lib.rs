@@ -130,7 +130,7 @@ pub enum AdoptError {
     AccountCount,
     #[error(transparent)]
     InvalidAccounts(#[from] StrategyError),
-    #[error("failed to test the key: {0}")]
+    #[error("{0}")]
     Untested(String),
 }
 

@@ -6,8 +6,11 @@ use api::v1;
 use model::time::{Span, Time};
 
 use crate::{
-    AdoptError, first_review_date, first_rotation::phase_field, parse_resources, quote_yaml,
-    undo::PURPOSE_PREFIX, yaml::document,
+    AdoptError, first_review_date,
+    first_rotation::phase_field,
+    parse_resources, quote_yaml,
+    undo::PURPOSE_PREFIX,
+    yaml::{document, identity_document},
 };
 
 /// It declares no consumer, because the readers of a store do not acknowledge rotations.
@@ -73,11 +76,10 @@ impl StoredCredential<'_> {
                 .expect("a string accepts any text");
         }
         [
-            ("Identity", identity),
-            ("Credential", format!("  {}\n", credential.join("\n  "))),
-            ("Schedule", schedule),
+            identity_document(&name, &identity),
+            document("Credential", &name, &format!("  {}\n", credential.join("\n  "))),
+            document("Schedule", &name, &schedule),
         ]
-        .map(|(kind, spec)| document(kind, &name, &spec))
         .join("---\n")
     }
 

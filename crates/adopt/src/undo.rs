@@ -13,8 +13,10 @@ use provider_sdk::{
 
 use crate::{AdoptError, AdoptedApplication, to_target};
 
-/// The label of a target that an adoption has declared. Its value records whether that also created the admin user.
+/// The label of an identity or target that an adoption has declared. A target's value records whether the adoption also
+/// created the admin user.
 pub(crate) const CREATED_LABEL: &str = "created-by-adopt";
+pub(crate) const CREATED_IDENTITY: &str = "identity";
 pub(crate) const CREATED_TARGET: &str = "target";
 pub(crate) const CREATED_TARGET_AND_ADMIN: &str = "target-and-admin-user";
 /// Begins the purpose of an identity that an adoption has declared.
@@ -70,7 +72,7 @@ impl UndoPlan {
             } else if let Some(Message::Identity(found)) = &resource.kind
                 && found.name == credential.identity
             {
-                is_identity_ours = found.name == *name && found.purpose.starts_with(PURPOSE_PREFIX);
+                is_identity_ours = found.name == *name && is_adopted_identity(found, resource);
             }
         }
         let mut notes = describe_other_consumers(credential, consumer.as_deref(), existing);
@@ -164,11 +166,16 @@ impl UndoPlan {
     }
 }
 
+fn is_adopted_identity(identity: &v1::Identity, resource: &v1::Resource) -> bool {
+    // Fallback for stored data: the identities that earlier releases have adopted have no label.
+    resource.labels.contains_key(CREATED_LABEL) || identity.purpose.starts_with(PURPOSE_PREFIX)
+}
+
 /// Finds the consumer that the adoption created or added the login to, and whether that has other logins.
 fn find_consumer(credential: &v1::Credential, existing: &[v1::Resource]) -> Option<(String, bool)> {
     let workload = existing.iter().find_map(|resource| {
         let Some(Message::Identity(identity)) = &resource.kind else { return None };
-        (identity.name == credential.identity && identity.purpose.starts_with(PURPOSE_PREFIX))
+        (identity.name == credential.identity && is_adopted_identity(identity, resource))
             .then_some(&identity.workload)
     });
     workload.into_iter().chain([&credential.name]).find_map(|name| {

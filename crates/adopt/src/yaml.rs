@@ -11,7 +11,7 @@ use model::{
 use crate::{
     AdoptedApplication,
     first_rotation::phase_field,
-    undo::{CREATED_LABEL, PURPOSE_PREFIX},
+    undo::{CREATED_IDENTITY, CREATED_LABEL, PURPOSE_PREFIX},
 };
 
 /// The first line of the file that an adoption writes.
@@ -60,8 +60,8 @@ impl Declarations<'_> {
             if provider == "mysql" {
                 spec.push_str("  secrets: {alphabet: url-safe}\n");
             }
-            let labels = self.created.map(|created| format!(", labels: {{{CREATED_LABEL}: {created}}}"));
-            documents.push(document("Target", &format!("{target}{}", labels.unwrap_or_default()), &spec));
+            let labels = self.created.map(created_label).unwrap_or_default();
+            documents.push(document("Target", &format!("{target}{labels}"), &spec));
         }
         let purpose = quote_yaml(&format!("{PURPOSE_PREFIX} {} as {}", self.target, usernames[0]));
         let review_by = first_review_date(self.now);
@@ -70,7 +70,7 @@ impl Declarations<'_> {
         let identity = format!(
             "  owner: {owner}\n  purpose: {purpose}\n  workload: {workload}\n  environment: {environment}\n  reviewBy: {review_by}\n"
         );
-        documents.push(document("Identity", &name, &identity));
+        documents.push(identity_document(&name, &identity));
         let database =
             self.database.map(|name| format!("  database: {}\n", quote_yaml(name))).unwrap_or_default();
         let usernames = usernames.into_iter().map(quote_yaml).collect::<Vec<_>>().join(", ");
@@ -120,6 +120,15 @@ pub fn remove_declarations(yaml: &str, removed: &[(Kind, String)]) -> Option<Str
 
 pub(crate) fn document(kind: &str, name: &str, spec: &str) -> String {
     format!("apiVersion: revolve/v1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec:\n{spec}")
+}
+
+pub(crate) fn identity_document(name: &str, spec: &str) -> String {
+    document("Identity", &format!("{name}{}", created_label(CREATED_IDENTITY)), spec)
+}
+
+/// The part of `metadata` that follows the name.
+fn created_label(value: &str) -> String {
+    format!(", labels: {{{CREATED_LABEL}: {value}}}")
 }
 
 /// Without an overlap, a scheduled rotation could end the value before the application runs through Revolve.
