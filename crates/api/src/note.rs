@@ -38,6 +38,7 @@ pub fn coded_notes<'a>(
     notes.iter().enumerate().map(|(index, note)| {
         let known = CODES.iter().find(|(_, name, old_words)| match codes.get(index) {
             Some(code) => code == name,
+            // Fallback for older nodes: they send no codes.
             None => note.contains(old_words),
         });
         (known.map_or(NoteCode::Other, |(code, ..)| *code), note.as_str())

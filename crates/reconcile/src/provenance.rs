@@ -176,7 +176,7 @@ impl DeclarationHistory {
     fn add(&mut self, state: &State, record: AuditRecord) {
         match record.action.split_once('.') {
             Some(("token", "issue")) => {
-                // The released histories fix the form of this detail: the role comes first.
+                // Fallback for stored data: the text of an audit detail is frozen, and this one begins with the role.
                 let role = record.detail.split(' ').next().and_then(|word| word.parse::<Role>().ok());
                 if let Some(role @ (Role::Admin | Role::Operator)) = role {
                     self.is_admin_token.insert(record.object, role == Role::Admin);
@@ -185,7 +185,7 @@ impl DeclarationHistory {
             Some(("target" | "store" | "credential" | "consumer", "remove" | "release")) => {
                 self.authors.remove(&record.object);
             }
-            // Only an admin may offer paths to operators.
+            // Fallback for stored data: the frozen detail lists the labels. Only an admin may offer paths to operators.
             Some(("resource", "label")) if record.detail.contains(OPERATOR_PATHS_LABEL) => {
                 let author = self.author_of(state, &record.actor);
                 if author != Author::Admin

@@ -129,7 +129,8 @@ impl AuditScan {
     }
 }
 
-/// Parses the enforced ranges from a detail such as `gate enforced 3-5,7 reports received 4`.
+/// Fallback for stored data: parses the enforced ranges from the frozen text of an audit detail, such as
+/// `gate enforced 3-5,7 reports received 4`.
 fn parse_enforced_ranges(detail: &str) -> Vec<(&str, u64, u64)> {
     let mut words: Vec<&str> = detail.split(' ').collect();
     if detail.len() >= TRUNCATION_THRESHOLD {
