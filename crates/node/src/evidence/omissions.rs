@@ -57,15 +57,38 @@ impl EvidenceReport {
 
 /// The kind and id of what the record of an accepted command has begun.
 pub(super) fn begun_by(record: &v1::AuditRecord) -> impl Iterator<Item = (&'static str, &str)> {
+    // Fallback for stored data: only the detail names these ids, and its text is frozen.
     record.detail.split("; ").filter_map(|part| {
         if let Some((id, _)) = part.split_once(", revisions") {
             return id.parse::<RevocationId>().is_ok().then_some(("revocation", id));
         }
-        // A run of a schedule reads `due TIME: ID started`.
-        let id = part.strip_suffix(" started").and_then(|due| due.rsplit(' ').next()).unwrap_or(part);
+        // A run of a schedule reads `due TIME: ID …`, unless it was left out.
+        let run = part.strip_prefix("due ").and_then(|due| due.split_once(": "));
+        let id = run.and_then(|(_, effect)| effect.split(' ').next()).unwrap_or(part);
         if id.starts_with("rot-") && id.parse::<RotationId>().is_ok() {
             return Some(("rotation", id));
         }
         part.parse::<GrantId>().is_ok_and(|id| id.is_lease()).then_some(("lease", part))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_run_of_a_schedule_names_its_rotation_unless_it_was_left_out() {
+        for (effect, has_begun) in [
+            ("rot-7 started", true),
+            ("rot-7 started early, because the key expires", true),
+            ("rot-7 goes ahead, because the key expires", true),
+            ("left out, rot-7 is under way", false),
+            ("missed, left out by policy", false),
+        ] {
+            let record =
+                v1::AuditRecord { detail: format!("due {}: {effect}", Time(1_000)), ..Default::default() };
+            let expected = Vec::from_iter(has_begun.then_some(("rotation", "rot-7")));
+            assert_eq!(begun_by(&record).collect::<Vec<_>>(), expected, "{effect}");
+        }
+    }
 }
