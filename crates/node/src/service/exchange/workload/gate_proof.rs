@@ -144,8 +144,13 @@ fn verify_cluster_token(
         }
         None => return Err(invalid_proof("the token is not valid")),
     };
-    let is_unscoped_workload = caller.role == Role::Workload && caller.scope.is_none();
-    let identity = if is_unscoped_workload { caller.identity.clone() } else { None };
+    if let Some(scope) = caller.scope {
+        return Err(invalid_proof(&format!(
+            "this token has only the scope `{}`, which a gate does not accept; present the workload's own token",
+            scope.as_str()
+        )));
+    }
+    let identity = if caller.role == Role::Workload { caller.identity.clone() } else { None };
     let Some(identity) = identity else {
         let role = caller.role.as_str();
         return Err(invalid_proof(&format!(

@@ -7,6 +7,7 @@ use model::{
 };
 
 use super::*;
+use crate::auth::scope::TokenScope;
 use document::{FromRequest, FromRow as _};
 
 #[tokio::test]
@@ -97,6 +98,18 @@ async fn admission_requires_a_valid_proof_of_an_identity_that_the_listener_accep
         assert_refused(fixture.admit(request).await, "invalid_request", field);
     }
     assert!(fixture.state().grants().is_empty());
+}
+
+#[tokio::test]
+async fn a_scoped_workload_token_is_refused_because_of_its_scope() {
+    let fixture = GateFixture::start();
+    let authenticator = &fixture.node.context.authenticator;
+    let bearer = BearerToken::parse(&fixture.token).unwrap();
+    let (caller, _) = authenticator.find_caller_in(&fixture.state(), &bearer).unwrap();
+    let scoped =
+        authenticator.issue_scoped_token(&caller, TokenScope::Read, Duration::from_secs(90)).unwrap();
+    let request = with_lease(scoped.to_text().expose_secret());
+    assert_refused(fixture.admit(request).await, "invalid_proof", "only the scope `ssf.read`");
 }
 
 #[tokio::test]
