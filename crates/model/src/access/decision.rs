@@ -53,7 +53,7 @@ impl PolicyDecision {
         }
     }
 
-    /// The names of those policies, which appear in backticks in [`Self::allowed_by`].
+    /// The names of those policies. The log holds them only in backticks in [`Self::allowed_by`], so that form is frozen.
     pub(crate) fn policy_names(&self) -> Vec<String> {
         self.allowed_by().split('`').skip(1).step_by(2).map(str::to_owned).collect()
     }

@@ -135,10 +135,7 @@ impl Apply for IssueLease {
             may: permissions,
             ..base
         });
-        // Origins are stored from feature level 3 on.
-        if state.level() >= Level::THIRD {
-            state.features.leases.origins.put(id, origin.through_gate(self.gate.as_ref()));
-        }
+        state.record_origin(id, origin, &requester, self.gate.as_ref());
         state.record_identity_use(&self.identity);
         state.track_lease_rate(&self.identity, &self.target);
         Ok(CommandEffect::Requested(id))

@@ -11,7 +11,9 @@ use crate::{
         token::{Role, Token, TokenTerms},
     },
     apply::SYSTEM_ACTOR_NAME,
+    level::Level,
     name::{ConsumerName, GrantId, IdentityName},
+    stored,
     table::Row,
 };
 
@@ -43,19 +45,30 @@ pub struct RequestOrigin {
     pub policies: Vec<String>,
     /// The gate that holds the login of a lease.
     pub gate: Option<ConsumerName>,
+    /// Whether a workload presented a JWT or a certificate. It is recorded only for a lease through a gate, whose policies
+    /// are evaluated again without that proof. Read it through [`Self::is_exchanged`].
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    has_workload_proof: bool,
 }
 
 /// The prefix of [`RequestOrigin::proof`] for a workload's JWT or certificate.
 const WORKLOAD_PROOF: &str = "workload proof";
 
 impl RequestOrigin {
-    /// Whether a workload authenticated with a JWT or a certificate.
+    /// Whether the workload behind a gate authenticated with a JWT or a certificate.
     #[must_use]
     pub fn is_exchanged(&self) -> bool {
-        self.proof.starts_with(WORKLOAD_PROOF)
+        // Fallback for stored data: below feature level 6, only the beginning of `proof` says so.
+        self.has_workload_proof || self.proof.starts_with(WORKLOAD_PROOF)
     }
 
-    pub(crate) fn through_gate(self, gate: Option<&ConsumerName>) -> Self {
+    /// Leaves out what no receipt shows, so that archived records keep the positional encoding. It is smaller, and their
+    /// size decides how many are kept.
+    pub(super) fn for_receipt(&self) -> Self {
+        Self { has_workload_proof: false, ..self.clone() }
+    }
+
+    fn through_gate(self, gate: Option<&ConsumerName>) -> Self {
         let Some(gate) = gate else { return self };
         Self { proof: format!("{}, through gate {gate}", self.proof), gate: Some(gate.clone()), ..self }
     }
@@ -102,6 +115,10 @@ impl<'a> Requester<'a> {
         self.token.as_ref().map_or(self.has_token, |token| token.role == Role::Workload)
     }
 
+    fn has_workload_proof(&self) -> bool {
+        self.token.as_ref().is_some_and(|token| token.is_exchanged() && token.identity.is_some())
+    }
+
     /// Looks up a claim of the sender's proof, by name or by JSON pointer.
     pub(crate) fn claim(&self, name: &str) -> Option<&String> {
         let TokenTerms::Exchanged { claims, .. } = &self.token.as_ref()?.terms else { return None };
@@ -119,6 +136,7 @@ impl<'a> Requester<'a> {
             claims: claims.collect(),
             policies: self.decision.map(PolicyDecision::policy_names).unwrap_or_default(),
             gate: None,
+            has_workload_proof: false,
         }
     }
 }
@@ -138,7 +156,44 @@ impl State {
         self.origins().get(&lease)
     }
 
+    /// Stores the origin of a new lease, from feature level 3 on.
+    pub(super) fn record_origin(
+        &mut self,
+        id: GrantId,
+        origin: RequestOrigin,
+        requester: &Requester<'_>,
+        gate: Option<&ConsumerName>,
+    ) {
+        if self.level() < Level::THIRD {
+            return;
+        }
+        let mut origin = origin.through_gate(gate);
+        if self.level() >= Level::SIXTH {
+            origin.has_workload_proof = gate.is_some() && requester.has_workload_proof();
+        }
+        self.features.leases.origins.put(id, origin);
+    }
+
     pub(crate) fn remove_origin(&mut self, id: GrantId) {
         self.features.leases.origins.remove(&id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_workload_proof_is_known_from_its_field_or_from_stored_text() {
+        let recorded = RequestOrigin { has_workload_proof: true, ..RequestOrigin::default() };
+        let earlier =
+            RequestOrigin { proof: "workload proof: sub of iss".into(), ..RequestOrigin::default() };
+        assert_eq!(stored::required_level(&recorded), Level::SIXTH);
+        assert_eq!(stored::required_level(&recorded.for_receipt()), Level::FIRST);
+        for origin in [recorded, earlier] {
+            let bytes = stored::encode(&origin, RequestOrigin::SINCE);
+            assert!(stored::decode::<RequestOrigin>(&bytes, RequestOrigin::SINCE).unwrap().is_exchanged());
+        }
+        assert!(!RequestOrigin::default().is_exchanged());
     }
 }

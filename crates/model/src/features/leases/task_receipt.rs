@@ -172,7 +172,7 @@ impl State {
             role: grant.role.clone(),
             permissions: grant.may.clone(),
             requester: grant.requester.clone(),
-            origin: self.origin_of(grant.id).cloned(),
+            origin: self.origin_of(grant.id).map(RequestOrigin::for_receipt),
             username: grant.principal.clone(),
             issued: grant.requested,
             ended: grant.ended.clone(),

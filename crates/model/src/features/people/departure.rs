@@ -32,7 +32,7 @@ use crate::{
     time::Time,
 };
 
-/// The reason of every departure that a directory reports. Below level 4, only this text identifies such departures.
+/// The reason of every departure that a directory reports.
 pub const DIRECTORY_REASON: &str = "the directory says so";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +69,7 @@ impl Departure {
     #[must_use]
     pub fn is_from_directory(&self) -> bool {
         match self.source {
+            // Fallback for stored data: below feature level 4, only the reason identifies a directory's departure.
             DepartureSource::Unrecorded => self.reason == DIRECTORY_REASON,
             DepartureSource::Person => false,
             DepartureSource::Directory { .. } => true,
