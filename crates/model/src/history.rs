@@ -5,7 +5,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::table::group::owned_tables;
 use crate::{
     Actor, State,
     apply::{Apply, put_if_changed, refuse, truncate_str},
@@ -13,12 +12,11 @@ use crate::{
     caps,
     finding::Kind,
     level::Level,
-    note::Note,
-    note::note,
+    note::{Note, note},
     outcome::CommandOutcome,
     refusal::Code,
     stored,
-    table::Row,
+    table::{Row, group::owned_tables},
     time::Time,
 };
 

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::table::group::owned_tables;
 use crate::{
     Actor, State,
     access::token::{Role, Token, TokenTerms},
@@ -17,7 +16,7 @@ use crate::{
     name::{CredentialName, RevocationId, RotationId, TokenName},
     outcome::{CommandEffect, CommandOutcome},
     resource::credential::{Version, VersionState},
-    table::Row,
+    table::{Row, group::owned_tables},
     time::Time,
 };
 

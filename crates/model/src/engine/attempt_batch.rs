@@ -3,13 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::apply;
-use crate::process::attempt::{BeginAttempt, FinishAttempt};
 use crate::{
     Actor, State,
     apply::{Apply, refuse},
     command::{Command, StampedCommand},
     level::Level,
     outcome::{CommandEffect, CommandOutcome},
+    process::attempt::{BeginAttempt, FinishAttempt},
     refusal::Code,
 };
 

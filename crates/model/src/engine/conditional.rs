@@ -12,8 +12,7 @@ use crate::{
     command::Command,
     level::Level,
     outcome::CommandOutcome,
-    refusal::Code,
-    refusal::Refusal,
+    refusal::{Code, Refusal},
     table::Row,
 };
 

@@ -4,16 +4,16 @@
 use serde::{Deserialize, Serialize};
 
 use super::apply;
-use crate::process::attempt::FinishAttempt;
 use crate::{
     Actor, State,
     apply::Apply,
     command::StampedCommand,
     level::Level,
     outcome::{CommandEffect, CommandOutcome},
-    process::Job,
-    process::attempt::Step,
-    process::attempt::StepOutcome,
+    process::{
+        Job,
+        attempt::{FinishAttempt, Step, StepOutcome},
+    },
     table::StateDigest,
 };
 

@@ -16,18 +16,16 @@ pub use self::{
     tick::Tick,
     upgrade::RaiseLevel,
 };
-use crate::apply::join_with_spaces;
-use crate::resource::provenance::{Declaration, ProvenanceUpdate};
-use crate::table::group::owned_tables;
 use crate::{
     Actor, State,
     access::decision::PolicyDecision,
+    apply::join_with_spaces,
     command::{Command, StampedCommand},
-    hooks,
-    hooks::CoreEvent,
+    hooks::{self, CoreEvent},
     level::Level,
-    outcome::CommandEffect,
-    outcome::CommandOutcome,
+    outcome::{CommandEffect, CommandOutcome},
+    resource::provenance::{Declaration, ProvenanceUpdate},
+    table::group::owned_tables,
     time::Time,
 };
 

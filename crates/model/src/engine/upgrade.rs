@@ -5,11 +5,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Actor, State,
     apply::Apply,
-    hooks,
-    hooks::CoreEvent,
+    hooks::{self, CoreEvent},
     level::{FeatureLevel, Level},
-    outcome::CommandEffect,
-    outcome::CommandOutcome,
+    outcome::{CommandEffect, CommandOutcome},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

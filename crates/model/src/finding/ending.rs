@@ -12,8 +12,7 @@ use crate::{
     evidence::describe_login_use,
     hooks,
     name::TargetName,
-    note::Note,
-    note::NoteCode,
+    note::{Note, NoteCode},
     process::{
         attempt::{FailureClass, PlaceObservation, PlaceStatus, RetryState},
         grant::{Grant, GrantStage},

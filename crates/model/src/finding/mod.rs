@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::table::group::owned_tables;
 use crate::{
     State,
     apply::truncate_str,
     name::{FindingId, NodeId},
     note::NoteCode,
     resource::notification::{Notification, ResourceSelector},
+    table::group::owned_tables,
     time::Time,
 };
 

@@ -4,9 +4,18 @@ use imbl::OrdSet;
 
 use super::SecondaryIndex;
 use crate::{
-    State, hooks::FeatureTimer, name::RotationId, name::TargetName, process::Job, process::JobProcess,
-    process::attempt::Step, process::attempt::StepProgress, process::rotation::RotationStage,
-    resource::schedule::Schedule, state::Timer, table::every_other_first, time::Time,
+    State,
+    hooks::FeatureTimer,
+    name::{RotationId, TargetName},
+    process::{
+        Job, JobProcess,
+        attempt::{Step, StepProgress},
+        rotation::RotationStage,
+    },
+    resource::schedule::Schedule,
+    state::Timer,
+    table::every_other_first,
+    time::Time,
 };
 
 /// What the work indexes need to know about a job's current step.

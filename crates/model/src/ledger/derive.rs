@@ -2,24 +2,26 @@
 //! The same comparison updates the fingerprints.
 
 use super::{ConsumerCursor, LedgerEntry, LedgerFact, LedgerHead, LedgerStatement, ResourceKind};
-use crate::resource::generation::Generation;
 use crate::{
     State,
-    access::certificate::Certificate,
-    access::certificate::RevokedNode,
-    access::renewal::RefreshedToken,
-    access::token::Token,
+    access::{
+        certificate::{Certificate, RevokedNode},
+        renewal::RefreshedToken,
+        token::Token,
+    },
     apply::truncate_str,
     caps,
     command::StampedCommand,
-    feed::event::Event,
-    feed::event::Revocation,
+    feed::event::{Event, Revocation},
     hooks::{self, LeakSubject, LedgerPoint},
     ledger::RestoreRecord,
     level::Level,
     process::{attempt::StepProgress, grant::Grant},
-    resource::credential::Credential,
-    resource::{consumer::Consumer, credential::Version},
+    resource::{
+        consumer::Consumer,
+        credential::{Credential, Version},
+        generation::Generation,
+    },
 };
 
 impl State {

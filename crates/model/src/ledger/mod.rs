@@ -9,7 +9,6 @@ mod restoration;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::table::group::owned_tables;
 use crate::{
     access::{
         certificate::{Certificate, RevokedNode},
@@ -23,7 +22,7 @@ use crate::{
     resource::{ResourceKind, credential::Version},
     sealed::Fingerprint,
     stored,
-    table::Row,
+    table::{Row, group::owned_tables},
     time::Time,
 };
 

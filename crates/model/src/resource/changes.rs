@@ -8,8 +8,7 @@ use crate::{
         consumer::Consumer,
         credential::{Version, VersionState},
     },
-    sealed::Ciphertext,
-    sealed::SecretLocation,
+    sealed::{Ciphertext, SecretLocation},
 };
 
 impl State {

@@ -10,11 +10,9 @@ use crate::{
     name::CredentialName,
     process::rotation::RotationStage,
     refusal::{Code, Refusal},
-    resource::consumer::PutConsumer,
-    resource::credential::PutCredential,
     resource::{
-        consumer::Consumer,
-        credential::{Credential, Strategy, Version, VersionState},
+        consumer::{Consumer, PutConsumer},
+        credential::{Credential, PutCredential, Strategy, Version, VersionState},
     },
     time::{Span, Time},
 };

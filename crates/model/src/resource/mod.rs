@@ -32,8 +32,12 @@ mod version;
 
 use serde::{Deserialize, Serialize};
 
-use crate::table::group::owned_tables;
-use crate::{State, access::scope::ChangeScope, apply::Apply, table::Row};
+use crate::{
+    State,
+    access::scope::ChangeScope,
+    apply::Apply,
+    table::{Row, group::owned_tables},
+};
 
 /// Defines `ResourceKind` and the macros that add each kind to the lists of tables and commands.
 /// `$d` is a literal dollar sign, which the inner macros need.

@@ -20,8 +20,7 @@ use crate::{
     level::Level,
     name::{CredentialName, StoreName, TargetName},
     outcome::{CommandEffect, CommandOutcome},
-    resource::ResourceKind,
-    resource::{store::Store, target::Target, teams::matches_pattern},
+    resource::{ResourceKind, store::Store, target::Target, teams::matches_pattern},
     table::{Row, Table},
 };
 

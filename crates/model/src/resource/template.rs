@@ -16,9 +16,7 @@ use crate::{
     hooks::{self, CoreEvent},
     level::Level,
     name::{ConsumerName, IdentityName, TargetName, TemplateName},
-    note::Note,
-    note::NoteCode,
-    note::note,
+    note::{Note, NoteCode, note},
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::{

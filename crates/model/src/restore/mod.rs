@@ -13,29 +13,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::table::group::owned_tables;
 use crate::{
     Actor, State,
     apply::{Apply, check, refuse},
-    command::RaiseLevel,
-    command::StampedCommand,
+    command::{RaiseLevel, StampedCommand},
     feed::event::{Event, ReasonCode},
     hooks::{self, CoreEvent},
-    ledger::LastBackup,
-    ledger::LoginCheck,
     ledger::{
-        ConsumerCursor, FeedRecord, LedgerChainError, LedgerEntry, LedgerFact, LedgerHead, LedgerStatement,
-        LostSecret, RestoreRecord,
+        ConsumerCursor, FeedRecord, LastBackup, LedgerChainError, LedgerEntry, LedgerFact, LedgerHead,
+        LedgerStatement, LoginCheck, LostSecret, RestoreRecord,
     },
     level::Level,
     name::CredentialName,
     note::note,
     outcome::{CommandEffect, CommandOutcome},
-    process::rotation::Rotation,
     process::{
         attempt::StepProgress,
         grant::{Grant, GrantEnd, GrantStage},
-        rotation::{RotationCause, RotationOrder, RotationStage},
+        rotation::{Rotation, RotationCause, RotationOrder, RotationStage},
     },
     refusal::Code,
     resource::{
@@ -44,6 +39,7 @@ use crate::{
     },
     sealed::Ciphertext,
     stored,
+    table::group::owned_tables,
     time::Time,
 };
 

@@ -16,9 +16,9 @@ use crate::{
     name::{ConsumerName, GrantId, RotationId, ScheduleName},
     outcome::CommandOutcome,
     process::attempt::Job,
-    table::PreviousRow,
-    table::group::HasTable,
-    table::{LoadError, Records, Row, RowRecord, RowRecordRef, StateDigest, Table},
+    table::{
+        LoadError, PreviousRow, Records, Row, RowRecord, RowRecordRef, StateDigest, Table, group::HasTable,
+    },
     time::Time,
 };
 

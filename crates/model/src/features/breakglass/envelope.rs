@@ -13,8 +13,7 @@ use crate::{
     caps,
     level::Level,
     name::{GrantId, TargetName},
-    note::Note,
-    note::note,
+    note::{Note, note},
     outcome::{CommandEffect, CommandOutcome},
     process::{
         attempt::Job,

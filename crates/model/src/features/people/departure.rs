@@ -18,8 +18,7 @@ use crate::{
     finding::Kind,
     level::Level,
     name::{CredentialName, TokenName},
-    note::Note,
-    note::note,
+    note::{Note, note},
     outcome::{CommandEffect, CommandOutcome},
     process::{
         grant::{Grant, GrantEnd},

@@ -21,8 +21,7 @@ use crate::{
     finding::Kind,
     level::Level,
     name::{CredentialName, GrantId, IdentityName, TargetName},
-    note::Note,
-    note::note,
+    note::{Note, note},
     outcome::{CommandEffect, CommandOutcome},
     process::{
         Job,

@@ -5,8 +5,7 @@ use crate::{
     State,
     access::token::Token,
     apply::refuse,
-    hooks,
-    hooks::CoreEvent,
+    hooks::{self, CoreEvent},
     name::{ConsumerName, IdentityName},
     refusal::{Code, Refusal},
 };

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use super::{Consumer, ConsumerSettings, PutConsumer, Subscription};
 use crate::{
-    State, hooks,
-    hooks::CoreEvent,
+    State,
+    hooks::{self, CoreEvent},
     level::Level,
     name::{ConsumerName, CredentialName, TargetName},
     resource::{

@@ -7,12 +7,10 @@ use std::{
 };
 
 use super::Schedule;
-use crate::resource::schedule::constraints::DeferredBy;
-use crate::resource::schedule::constraints::RecentStarts;
-use crate::resource::schedule::constraints::StartConstraints;
 use crate::{
     State, caps,
     name::TargetName,
+    resource::schedule::constraints::{DeferredBy, RecentStarts, StartConstraints},
     time::{Span, Time},
     timing::{CachedTiming, CronRules, TimingCache, jitter},
 };

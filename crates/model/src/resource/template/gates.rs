@@ -6,8 +6,7 @@ use crate::{
     apply::{check, refuse},
     caps,
     name::ConsumerName,
-    note::Note,
-    note::note,
+    note::{Note, note},
     refusal::{Code, Refusal},
 };
 

@@ -9,8 +9,7 @@ use crate::{
     cluster::key::RootKeyId,
     features::leaks::fingerprint::{FingerprintMatch, LeakSubject, ValueStatus},
     name::TargetName,
-    note::Note,
-    note::note,
+    note::{Note, note},
     resource::credential::ManagedSystem,
     sealed::SecretLocation,
 };
