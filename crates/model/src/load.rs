@@ -1,4 +1,5 @@
-//! Loads a state in parts. Parts can be decoded and hashed in parallel, and are merged in order.
+//! Loads a state in parts, which here are batches of rows from any tables. Parts can be decoded and hashed in
+//! parallel, and are merged in order.
 
 use crate::{
     State,
@@ -40,11 +41,11 @@ impl StateLoader {
 
     #[must_use]
     pub fn finish(mut self) -> State {
-        // During an unconfirmed restore, derived data depends on a row from another part.
+        // An unconfirmed restore suspends many timers, but only the part with the restore's row knew about it.
         if self.has_replaced || self.state.is_observing() {
             self.state.rebuild_derived();
         }
-        // The target of a rotation is in another part too.
+        // This index needs the target of each job, which may have been in a different part than the job.
         self.state.rebuild_untried_endings();
         self.state.finish_loading_audit();
         self.state

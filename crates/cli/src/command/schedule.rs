@@ -93,6 +93,7 @@ pub async fn run(app: &App, verb: ScheduleCommand) -> CommandResult {
     match verb {
         ScheduleCommand::Resource(verb) => return resource::run(app, Kind::Schedule, verb).await,
         ScheduleCommand::Preview(PreviewArgs { schedule: Some(schedule), count, after, .. }) => {
+            // In the API, 0 means that no time is given, so the epoch is sent as 1.
             let (count, after_ms) = (count.into(), after.map_or(0, |after| after.0.max(1)));
             let request = v1::PreviewScheduleRequest { timing: None, count, after_ms, schedule };
             let next = app.client()?.preview(request).await?.next;

@@ -72,6 +72,7 @@ pub async fn run_get(app: &App, args: GetReceiptArgs) -> CommandResult {
     let mut request = GetTaskReceiptRequest {
         task: args.name.clone(),
         identity: args.identity.unwrap_or_default(),
+        // In the API, 0 selects the newest run, so the epoch is sent as 1.
         started_ms: args.started.map_or(0, |date| date.0.max(1)),
     };
     let fetch = async |request: GetTaskReceiptRequest| -> Result<_, CommandError> {
@@ -87,6 +88,8 @@ pub async fn run_get(app: &App, args: GetReceiptArgs) -> CommandResult {
         let resume = format!("revolve task receipt {} --wait", args.name);
         (signed, receipt) = wait::poll_until(&app.output, args.timeout, &resume, async || {
             let (signed, receipt, _) = fetch(request.clone()).await?;
+            // An undeclared task stays open until its name has gone unused for a while. That is not among the gaps, and is
+            // not waited for.
             let is_open = receipt.result == ReceiptResult::Open;
             Ok(match receipt.gaps.first() {
                 Some(gap) if is_open => PollStatus::Pending(escape_line(gap).into_owned()),
@@ -140,7 +143,8 @@ pub fn run(app: &App, verb: TaskReceiptCommand) -> CommandResult {
         })
         .collect();
     app.output.print_text(&verified, &rendered.join("\n"))?;
-    if text.trim_start().starts_with('{') {
+    let is_json = text.trim_start().starts_with('{');
+    if is_json {
         app.output.print_note("only the receipts in this file are signed");
     }
     Ok(exit_code_for(verified.iter().map(|entry| &entry.receipt)))

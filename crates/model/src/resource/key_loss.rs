@@ -18,7 +18,7 @@ impl State {
     /// The protections of encrypted data that `earlier` had, and that this state lacks.
     #[must_use]
     pub fn key_losses_since(&self, earlier: &Self) -> Vec<KeyLoss> {
-        let unprotected = self.credentials().changed_keys(earlier.credentials()).filter_map(|name| {
+        let from_credentials = self.credentials().changed_keys(earlier.credentials()).filter_map(|name| {
             let old = earlier.credentials().get(name)?;
             let (keys, policy) = (earlier.describe_data_keys(old)?, self.credentials().get(name)?.key_ring_policy());
             let description = if !policy.encrypts_data {
@@ -37,12 +37,12 @@ impl State {
             Some(KeyLoss { resource: format!("credential/{name}"), description, is_imminent: old.rotation.is_some() })
         });
         let consumers = self.consumers().changed_keys(earlier.consumers());
-        let unawaited = consumers.filter_map(|name| earlier.consumers().get(name)).flat_map(|old| {
-            let is_dropped = move |ring: &&Credential| {
+        let from_consumers = consumers.filter_map(|name| earlier.consumers().get(name)).flat_map(|old| {
+            let still_reads = move |ring: &Credential| {
                 let ring = self.credentials().get(&ring.name);
-                !self.consumers().get(&old.name).zip(ring).is_some_and(|(new, ring)| reads_key(new, ring))
+                self.consumers().get(&old.name).zip(ring).is_some_and(|(new, ring)| reads_key(new, ring))
             };
-            earlier.data_key_rings_of(old).filter(is_dropped).filter_map(move |ring| {
+            earlier.data_key_rings_of(old).filter(move |ring| !still_reads(ring)).filter_map(move |ring| {
                 let description = format!(
                     "consumer `{}` would no longer be asked to re-encrypt before a rotation destroys {}, and its data \
                      that is still encrypted with it is lost permanently",
@@ -52,7 +52,8 @@ impl State {
                 Some(KeyLoss { resource: format!("consumer/{}", old.name), description, is_imminent: ring.rotation.is_some() })
             })
         });
-        let mut losses: Vec<KeyLoss> = unprotected.chain(unawaited).collect();
+        let mut losses: Vec<KeyLoss> = from_credentials.chain(from_consumers).collect();
+        // A consumer can name the same key ring in its subscription, in its keys and through a target.
         losses.dedup();
         losses
     }

@@ -32,6 +32,7 @@ pub fn tokenize(text: &str) -> Option<Vec<SqlToken>> {
                 let (name, next) = split_quoted(after, '"', false)?;
                 (Some(SqlToken::Quoted(name.replace("\"\"", "\""))), next)
             }
+            // Whether a backslash is an escape here depends on `standard_conforming_strings`.
             '\'' => (
                 Some(SqlToken::Literal),
                 split_quoted(after, '\'', false).filter(|(literal, _)| !literal.contains('\\'))?.1,
@@ -41,6 +42,7 @@ pub fn tokenize(text: &str) -> Option<Vec<SqlToken>> {
             }
             'u' | 'U' if after.starts_with("&\"") => return None,
             '$' if !after.starts_with(|c: char| c.is_ascii_digit()) => {
+                // A dollar-quoted string. The tag includes both of its dollar signs.
                 let tag = rest.get(..after.find('$')? + 2)?;
                 (Some(SqlToken::Literal), rest[tag.len()..].split_once(tag)?.1)
             }

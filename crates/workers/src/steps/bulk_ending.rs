@@ -83,13 +83,13 @@ async fn sever_each(
     let users = tasks.iter().flat_map(|(_, logins)| *logins).map(|login| login.principal.clone()).collect();
     let counts = provider.accounts().sever_many(&users).await?;
     let hidden = open_sessions::describe(first, provider).await?;
-    let unseen = proxy::describe_unseen_clients(first).await;
+    let proxy_clients = proxy::describe_unseen_clients(first).await;
     let outcome_of = |(task, logins): (&StepTask, &Vec<&Login>)| {
         let Some(counts) = results_of(logins, &counts) else { return LEFT_OUT };
         let closed = ClosedSessions::from(counts.into_iter().sum::<u64>());
         match &task.subject {
             StepSubject::Rotation(rotation) => {
-                places::sever_outcome(task, rotation, &closed, hidden.clone(), unseen.clone())
+                places::sever_outcome(task, rotation, &closed, hidden.clone(), proxy_clients.clone())
             }
             StepSubject::Grant(_) => done(describe_closed_sessions(&closed)),
         }

@@ -129,8 +129,8 @@ pub(super) async fn prove_refused(
     // Leases end too often for another inspection of the servers, and the tests above name those that were missed.
     let must_inspect = !grant.id.is_lease() || proxy::declares_pooler(task);
     let hidden = if must_inspect { open_sessions::describe(task, provider).await? } else { None };
-    let unseen = proxy::describe_unseen_clients(task).await;
-    let exception = open_sessions::to_exception(task, hidden.as_deref(), unseen.as_deref(), true);
+    let proxy_clients = proxy::describe_unseen_clients(task).await;
+    let exception = open_sessions::to_exception(task, hidden.as_deref(), proxy_clients.as_deref(), true);
     places.extend(exception.map(|observation| VersionObservation { version: VERSION, observation }));
     if let Some(accepted) = &grant.accepted {
         add_controls(task, grant, provider, accepted, &mut places, own_count).await;

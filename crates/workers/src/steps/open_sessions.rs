@@ -26,17 +26,17 @@ pub(super) async fn describe(task: &StepTask, provider: &dyn Provider) -> Result
     }
 }
 
-/// Returns the place that limits the proof, if there is one. `hidden` is the result of [`describe`], and `unseen`
-/// describes the clients of an undeclared proxy.
+/// Returns the place that limits the proof, if there is one. `hidden` is the result of [`describe`], and
+/// `proxy_clients` describes the clients of an undeclared proxy.
 pub(super) fn to_exception(
     task: &StepTask,
     hidden: Option<&str>,
-    unseen: Option<&str>,
+    proxy_clients: Option<&str>,
     is_revoked: bool,
 ) -> Option<PlaceObservation> {
     let note = match hidden {
         Some(note) => note,
-        None if is_revoked => unseen?,
+        None if is_revoked => proxy_clients?,
         None => return None,
     };
     let limits_proof = find_target_kind(&task.target.provider)

@@ -91,6 +91,7 @@ pub(super) async fn verify(
                 };
             }
             Probe::Unknown(_) if probe.is_lagging() => return Err(replica_lag_fault(&place, version)),
+            // The provider could not determine the consumers' address.
             Probe::Unknown(fault) if place.is_empty() => return Err(fault.clone()),
             Probe::Unknown(fault) if rotation.has_worked_at(&place) => {
                 return Err(fault.clone().with_context(&format!("{place}, where consumers connect")));
@@ -120,7 +121,8 @@ fn fail_if_a_place_rejects(
     rules: KeyRules,
     places: &[(String, Probe)],
 ) -> Result<(), Fault> {
-    if !rules.has_independent_places || rotation.current.is_none() && will_catch_up(rotation, rules) {
+    let can_skip_places = rotation.current.is_none() && will_catch_up(rotation, rules);
+    if !rules.has_independent_places || can_skip_places {
         return Ok(());
     }
     places.iter().try_for_each(|(_, probe)| match probe {
@@ -160,14 +162,17 @@ fn refused_for_consumers(version: &OpenedVersion, place: &str, reason: &str) -> 
     StepOutcome::Failed { failure, retry_after: REFUSAL_RETRY_DELAY }
 }
 
-/// Whether a place that misses the install will get the new value later.
+/// Whether a place that misses the install will get the new value later. A replica gets it through replication. An
+/// independent place gets it only when an older value is retired there, so such a retirement must be outstanding.
 pub(super) fn will_catch_up(rotation: &RotationContext, rules: KeyRules) -> bool {
     let has_pending_place = || rotation.places.values().flatten().any(is_missed);
     !rules.has_independent_places
         || (is_replacement(rotation) || has_pending_place()) && !is_mutated(Mutation::PlaceBlocks)
 }
 
-/// A place that misses a replacement gets it when the revoked value is removed there. If it broke only after that
+/// Installs a replacement again if an independent place has missed it and would not get it otherwise.
+///
+/// Such a place normally gets the replacement when the revoked value is removed there. If it broke only after that
 /// removal, the publication is retried until it has the replacement. Consumers are served meanwhile.
 pub(super) async fn install_where_missed(
     rotation: &RotationContext,
@@ -176,12 +181,12 @@ pub(super) async fn install_where_missed(
 ) -> Result<(), Fault> {
     let version = candidate(rotation)?;
     let missed = |number: u32| rotation.places.get(&number).into_iter().flatten().filter(|it| is_missed(it));
-    let is_pending = |place: &str| {
+    let awaits_removal = |place: &str| {
         rotation.retiring.iter().flat_map(|revoked| missed(revoked.number)).any(|it| it.place == place)
     };
     if rules.has_independent_places
         && is_replacement(rotation)
-        && missed(version.number).any(|it| !is_pending(&it.place))
+        && missed(version.number).any(|it| !awaits_removal(&it.place))
     {
         provider
             .install(&InstallRequest { is_urgent: false, ..install_request(rotation, &version.login) })
@@ -198,8 +203,9 @@ fn is_missed(place: &PlaceObservation) -> bool {
 pub(super) async fn liveness_at_reachable_places(login: &Login, provider: &dyn Provider) -> Liveness {
     let probes = provider.probe_everywhere(login).await;
     let results: Vec<Liveness> = probes.iter().map(|(_, probe)| probe.liveness()).collect();
-    let first = [Liveness::Refused, Liveness::Live].into_iter().find(|liveness| results.contains(liveness));
-    first.unwrap_or(Liveness::Unknown)
+    // A refusal at one place outweighs a login at another.
+    let verdict = [Liveness::Refused, Liveness::Live].into_iter().find(|it| results.contains(it));
+    verdict.unwrap_or(Liveness::Unknown)
 }
 
 /// Reports closed sessions. Each version stays pending wherever none could be closed.
@@ -207,21 +213,23 @@ pub(super) fn sever_outcome(
     task: &StepTask,
     rotation: &RotationContext,
     closed: &ClosedSessions,
-    hidden: Option<String>,
-    unseen: Option<String>,
+    hidden_sessions: Option<String>,
+    proxy_clients: Option<String>,
 ) -> StepOutcome {
     let spared = proxy::describe_spared_clients(task, rotation);
-    let hidden = hidden.into_iter().chain(spared).reduce(|first, second| format!("{first}; {second}"));
+    let still_open =
+        hidden_sessions.into_iter().chain(spared).reduce(|first, second| format!("{first}; {second}"));
     let mut places = Vec::new();
     for version in rotation.retiring.iter().map(|version| version.number) {
         let missed = closed.missed.iter().map(|(place, reason)| missed_sessions(place, reason));
         let is_revoked = rotation.proof.revoked.contains(&version);
-        let exception = open_sessions::to_exception(task, hidden.as_deref(), unseen.as_deref(), is_revoked);
+        let exception =
+            open_sessions::to_exception(task, still_open.as_deref(), proxy_clients.as_deref(), is_revoked);
         places.extend(missed.chain(exception).map(|observation| VersionObservation { version, observation }));
     }
     let mut notes = vec![describe_closed_sessions(closed)];
-    notes.extend(hidden);
-    notes.extend(unseen);
+    notes.extend(still_open);
+    notes.extend(proxy_clients);
     StepOutcome::Observed { note: notes.join("; "), places }
 }
 

@@ -338,8 +338,8 @@ async fn sever(
         Err(fault) if !total.missed.is_empty() => Some(fault.message),
         hidden => hidden?,
     };
-    let unseen = proxy::describe_unseen_clients(task).await;
-    Ok(places::sever_outcome(task, rotation, &total, hidden, unseen))
+    let proxy_clients = proxy::describe_unseen_clients(task).await;
+    Ok(places::sever_outcome(task, rotation, &total, hidden, proxy_clients))
 }
 
 /// Returns the requirements that a rotation checks before it changes anything.

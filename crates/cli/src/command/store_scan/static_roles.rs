@@ -53,7 +53,8 @@ pub async fn run(app: &App, args: &StaticRolesArgs) -> CommandResult {
             continue;
         }
         role.notes.iter().for_each(|text| note(text));
-        if role.provider.is_empty() {
+        let has_equivalent_target = !role.provider.is_empty();
+        if !has_equivalent_target {
             exit = ExitKind::Attention;
             continue;
         }
@@ -90,6 +91,7 @@ fn credential_yaml(
     name: &str,
     role: v1::ListStaticRolesResponse,
 ) -> String {
+    // Applications keep the path at which they read the role, but now inside the store's KV engine.
     let path = format!("{}/static-creds/{}", args.mount.trim_matches('/'), role.name);
     let plan = v1::Credential {
         target: role.target,

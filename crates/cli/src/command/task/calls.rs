@@ -66,6 +66,7 @@ pub async fn run(app: &App, args: TaskCallsArgs) -> CommandResult {
     let request = GetTaskCallsRequest {
         task: args.name,
         identity: args.identity.unwrap_or_default(),
+        // In the API, 0 selects the newest run, so the epoch is sent as 1.
         started_ms: args.started.map_or(0, |date| date.0.max(1)),
     };
     let response = app.client()?.get_task_calls(request).await;

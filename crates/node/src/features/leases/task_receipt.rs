@@ -1,4 +1,6 @@
 //! Returns signed task receipts, and a task's calls at gates. A workload can read only those of its own identity.
+//!
+//! A task name can be used many times. Each use is a *run*, which is identified by its start time and has its own receipt.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -98,12 +100,15 @@ fn selection_of(request: &v1::GetTaskReceiptRequest) -> ReceiptSelection<'_> {
 async fn load_run(call: &ApiCall, request: &v1::GetTaskReceiptRequest) -> Result<Arc<State>, CallError> {
     let (current, selection) = (call.current_state().await?, selection_of(request));
     let mut records = ReceiptRecords::load(call, &current, selection, false).await;
-    let is_whole = |until| {
-        find_run(&records.state, request).is_ok_and(|(run, _)| run.started.since(until) > run.time_margin())
+    let starts_well_after = |time| {
+        find_run(&records.state, request).is_ok_and(|(run, _)| run.started.since(time) > run.time_margin())
     };
-    if !records.skipped_until.is_none_or(is_whole) {
+    let needs_archive =
+        records.skipped_until.is_some_and(|newest_skipped| !starts_well_after(newest_skipped));
+    if needs_archive {
         records = ReceiptRecords::load(call, &current, selection, true).await;
     }
+    // If the run was found although some records are unreadable, its receipt reports them as a gap.
     match records.failure {
         Some(failure) if find_run(&records.state, request).is_err() => Err(failure),
         Some(_) | None => Ok(records.state),

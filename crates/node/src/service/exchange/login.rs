@@ -32,7 +32,7 @@ impl LoginService for LoginHandler {
         &self,
         request: Request<ExchangeTokenRequest>,
     ) -> Result<Response<ExchangeTokenResponse>, Status> {
-        let (_, connection, ExchangeTokenRequest { proof, identity, consumer, manage }) =
+        let (_, extensions, ExchangeTokenRequest { proof, identity, consumer, manage }) =
             request.into_parts();
         if manage && !consumer.is_empty() {
             return Err(to_status(&CallError::refused(
@@ -42,8 +42,9 @@ impl LoginService for LoginHandler {
         }
         let access = if manage { RequestedAccess::Manage } else { RequestedAccess::Consumer(&consumer) };
         let identity = Some(identity).filter(|name| !name.is_empty());
+        let client_address = extensions.get();
         let exchanged =
-            exchange_jwt(&self.context, proof.trim(), identity.as_slice(), access, connection.get()).await;
+            exchange_jwt(&self.context, proof.trim(), identity.as_slice(), access, client_address).await;
         let ExchangedToken { token, lifetime } = exchanged.map_err(|error| to_status(&error))?;
         Ok(Response::new(ExchangeTokenResponse {
             token: token.expose_secret().to_owned(),
