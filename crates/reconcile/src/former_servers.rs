@@ -58,6 +58,7 @@ pub(super) fn logins_to_invalidate(
         logins.extend(state.former_servers_of(&task.target.name, created).map(|server| {
             let (place, has_access) =
                 (format!("{PLACE_PREFIX}{}", server.address), may_receive_access(state, rotated, server));
+            // A target's only place has no name. It stood for this server until the target was moved.
             let accepted =
                 accepted.get(&place).or(accepted.get("").filter(|at| **at <= server.until)).copied();
             let login = FormerLogin {

@@ -52,6 +52,7 @@ async fn backfill(context: &ReconcileContext, log: &Arc<SegmentLog<AuditRecord>>
             return IDLE_PAUSE;
         }
     };
+    // `RecordProvenance` shares this limit with the command that reseals values.
     for batch in rows.chunks(caps::MAX_RESEALED_VALUES) {
         if propose(context, RecordProvenance { resources: batch.iter().cloned().collect() }.into())
             .await
@@ -63,6 +64,9 @@ async fn backfill(context: &ReconcileContext, log: &Arc<SegmentLog<AuditRecord>>
     POLL_INTERVAL
 }
 
+/// Returns the rows that the state lacks, each with the generation of its resource. Every target and store gets a row,
+/// but a credential or consumer only if an operator has declared it.
+///
 /// Targets and stores come last, because a further pass starts only while one of them has no row.
 fn missing_provenances(
     state: &State,
@@ -73,8 +77,9 @@ fn missing_provenances(
         let target = state.targets().get(name);
         target.is_none_or(|target| kind_of(target).map_or(true, |kind| kind.uses_ambient_credentials(target)))
     };
+    // A target that uses the node's own access never belongs to an operator.
     let target_operator = |name: &TargetName| {
-        let operator = history.of(&format!("target/{name}")).only.operator()?;
+        let operator = history.of(&format!("target/{name}")).sole.operator()?;
         if is_ambient(name) { None } else { Some(operator) }
     };
     let unapproved = || Provenance { operator: None, needs_approval: true };
@@ -83,10 +88,11 @@ fn missing_provenances(
         let resource = format!("credential/{}", credential.name);
         let authors = history.of(&resource);
         if let operator @ Some(_) = authors.creator.operator() {
-            // The finding decides whether its paths are offered.
+            // The finding `destination-unapproved` checks later whether `operator-paths` allows its paths.
             let needs_approval = authors.last != Author::Admin && !credential.stores.is_empty();
             rows.push((resource, Provenance { operator, needs_approval }));
         } else if authors.last.operator().is_some() && target_operator(&credential.target).is_some() {
+            // An operator may have moved an admin's credential to an operator's target.
             rows.push((resource, unapproved()));
         }
     }
@@ -94,6 +100,7 @@ fn missing_provenances(
         let resource = format!("consumer/{}", consumer.name);
         let signer = consumer.channel.signing_credential().and_then(|name| state.credentials().get(name));
         let last = history.of(&resource).last.operator();
+        // An operator's webhook needs approval unless the key that signs it is at that operator's own target.
         if signer.is_some_and(|signer| last.is_some() && last != target_operator(&signer.target)) {
             rows.push((resource, unapproved()));
         }
@@ -105,10 +112,10 @@ fn missing_provenances(
     }
     for store in state.stores().values() {
         let resource = format!("store/{}", store.name);
-        let Authors { only, last, .. } = history.of(&resource);
+        let Authors { sole, last, .. } = history.of(&resource);
         rows.push((
             resource,
-            Provenance { operator: only.operator(), needs_approval: *last != Author::Admin },
+            Provenance { operator: sole.operator(), needs_approval: *last != Author::Admin },
         ));
     }
     let missing = rows.into_iter().filter(|(resource, _)| !state.provenances().contains(resource));
@@ -131,8 +138,8 @@ impl Author {
 
 struct Authors {
     creator: Author,
-    /// Who made all of its declarations.
-    only: Author,
+    /// The author of all declarations, or `Unknown` if there were several.
+    sole: Author,
     last: Author,
 }
 
@@ -155,6 +162,7 @@ impl DeclarationHistory {
             }
             for record in records {
                 if record.sequence != sequence + 1 {
+                    // The missing records may have changed any resource.
                     history.authors.clear();
                     history.has_gap = true;
                 }
@@ -169,7 +177,7 @@ impl DeclarationHistory {
 
     fn of(&self, resource: &str) -> &Authors {
         const UNKNOWN: &Authors =
-            &Authors { creator: Author::Unknown, only: Author::Unknown, last: Author::Unknown };
+            &Authors { creator: Author::Unknown, sole: Author::Unknown, last: Author::Unknown };
         self.authors.get(resource).unwrap_or(UNKNOWN)
     }
 
@@ -197,10 +205,10 @@ impl DeclarationHistory {
             Some(("target" | "store" | "credential" | "consumer", "put")) => {
                 let author = self.author_of(state, &record.actor);
                 let first = if self.has_gap { Author::Unknown } else { author.clone() };
-                let new = Authors { creator: first.clone(), only: first, last: Author::Unknown };
+                let new = Authors { creator: first.clone(), sole: first, last: Author::Unknown };
                 let authors = self.authors.entry(record.object).or_insert(new);
-                if authors.only != author {
-                    authors.only = Author::Unknown;
+                if authors.sole != author {
+                    authors.sole = Author::Unknown;
                 }
                 authors.last = author;
             }

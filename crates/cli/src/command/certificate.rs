@@ -85,6 +85,7 @@ pub struct IssueCertificateArgs {
     /// Lifetime, at most 398d [default: 90d]
     #[arg(long, value_name = "SPAN", value_parser = document::Span::parse_nonzero)]
     ttl: Option<document::Span>,
+    // A deprecated form of `--ttl`.
     #[arg(long, hide = true, conflicts_with = "ttl", value_parser = clap::value_parser!(u64).range(1..=398))]
     days: Option<u64>,
 }
@@ -113,8 +114,10 @@ pub async fn run(app: &App, verb: CertificateCommand) -> CommandResult {
                 app.client()?.certificates(api::v1::ListCertificatesRequest::default()).await?.certificates;
             let serial = name.parse::<CertificateSerial>().ok().map(|serial| serial.to_string());
             let matches = certificates.iter().map(Certificate::from).filter(|certificate| {
-                let id = certificate.name();
-                id == name || serial.as_ref() == Some(&id) || certificate.name.as_ref() == Some(&name)
+                let (serial_or_node, client_name) = (certificate.name(), certificate.name.as_ref());
+                serial_or_node == name
+                    || serial.as_ref() == Some(&serial_or_node)
+                    || client_name == Some(&name)
             });
             app.output.print_item(&single_match("certificate", &name, matches)?)?;
             Ok(ExitKind::Done)
@@ -134,6 +137,7 @@ pub async fn run(app: &App, verb: CertificateCommand) -> CommandResult {
 }
 
 fn parse_serial_or_node(text: &str) -> Result<Party, CommandError> {
+    // `NodeId` also parses a bare number, which here is a serial number.
     if text.starts_with("node-")
         && let Ok(NodeId(node)) = text.parse()
     {
@@ -185,10 +189,10 @@ pub async fn issue_into_dir(
     let path_for = |extension: &str| out.join(format!("{name}.{extension}"));
     let (certificate, key) = (path_for("pem"), path_for("key"));
     // Create the files first, so that no certificate is issued that cannot be saved.
-    let mut files = create_both(&certificate, &key)?;
+    let [mut certificate_file, mut key_file] = create_both(&certificate, &key)?;
     match request_certificate(client, name, ttl).await.and_then(|(response, key_pem)| {
-        files[0].write_all(response.certificate_pem.as_bytes())?;
-        files[1].write_all(key_pem.as_bytes())?;
+        certificate_file.write_all(response.certificate_pem.as_bytes())?;
+        key_file.write_all(key_pem.as_bytes())?;
         Ok(response)
     }) {
         Ok(response) => {

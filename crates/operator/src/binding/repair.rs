@@ -1,4 +1,5 @@
-//! Limits how often the operator writes the same values again, so that it does not fight another controller.
+//! Limits how often the operator *repairs* a Secret by writing the same values again, so that it does not fight another
+//! controller.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +7,8 @@ use super::secret::BoundSecret;
 use crate::error::ReconcileError;
 
 const MAX_REPAIRS: u32 = 3;
-/// Removing a key from the other tool may remove it from the Secret, which must then be repaired at once.
+/// Higher, because resolving a conflict can need a further repair: when a user removes the key from the other tool's
+/// configuration, that tool may delete it from the Secret.
 const MAX_REPAIRS_OF_MISSING_KEYS: u32 = 2 * MAX_REPAIRS;
 /// The count starts again after this long without a write.
 const PAUSE: Duration = Duration::from_secs(3_600);
@@ -45,7 +47,8 @@ impl SecretWrites {
         Err(ReconcileError::blocked("FieldConflict", message))
     }
 
-    /// Returns whether the write was a repair. `was_rolled_out` says so for values that were written long ago.
+    /// Records a write, and returns whether it was a repair. That is the case if the same values were written recently,
+    /// or if they have been rolled out before (`was_rolled_out`).
     pub fn record(&mut self, secret: &BoundSecret<'_>, digest: &str, was_rolled_out: bool) -> bool {
         let repairs = self.repeated(secret, digest).map_or(was_rolled_out.into(), |last| last.repairs + 1);
         let subject = (digest.to_owned(), secret.binding.metadata.generation);

@@ -4,13 +4,16 @@ use provider_sdk::ValueOrigin;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RequestVerb {
+    /// Sets a password that Revolve has generated.
     Install,
+    /// Has the target create a value.
     Issue,
     List,
     Retire,
     Probe,
     /// Closes the sessions of a login.
     Sever,
+    /// Fails if the account does not exist.
     Check,
     /// Creates a temporary user.
     Lend,
@@ -40,7 +43,7 @@ impl RequestVerb {
             (Self::Issue, _) => &["account", "key", "needed_until"],
             (Self::List, _) => &["account", "page"],
             (Self::Probe, _) => &["account", "principal", "password"],
-            // The secret of an unrecorded value is unknown, so `password` is not available.
+            // Revolve also removes issued values that it never recorded, so it may not know the `password`.
             (Self::Retire | Self::Sever, ValueOrigin::Issued) => &["account", "principal"],
             (Self::Retire | Self::Sever, ValueOrigin::Generated) => {
                 &["account", "principal", "password", "random"]

@@ -1,7 +1,8 @@
 //! Judges whether tests prove that a version is refused. These rules hold for every kind of target:
 //!
-//! - A refusal needs a control at the same place: the value that stays in use is accepted there now. If there is no such
-//!   value, or it gets no response, the refused value must have been accepted there before.
+//! - A test that refuses everything proves nothing, so a refusal needs a *control* at the same place: the value that stays in
+//!   use is accepted there now. If there is no such value, or it gets no response, the refused value must have been accepted
+//!   there before.
 //! - The verification of a new password is that control, if it was just now and no step has changed the target since.
 //! - If the target declares a delay, a refusal is provisional until that has passed and the tests have agreed for a while.
 
@@ -26,12 +27,14 @@ use crate::task::{OpenedVersion, RotationContext, StepTask};
 const LAST_TEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a place that still accepts a revoked value, such as a lagging replica, may delay its replacement. From then on
 /// it is retried like one that is down.
-const LAG_PATIENCE: Span = Span::seconds(3);
+const MAX_LAG_WAIT: Span = Span::seconds(3);
 /// How long a value is kept while its refusal has no control, and the bounds of the pause between its tests.
-const CONTROL_PATIENCE: Span = Span::days(1);
+const MAX_CONTROL_WAIT: Span = Span::days(1);
 const CONTROL_PAUSES: (Span, Span) = (Span(500), Span::minutes(15));
 /// How old a verification may be to serve as the control.
 const FRESH_VERIFICATION: Span = Span::seconds(10);
+/// A target's only place has no name.
+const ONLY_PLACE: &str = "";
 
 pub(super) const NO_CONTROL: &str = "this test has not accepted any value here";
 
@@ -50,10 +53,12 @@ pub(super) fn needs_last_test(
         return false;
     }
     let (was_accepted, gets_successor) = (!known.accepted.is_empty(), rotation.proof.expects_replacement);
-    // A database's refusal is unambiguous and its replacement takes a moment, so either control will do there.
+    // Only databases end many logins at once. Their refusals are unambiguous and their replacements are quick, so either
+    // control is enough there.
     let has_control =
         if rules.ends_many_at_once { was_accepted || gets_successor } else { was_accepted && gets_successor };
-    rotation.survivor.is_none() && !has_control || may_come_to_life(rotation, version, rules)
+    let may_lack_control = rotation.survivor.is_none() && !has_control;
+    may_lack_control || may_start_working_late(rotation, version, rules)
 }
 
 /// Runs the tests of [`needs_last_test`].
@@ -107,20 +112,22 @@ pub(super) async fn prove_refused(
             }
         }
         observations.extend(open_sessions::recorded_exception(rotation, version.number));
-        let may_go_on = is_ended_elsewhere
-            && (retry_closes_current_sessions(task, rotation, rules, name)
-                || is_replacement(rotation) && judge.since_retirement(version.number) >= LAG_PATIENCE);
+        let delays_replacement =
+            is_replacement(rotation) && judge.since_retirement(version.number) >= MAX_LAG_WAIT;
+        // A place that still accepts the version normally fails the step. In these cases it only stays pending.
+        let may_stay_pending = is_ended_elsewhere
+            && (retry_closes_current_sessions(task, rotation, rules, name) || delays_replacement);
         for observation in observations {
             let mut observation = keep_pending_if_missed(rotation, rules, version.number, observation);
-            if may_go_on && observation.found == PlaceStatus::Works && observation.test.repeat_after.is_none()
-            {
+            let still_works =
+                observation.found == PlaceStatus::Works && observation.test.repeat_after.is_none();
+            if still_works && may_stay_pending {
                 observation = PlaceObservation::new(
                     observation.place,
                     PlaceStatus::NotReached,
                     "it still logs in there",
                 );
-            }
-            if observation.found == PlaceStatus::Works && observation.test.repeat_after.is_none() {
+            } else if still_works {
                 let message = describe_acceptance(task, version.number, name, &observation);
                 return Ok(StepOutcome::StillLive {
                     message,
@@ -131,9 +138,11 @@ pub(super) async fn prove_refused(
             places.push(VersionObservation { version: version.number, observation });
         }
     }
-    let without_values = RefusalJudge { current: None, ..judge };
+    // The values of logins that were enabled again are erased. No login is tried, so the current value is no control.
+    let without_current = RefusalJudge { current: None, ..judge };
     for (login, probe) in revived::probe_all(task, rotation, tools, provider).await? {
-        for observation in without_values.judge(login.version, &login.principal, vec![(String::new(), probe)])
+        for observation in
+            without_current.judge(login.version, &login.principal, vec![(String::new(), probe)])
         {
             notes.push(describe(&login.principal, &observation));
             places.push(VersionObservation { version: login.version, observation });
@@ -231,7 +240,7 @@ impl<'a> RefusalJudge<'a> {
         }
         let survivor = rotation.survivor.as_ref()?;
         let accepted = &rotation.proof.evidence_of(survivor.number).accepted;
-        let is_fresh = rotation.proof.now.since(*accepted.get("")?) <= FRESH_VERIFICATION;
+        let is_fresh = rotation.proof.now.since(*accepted.get(ONLY_PLACE)?) <= FRESH_VERIFICATION;
         let is_same_user =
             rotation.retiring.iter().all(|old| old.login.principal == survivor.login.principal);
         let current = Some((&survivor.login, vec![(String::new(), Probe::Live)]));
@@ -310,7 +319,7 @@ impl<'a> RefusalJudge<'a> {
         let waited = self.since_retirement(version);
         let may_get_control = self.current.is_some() || self.rotation.proof.expects_replacement;
         let pause = Span(waited.0 / 4).clamp(CONTROL_PAUSES.0, CONTROL_PAUSES.1);
-        let repeat_after = (may_get_control && waited < CONTROL_PATIENCE).then_some(pause);
+        let repeat_after = (may_get_control && waited < MAX_CONTROL_WAIT).then_some(pause);
         PlaceObservation {
             found: PlaceStatus::NotProven,
             note: format!("{reason}; {}", observation.note),
@@ -326,7 +335,7 @@ impl<'a> RefusalJudge<'a> {
         delay: Span,
     ) -> PlaceObservation {
         // A target may report a new key as missing, and thus ignore its deletion. A pending place is retired again.
-        if may_come_to_life(self.rotation, version, self.rules) {
+        if may_start_working_late(self.rotation, version, self.rules) {
             observation.found = PlaceStatus::NotReached;
             "it works after its deletion, so it is deleted again".clone_into(&mut observation.note);
         } else {
@@ -347,21 +356,21 @@ pub(super) fn accepted_before(
     place: &str,
     is_only_place: bool,
 ) -> Option<RefusalControl> {
-    let unnamed = if is_only_place { accepted.get("") } else { None };
+    let unnamed = if is_only_place { accepted.get(ONLY_PLACE) } else { None };
     accepted.get(place).or(unnamed).map(|at| RefusalControl::AcceptedBefore(*at))
 }
 
 /// Whether the version was retired before any test had accepted it, at a target where new values need time.
-fn may_come_to_life(rotation: &RotationContext, version: u32, rules: KeyRules) -> bool {
+fn may_start_working_late(rotation: &RotationContext, version: u32, rules: KeyRules) -> bool {
     rules.usable_after > Span(0)
         && rotation.proof.keeps_evidence
         && rotation.proof.evidence_of(version).accepted.is_empty()
 }
 
 fn refusal_delay(rotation: &RotationContext, version: u32, rules: KeyRules) -> Span {
-    let to_come_to_life =
-        if may_come_to_life(rotation, version, rules) { rules.usable_after } else { Span(0) };
-    rules.refused_after.max(to_come_to_life)
+    let until_usable =
+        if may_start_working_late(rotation, version, rules) { rules.usable_after } else { Span(0) };
+    rules.refused_after.max(until_usable)
 }
 
 pub(super) fn describe(name: &str, PlaceObservation { place, found, note, .. }: &PlaceObservation) -> String {

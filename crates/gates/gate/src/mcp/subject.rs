@@ -20,7 +20,7 @@ const MAX_PATH_BYTES: usize = 512;
 const MAX_ARGUMENTS: usize = 10_000;
 pub const MAX_SUBSCRIPTIONS: usize = 256;
 /// The parameters on which authorization depends.
-const AUTHORIZED_KEYS: [&str; 9] = [
+const POLICY_PARAMS: [&str; 9] = [
     "name",
     "uri",
     "arguments",
@@ -237,7 +237,7 @@ fn check_params(params: &JsonObject) -> Result<(), Refusal> {
     for key in params.keys() {
         let folded = fold_case(key);
         if let Some(known) =
-            AUTHORIZED_KEYS.iter().find(|known| known.eq_ignore_ascii_case(&folded) && *known != key)
+            POLICY_PARAMS.iter().find(|known| known.eq_ignore_ascii_case(&folded) && *known != key)
         {
             return Err(malformed(format!("the parameter `{known}` is written in another case")));
         }
@@ -253,6 +253,7 @@ fn check_keys(fields: &JsonObject) -> Result<(), Refusal> {
     Err(malformed("two keys of an object differ only in case"))
 }
 
+/// Converts to upper case first, so that letters such as the long s (U+017F) become their ASCII equivalents.
 fn fold_case(key: &str) -> String {
     key.to_uppercase().to_lowercase()
 }

@@ -99,6 +99,7 @@ impl Bundle {
         optional_fields: &[&str],
     ) -> Result<Self, BundleKeyError> {
         let plain = Self { extra_keys: Material::default(), ..self.clone() };
+        // An in-place bundle adds no keys. It only replaces the login inside the existing secret.
         if keys.values().any(|source| in_place::is_in_place_source(source)) {
             return Ok(Self { templates: keys.clone(), ..plain });
         }
@@ -141,8 +142,9 @@ impl Bundle {
     /// bundle always gives the same text.
     #[must_use]
     pub fn to_json(&self) -> SecretString {
+        // A reallocation would leave a copy of the secrets in freed memory. So allow 64 bytes for each name, 1 KiB for the
+        // other fields, and six bytes for each byte, which is the longest escape.
         let secrets: usize = self.secrets().map(|(_, secret)| secret.expose_secret().len() + 64).sum();
-        // Reserves enough, escapes included, that the buffer never reallocates.
         let mut text = Vec::with_capacity(6 * (1_024 + secrets));
         serde_json::to_writer(&mut text, self).expect("strings and numbers can be written as JSON");
         String::from_utf8(text).expect("JSON is UTF-8").into()
