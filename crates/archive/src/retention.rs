@@ -1,5 +1,8 @@
 //! Decides which segments are archived, discarded and deleted. The leader archives a segment as soon as it is sealed.
 //! Every node deletes its own segments when they are old, but only those that it has read back from the archive.
+//!
+//! A segment is *sealed* once nothing more is appended to it; this has nothing to do with encryption. To *discard* entries
+//! is to record that nodes may delete them without an archived copy, which needs `history.discard`.
 
 use std::{ops::RangeInclusive, sync::Arc};
 
@@ -8,7 +11,7 @@ use model::{State, history::ArchiveStep, time::Time};
 
 use crate::{Archive, HistoryConfig, HistoryError, with_log};
 
-const SCRUBBED_SEGMENTS: usize = 4;
+const SEGMENTS_PER_SCRUB: usize = 4;
 
 /// The retention rules of a node.
 pub struct RetentionPolicy {
@@ -48,10 +51,10 @@ impl RetentionPolicy {
         now: Time,
     ) -> Result<(), HistoryError> {
         let (chain, progress) = (E::KIND, state.archive_progress(E::KIND));
-        let limit = progress.head.sequence.min(state.needed_after(chain));
+        let last_deletable = progress.head.sequence.min(state.needed_after(chain));
         let (mut listing, mut first_damage) = (None, None);
         'segments: for segment in
-            self.expired(log, now).into_iter().take_while(|segment| segment.last.sequence <= limit)
+            self.expired(log, now).into_iter().take_while(|segment| segment.last.sequence <= last_deletable)
         {
             let sequence = segment.first().max(progress.discarded + 1);
             if sequence <= segment.last.sequence {
@@ -97,23 +100,23 @@ impl RetentionPolicy {
         archive.check_mounted(state).await?;
         store_lost_segments(archive, log, state).await?;
         let listing = archive.list(state, E::KIND).await?;
-        let is_new = |first: u64, last: u64| {
+        let is_new_loss = |first: u64, last: u64| {
             let is_held = log.held().iter().any(|held| held.contains(&first) && held.contains(&last));
             first <= last && last > progress.discarded && !is_held && !progress.has_reported_loss(first, last)
         };
         let starts = listing.iter().skip(1).map(ArchivedSegment::first).chain([progress.head.sequence + 1]);
         let mut gaps = listing.iter().zip(starts).map(|(segment, next)| (segment.last() + 1, next - 1));
-        if let Some((first, last)) = gaps.find(|(first, last)| is_new(*first, *last)) {
+        if let Some((first, last)) = gaps.find(|(first, last)| is_new_loss(*first, *last)) {
             return Ok(Some(ArchiveStep::Lost {
                 first,
                 last,
                 reason: "their file is missing from the archive".to_owned(),
             }));
         }
-        let skipped = round.wrapping_mul(SCRUBBED_SEGMENTS) % listing.len().max(1);
-        for segment in listing.iter().cycle().skip(skipped).take(SCRUBBED_SEGMENTS.min(listing.len())) {
+        let skipped = round.wrapping_mul(SEGMENTS_PER_SCRUB) % listing.len().max(1);
+        for segment in listing.iter().cycle().skip(skipped).take(SEGMENTS_PER_SCRUB.min(listing.len())) {
             match verify_or_repair(archive, log, state, *segment).await {
-                Err(error) if error.is_damage() && is_new(segment.first(), segment.last()) => {
+                Err(error) if error.is_damage() && is_new_loss(segment.first(), segment.last()) => {
                     let (first, last) = (segment.first(), segment.last());
                     return Ok(Some(ArchiveStep::Lost { first, last, reason: error.to_string() }));
                 }
@@ -166,6 +169,7 @@ async fn archive_next<E: ChainEntry>(
     else {
         return Ok(None);
     };
+    // Wait until this node has fetched the entries that it lacks from the others.
     if log.missing(last.sequence).iter().any(|gap| *gap.end() > done) {
         return Ok(None);
     }

@@ -126,6 +126,7 @@ async fn run_until_stopped(
         }
     };
     let mut server = match started {
+        // A signal has interrupted the wait for the root key, which is a normal stop.
         Err(ServerError::RootKey(_)) if shutdown.is_cancelled() => return Ok(ExitCode::SUCCESS),
         Err(error) if error.is_refusal() => return Ok(report_refusal(&error)),
         started => started?,
@@ -154,6 +155,7 @@ async fn run_until_stopped(
 
 /// Reloads keys and certificates. Returns the names of changed settings, which need a restart.
 fn reload(server: &Server, path: &Path, running_config: &toml::Table) -> anyhow::Result<Vec<String>> {
+    // Reload nothing if the file is invalid.
     NodeConfig::load(path)?;
     let new_config = read_raw_config(path)?;
     server.reload()?;

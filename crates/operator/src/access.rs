@@ -40,7 +40,7 @@ pub struct TargetAccess {
     pub usernames: Vec<String>,
 }
 
-/// The `NamespaceAccess` resources of the admin namespace.
+/// The `NamespaceAccess` resources of the admin namespace. That is the operator's own, and may use everything.
 pub struct AccessRules {
     admin_namespace: String,
     /// `None` until they have been listed.
@@ -100,10 +100,14 @@ impl AccessRules {
                 entries.any(|entry| username.is_none_or(|username| entry.allows_user(username)))
             })
         };
-        let subject = match usernames.iter().find(|username| !allows(Some(username))) {
-            _ if !allows(None) => format!("target `{target}`"),
-            Some(username) => format!("user `{username}` at target `{target}`"),
-            None => return Ok(()),
+        let allows_target = allows(None);
+        let subject = if allows_target {
+            let Some(username) = usernames.iter().find(|username| !allows(Some(username))) else {
+                return Ok(());
+            };
+            format!("user `{username}` at target `{target}`")
+        } else {
+            format!("target `{target}`")
         };
         let message = format!(
             "namespace `{namespace}` may not use {subject}; check the name, or ask an admin to allow it with a NamespaceAccess in namespace `{}`",

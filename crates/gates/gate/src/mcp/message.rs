@@ -1,4 +1,6 @@
 //! JSON-RPC messages. Parameters and results are kept as JSON, because the `rmcp` types drop unknown fields.
+//!
+//! Each field named `original` holds the text that was received, so that unmodified parts are forwarded byte for byte.
 
 use rmcp::model::{self, ConstString as _, ContentBlock, ErrorCode, ErrorData, JsonObject};
 use serde_json::{Value, json};
@@ -133,6 +135,7 @@ impl PartialEq for RequestId {
 impl InvalidMessageError {
     /// Builds the error response for the sender.
     pub fn into_response(self) -> McpMessage {
+        // Without a method, the message was a response, and its id does not belong to a request of the sender.
         let request_id = if self.has_method { self.id } else { None };
         McpMessage::error(&self.error, request_id)
     }
@@ -191,7 +194,7 @@ impl Invocation {
         result
     }
 
-    /// Builds the response that refuses this request. A tool call gets an error result, because the model sees results.
+    /// Builds the response that refuses this request. A tool call gets an error result, which the language model can read.
     pub fn refusal_response(&self, id: RequestId, refusal: &Refusal) -> McpMessage {
         if self.method == CALL_TOOL {
             return McpMessage::response(self.tool_result(refusal.message_with_remedy(), true), id);

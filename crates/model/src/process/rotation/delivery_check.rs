@@ -1,8 +1,9 @@
 //! A rotation without an overlap ends the old password at once, so it first checks that the new one can be delivered.
 //!
-//! Before it changes anything, it waits until every delivering instance of a required consumer has reported a
-//! successful trial since the check began. A result that is no longer recent is checked again. The check is skipped for
-//! revocations and leaks, for a value that is about to expire anyway, and when a person forces the rotation.
+//! Before it changes anything, it waits until the agents and Kubernetes operators of all required consumers have reported a
+//! successful trial delivery since the check began (see `feed/delivery.rs`). A result that is no longer recent is checked
+//! again. The check is skipped for revocations and leaks, for a value that is about to expire anyway, and when a person
+//! forces the rotation.
 
 use serde::{Deserialize, Serialize};
 
@@ -49,8 +50,9 @@ impl Rotation {
 
     fn may_wait_for_delivery(&self) -> bool {
         let is_untouched = self.stage == RotationStage::Prepare
-            || self.stage == RotationStage::Install && self.target_change == TargetChange::NotYet;
-        is_untouched && self.order == RotationOrder::OverlapFirst && self.from.is_some() && !self.is_urgent()
+            || (self.stage == RotationStage::Install && self.target_change == TargetChange::NotYet);
+        let replaces_working_value = self.order == RotationOrder::OverlapFirst && self.from.is_some();
+        is_untouched && replaces_working_value && !self.is_urgent()
     }
 }
 
@@ -63,6 +65,7 @@ impl DeliveringInstance<'_> {
             "" => consumer,
             name => format!("instance `{}` of {consumer}", sanitize_line_up_to(name, caps::INSTANCE_BYTES)),
         };
+        // The limit leaves room for the rest of the note.
         match sanitize_line_up_to(&self.report.problem, caps::TEXT_BYTES / 2).as_str() {
             "" => note!(DeliveryUnconfirmed, subject),
             problem => note!(DeliveryImpossible, subject, problem),
@@ -172,13 +175,14 @@ impl State {
     }
 
     fn skip_delivery_check(&mut self, mut rotation: Rotation, reason: &Note) {
-        let obstacle = self.awaited_delivery(&rotation).map(|instance| instance.obstacle());
-        let note = note!(DeliveryCheckSkipped, reason, obstacle.unwrap_or_default());
+        let problem = self.awaited_delivery(&rotation).map(|instance| instance.obstacle());
+        let note = note!(DeliveryCheckSkipped, reason, problem.unwrap_or_default());
         self.add_history_entry(&mut rotation, note);
         self.write_rotation(Rotation { delivery_check: DeliveryCheck::Skipped, ..rotation });
     }
 
     fn rotations_awaiting_delivery(&self) -> impl Iterator<Item = (&Rotation, Time)> {
+        // Rotations sort before grants.
         let rotations = self.open_jobs().map_while(|job| match job {
             Job::Rotation(id) => Some(id),
             Job::Grant(_) => None,

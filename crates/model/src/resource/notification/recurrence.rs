@@ -46,11 +46,13 @@ impl Recurrence {
 
     /// Appends the number of occurrences to the text of an open finding.
     pub(super) fn annotate(&self, mut finding: Finding) -> Finding {
+        // A finding that has just come back is not counted until its delivery is recorded.
         let times = self.times.saturating_add((!self.is_open).into());
         if times > 1 {
             finding.text = format!(
                 "{}; this comes and goes, {times} times since {}: for a day, returns shorter than {} are only counted",
                 finding.text,
+                // In whole seconds.
                 Time(self.since.0 / 1_000 * 1_000).to_string().replace(".000Z", "Z"),
                 caps::RECURRENCE_NOTIFY_AFTER,
             );
@@ -69,6 +71,7 @@ impl Notification {
         }
         let sent = delivery.sent.iter().map(|key| (key, true));
         for (key, was_sent) in sent.chain(delivery.counted.iter().map(|key| (key, false))) {
+            // A key begins with the kind, unless it stands for a group of findings. See `Finding::key`.
             let kind = key.split(' ').next();
             let has_room =
                 self.recurrences.len() < super::MAX_SENT_FINDINGS || self.recurrences.contains_key(key);

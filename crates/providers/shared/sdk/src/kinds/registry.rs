@@ -1,4 +1,7 @@
 //! The kinds that a binary was built with, and those that it loads at run time.
+//!
+//! A *kind* is a type of target, store, notifier or key wrapper. It is either implemented in Rust, or described by a
+//! *recipe* such as those in `catalog/`. The *slim build* of `cargo dev` leaves out the less common kinds.
 
 use std::path::Path;
 
@@ -8,8 +11,8 @@ use crate::{
     store, target,
 };
 
-/// A list of kinds. The `providers` crate submits one with [`inventory::submit`]. Every binary that links that crate
-/// thereby has its kinds, and the crates that look kinds up are not recompiled when a provider changes.
+/// A list of kinds. The crate `provider-registry` submits one with [`inventory::submit`]. Every binary that links that
+/// crate thereby has its kinds, and the crates that look kinds up are not recompiled when a provider changes.
 pub struct KindRegistry {
     pub targets: &'static [&'static dyn target::TargetKind],
     pub stores: &'static [&'static dyn store::StoreKind],
@@ -109,11 +112,11 @@ pub(crate) fn unknown_kind_error(
         return ParamError::OmittedKind(given.to_owned());
     }
     let wanted = given.to_lowercase();
+    let first_word = wanted.split('-').next();
     let mut similar: Vec<_> = known
         .map(|name| (strsim::jaro_winkler(&wanted, name), name))
         .filter(|(similarity, name)| {
-            *similarity >= MIN_SIMILARITY
-                || name.split('-').any(|word| wanted.split('-').next() == Some(word))
+            *similarity >= MIN_SIMILARITY || name.split('-').any(|word| first_word == Some(word))
         })
         .collect();
     similar.sort_by(|a, b| b.0.total_cmp(&a.0));

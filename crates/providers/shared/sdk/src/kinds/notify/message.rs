@@ -111,6 +111,7 @@ impl FindingNote {
     /// The labelled details shown below the text.
     #[must_use]
     pub fn details(&self) -> Vec<(&'static str, String)> {
+        // Show whole seconds.
         let since = Time(self.since.0 / 1_000 * 1_000).to_string().replace(".000Z", "Z");
         let (first, rest) = self.owners.split_at(self.owners.len().min(MAX_LISTED_OWNERS));
         let mut owners = truncate_line(&first.join(", "), MAX_DETAIL_BYTES);
