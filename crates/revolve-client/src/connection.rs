@@ -227,6 +227,7 @@ impl Client {
         F: Fn(Channel, Request<M>) -> T,
         T: Future<Output = Result<Response<R>, Status>>,
     {
+        // A rejected token is always discarded, but the call signs in again only once.
         let mut may_retry = true;
         loop {
             let header = self.authorization().await?;
@@ -375,6 +376,7 @@ impl Client {
                 request.metadata_mut().insert(key, value);
             }
         }
+        // Ask the node to extend the token while the stream is open.
         request.metadata_mut().insert(api::RENEW_TOKEN, MetadataValue::from_static("1"));
         match feed.watch(request).await {
             Ok(stream) => {
@@ -393,6 +395,7 @@ impl Client {
 
 fn new_request<M>(header: Option<&MetadataValue<Ascii>>, message: M) -> Request<M> {
     let mut request = Request::new(message);
+    // Declare that this client supports key rings.
     request.metadata_mut().insert(api::KEY_RINGS, MetadataValue::from_static("1"));
     if let Some(authorization) = header {
         request.metadata_mut().insert("authorization", authorization.clone());

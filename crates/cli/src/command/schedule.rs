@@ -158,8 +158,10 @@ pub async fn wait_for_rotation(
         })
     });
     let ended = ended.await?;
+    // Relative times are measured from the end of the wait.
     app.output.clone().with_now(app::now()).print_item(&Rotation::from(&ended))?;
-    if ended.stage == "drain" && (ended.phase > 0 || ended.drain_until_ms == 0) {
+    let (is_key_rotation, has_deadline) = (ended.phase > 0, ended.drain_until_ms > 0);
+    if ended.stage == "drain" && (is_key_rotation || !has_deadline) {
         let version = ended.to_version;
         app.output.print_note(&format!(
             "version {version} is current, and the old one is still valid; see `{resume}`"

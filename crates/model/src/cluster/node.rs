@@ -39,6 +39,7 @@ impl Row for Node {
 /// it.
 #[must_use]
 pub fn assign_node(job: Job, failures: u32, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+    // `rotate_left` moves the count into the high bits, which job numbers do not reach.
     nodes.max_by_key(|node| {
         splitmix64(splitmix64(job.unique_number() ^ u64::from(failures).rotate_left(40)) ^ node.0)
     })
@@ -169,7 +170,7 @@ impl Apply for ChangeCluster {
         format!("{}: {}", self.change.as_str(), self.reason)
     }
 
-    /// Only audits the request. The nodes carry it out.
+    /// Audits the request, and for a promotion also clears the node's learner flag. The nodes carry out the change itself.
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
         // An admitted node may not have announced itself yet.

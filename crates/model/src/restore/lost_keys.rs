@@ -36,21 +36,24 @@ impl ReportLostKey {
         if !is_holder || !state.may_lack_replacements() {
             return false;
         }
-        let Some(last_restored) = state.versions_of(name).rfind(|it| it.created.0 < state.timeline()) else {
+        let restored_at = state.timeline();
+        let Some(last_restored) = state.versions_of(name).rfind(|it| it.created.0 < restored_at) else {
             return false;
         };
         if self.is_dropped {
             // A key that encrypts data stays, because restored data may need it.
             let is_signing = ring.is_some_and(|ring| !ring.key_ring_policy().encrypts_data);
-            let is_kept =
+            let is_older_and_valid =
                 |it: &Version| it.state == VersionState::Tainted && it.number < last_restored.number;
+            let is_on_hold = state.is_held(name, number);
             return is_signing
-                && !state.is_held(name, number)
-                && state.versions().get(&(name.clone(), number)).is_some_and(is_kept);
+                && !is_on_hold
+                && state.versions().get(&(name.clone(), number)).is_some_and(is_older_and_valid);
         }
         match state.versions().get(&(name.clone(), number)) {
             // Its number was reserved, but its value was not archived.
             Some(known) => known == last_restored && known.sealed.is_none() && !known.is_destroyed(),
+            // A restore skips this many numbers, to leave room for the versions that it has lost.
             None => number > last_restored.number && number - last_restored.number <= SKIPPED_VERSIONS,
         }
     }
@@ -78,17 +81,18 @@ impl Apply for ReportLostKey {
             return Ok(CommandEffect::Unchanged);
         }
         let name = &self.credential;
-        // Any key from before the restore may be the revoked one. Stored data may still need it, so then a person decides.
         if self.is_dropped {
             state.replay_revocation(&(name.clone(), self.version), None);
         } else if !state.require_credential(name)?.key_ring_policy().encrypts_data {
-            let restored = state
-                .versions_of(name)
-                .filter(|it| it.created.0 < state.timeline() && it.number != self.version);
+            // Any key from before the restore may be the revoked one. If stored data may need them, a person decides instead.
+            let restored_at = state.timeline();
+            let restored =
+                state.versions_of(name).filter(|it| it.created.0 < restored_at && it.number != self.version);
             for number in Vec::from_iter(restored.map(|version| version.number)) {
                 state.replay_revocation(&(name.clone(), number), None);
             }
         }
+        // This does not activate a dropped key, because that has just been revoked.
         state.replay_activation(&(name.clone(), self.version));
         let mut summary = ReplaySummary::default();
         state.reconcile_restored_credential(name, &mut summary);

@@ -18,15 +18,17 @@ const COMMON_NAME: &str = "common_name";
 /// The attributes of a subject, other than its common name, by which servers authorize a client.
 const CLIENT_ATTRIBUTES: [&str; 7] = ["C", "ST", "L", "O", "OU", "DC", "Email"];
 
+/// The rights of an issued certificate. An aspect that is `None` is left out.
 pub fn describe(chain: &CertificateChain, settings: &CertificateSettings) -> KeyRights {
     let leaf = parse_checked(chain.leaf());
     let names = leaf.subject_alternative_name().ok().flatten().map(|names| &names.value.general_names);
     let names: Vec<_> = names.into_iter().flatten().map(format_name).collect();
-    // A certificate without this extension is not limited, and no CA would issue such a successor.
+    // The usages of an unrestricted certificate are left out, because no CA would issue a successor that matches them.
     let usages = leaf.extended_key_usage().ok().flatten().filter(|usage| !usage.value.any).map(|usage| {
         let all = [("server", usage.value.server_auth), ("client", usage.value.client_auth)];
         Vec::from_iter(all.into_iter().filter_map(|(name, is_allowed)| is_allowed.then_some(name)))
     });
+    // The subject counts as a right only if both this certificate and new ones can authenticate a client.
     let is_client = usages.as_ref().is_none_or(|usages| usages.contains(&"client"))
         && settings.usages.as_ref().is_none_or(|usages| usages.iter().any(|usage| usage == "client"));
     let client_subject = is_client.then(|| client_attributes(leaf.subject()));
@@ -40,6 +42,7 @@ pub fn describe(chain: &CertificateChain, settings: &CertificateSettings) -> Key
     ])
 }
 
+/// The rights that the target's settings request for new certificates.
 pub fn declared(settings: &CertificateSettings) -> KeyRights {
     let normalize =
         |name: &String| name.parse::<IpAddr>().map_or_else(|_| name.clone(), |address| address.to_string());

@@ -71,6 +71,7 @@ impl TargetKind for Manual {
     fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {
         let params = Params::read(&target.params, &DESCRIPTION)?;
         let text = |name| params.text(name).map(|text| text.map(str::to_owned));
+        // `check` relies on this method to validate the other parameters too.
         if params.text("days")?.is_some() {
             params.count("days")?;
         }
@@ -92,8 +93,8 @@ impl TargetKind for Manual {
 
 struct ManualProvider;
 
-/// The fault of every operation that would contact the target. Workers only run the `Prepare` step here, which lists
-/// the values that are not recorded.
+/// The fault of every operation that would contact the target. Workers only run the `Prepare` step here. That step looks for
+/// values that Revolve has not recorded, so `list_keys` returns an empty list instead of this fault.
 fn manual_target_fault() -> Fault {
     Fault::permanent("this target is changed by hand: Revolve cannot contact it")
 }

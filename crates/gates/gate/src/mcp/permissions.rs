@@ -55,7 +55,8 @@ pub async fn describe_permissions(
         let (group, mut entry) = match session.authorize(&PolicySubject::new(CALL_TOOL, &name).as_request()) {
             Ok(()) => ("allowed", json!({"tool": name})),
             Err(refusal) => {
-                let group = match (refusal.cause, rules.may_list(caller, CALL_TOOL, &name, now_ms)) {
+                let may_allow_some_arguments = rules.may_list(caller, CALL_TOOL, &name, now_ms);
+                let group = match (refusal.cause, may_allow_some_arguments) {
                     (RefusalCause::NeedsApproval, _) => "needsApproval",
                     (_, true) => "dependsOnArguments",
                     (_, false) => "refused",
@@ -75,6 +76,7 @@ pub async fn describe_permissions(
 async fn list_tool_names(conversation: &Conversation, request: &Invocation) -> Result<Vec<String>, Refusal> {
     let (mut params, mut names) = (json!({}), Vec::new());
     if let Some(Value::Object(mut meta)) = request.param("_meta").cloned() {
+        // The token belongs to the caller's request, and not to the gate's own.
         meta.remove(PROGRESS_TOKEN);
         params["_meta"] = meta.into();
     }

@@ -195,7 +195,7 @@ impl Apply for RevealGrant {
         state.scopes_of_grant(self.id)
     }
 
-    /// Records the one permitted reveal. The caller decrypts the secret after this command is committed.
+    /// Records the one permitted reveal. The node returns the secret only after this command is committed.
     fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         let actor = actor.principal.as_str();
         state.check_restore_confirmed("break-glass")?;

@@ -77,6 +77,7 @@ pub(crate) async fn reveal_grant(
             let opened = call.context.keys.open(&state, sealed, &associated::grant(id));
             Some(opened?)
         }
+        // Propose the command anyway, so that the model refuses it with the right reason.
         Some(_) | None => None,
     };
     call.propose(RevealGrant { id }).await?;
@@ -104,6 +105,7 @@ pub(crate) async fn list_grants(
     request: v1::ListGrantsRequest,
 ) -> Result<v1::ListGrantsResponse, CallError> {
     let state = call.current_state().await?;
+    // Leases are stored in the same table.
     let is_listed =
         |grant: &Grant| grant.lease.is_none() && (!request.open_only || !grant.stage.is_terminal());
     let page = page::paginate_newest_first(
