@@ -206,6 +206,7 @@ conversions! {
     KeySource <=> v1::KeySource { url, ca_file, token_file, spiffe_id, }
 }
 
+/// The message has `keys_from` inside `authentication`, but the model stores it beside that.
 fn read_keys_from(wire: &v1::Identity) -> Result<Option<Box<KeySource>>, FieldError> {
     let source = wire.authentication.as_ref().and_then(|authentication| authentication.keys_from.as_ref());
     source

@@ -348,6 +348,7 @@ fn to_exit_code(outcome: anyhow::Result<ExitCode>) -> ExitCode {
 }
 
 async fn run_client_command(flags: &GlobalFlags, command: ClientCommand) -> CommandResult {
+    // These commands need no cluster, and so no connection settings.
     if let ClientCommand::Key(key::KeyCommand::File(verb)) = &command {
         return key::run_file_command(verb).await;
     }

@@ -28,7 +28,8 @@ async fn handle_request(mut stream: TcpStream, target_port: u16) -> std::io::Res
     let (reader, mut writer) = stream.split();
     let mut reader = BufReader::new(reader.take(MAX_REQUEST_BYTES));
     let (mut line, mut user, mut password) = (String::new(), String::new(), String::new());
-    while reader.read_line(&mut line).await? > 2 {
+    // An empty line ends the headers.
+    while reader.read_line(&mut line).await? > "\r\n".len() {
         match line.trim_end().split_once(": ") {
             Some(("x-user", value)) => value.clone_into(&mut user),
             Some(("x-password", value)) => value.clone_into(&mut password),

@@ -27,7 +27,7 @@ const REQUESTER: &str = "sam";
 const DAY_MS: u64 = Span::days(1).0;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(60);
-/// Replayed events arrive just before the consumer learns of the replay.
+/// How long a webhook waits for the consumer to wake, because replayed events arrive just before it learns of the replay.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Creates the pending work. If it exists in the saved state, only restarts the consumer.
@@ -53,6 +53,7 @@ pub async fn set_up(nodes: &DevCluster, admin: &Client) -> anyhow::Result<()> {
         ] {
             declare(resource).await?;
         }
+        // Create the first version before the consumer exists, so that only the second rotation waits for it.
         trigger_rotation(admin).await?;
         let started = Instant::now();
         while open_rotations(admin).await? > 0 {
@@ -172,7 +173,7 @@ async fn request_access(nodes: &DevCluster, admin: &Client) -> anyhow::Result<()
     let request = v1::RequestGrantRequest {
         target: TARGET.into(),
         role: "readonly".into(),
-        duration_ms: 900_000,
+        duration_ms: Span::minutes(15).0,
         ticket: "DEMO-1".into(),
         reason: "see why the nightly report is empty".into(),
         ..Default::default()
@@ -213,7 +214,8 @@ async fn serve_webhooks(listener: TcpListener, mut awake: watch::Receiver<bool>)
 async fn handle_webhook(stream: TcpStream, awake: bool) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
     let (mut line, mut length) = (String::new(), 0);
-    while stream.read_line(&mut line).await? > 2 {
+    // An empty line ends the headers.
+    while stream.read_line(&mut line).await? > "\r\n".len() {
         let (name, value) = line.split_once(':').unwrap_or_default();
         if name.eq_ignore_ascii_case("content-length") {
             length = value.trim().parse().unwrap_or(0);

@@ -121,10 +121,13 @@ pub(super) async fn submit_bulk_change(request: PageRequest, change: Change, for
         let (eligible, skipped) = partition_eligible(&request, &state, change, names, credentials);
         return confirmation_page(&request, change, &form, &eligible, &skipped, "");
     }
-    if names.is_empty() || id.len() > 64 || !id.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-') {
+    // The id is stored and becomes part of a URL, so it must look like one from `confirmation_page`.
+    let is_valid_id = id.len() <= 64 && id.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+    if names.is_empty() || !is_valid_id {
         return Err(bad_request("this confirmation is not valid: select them again".to_owned()));
     }
-    if change.asks().is_some() && form.get("text").is_empty() {
+    let needs_reason = change.asks().is_some();
+    if needs_reason && form.get("text").is_empty() {
         return confirmation_page(
             &request,
             change,
@@ -165,6 +168,7 @@ fn partition_eligible(
     credentials: Vec<String>,
 ) -> (Vec<String>, Vec<(String, String)>) {
     let (mut eligible, mut skipped) = (Vec::new(), Vec::new());
+    // A revocation applies to the credential itself, and any other change to its schedule.
     for name in credentials {
         match name.parse().ok().and_then(|name| state.schedule_of(&name)) {
             _ if change == Change::Revoke => names.push(name),

@@ -32,7 +32,8 @@ pub(super) const MAX_REASON_CHARS: usize = 200;
 const HOLD_TTL: Duration = Duration::from_mins(15);
 const MAX_HELD_CHECKS: usize = 200;
 
-/// The matches that wait for a confirmation by the same token. Their digests confirm guesses, so they stay on the node.
+/// The matches that wait for a confirmation by the same token. They stay on the node, because their digests could be used to
+/// test guesses of the secrets.
 #[derive(Default)]
 pub(crate) struct HeldChecks(OneTimeStore<(TokenName, CheckedReport)>);
 
@@ -58,6 +59,7 @@ pub(crate) async fn submit_check(request: PageRequest, head: Parts, body: Body) 
         };
         return respond(&request, TITLE, None, &body);
     }
+    // Values that still work come first, and refused ones last.
     checked
         .matches
         .sort_by_key(|matched| (is_refused(matched), matched.secrets.iter().all(|it| it.status != "works")));
@@ -120,6 +122,7 @@ struct LeakForm {
 }
 
 impl LeakForm {
+    /// The text, the file and the reason.
     const FIELD_COUNT: usize = 3;
 
     async fn parse(head: &Parts, body: Bytes) -> multer::Result<Self> {
@@ -171,6 +174,7 @@ fn matches_page(request: &PageRequest, checked: CheckedReport, error: Option<For
     let warnings = render_warnings(&checked);
     let held = (request.caller.token.clone(), checked);
     let code = request.context().held_checks.0.put(held, HOLD_TTL, MAX_HELD_CHECKS);
+    // Drop the digests when they expire, even if no further request arrives.
     let context = Arc::downgrade(request.context());
     tokio::spawn(async move {
         tokio::time::sleep(HOLD_TTL).await;

@@ -1,5 +1,7 @@
 //! Follows the consumer's feed, fetches new versions, and acknowledges enforced events. On each start the gate replays
 //! the feed from the beginning and acknowledges again. That is idempotent, and no unfinished event is lost.
+//!
+//! A *review* is the periodic call in which the gate asks the cluster which of its sessions may continue.
 
 use std::{
     convert::Infallible,
@@ -25,10 +27,11 @@ use crate::{
 
 /// After three missed heartbeats, the next node is tried.
 const HEARTBEAT: Duration = Duration::from_secs(2);
-/// Initial and maximum retry delay.
-const RETRY_BACKOFF: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(30)];
-/// Delay before the first warning about a blocked event, and the interval between further warnings.
-const BLOCKED_WARNING_DELAYS: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(60)];
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(250);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
+/// Delay before the first warning about a blocked event.
+const BLOCKED_WARNING_DELAY: Duration = Duration::from_secs(3);
+const BLOCKED_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A login must fail for this long before it is reported, so that a brief failure does not halt the rollout.
 const FAILURE_REPORT_DELAY: Duration = Duration::from_secs(1);
@@ -86,7 +89,7 @@ struct PendingRevisions {
 
 impl GateFeedFollower<'_> {
     async fn run_subscription(&self) -> Infallible {
-        let (mut route, mut position, mut retry_delay) = (self.gate.link.watch_route(), 0, RETRY_BACKOFF[0]);
+        let (mut route, mut position, mut retry_delay) = (self.gate.link.watch_route(), 0, MIN_RETRY_DELAY);
         loop {
             let (client, start_position) = (route.borrow_and_update().client(), position);
             let error = tokio::select! {
@@ -105,9 +108,9 @@ impl GateFeedFollower<'_> {
                 tracing::error!(%error, "failed to follow the feed");
             }
             retry_delay = if position == start_position {
-                (retry_delay * 2).min(RETRY_BACKOFF[1])
+                (retry_delay * 2).min(MAX_RETRY_DELAY)
             } else {
-                RETRY_BACKOFF[0]
+                MIN_RETRY_DELAY
             };
             // A route change ends the wait early.
             drop(timeout(retry_delay, route.changed()).await);
@@ -133,10 +136,11 @@ impl GateFeedFollower<'_> {
     }
 
     async fn run_fetch_loop(&self, credential: &TrackedCredential, verify: &VerifyLogin) -> Infallible {
-        let (mut retry_delay, mut last_logged) = (RETRY_BACKOFF[0], String::new());
+        let (mut retry_delay, mut last_logged) = (MIN_RETRY_DELAY, String::new());
         loop {
             credential.wait_until_stale().await;
             drop(self.is_caught_up.subscribe().wait_for(|is_caught_up| *is_caught_up).await);
+            // Read the generation only now, because the replayed events may have changed it.
             let (generation, mut route) = (credential.wait_until_stale().await, self.gate.link.watch_route());
             let request = || v1::GetSecretRequest { credential: credential.name.clone() };
             let fetching = self.gate.link.call(|client| async move { client.get_secret(request()).await });
@@ -151,26 +155,24 @@ impl GateFeedFollower<'_> {
                         () = credential.wait_for_invalidation(generation) => {}
                         () = switch::switch_when_verified(self.gate, credential, verify, generation, secret) => {}
                     }
-                    (retry_delay, last_logged) = (RETRY_BACKOFF[0], String::new());
+                    (retry_delay, last_logged) = (MIN_RETRY_DELAY, String::new());
                     continue;
                 }
                 Err(error) => error,
             };
+            // `key_unavailable` is worth showing even though it is transient, because the cluster did respond.
             let refused = error.refused().filter(|it| !error.is_transient() || it.code == "key_unavailable");
             let reason = refused.map_or("the cluster is unreachable", |refused| &refused.message);
-            credential.record_fetch_failure(
-                generation,
-                reason,
-                refused.is_some_and(|refused| refused.code == "no_secret"),
-            );
+            let has_no_valid_version = refused.is_some_and(|refused| refused.code == "no_secret");
+            credential.record_fetch_failure(generation, reason, has_no_valid_version);
             if last_logged != reason {
                 tracing::warn!(credential = credential.name, %error, "failed to read the newest version");
                 last_logged = reason.to_owned();
             }
             tokio::select! {
-                () = credential.wait_for_invalidation(generation) => retry_delay = RETRY_BACKOFF[0],
+                () = credential.wait_for_invalidation(generation) => retry_delay = MIN_RETRY_DELAY,
                 _ = route.changed() => {}
-                () = sleep(retry_delay) => retry_delay = (retry_delay * 2).min(RETRY_BACKOFF[1]),
+                () = sleep(retry_delay) => retry_delay = (retry_delay * 2).min(MAX_RETRY_DELAY),
             }
             // A value can appear without an event.
             if !credential.has_login() {
@@ -196,6 +198,7 @@ impl GateFeedFollower<'_> {
             let ranges = || [revisions.clone()];
             let outcome = match &self.instance {
                 Some(name) => {
+                    // The detail is a keyword that tells the cluster what the acknowledgement rests on.
                     let send = |client: Client| async move {
                         client.acknowledge_as(name, ReceiptStage::Enforced, ranges(), "pool-closed").await
                     };
@@ -284,7 +287,7 @@ impl PendingAcks {
                 blocker.is_some()
             });
             if is_due {
-                entry.warn_at = now + BLOCKED_WARNING_DELAYS[1];
+                entry.warn_at = now + BLOCKED_WARNING_INTERVAL;
             }
         }
         self.entries.dedup_by(|next, entry| entry.try_merge(next));
@@ -340,7 +343,7 @@ impl PendingAcks {
         let entry = PendingRevisions {
             revisions,
             conditions,
-            warn_at: now + BLOCKED_WARNING_DELAYS[0],
+            warn_at: now + BLOCKED_WARNING_DELAY,
             received_at: now,
             reported_failure: None,
         };

@@ -11,7 +11,8 @@ use crate::{GateContext, registry::AdmittedSession};
 /// Minimum delay between two renewal attempts.
 const MIN_RENEWAL_DELAY: Duration = Duration::from_millis(250);
 /// Initial and maximum delay between attempts to end a lease.
-const END_LEASE_BACKOFF: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(10)];
+const MIN_END_LEASE_DELAY: Duration = Duration::from_secs(1);
+const MAX_END_LEASE_DELAY: Duration = Duration::from_secs(10);
 
 pub(super) async fn maintain_lease(
     gate: Arc<GateContext>,
@@ -27,7 +28,7 @@ pub(super) async fn maintain_lease(
     let (lease, request) = (lease.clone(), v1::LeaveRequest { lease: lease.clone(), reason: reason.message });
     // Do not keep the lease's password in memory while the cluster is unreachable.
     drop(admitted);
-    let mut retry_delay = END_LEASE_BACKOFF[0];
+    let mut retry_delay = MIN_END_LEASE_DELAY;
     while gate.now_ms() < expires_ms {
         let permit = gate.lease_permits.acquire().await;
         let request = &request;
@@ -43,7 +44,7 @@ pub(super) async fn maintain_lease(
             }
         }
         sleep(retry_delay).await;
-        retry_delay = (retry_delay * 2).min(END_LEASE_BACKOFF[1]);
+        retry_delay = (retry_delay * 2).min(MAX_END_LEASE_DELAY);
     }
 }
 

@@ -19,8 +19,9 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the token and the certificates are read again while reviews fail.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
-/// Delay before the first warning that the cluster is unreachable, and the interval between further warnings.
-const OUTAGE_WARNING_DELAYS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
+/// Delay before the first warning that the cluster is unreachable.
+const OUTAGE_WARNING_DELAY: Duration = Duration::from_secs(2);
+const OUTAGE_WARNING_INTERVAL: Duration = Duration::from_secs(300);
 const TASK_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Runs the review loop. Returns only if the cluster rejects the gate at startup.
@@ -209,8 +210,8 @@ impl<'a> ReviewLoop<'a> {
         if route.clients.len() > 1 && attempt.node == route.preferred && !is_denied {
             link.prefer_node(attempt.node + 1);
         }
-        if now >= *self.warn_at.get_or_insert(attempt.sent_at + OUTAGE_WARNING_DELAYS[0]) {
-            (self.warn_at, self.has_warned) = (Some(now + OUTAGE_WARNING_DELAYS[1]), true);
+        if now >= *self.warn_at.get_or_insert(attempt.sent_at + OUTAGE_WARNING_DELAY) {
+            (self.warn_at, self.has_warned) = (Some(now + OUTAGE_WARNING_INTERVAL), true);
             tracing::warn!(%error, "the cluster is unreachable: each listener keeps serving for its `maxStale`");
         }
         Ok(())

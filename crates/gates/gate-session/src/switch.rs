@@ -10,7 +10,8 @@ use tokio::time::sleep;
 use crate::{GateContext, UpstreamLogin, VerifyLoginError, credential::TrackedCredential};
 
 /// Initial and maximum delay before a login is verified again.
-const VERIFY_BACKOFF: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(5)];
+const MIN_VERIFY_DELAY: Duration = Duration::from_millis(250);
+const MAX_VERIFY_DELAY: Duration = Duration::from_secs(5);
 
 /// Tries a login of the named credential wherever callers will need it.
 pub type VerifyLogin =
@@ -28,7 +29,7 @@ pub(super) async fn switch_when_verified(
     let name = credential.name.as_str();
     let try_login =
         |secret: &v1::GetSecretResponse| verify(name, UpstreamLogin::for_verification(secret.clone()));
-    let (mut retry_delay, mut previous) = (VERIFY_BACKOFF[0], None);
+    let (mut retry_delay, mut previous) = (MIN_VERIFY_DELAY, None);
     while !credential.is_verified(&newest)
         && let Err(mut failure) = try_login(&newest).await
     {
@@ -59,7 +60,7 @@ pub(super) async fn switch_when_verified(
         failure.works_elsewhere |= has_fallback;
         credential.reject_version(generation, failure, fallback);
         sleep(retry_delay).await;
-        retry_delay = (retry_delay * 2).min(VERIFY_BACKOFF[1]);
+        retry_delay = (retry_delay * 2).min(MAX_VERIFY_DELAY);
     }
     credential.accept_version(generation, newest);
 }

@@ -46,6 +46,7 @@ impl RevisionSet {
             end += 1;
         }
         self.above.splice(start..end, [merged]);
+        // Treat every revision as required, so that the cursor skips no gap.
         self.advance_cursor(|next, _| Some(next));
         true
     }

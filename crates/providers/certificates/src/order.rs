@@ -61,7 +61,7 @@ impl CertificateOrder {
         *lock(&self.pause) = Some((Instant::now() + Duration::from_secs(seconds).min(MAX_AGE), reason));
     }
 
-    /// The failure uses up none of the rotation's attempts.
+    /// Sleeps until a short pause ends. A longer one fails as `Unreachable`, which a rotation retries without a limit.
     pub async fn wait_out_pause(&self) -> Result<(), Fault> {
         let Some((end, reason)) = lock(&self.pause).clone() else { return Ok(()) };
         let remaining = end.saturating_duration_since(Instant::now());

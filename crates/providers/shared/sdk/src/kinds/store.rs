@@ -1,5 +1,5 @@
 //! External stores from which consumers read current values, in addition to the cluster's own `builtin` store. A
-//! rotation stages a bundle, promotes it, and restores the previous one on rollback.
+//! rotation stages a bundle (a login with its address), promotes it, and restores the previous one on rollback.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ pub trait StoreKind: Send + Sync {
         KindDocs::default()
     }
 
-    /// Full sentences that say what it takes until running code has a value that was written.
+    /// Tells the user, in full sentences, what must happen after a write before applications use the new value.
     fn takes_effect(&self) -> Option<&'static str> {
         None
     }
@@ -156,8 +156,8 @@ pub trait Store: Send + Sync {
         Ok(None)
     }
 
-    /// Takes the place of [`Store::read`] where each secret holds a single value. If one of them differs from `bundle`,
-    /// returns the password that readers get, which may be empty.
+    /// Replaces [`Store::read`] for a store that keeps each key of a bundle in a secret of its own. If one of those secrets
+    /// differs from `bundle`, returns the password that readers get, which may be empty.
     async fn find_changed_value(&self, _path: &str, _bundle: &Bundle) -> Result<Option<SecretString>, Fault> {
         Ok(None)
     }
