@@ -274,7 +274,7 @@ fn to_wire_without_waits(
             && (rotation.use_check().is_some() || !rotation.used_by.is_empty()),
         waiting_for_delivery: state
             .awaited_delivery(rotation)
-            .map(|it| it.obstacle().describe())
+            .map(|it| it.blocking_reason().describe())
             .unwrap_or_default(),
         first_use_advice: state.first_use_advice(rotation).unwrap_or_default(),
         waits: Vec::new(),

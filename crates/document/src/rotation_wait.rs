@@ -112,6 +112,8 @@ pub(crate) struct StateFacts<'a> {
     is_on_hold: bool,
     /// Set if the rotation has stopped during its overlap: the consumers that have not acknowledged.
     stopped_in_overlap: Option<Vec<String>>,
+    /// Those of them that have never connected.
+    never_connected: Vec<String>,
     overlap: Option<(WaitCode, &'static str)>,
 }
 
@@ -121,12 +123,15 @@ impl<'a> StateFacts<'a> {
         let is_stopped_in_overlap =
             rotation.stage == RotationStage::Quarantined && effective_stage(rotation) == RotationStage::Drain;
         let has_overlap = rotation.stage == RotationStage::Drain && rotation.ring.is_none();
+        let late =
+            if is_stopped_in_overlap { state.awaited_consumers(rotation).collect() } else { Vec::new() };
+        let absent = late.iter().filter(|consumer| state.has_never_connected(consumer));
         Self {
             archive_problem: rotation.stage.step().and_then(|step| state.archive_problem_blocking(job, step)),
             is_on_hold: state.blocking_hold(rotation).is_some(),
-            stopped_in_overlap: is_stopped_in_overlap.then(|| {
-                state.awaited_consumers(rotation).map(|consumer| consumer.name.to_string()).collect()
-            }),
+            stopped_in_overlap: is_stopped_in_overlap
+                .then(|| late.iter().map(|consumer| consumer.name.to_string()).collect()),
+            never_connected: absent.map(|consumer| consumer.name.to_string()).collect(),
             overlap: has_overlap.then(|| overlap_reason(state, rotation)),
         }
     }
@@ -139,7 +144,7 @@ pub(crate) fn decide_waits(rotation: &v1::Rotation, facts: &StateFacts<'_>) -> V
         let code = if facts.is_on_hold { WaitCode::Hold } else { WaitCode::ManualStep };
         vec![new_wait(code, &rotation.by_hand)]
     } else {
-        consumer_waits(rotation, facts.stopped_in_overlap.as_ref().unwrap_or(&rotation.waiting_for))
+        consumer_waits(rotation, facts)
     };
     let overlap = if waits.is_empty() { facts.overlap } else { None };
     if !rotation.waiting_for_delivery.is_empty() {
@@ -201,8 +206,10 @@ fn overlap_reason(state: &State, rotation: &Rotation) -> (WaitCode, &'static str
     }
 }
 
-fn consumer_waits(rotation: &v1::Rotation, consumers: &[String]) -> Vec<v1::RotationWait> {
-    let never_connected: BTreeSet<&String> = rotation.never_connected.iter().collect();
+fn consumer_waits(rotation: &v1::Rotation, facts: &StateFacts<'_>) -> Vec<v1::RotationWait> {
+    let consumers = facts.stopped_in_overlap.as_ref().unwrap_or(&rotation.waiting_for);
+    let never_connected: BTreeSet<&String> =
+        rotation.never_connected.iter().chain(&facts.never_connected).collect();
     let mut instances_by_consumer: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (consumer, instance) in rotation.waiting_for_instances.iter().filter_map(|name| name.split_once('/'))
     {
@@ -304,6 +311,14 @@ mod tests {
         let held = v1::Rotation { by_hand: "the hold to be lifted".into(), ..waiting };
         let waits = decide_waits(&held, &StateFacts { is_on_hold: true, ..facts });
         assert_eq!(waits, [new_wait(WaitCode::Hold, "the hold to be lifted")]);
+    }
+
+    #[test]
+    fn a_stopped_rotation_still_says_who_has_never_connected() {
+        let (stopped_in_overlap, never_connected) =
+            (Some(vec!["api".into(), "batch".into()]), vec!["batch".into()]);
+        let facts = StateFacts { stopped_in_overlap, never_connected, ..Default::default() };
+        assert_eq!(texts(&v1::Rotation::default(), &facts), ["api", "batch (never connected)"]);
     }
 
     #[test]

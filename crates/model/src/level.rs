@@ -4,17 +4,19 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{State, stored, table::Row, time::Time};
+use crate::{State, table::Row, time::Time};
 pub use types::level::Level;
 
-/// The level of the cluster. There is no row at [`Level::FIRST`].
+/// The key of the level from which a cluster rose to level 6, if a missing review refused the next break-glass request there.
+pub(crate) const REVIEWS_REQUIRED_KEY: u8 = 1;
+
+/// The level of the cluster, under key 0. There is no row at [`Level::FIRST`].
+///
+/// It must never gain a field: every release has to decode it, to tell a newer state from a damaged one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeatureLevel {
     pub level: Level,
     pub since: Time,
-    /// Whether the cluster has run at a level at which a missing review always refused the next break-glass request.
-    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
-    pub requires_reviews: bool,
 }
 
 impl Row for FeatureLevel {
@@ -26,7 +28,7 @@ impl State {
     /// Whether a missing review refuses a break-glass request at a target that does not decide this itself.
     pub(crate) fn requires_reviews_by_default(&self) -> bool {
         let is_always_required = (Level::THIRD..Level::SIXTH).contains(&self.level());
-        is_always_required || self.levels().get(&0).is_some_and(|row| row.requires_reviews)
+        is_always_required || self.levels().contains(&REVIEWS_REQUIRED_KEY)
     }
 
     /// The feature level that all members of the cluster support.

@@ -125,6 +125,8 @@ impl<'a> RotationProblem<'a> {
     fn classify(rotation: &Rotation, target: &'a TargetName) -> Self {
         match (&rotation.progress.retry.last_failure, effective_stage(rotation)) {
             (_, RotationStage::Drain) if rotation.stage == RotationStage::Quarantined => Self::OverlapExpired,
+            (Some(failure), _) if failure.is_at_store => Self::Store(target),
+            // Below feature level 6, a failure does not record where it happened.
             (Some(_), RotationStage::Publish) => Self::Store(target),
             (Some(failure), _) => Self::Target(target, failure.class),
             (None, _) => Self::OldLoginWorks(target),

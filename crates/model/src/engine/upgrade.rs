@@ -6,7 +6,7 @@ use crate::{
     Actor, State,
     apply::Apply,
     hooks::{self, CoreEvent},
-    level::{FeatureLevel, Level},
+    level::{FeatureLevel, Level, REVIEWS_REQUIRED_KEY},
     outcome::{CommandEffect, CommandOutcome},
 };
 
@@ -43,8 +43,13 @@ impl Apply for RaiseLevel {
             state.convert_turns_to_states();
             state.record_effective_teams();
         }
-        let requires_reviews = self.to >= Level::SIXTH && state.requires_reviews_by_default();
-        state.engine.levels.put(0, FeatureLevel { level: self.to, since: state.now(), requires_reviews });
+        let (earlier, since) = (state.level(), state.now());
+        let keeps_reviews =
+            earlier < Level::SIXTH && self.to >= Level::SIXTH && state.requires_reviews_by_default();
+        state.engine.levels.put(0, FeatureLevel { level: self.to, since });
+        if keeps_reviews {
+            state.engine.levels.put(REVIEWS_REQUIRED_KEY, FeatureLevel { level: earlier, since });
+        }
         if self.to >= Level::SIXTH {
             // Overlaps that are already running get watched too.
             state.check_drains();

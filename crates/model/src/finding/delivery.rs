@@ -78,7 +78,7 @@ impl<'a> FindingSearch<'a> {
             Kind::DeliveryFailing,
             format!("credential/{name}/delivery/{}", consumer.name),
             report.since,
-            format!("{effect}: {}", instance.obstacle().describe()),
+            format!("{effect}: {}", instance.blocking_reason().describe()),
             format!("revolve consumer get {}", consumer.name),
         );
         let finding = finding.with_owners([self.selected_owner_of(name)?, consumer.owner.clone()]);

@@ -41,6 +41,7 @@ note_codes! {
     Done "done: {result}",
     DoneSoFar "so far: {result}",
     Failed "failed ({class}): {error}",
+    HeldUpByStore "failed (unreachable): {error}",
     OutcomeUnknown "outcome unknown: {error}",
     Probed "candidate {candidate}, current {current}",
     StillLive "still live: {result}",

@@ -5,6 +5,7 @@ use super::{Note, NoteCode};
 /// The notes that are shown in other words than their frozen sentence. Each has the same arguments.
 pub(super) const WORDING: &[(NoteCode, &str)] = &[
     (NoteCode::Prepared, "the new value was generated and stored encrypted"),
+    (NoteCode::HeldUpByStore, "held up by {error}"),
     (NoteCode::AbortRequested, "rollback requested: {reason}"),
     (NoteCode::RetryRequested, "resumed on request"),
     (NoteCode::DeferralOverridden, "resumed on request despite its window or a freeze"),

@@ -1,5 +1,7 @@
 //! Finds changes after which a key that encrypts stored data could be destroyed before the data is re-encrypted.
 
+use std::collections::BTreeSet;
+
 use crate::{
     State,
     resource::{consumer::Consumer, credential::Credential},
@@ -52,17 +54,16 @@ impl State {
                 Some(KeyLoss { resource: format!("consumer/{}", old.name), description, is_imminent: ring.rotation.is_some() })
             })
         });
-        let mut losses: Vec<KeyLoss> = from_credentials.chain(from_consumers).collect();
-        // A consumer can name the same key ring in its subscription, in its keys and through a target.
-        losses.dedup();
-        losses
+        from_credentials.chain(from_consumers).collect()
     }
 
     fn data_key_rings_of<'a>(&'a self, consumer: &'a Consumer) -> impl Iterator<Item = &'a Credential> {
         let subscription = &consumer.subscription;
         let at_targets = subscription.targets.iter().flat_map(|target| self.index.credentials_at(target));
         let names = subscription.credentials.iter().chain(consumer.settings.keys.keys()).chain(at_targets);
-        let credentials = names.filter_map(|name| self.credentials().get(name));
+        // A consumer can name the same key ring in its subscription, in its keys and through a target.
+        let credentials =
+            BTreeSet::from_iter(names).into_iter().filter_map(|name| self.credentials().get(name));
         credentials.filter(move |ring| ring.key_ring_policy().encrypts_data && reads_key(consumer, ring))
     }
 

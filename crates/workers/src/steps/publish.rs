@@ -57,7 +57,7 @@ pub(super) async fn publish(
         .map(|placement| SecretPlacement::label(&placement.store.name, &placement.path))
         .collect();
     let mut store_note = if labels.is_empty() {
-        "no stores beside `builtin`".to_owned()
+        "the credential has no external store".to_owned()
     } else {
         format!("written to {}", labels.join(", "))
     };

@@ -76,8 +76,28 @@ fn a_newer_level_fails_to_decode_and_load() {
     let raised =
         StampedCommand { at: START, actor: "system".into(), command: RaiseLevel { to: newer }.into() };
     assert_eq!(StampedCommand::decode(&raised.encode()), Err(DecodeError::UnknownLevel(newer)));
-    let row = FeatureLevel { level: newer, since: Time(1), requires_reviews: false };
+    let row = FeatureLevel { level: newer, since: Time(1) };
     let record =
         RowRecord { table: FeatureLevel::TAG, key: vec![0], value: Some(postcard::to_stdvec(&row).unwrap()) };
     assert_eq!(State::load([Ok(record)]).err(), Some(LoadError::NewerLevel(newer)));
+}
+
+#[test]
+fn every_release_can_decode_the_level_of_an_upgraded_cluster() {
+    for from in (1..=Level::NEWEST.0).map(Level) {
+        let mut state = State::default();
+        for to in [from, Level::NEWEST] {
+            state
+                .apply(&StampedCommand {
+                    at: START,
+                    actor: "system".into(),
+                    command: RaiseLevel { to }.into(),
+                })
+                .unwrap();
+        }
+        let record = state.records().nth(1).unwrap();
+        assert_eq!((record.table, record.key), (FeatureLevel::TAG, vec![0]));
+        assert_eq!(record.value, Some(postcard::to_stdvec(&(Level::NEWEST, START)).unwrap()), "from {from}");
+        assert_eq!(state.requires_reviews_by_default(), (Level::THIRD..Level::SIXTH).contains(&from));
+    }
 }

@@ -339,6 +339,12 @@ impl StepOutcome {
             Self::Issued { principal, .. } => note!(Issued, principal),
             Self::Observed { note, .. } if self.repeat_after().is_some() => note!(DoneSoFar, note),
             Self::Done { note } | Self::Observed { note, .. } => note!(Done, note),
+            // The refusal of a store has this class too, so that it is retried without a limit.
+            Self::Failed { failure, .. }
+                if failure.is_at_store && failure.class == FailureClass::Unreachable =>
+            {
+                note!(HeldUpByStore, failure.message)
+            }
             Self::Failed { failure, .. } => note!(Failed, failure.class.as_str(), failure.message),
             Self::Unknown { message } => note!(OutcomeUnknown, message),
             Self::Probed(probed) => note!(Probed, probed.candidate.as_str(), probed.current.as_str()),

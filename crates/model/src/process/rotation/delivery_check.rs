@@ -59,7 +59,7 @@ impl Rotation {
 impl DeliveringInstance<'_> {
     /// Such as "instance `web-1` of consumer `orders` cannot deliver a new value: the disk is full".
     #[must_use]
-    pub fn obstacle(&self) -> Note {
+    pub fn blocking_reason(&self) -> Note {
         let consumer = format!("consumer `{}`", self.consumer.name);
         let subject = match self.name {
             "" => consumer,
@@ -175,7 +175,7 @@ impl State {
     }
 
     fn skip_delivery_check(&mut self, mut rotation: Rotation, reason: &Note) {
-        let problem = self.awaited_delivery(&rotation).map(|instance| instance.obstacle());
+        let problem = self.awaited_delivery(&rotation).map(|instance| instance.blocking_reason());
         let note = note!(DeliveryCheckSkipped, reason, problem.unwrap_or_default());
         self.add_history_entry(&mut rotation, note);
         self.write_rotation(Rotation { delivery_check: DeliveryCheck::Skipped, ..rotation });
