@@ -27,10 +27,7 @@ use model::{
 use tokio::sync::Notify;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::{
-    ReconcileContext,
-    pause::{paused_until, sessions_paused_until},
-};
+use crate::{ReconcileContext, pause::paused_until};
 use attempts::{commit_outcome, run_attempts};
 use backlog::{Backlog, BacklogEntry};
 
@@ -44,7 +41,7 @@ const ENDING_OVERDRAFT: usize = 16;
 /// How many logins are ended together at most.
 const MAX_BATCH_LOGINS: usize = 500;
 /// While large batches of `sever` have to wait, a pass looks at only this many of those steps. Thousands may be waiting.
-const SEVERS_DURING_PAUSE: usize = 32;
+const SEVERS_DURING_HEAD_START: usize = 32;
 
 struct StepWorker {
     context: ReconcileContext,
@@ -157,8 +154,7 @@ impl StepWorker {
     async fn run_once(self: &Arc<Self>, steps: &TaskTracker, backlog: &mut Backlog) -> Duration {
         let ReconcileContext { node, consensus, runtime, .. } = &self.context;
         let (state, now) = (consensus.local(), runtime.now());
-        let sessions_paused_until = sessions_paused_until(&state, now);
-        self.start_endings(steps, &state, now, sessions_paused_until.is_some());
+        self.start_endings(steps, &state, now);
         if !self.orphaned_attempts(&state).is_empty() {
             self.abandon_orphans().await;
         }
@@ -185,16 +181,17 @@ impl StepWorker {
                 self.start(steps, vec![work], Slot::Reserved);
             }
         }
-        let next_times = state.next_work_at(now).into_iter().chain(paused_until).chain(sessions_paused_until);
+        let next_times = state.next_work_at(now).into_iter().chain(paused_until);
         let waits = next_times.map(|at| runtime.time_until(at)).chain(kept_for);
         waits.fold(POLL_INTERVAL, Duration::min).max(Duration::from_millis(1))
     }
 
-    fn start_endings(self: &Arc<Self>, steps: &TaskTracker, state: &State, now: Time, sessions_wait: bool) {
+    fn start_endings(self: &Arc<Self>, steps: &TaskTracker, state: &State, now: Time) {
         let mut by_target = BTreeMap::<Option<&TargetName>, (Option<&Target>, Vec<WorkItem>)>::new();
+        let is_retiring_elsewhere = state.head_start_of_endings(now).is_some();
         let ready =
             |step| state.ready_endings(step, self.context.node, now).filter(|it| !self.is_running(it.job));
-        let severs = if sessions_wait { SEVERS_DURING_PAUSE } else { usize::MAX };
+        let severs = if is_retiring_elsewhere { SEVERS_DURING_HEAD_START } else { usize::MAX };
         for work in ready(Step::Retire).chain(ready(Step::Sever).take(severs)) {
             let target = state.target_of_job(work.job);
             by_target.entry(target.map(|it| &it.name)).or_insert((target, Vec::new())).1.push(work);
@@ -213,7 +210,8 @@ impl StepWorker {
                 if !self.has_slot_for_ending(&slot, limit) {
                     break;
                 }
-                if sessions_wait && matches!(group[..], [WorkItem { step: Step::Sever, .. }, _, ..]) {
+                // Passwords that still work are more pressing than many sessions.
+                if is_retiring_elsewhere && matches!(group[..], [WorkItem { step: Step::Sever, .. }, _, ..]) {
                     continue;
                 }
                 self.start(steps, group, slot.clone());
