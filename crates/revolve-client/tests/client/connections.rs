@@ -179,3 +179,17 @@ async fn a_client_without_a_certificate_is_told_so_every_time() {
         assert!(matches!(error, Error::Certificate { problem: CertificateProblem::Wanted, .. }), "{error:?}");
     }
 }
+
+#[tokio::test]
+async fn an_unknown_outcome_is_not_hidden_by_a_node_that_did_nothing() {
+    let cancelling = answering(|mut responder| responder.send_reset(Reason::CANCEL)).await;
+    let throttling = answering(|mut responder| {
+        let mut body = responder.send_response(head(), false).unwrap();
+        body.send_trailers(trailers("8", "slow down")).unwrap();
+    })
+    .await;
+    for addresses in [[cancelling, throttling], [throttling, cancelling]] {
+        let error = client(addresses).leave_as("pod-1").await.unwrap_err();
+        assert!(matches!(error, Error::Unknown { .. }), "it may have been carried out: {error:?}");
+    }
+}

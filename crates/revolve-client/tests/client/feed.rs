@@ -329,3 +329,19 @@ async fn a_server_without_turns_and_instances_lets_an_instance_switch_and_leave(
     assert!(client.take_turn("pod-1", 3).await.unwrap());
     client.subscribe_as("pod-1", SubscribeOptions::default()).leave().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_silent_stream_is_replaced_although_the_caller_keeps_cancelling() {
+    let feed = Feed::playing([play([], End::Stay), play([event(1, 0)], End::Stay)]);
+    let options = SubscribeOptions { heartbeat: Duration::from_secs(1), ..SubscribeOptions::default() };
+    let mut updates = client([feed.listen().await]).subscribe(options);
+    let polling = async {
+        loop {
+            if let Ok(update) = tokio::time::timeout(Duration::from_secs(2), updates.next()).await {
+                return update.unwrap();
+            }
+        }
+    };
+    let update = tokio::time::timeout(PATIENCE, polling).await.unwrap();
+    assert!(matches!(update, Update::Event(event) if event.revision == 1));
+}
