@@ -331,7 +331,10 @@ impl Client {
             if !may_repeat {
                 return Err(error);
             }
-            last_error = Some(error);
+            // What a later node says does not show that the earlier one did nothing.
+            if !matches!(last_error, Some(Error::Unknown { .. })) {
+                last_error = Some(error);
+            }
         }
         Err(last_error.unwrap_or(Error::Unreachable { tried: failures }))
     }

@@ -90,6 +90,8 @@ pub struct Subscriber {
     /// The earliest time of the next connection attempt.
     not_before: Instant,
     last_contact: Instant,
+    /// When the wait for the stream's next message began. It is kept here so that a cancelled call does not restart it.
+    waiting_since: Option<Instant>,
     /// The revision of the event that followed a gap. If the gap is still there after a reconnect, that is an error.
     gap_at: Option<u64>,
     /// The error that ended the last batch, which the next call returns.
@@ -203,6 +205,7 @@ impl Subscriber {
             certificate_failures: 0,
             not_before: now,
             last_contact: now,
+            waiting_since: None,
             gap_at: None,
             pending_error: None,
             certificate_renewal: None,
@@ -287,7 +290,12 @@ impl Subscriber {
         while updates.len() < MAX_BATCH_SIZE {
             match self.receive().now_or_never() {
                 Some(Ok(Some(update))) => updates.push(update),
-                Some(Ok(None)) | None => break,
+                Some(Ok(None)) => break,
+                None => {
+                    // The time that the caller spends on this batch is no sign of a lost connection.
+                    self.waiting_since = None;
+                    break;
+                }
                 Some(Err(error)) => {
                     self.pending_error = Some(error);
                     break;
@@ -375,7 +383,7 @@ impl Subscriber {
         match opened.await.unwrap_or_else(|_| Err(timed_out())) {
             Ok(stream) => {
                 self.progress.lock().connections += 1;
-                self.stream = Some(stream);
+                (self.stream, self.waiting_since) = (Some(stream), None);
                 if self.certificate_renewal.is_none() {
                     self.certificate_renewal = self.client.start_certificate_renewal();
                 }
@@ -389,7 +397,10 @@ impl Subscriber {
     async fn receive(&mut self) -> Result<Option<Update>, Error> {
         let Some(stream) = &mut self.stream else { return Ok(None) };
         let idle_timeout = self.options.heartbeat.max(Duration::from_secs(1)) * MISSED_HEARTBEATS;
-        match timeout(idle_timeout, stream.message()).await {
+        let waited = self.waiting_since.get_or_insert_with(Instant::now).elapsed();
+        let received = timeout(idle_timeout.saturating_sub(waited), stream.message()).await;
+        self.waiting_since = None;
+        match received {
             Ok(Ok(Some(WatchResponse { message: Some(message) }))) => match self.handle_message(message)? {
                 MessageAction::Return(update) => return Ok(Some(update)),
                 MessageAction::Skip => {}
