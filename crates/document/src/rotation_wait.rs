@@ -339,6 +339,13 @@ mod tests {
     }
 
     #[test]
+    fn a_replacement_that_waits_for_an_earlier_attempt_says_so() {
+        let history = vec![v1::Passage { code: "EndingRepeated".into(), ..Default::default() }];
+        let rotation = v1::Rotation { stage: "retire".into(), history, ..Default::default() };
+        assert_eq!(texts(&rotation, &StateFacts::default()), ["the timeout of an earlier attempt"]);
+    }
+
+    #[test]
     fn a_rotation_that_only_tests_an_old_value_says_so() {
         let rotation = v1::Rotation { stage: "prove-refused".into(), ..Default::default() };
         let expected = "a conclusive test that an old, revoked value is refused";

@@ -213,6 +213,45 @@ fn another_node_takes_over_only_the_endings_of_an_unreachable_node() {
 }
 
 #[test]
+fn an_ending_does_not_wait_for_a_routine_step_on_an_unreachable_node() {
+    for level in [Level::FIFTH, Level::SIXTH] {
+        for is_revoked_first in [false, true] {
+            let mut machine = estate(alternating(), level);
+            machine.ok(AnnounceNode { id: NodeId(2), client_address: "a:2".into(), version: "1".into() });
+            let id = machine.trigger();
+            let job = Job::Rotation(id);
+            machine.perform(id, &[Step::Prepare]);
+            machine.begin(job, Step::Install);
+            let deadline = machine.rotation(id).progress.attempt.unwrap().deadline;
+            if is_revoked_first {
+                leak(&mut machine, "orders-db");
+            }
+            machine.ok(ReportReachable { nodes: [NodeId(2)].into() });
+            if !is_revoked_first {
+                leak(&mut machine, "orders-db");
+            }
+            if level == Level::SIXTH {
+                check_is_ended_twice(&mut machine, id, deadline);
+            } else {
+                machine.refused(Code::NotYet, begin(job, Step::Retire));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_failed_attempt_does_not_move_the_start_of_its_stage() {
+    let mut machine = estate(alternating(), Level::NEWEST);
+    let id = machine.trigger();
+    machine.wait(Span::seconds(5));
+    machine.perform(id, &[Step::Prepare]);
+    let entered = machine.state.now();
+    machine.wait(Span::seconds(5));
+    machine.attempt(Job::Rotation(id), Step::Install, failed(FailureClass::Unreachable, Span(0)));
+    assert_eq!(machine.rotation(id).stage_entered_at(), entered);
+}
+
+#[test]
 fn a_credential_that_an_application_has_read_is_replaced_first() {
     let mut machine = estate(single(), Level::NEWEST);
     machine.ok(consumer("api", true));
