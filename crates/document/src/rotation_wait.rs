@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     State,
+    note::NoteCode,
     process::{
         attempt::Job,
         rotation::{Rotation, RotationStage},
@@ -18,7 +19,7 @@ use crate::{
     TestResult, Timestamp,
     field::document,
     names::{names, string_enum},
-    rotation::effective_stage,
+    rotation::{effective_stage, has_code},
 };
 use api::v1;
 
@@ -66,6 +67,7 @@ string_enum! {
         ContinuousBackup = "continuous-backup",
         ConclusiveTest = "conclusive-test",
         Retry = "retry",
+        EarlierAttempt = "earlier-attempt",
         OverlapUntilUnused = "overlap-until-unused",
         OverlapPastDeadline = "overlap-past-deadline",
         OverlapAfterRepair = "overlap-after-repair",
@@ -110,6 +112,8 @@ impl RotationWait {
 pub(crate) struct StateFacts<'a> {
     pub(crate) archive_problem: Option<&'a str>,
     is_on_hold: bool,
+    /// Whether the next step waits for an attempt that was cancelled and may still be running.
+    awaits_cancelled_attempt: bool,
     /// Set if the rotation has stopped during its overlap: the consumers that have not acknowledged.
     stopped_in_overlap: Option<Vec<String>>,
     /// Those of them that have never connected.
@@ -130,6 +134,9 @@ impl<'a> StateFacts<'a> {
         Self {
             archive_problem: rotation.stage.step().and_then(|step| state.archive_problem_blocking(job, step)),
             is_on_hold: state.blocking_hold(rotation).is_some(),
+            awaits_cancelled_attempt: rotation.stage.step().is_some()
+                && rotation.progress.retry.cancelled_fence.is_some()
+                && rotation.progress.retry.not_before > state.now(),
             stopped_in_overlap: is_stopped_in_overlap
                 .then(|| late.iter().map(|consumer| consumer.name.to_string()).collect()),
             never_connected: absent.map(|consumer| consumer.name.to_string()).collect(),
@@ -179,7 +186,7 @@ pub(crate) fn decide_waits(rotation: &v1::Rotation, facts: &StateFacts<'_>) -> V
         ));
     }
     if waits.is_empty() {
-        waits.extend(step_wait(rotation));
+        waits.extend(step_wait(rotation, facts));
     }
     if let Some((code, text)) = overlap
         && waits.iter().all(|wait| wait.code != code.as_str())
@@ -270,7 +277,13 @@ fn old_login_wait(rotation: &v1::Rotation) -> v1::RotationWait {
 }
 
 /// The wait for the rotation's own step, if that has to be repeated.
-fn step_wait(rotation: &v1::Rotation) -> Option<v1::RotationWait> {
+fn step_wait(rotation: &v1::Rotation, facts: &StateFacts<'_>) -> Option<v1::RotationWait> {
+    let repeats_ending = rotation.attempt_node.is_empty()
+        && rotation.history.last().is_some_and(|entry| has_code(entry, NoteCode::EndingRepeated));
+    if repeats_ending || facts.awaits_cancelled_attempt {
+        let wait = new_wait(WaitCode::EarlierAttempt, "the timeout of an earlier attempt");
+        return Some(v1::RotationWait { until_ms: rotation.not_before_ms, ..wait });
+    }
     // A follow-up rotation, which repeats inconclusive tests, has no new version.
     if rotation.stage == RotationStage::ProveRefused.as_str() && rotation.to_version == 0 {
         let text = "a conclusive test that an old, revoked value is refused";

@@ -105,7 +105,9 @@ fn describe_wait(wait: &RotationWait) -> String {
     let until = wait.until.map(|until| time_format::format_utc(Time(until.0)));
     match (wait.known_code(), until) {
         (Some(WaitCode::Window), Some(until)) => format!("{text}, until {until}"),
-        (Some(WaitCode::TokenExpiry | WaitCode::CacheExpiry), Some(until)) => format!("{text} at {until}"),
+        (Some(WaitCode::TokenExpiry | WaitCode::CacheExpiry | WaitCode::EarlierAttempt), Some(until)) => {
+            format!("{text} at {until}")
+        }
         _ => text.into_owned(),
     }
 }

@@ -89,8 +89,7 @@ impl State {
                 cause: HaltCause::Failed(&failure.detail),
             }));
             let awaited = self.awaited_instances(consumer, revision).running;
-            let unavailable =
-                self.unavailable_instances(consumer, &awaited, rotation.stage_entered_at(), now);
+            let unavailable = self.unavailable_instances(consumer, &awaited, rotation.last_entry_at(), now);
             halting
                 .extend(unavailable.into_iter().filter(|it| failures().all(|(failed, _)| failed != it.name)));
         }

@@ -166,7 +166,7 @@ impl<'a> FindingSearch<'a> {
                  Revolve delivers."
             )
         } else if self.state.is_certificate(name) {
-            let seen = self.describe_time(rotation.last_used.unwrap_or_else(|| rotation.stage_entered_at()));
+            let seen = self.describe_time(rotation.last_used.unwrap_or_else(|| rotation.last_entry_at()));
             format!(
                 "When Revolve checked {seen}, not every address served the current certificate of \
                  `{name}`. Reload the servers that still have the old one. The check found: {users}"
@@ -185,10 +185,8 @@ impl<'a> FindingSearch<'a> {
         };
         let next_step = format!("revolve rotation get {}", rotation.id);
         let object = format!("rotation/{}/used", rotation.id);
-        Some(
-            Finding::new(Kind::OldLoginUsed, object, rotation.stage_entered_at(), text, next_step)
-                .with_owners([owner]),
-        )
+        let since = super::alert::first_attempt_in(rotation, &[RotationStage::Drain]);
+        Some(Finding::new(Kind::OldLoginUsed, object, since, text, next_step).with_owners([owner]))
     }
 
     pub(super) fn stores_changed(self) -> impl Iterator<Item = Finding> + 'a {

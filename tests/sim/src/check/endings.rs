@@ -49,7 +49,7 @@ fn is_due_ending(state: &State, rotation: &Rotation) -> bool {
         && rotation.retiring.iter().any(is_revoked)
         && is_untried
         && progress.retry.not_before <= state.now()
-        && state.now().since(rotation.stage_entered_at()) <= Span::minutes(1)
+        && state.now().since(rotation.last_entry_at()) <= Span::minutes(1)
         && !is_blocked
 }
 

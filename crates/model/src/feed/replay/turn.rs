@@ -107,7 +107,7 @@ impl State {
             });
             let is_missing =
                 announced.is_some_and(|revision| self.waits_for_missing_instance(consumer, revision));
-            let since = rotation.stage_entered_at();
+            let since = rotation.last_entry_at();
             let missing = is_missing.then_some(HaltingInstance {
                 consumer,
                 name: "",

@@ -25,8 +25,26 @@ impl State {
         }
     }
 
+    /// Lets the rotation's ending begin now, although its cancelled attempt has reported no outcome.
+    pub(super) fn stop_awaiting_cancelled_attempt(&mut self, id: RotationId) {
+        let Some(mut rotation) = self.rotation_that_may_end_early(id) else { return };
+        let retry = &mut rotation.progress.retry;
+        if retry.cancelled_fence.take().is_some() {
+            retry.settled_by = retry.settled_by.max(retry.not_before);
+            self.write_rotation(rotation);
+            self.end_without_waiting(id);
+        }
+    }
+
     /// Lets other nodes repeat the endings that a node had begun before it became unreachable.
     pub(crate) fn take_over_endings(&mut self, node: NodeId) {
+        // The node of a cancelled attempt is not recorded, so any of them may have been running on this one.
+        let waiting: Vec<Job> = self.waiting_endings.iter().map(|(.., job)| *job).collect();
+        for job in waiting {
+            if let Job::Rotation(id) = job {
+                self.stop_awaiting_cancelled_attempt(id);
+            }
+        }
         for (job, attempt) in self.attempts_of(node) {
             if let Job::Rotation(id) = job
                 && let Some(mut rotation) = self.rotation_that_may_end_early(id)

@@ -38,6 +38,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    caps,
     evidence::SwitchEvidence,
     mutations::{Mutation, is_mutated},
     name::{ConsumerName, CredentialName, RotationId, ScheduleName, StoreName},
@@ -165,9 +166,19 @@ impl Row for Rotation {
 }
 
 impl Rotation {
-    /// When the rotation entered its current stage, taken from the last history entry. An entry within a stage moves it.
+    /// When the rotation entered its current stage, or the oldest retained entry if the history no longer reaches back
+    /// that far. A history entry names the stage in which it was written, so the last one of another stage marks the change.
     #[must_use]
     pub fn stage_entered_at(&self) -> Time {
+        let is_truncated = self.history.len() >= caps::MAX_ROTATION_HISTORY;
+        let change = self.history.iter().rfind(|entry| entry.stage != self.stage);
+        let oldest = if is_truncated { self.history.first() } else { None };
+        change.or(oldest).map_or(self.started, |entry| entry.at)
+    }
+
+    /// When the last history entry was written. That includes a revocation or a lifted hold, which restart a stage.
+    #[must_use]
+    pub fn last_entry_at(&self) -> Time {
         self.history.last().map_or(self.started, |entry| entry.at)
     }
 
@@ -215,7 +226,7 @@ impl JobProcess for Rotation {
     fn ending_since(&self) -> Option<Time> {
         let is_ending = self.order != RotationOrder::OverlapFirst
             && matches!(self.stage, RotationStage::Retire | RotationStage::Sever);
-        is_ending.then(|| self.stage_entered_at())
+        is_ending.then(|| self.last_entry_at())
     }
 
     fn is_first_attempt(&self) -> bool {
