@@ -80,3 +80,16 @@ impl Cluster {
         self.clock_off_ms.is_none() && self.leader.is_some() && self.members.iter().all(is_member_healthy)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_with_a_full_disk_is_not_healthy() {
+        for disk_full in [false, true] {
+            let response = v1::GetClusterResponse { leader: Some(1), disk_full, ..Default::default() };
+            assert_eq!(Cluster::from(&response).is_healthy(), !disk_full);
+        }
+    }
+}

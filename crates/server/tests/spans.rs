@@ -1,23 +1,18 @@
 //! The spans of a call nest from the request to the commit, name the actor and the object, and contain no secret.
 #![expect(clippy::unwrap_used, reason = "in the functions that tests share, as in the tests themselves")]
 
+mod common;
+
 use std::{
     collections::BTreeMap,
     fmt::{Debug, Write as _},
-    net::{Ipv4Addr, SocketAddr},
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use api::v1::{self, admin_service_client::AdminServiceClient};
-use provider_registry as _;
-use server::{
-    config::NodeConfig,
-    init::{ADMIN_TOKEN_FILE, InitPlan, NodeAddresses, init},
-    node::{NodeListeners, Server, reserve_port},
-};
-use tokio::net::TcpListener;
-use tokio_util::sync::CancellationToken;
+use common::start_node;
+use server::init::ADMIN_TOKEN_FILE;
 use tonic::{Request, transport::Channel};
 use tonic_types::StatusExt as _;
 use tracing::{
@@ -105,22 +100,6 @@ fn target() -> v1::Target {
         admin_password: CANARY.into(),
         ..v1::Target::default()
     }
-}
-
-/// Starts a single-node cluster, and also returns its client address.
-async fn start_node(dir: &std::path::Path) -> (SocketAddr, Server) {
-    // Bind the ports first, so that no other process takes them.
-    let any = (Ipv4Addr::LOCALHOST, 0);
-    let listeners = NodeListeners {
-        client: reserve_port(any.into()).unwrap(),
-        peer: TcpListener::bind(any).await.unwrap(),
-    };
-    let address = listeners.client.local_addr().unwrap();
-    let addresses = NodeAddresses { client: address, peer: listeners.peer.local_addr().unwrap() };
-    let root = server::root_key::NewRootKeyFile::plain(server::root_key::RootKey::generate());
-    init(&InitPlan { dir: dir.to_owned(), nodes: vec![addresses] }, &root).unwrap();
-    let config = NodeConfig::load(&dir.join("node-1.toml")).unwrap();
-    (address, Server::start(config, listeners, CancellationToken::new()).await.unwrap())
 }
 
 #[derive(Clone, Debug, Default)]

@@ -309,3 +309,12 @@ fn only_canonical_names_are_parsed() {
         assert_eq!(BackupFile::parse(name), None, "{name}");
     }
 }
+
+#[tokio::test]
+async fn a_missing_directory_is_not_taken_for_an_empty_archive() {
+    let timeline = Timeline::new(1, "");
+    fs::remove_dir_all(timeline.dir.path()).unwrap();
+    let (archive, cluster) = (Arc::clone(&timeline.archive), timeline.state(1).cluster_name());
+    let error = BackupListing::read(archive, cluster, timeline.roots()).await.err();
+    assert!(matches!(error, Some(HistoryError::Storage { .. })), "{error:?}");
+}

@@ -232,6 +232,18 @@ fn a_damaged_end_requires_another_source_or_accepting_the_loss() {
 }
 
 #[test]
+fn a_ledger_without_an_intact_entry_requires_accepting_the_loss() {
+    let fixture = RestoreFixture::with_credentials();
+    let node = fixture.path("node-1");
+    fs::create_dir_all(node.join("ledger")).unwrap();
+    fs::write(node.join("ledger/00000000000000000001.ledger"), [0; 512]).unwrap();
+    let ledgers = [fixture.export("early.ledger"), node.clone()];
+    let error = fixture.restore(&ledgers, &[], None).unwrap_err();
+    assert!(matches!(&error, RestoreError::DamagedLedgerEnd { path, .. } if *path == node), "{error}");
+    assert!(fixture.restore(&ledgers, &[], Some("no other copy")).unwrap().loss_accepted);
+}
+
+#[test]
 fn a_segment_that_cannot_be_read_fails_the_restore() {
     let fixture = RestoreFixture::with_credentials();
     let node = fixture.path("node-1");

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     access::token::Role,
-    command::{PutIdentity, RaiseLevel, RecordBackupProgress},
+    command::{PutIdentity, PutTarget, RaiseLevel, RecordBackupProgress},
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
@@ -16,7 +16,7 @@ use crate::{
     resource::{credential::Strategy, identity::ApiAccess},
     restore::{
         ArchiveWait, BackupStep, ConfirmRestore, LoginCheckResult, RecordLoginChecks, RecordRestore,
-        SecretReader,
+        SecretReader, UndoParams,
     },
     time::Span,
 };
@@ -336,4 +336,27 @@ fn a_lost_change_of_a_declaration_is_a_finding() {
     machine.ok(identity("newer"));
     machine.state = restored(before, &mut machine);
     assert_eq!(finding_objects(&machine, Kind::PrivilegeGrown), ["identity/deployer"]);
+}
+
+#[test]
+fn an_undo_does_not_lift_a_requirement_of_reviews() {
+    let settings = [None, Some(false), Some(true)];
+    for (before, after) in settings.into_iter().flat_map(|before| settings.map(|after| (before, after))) {
+        let mut machine = at_level_6(single());
+        let requires_review = |machine: &Machine| {
+            machine.state.targets().values().all(|target| machine.state.requires_review(target))
+        };
+        machine.ok(PutTarget { requires_review: before, ..target("db") });
+        let (earlier, was_required) = (machine.state.clone(), requires_review(&machine));
+        machine.ok(PutTarget { requires_review: after, ..target("db") });
+        let is_required = requires_review(&machine);
+        let summary = machine.state.undo_declarations(&UndoParams {
+            earlier: &earlier,
+            before_removal: &Default::default(),
+            reseal: &|_, request| Ok(request.sealed.clone()),
+            by: "alice",
+        });
+        assert_eq!(requires_review(&machine), was_required || is_required, "{before:?} {after:?}");
+        assert_eq!(summary.kept.len(), usize::from(is_required && !was_required), "{summary:?}");
+    }
 }

@@ -63,6 +63,25 @@ fn waiting_for_a_delay_uses_no_attempts_and_raises_no_finding() {
 }
 
 #[test]
+fn a_retirement_can_wait_from_level_6_on() {
+    for level in [Level::FIFTH, Level::SIXTH] {
+        let mut machine = machine();
+        machine.ok(RaiseLevel { to: level });
+        let id = leak(&mut machine);
+        let job = Job::Rotation(id);
+        let fence = machine.begin(job, Step::Retire);
+        let finish = FinishAttempt { job, fence, outcome: waiting(), begin_next_on: None };
+        if level < Level::SIXTH {
+            machine.refused_by("node-1", Code::OutcomeMismatch, finish);
+        } else {
+            machine.ok_by("node-1", finish);
+            assert!(machine.rotation(id).progress.attempt.is_none());
+        }
+        assert_eq!(machine.stage(id), RotationStage::Retire);
+    }
+}
+
+#[test]
 fn a_placeholder_is_recorded_until_the_next_key_is_issued() {
     let mut machine = machine();
     let id = leak(&mut machine);
