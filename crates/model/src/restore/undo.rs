@@ -152,6 +152,9 @@ impl State {
                     .retain(|role| current.is_some_and(|it| it.break_glass_roles.contains(role)));
                 put.without_approver
                     .take_if(|policy| current.is_none_or(|it| it.without_approver.as_ref() != Some(policy)));
+                if !self.requires_review(old) && current.is_some_and(|it| self.requires_review(it)) {
+                    put.requires_review = current.and_then(|it| it.requires_review);
+                }
                 let kept = current.filter(|it| it.server_key() == old.server_key()).map(|it| &it.admin);
                 let has_moved = current.is_some() && kept.is_none();
                 let caveat = has_moved.then_some(MOVED_BACK).or((put != *old).then_some(PARTLY));
