@@ -164,6 +164,7 @@ impl Apply for FinishAttempt {
         if !self.outcome.is_valid_for(attempt.step)
             || (is_only_for_grants && matches!(self.job, Job::Rotation(_)))
             || state.is_outcome_invalid_below_level_5(attempt.step, &self.outcome)
+            || state.is_outcome_invalid_below_level_6(attempt.step, &self.outcome)
         {
             let message = format!("that is not an outcome of `{}`", attempt.step.as_str());
             return refuse(Code::OutcomeMismatch, message);

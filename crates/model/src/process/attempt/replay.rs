@@ -46,6 +46,13 @@ impl State {
             && matches!(outcome, StepOutcome::Observed { .. })
             && matches!(step, Step::Install | Step::Watch | Step::Rollback)
     }
+
+    /// A retirement cannot wait.
+    pub(super) fn is_outcome_invalid_below_level_6(&self, step: Step, outcome: &StepOutcome) -> bool {
+        self.level() < Level::SIXTH
+            && step == Step::Retire
+            && matches!(outcome, StepOutcome::Unfinished(UnfinishedStep::Waiting { .. }))
+    }
 }
 
 impl UnfinishedStep {

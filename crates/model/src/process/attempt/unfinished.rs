@@ -12,7 +12,7 @@ use crate::{
 /// Why a step is unfinished. None of these uses up an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UnfinishedStep {
-    /// The change has not taken effect yet, and the target's declared delay has not passed.
+    /// The step has to run again later, for example because the target's declared delay has not passed.
     Waiting { note: String, retry_after: Span },
     /// A placeholder key is about to be issued, or was issued. The step continues once that is recorded.
     Placeholder(PlaceholderKey),
@@ -50,7 +50,12 @@ impl UnfinishedStep {
         match self {
             Self::Waiting { .. } => matches!(
                 step,
-                Step::Prepare | Step::Verify | Step::Watch | Step::ProveRefused | Step::Rollback
+                Step::Prepare
+                    | Step::Verify
+                    | Step::Watch
+                    | Step::Retire
+                    | Step::ProveRefused
+                    | Step::Rollback
             ),
             Self::Placeholder(_) => matches!(step, Step::Retire | Step::Rollback),
             Self::StoresConfirmed => matches!(step, Step::Retire),
