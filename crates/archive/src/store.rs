@@ -119,6 +119,13 @@ impl Archive {
             .map_err(|error| self.storage_error(&error))
     }
 
+    /// Fails if the archive is a directory that does not exist, because a listing would show it as empty.
+    pub(crate) async fn check_exists(&self) -> Result<(), HistoryError> {
+        let Storage::Directory(root) = &self.storage else { return Ok(()) };
+        let root = root.clone();
+        run_blocking(move || fs::metadata(root).map(drop)).await.map_err(|error| self.storage_error(&error))
+    }
+
     pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>, HistoryError> {
         self.read(name).await.map_err(|error| self.storage_error(&error))
     }

@@ -107,6 +107,7 @@ impl BackupListing {
         cluster: String,
         roots: Vec<Arc<RootKey>>,
     ) -> Result<Self, HistoryError> {
+        archive.check_exists().await?;
         // Read the head files before the listing, so that they cannot name an upload that the listing misses.
         let [writers, superseded] = archive.list_writers(&cluster).await?;
         let mut heads = Vec::new();

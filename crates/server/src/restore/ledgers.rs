@@ -95,8 +95,9 @@ pub(super) fn newest_ledger(
 pub(super) fn find_gap(paths: &[PathBuf], end: u64) -> io::Result<Option<RestoreError>> {
     for path in paths {
         // Each damaged part after the last intact entry stands for at least one entry.
-        let mut reached = None;
+        let (mut reached, mut has_content) = (None, false);
         for entry in read_source(path)? {
+            has_content = true;
             reached = match entry?.map(|entry| entry.sequence) {
                 Some(resumes) if resumes > end => {
                     return Ok(Some(RestoreError::LedgerGap { end, path: path.clone(), resumes }));
@@ -105,7 +106,8 @@ pub(super) fn find_gap(paths: &[PathBuf], end: u64) -> io::Result<Option<Restore
                 None => reached.map(|sequence| sequence + 1),
             };
         }
-        if reached.is_some_and(|sequence| sequence > end) {
+        // If no entry is intact, the damaged ones may have any numbers.
+        if reached.map_or(has_content, |sequence| sequence > end) {
             return Ok(Some(RestoreError::DamagedLedgerEnd { end, path: path.clone() }));
         }
     }
