@@ -27,6 +27,9 @@ document! {
         digest: String,
         /// How far the node's wall clock is ahead of its trusted time
         clock_off_ms: Option<i64>,
+        /// Whether the node's disk is full, so that it refuses writes
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        disk_full: bool,
         /// Whether a change of the voter set is in progress
         changing: bool,
         /// The cluster's feature level
@@ -73,11 +76,15 @@ document! {
 }
 
 impl Cluster {
-    /// Returns whether there is a leader, every node is reachable, all intended voters vote, and the clock is right.
+    /// Returns whether there is a leader, every node is reachable, all intended voters vote, and the responding
+    /// node has the right time and free disk space.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         let is_member_healthy = |member: &Member| member.reachable && (member.voter || member.stays_learner);
-        self.clock_off_ms.is_none() && self.leader.is_some() && self.members.iter().all(is_member_healthy)
+        self.clock_off_ms.is_none()
+            && !self.disk_full
+            && self.leader.is_some()
+            && self.members.iter().all(is_member_healthy)
     }
 }
 

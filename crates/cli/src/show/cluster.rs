@@ -26,6 +26,12 @@ impl TextView for Cluster {
                 Span(offset_ms.unsigned_abs()),
             ));
         }
+        if self.disk_full {
+            text.push_str(&format!(
+                "disk     full on node-{}, which refuses writes until you free space\n",
+                self.node
+            ));
+        }
         text.push_str(&render_feature_level(self));
         if self.changing {
             text.push_str(
