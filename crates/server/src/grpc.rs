@@ -2,7 +2,10 @@
 
 use std::{future::ready, sync::Arc, time::Duration};
 
-use axum::middleware::{from_fn, from_fn_with_state};
+use axum::{
+    extract::Request,
+    middleware::{Next, from_fn, from_fn_with_state},
+};
 use cluster::Cluster;
 use futures::{FutureExt as _, TryStreamExt as _};
 use node::{
@@ -15,7 +18,7 @@ use node::{
     },
 };
 use tokio::net::TcpListener;
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{
     service::Routes,
     transport::{
@@ -36,12 +39,14 @@ const FLOW_CONTROL_WINDOW_BYTES: u32 = 256 << 10;
 /// stalls, and must not lose its connection because of that.
 const MAX_PENDING_RESET_STREAMS: usize = MAX_CALLS_PER_CONNECTION;
 
+/// `calls` tracks each call until its response begins, so open streams do not count.
 pub(crate) fn router(
     context: &Arc<ServiceContext>,
     cluster: Cluster,
     admit: AdmissionPolicy,
     networks: Arc<WorkerRegistry>,
     health: HealthServer<impl Health>,
+    calls: TaskTracker,
 ) -> Router {
     let grpc = Routes::new(admin::AdminHandler::grpc_server(Arc::clone(context)))
         .add_service(feed::FeedHandler::grpc_server(Arc::clone(context)))
@@ -62,12 +67,13 @@ pub(crate) fn router(
         .add_service(health);
     let http = http_api::routes(cluster, context).merge(dashboard::routes(context));
     let authenticated = from_fn_with_state(Arc::clone(context), authenticate);
+    let tracked = move |request: Request, next: Next| calls.track_future(trace::with_span(request, next));
     let routes = grpc
         .into_axum_router()
         .merge(http)
         .fallback(dashboard::handle_unknown_path)
         .layer(authenticated)
-        .layer(from_fn(trace::with_span));
+        .layer(from_fn(tracked));
     tonic::transport::Server::builder()
         .accept_http1(true)
         .http2_keepalive_interval(Some(KEEP_ALIVE))

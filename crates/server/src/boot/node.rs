@@ -42,8 +42,10 @@ use crate::{grpc, health};
 
 /// Maximum number of connections waiting to be accepted.
 const BACKLOG: u32 = 1_024;
-/// How long calls and steps in progress get to finish when the node stops.
+/// How long steps in progress and open connections get to finish when the node stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for calls. It is shorter, because a call may be waiting for a step that this node will no longer start.
+const CALL_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node that stops waits for the archive to take the rest of the log.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 const ANNOUNCE_RETRY: Duration = Duration::from_millis(200);
@@ -64,6 +66,7 @@ pub struct Server {
     node: Arc<NodeContext>,
     shutdown: CancellationToken,
     tasks: TaskTracker,
+    calls: TaskTracker,
     /// Set if the continuous backup is on.
     backup: Option<Arc<dyn BackupArchive>>,
     client_port: JoinHandle<Result<(), ServerError>>,
@@ -130,15 +133,16 @@ impl Server {
 
         let (reporter, health) = tonic_health::server::health_reporter();
         tasks.spawn(health::report_health(node.cluster.clone(), reporter, shutdown.clone()));
-        let networks = Arc::clone(&node.networks);
-        let router = grpc::router(&context, node.cluster.clone(), node.config.join.admit, networks, health);
+        let (networks, admit, calls) =
+            (Arc::clone(&node.networks), node.config.join.admit, TaskTracker::new());
+        let router = grpc::router(&context, node.cluster.clone(), admit, networks, health, calls.clone());
         let address = node.config.listen.client;
         let listener =
             listeners.client.listen(BACKLOG).map_err(|source| ServerError::Listen { address, source })?;
         let serving = grpc::serve(router, listener, context, DRAIN_TIMEOUT, shutdown.clone());
         let client_port = tokio::spawn(async { serving.await.map_err(ServerError::Serve) });
         tasks.close();
-        Ok(Self { node, shutdown, tasks, backup, client_port })
+        Ok(Self { node, shutdown, tasks, calls, backup, client_port })
     }
 
     #[must_use]
@@ -176,7 +180,15 @@ impl Server {
     /// Drains calls and steps, archives the rest of the log, transfers leadership, and then stops the cluster member.
     pub async fn stop(self) {
         self.shutdown.cancel();
-        if timeout(DRAIN_TIMEOUT, self.tasks.wait()).await.is_err() {
+        self.calls.close();
+        let (calls, tasks) = tokio::join!(
+            timeout(CALL_DRAIN_TIMEOUT, self.calls.wait()),
+            timeout(DRAIN_TIMEOUT, self.tasks.wait())
+        );
+        if calls.is_err() {
+            tracing::info!("some calls were still in progress at shutdown");
+        }
+        if tasks.is_err() {
             tracing::warn!("some work was still in progress at shutdown; a probe will determine its outcome");
         }
         self.upload_rest_of_log().await;
