@@ -152,7 +152,9 @@ impl State {
                     .retain(|role| current.is_some_and(|it| it.break_glass_roles.contains(role)));
                 put.without_approver
                     .take_if(|policy| current.is_none_or(|it| it.without_approver.as_ref() != Some(policy)));
-                if !self.requires_review(old) && current.is_some_and(|it| self.requires_review(it)) {
+                let needs_review =
+                    |it: &Target| it.requires_review.unwrap_or(self.requires_reviews_by_default());
+                if !needs_review(old) && current.is_some_and(needs_review) {
                     put.requires_review = current.and_then(|it| it.requires_review);
                 }
                 let kept = current.filter(|it| it.server_key() == old.server_key()).map(|it| &it.admin);
