@@ -124,6 +124,24 @@ fn unrevealed_leases_are_listed() {
 }
 
 #[test]
+fn the_leases_of_one_identity_do_not_count_against_the_rate_of_another() {
+    let mut machine = machine();
+    machine.ok(identity("other"));
+    let identities = [name("report"), name("other")].into();
+    machine.ok(PutLeaseTemplate { at_once: 0, per_minute: 2, identities, ..template() });
+    for identity in ["report", "report", "other", "other"] {
+        machine.ok_by(identity, IssueLease { identity: name(identity), ..issue("t") });
+    }
+    let third = crate::command::StampedCommand {
+        at: machine.now,
+        actor: "report".into(),
+        command: issue("t").into(),
+    };
+    assert_eq!(machine.state.apply(&third).unwrap_err().code, Code::LeaseBurst);
+    assert!(machine.state.is_locked(&name("report")) && !machine.state.is_locked(&name("other")));
+}
+
+#[test]
 fn only_what_a_template_allows_is_leased() {
     let mut machine = machine();
     machine.ok(identity("other"));
@@ -134,7 +152,7 @@ fn only_what_a_template_allows_is_leased() {
         (Code::UnknownTarget, IssueLease { target: name("nowhere"), ..issue("t") }),
         (Code::TextRequired, issue(" ")),
         (Code::LeaseTooLong, IssueLease { ttl: Span(HOUR.0 + 1), ..issue("t") }),
-        (Code::LeaseTooLong, IssueLease { ttl: Span(1), ..issue("t") }),
+        (Code::OutOfRange, IssueLease { ttl: Span(1), ..issue("t") }),
     ] {
         machine.refused(code, command);
     }

@@ -221,3 +221,27 @@ fn a_refusal_of_a_lease_without_a_control_is_no_proof() {
         assert_eq!(logins_of(&machine, "nightly").pop().unwrap().places, places);
     }
 }
+
+#[test]
+fn a_pruned_lease_counts_as_refused_only_if_that_was_proven() {
+    use crate::features::leaks::{fingerprint::LeakSubject, incident::SecretStatus};
+
+    let mut machine = machine();
+    machine.ok(crate::command::AddFingerprintKey { sealed: super::machine::sealed(5) });
+    let cases = [
+        (1, PlaceStatus::Refused, SecretStatus::Refused),
+        (2, PlaceStatus::CannotBeAsked, SecretStatus::Unknown),
+    ];
+    let leases = cases.map(|(byte, found, expected)| {
+        let places = vec![observation("db-2", found), observation("db-1", PlaceStatus::Refused)];
+        let id = use_once(&mut machine, issue("nightly"), places);
+        machine.state.record_fingerprints(&LeakSubject::Grant(id), &[crate::sealed::Fingerprint([byte; 16])]);
+        (id, expected)
+    });
+    prune_earlier_leases(&mut machine);
+    for (id, expected) in leases {
+        assert!(!machine.state.grants().contains(&id));
+        let found = machine.state.match_of(&LeakSubject::Grant(id));
+        assert_eq!(machine.state.leaked_secret(&found, None).status, expected, "{id}");
+    }
+}
