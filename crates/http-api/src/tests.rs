@@ -357,3 +357,14 @@ async fn client_credentials_grant_issues_a_scoped_token() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_client_secret_that_cannot_be_checked_is_not_called_invalid() {
+    let api = TestApi::new();
+    api.node.cluster.set_leaderless(true);
+    // Only the leader knows whether this token has just been issued.
+    let form =
+        format!("grant_type=client_credentials&client_id=new&client_secret=rvlt_new.{}", "A".repeat(43));
+    let request = Request::builder().method("POST").uri("/oauth/token").body(Body::from(form));
+    assert_eq!(api.send(request.unwrap()).await.status(), StatusCode::SERVICE_UNAVAILABLE);
+}

@@ -80,4 +80,11 @@ mod tests {
         }
         assert!(decode(b"a\nb\xe9\n".to_vec()).unwrap_err().to_string().contains("line 2 is not UTF-8"));
     }
+
+    #[test]
+    fn utf16_that_ends_within_a_character_is_refused() {
+        for saved in [b"\xff\xfea\0b", b"\xfe\xff\0a\0"] {
+            assert!(decode(saved.to_vec()).unwrap_err().to_string().contains("truncated"));
+        }
+    }
 }

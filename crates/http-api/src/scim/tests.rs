@@ -212,3 +212,17 @@ async fn invalid_changes_are_refused_with_their_scim_type() {
         assert_eq!((status, &error["scimType"]), (StatusCode::BAD_REQUEST, &json!(scim_type)), "{error}");
     }
 }
+
+#[tokio::test]
+async fn a_request_with_an_invalid_query_changes_nothing() {
+    let api = api_at_level(Level::FOURTH);
+    let user = json!({ "userName": "ada@corp", "active": false });
+    let change = json!({ "Operations": [{ "op": "replace", "path": "active", "value": false }] });
+    for (method, path, body) in
+        [("POST", "Users", user.clone()), ("PUT", ADA_PATH, user), ("PATCH", ADA_PATH, change)]
+    {
+        let (status, _) = send(&api, method, &format!("{path}?count=many"), body).await;
+        assert_eq!(status, StatusCode::BAD_REQUEST, "{method}");
+        assert!(!has_left(&api, "ada@corp"), "{method}");
+    }
+}
