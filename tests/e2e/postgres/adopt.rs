@@ -220,6 +220,33 @@ async fn a_restored_server_is_repaired_but_a_disabled_user_is_only_reported() {
     assert!(!node.run("revolve rotation list").contains("rot-4"));
 }
 
+#[tokio::test]
+async fn the_administrative_user_is_not_adopted() {
+    let postgres = Postgres::start().await;
+    let (url, adopter) =
+        (create_login(&postgres, "app", "shop").await, Adopter::start(postgres.password()).await);
+    adopter.node.run(&Adopter::command(&url, "--yes"));
+    let own = Adopter::command(&url.replace("//app@", "//revolve@"), "--yes");
+    adopter.node.assert_refused(&own, "`revolve` is Revolve's own user");
+}
+
+#[tokio::test]
+async fn an_undo_is_refused_while_the_second_role_owns_objects() {
+    let postgres = Postgres::start().await;
+    let (url, adopter) =
+        (create_login(&postgres, "app", "shop").await, Adopter::start(postgres.password()).await);
+    adopter.node.run(&Adopter::command(&url, "--yes"));
+    let admin = postgres.admin().await;
+    admin.batch_execute("CREATE TABLE migrated (id int); ALTER TABLE migrated OWNER TO app_b").await.unwrap();
+    let reassign = "REASSIGN OWNED BY \"app_b\" TO \"app\"";
+    let undo = "revolve unadopt shop --yes --superuser-password-file superuser.password";
+    for command in ["revolve unadopt shop --dry-run", undo] {
+        adopter.node.assert_refused(command, reassign);
+    }
+    admin.batch_execute(reassign).await.unwrap();
+    adopter.node.run(undo);
+}
+
 mod suite_topologies {
     use harness::{Postgres, surroundings};
 
