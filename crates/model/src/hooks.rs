@@ -242,6 +242,7 @@ fn after_usage_measured(state: &mut State, job: Job, measured: &UsageMeasurement
 
 fn before_grant_pruned(state: &mut State, id: GrantId) {
     state.archive_login(id);
+    state.keep_missing_proof(id);
     state.remove_login_usage(id);
     state.remove_origin(id);
 }

@@ -19,6 +19,7 @@ use crate::{
     level::Level,
     name::{CredentialName, GrantId, TokenName},
     sealed::{Ciphertext, Fingerprint, SecretLocation},
+    stored,
     table::Row,
     time::Time,
 };
@@ -61,6 +62,9 @@ pub enum ValueStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SubjectFingerprints {
     pub(crate) values: Vec<Fingerprint>,
+    /// Whether the subject is a grant that was pruned without a proof that its login is refused.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub(crate) is_unproven: bool,
 }
 
 impl Row for SubjectFingerprints {

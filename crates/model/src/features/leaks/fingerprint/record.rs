@@ -9,7 +9,7 @@ use crate::{
     caps,
     ledger::LedgerFact,
     level::Level,
-    name::TokenName,
+    name::{GrantId, TokenName},
     sealed::{Ciphertext, Fingerprint},
     table::Row,
 };
@@ -93,8 +93,19 @@ impl State {
         let values = values.split_off(values.len().saturating_sub(caps::MAX_FINGERPRINTS));
         self.index.features.remove_fingerprints(subject, known);
         self.index.features.add_fingerprints(subject, &values);
-        self.features.leaks.fingerprints.put(subject.clone(), SubjectFingerprints { values });
+        self.features
+            .leaks
+            .fingerprints
+            .put(subject.clone(), SubjectFingerprints { values, is_unproven: false });
         true
+    }
+
+    /// Keeps the fact that a grant's login may still work, before the grant is pruned with its evidence.
+    pub(crate) fn keep_missing_proof(&mut self, id: GrantId) {
+        let is_unproven = self.grants().get(&id).is_some_and(|grant| grant.proven_refused_at().is_none());
+        if is_unproven && self.level() >= Level::SIXTH {
+            self.features.leaks.fingerprints.update(&LeakSubject::Grant(id), |row| row.is_unproven = true);
+        }
     }
 
     fn enqueue_removed_subject(&mut self, subject: LeakSubject) {

@@ -291,8 +291,8 @@ impl State {
                 Some(grant) if grant.refused_at.is_some() => (Unknown, None),
                 Some(grant) if grant.ended.is_none() => (Works, None),
                 Some(grant) if grant.stage.step().is_some() => (Ending, None),
-                Some(_) => (Unknown, None),
-                None => (Refused, None),
+                None if self.was_proven_before_pruning(&found.subject) => (Refused, None),
+                Some(_) | None => (Unknown, None),
             },
             LeakSubject::Token { .. } => {
                 let token = if found.status == ValueStatus::Stored { self.leaked_token(found) } else { None };
@@ -305,6 +305,20 @@ impl State {
             // Only gates accept it, and `secret_status` adds their statuses.
             LeakSubject::GatePassword(..) => (Refused, None),
             LeakSubject::Admin(_) => (Unknown, None),
+        }
+    }
+
+    /// Whether a pruned grant was proven refused. Once its fingerprints are gone too, only an incident can show that.
+    fn was_proven_before_pruning(&self, grant: &LeakSubject) -> bool {
+        if self.trusts_pruned_grants_below_level_6() {
+            return true;
+        }
+        match self.fingerprints().get(grant) {
+            Some(row) => !row.is_unproven,
+            None => self
+                .incidents()
+                .values()
+                .any(|leak| leak.found.subject == *grant && leak.refused_at.is_some()),
         }
     }
 
