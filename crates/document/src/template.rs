@@ -51,7 +51,7 @@ document! {
         /// Maximum concurrent leases; unlimited by default
         #[serde(default, deserialize_with = "scalar::nonzero", skip_serializing_if = "is_zero")]
         at_once: u32,
-        /// Maximum leases per minute; an identity that requests more is locked. Unlimited by default
+        /// Maximum leases per minute for each identity; one that requests more is locked. Unlimited by default
         #[serde(default, deserialize_with = "scalar::nonzero", skip_serializing_if = "is_zero")]
         per_minute: u32,
         /// When leases may be issued and renewed; always by default

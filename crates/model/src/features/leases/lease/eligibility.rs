@@ -2,7 +2,7 @@
 
 use crate::{
     State,
-    apply::refuse,
+    apply::{check, refuse},
     caps,
     features::leases::task::TaskLogin,
     feed::event::RevocationSubject,
@@ -39,6 +39,9 @@ impl State {
         let max_ttl = template.max_ttl_for(identity_row, now);
         // A ttl of 0 selects the maximum.
         let is_too_short = ttl != Span(0) && ttl < caps::GRANT_MIN;
+        if is_too_short && !self.calls_short_ttl_too_long_below_level_6() {
+            check::span_in_range("ttl", ttl, caps::GRANT_MIN, max_ttl)?;
+        }
         if ttl > max_ttl || is_too_short {
             let message =
                 format!("template `{}` allows `{identity}` {max_ttl} at most, not {ttl}", template.name);
@@ -123,7 +126,7 @@ impl State {
         self.find_lease_template(identity, target, role).map(drop)
     }
 
-    /// Enforces the template's limits on concurrent leases and on leases per minute.
+    /// Enforces the template's limits on its concurrent leases, and on each identity's leases per minute.
     pub(super) fn check_lease_limits(
         &self,
         template: &LeaseTemplate,
@@ -141,13 +144,17 @@ impl State {
             return Ok(());
         }
         let minute_ago = Time(self.now().0.saturating_sub(Span::minutes(1).0));
-        let has_same_template =
-            |grant: &Grant| grant.lease.as_ref().is_some_and(|lease| lease.template == template.name);
+        let is_shared = self.shares_lease_rate_below_level_6();
+        let is_counted = |grant: &Grant| {
+            grant.lease.as_ref().is_some_and(|lease| {
+                lease.template == template.name && (is_shared || lease.identity == *identity)
+            })
+        };
         let count_since = |start: Time| {
             let newest_first = self.grants().range(GrantId::FIRST_LEASE..).rev();
             newest_first
                 .take_while(|(_, grant)| grant.requested > start)
-                .filter(|(_, grant)| has_same_template(grant))
+                .filter(|(_, grant)| is_counted(grant))
                 .count()
         };
         let is_full = |count: usize| count >= template.per_minute as usize;
