@@ -242,7 +242,12 @@ async fn grant_for_client_secret(
     let Ok(bearer) = format!("Bearer {secret}").parse() else { return invalid_client() };
     let mut metadata = MetadataMap::new();
     metadata.insert("authorization", bearer);
-    let Ok(caller) = context.authenticator.authenticate(&metadata).await else { return invalid_client() };
+    let caller = match context.authenticator.authenticate(&metadata).await.map_err(|failure| failure.error) {
+        Ok(caller) => caller,
+        Err(CallError::Refused(_)) => return invalid_client(),
+        // The secret could not be checked, and a client does not retry after `invalid_client`.
+        Err(error) => return exchange_response(Err(error)),
+    };
     if caller.token.as_str() != name || caller.role != Role::Consumer || caller.scope.is_some() {
         return invalid_client();
     }

@@ -79,18 +79,20 @@ async fn search_users(State(context): ContextState, request: Request) -> ScimRes
 
 async fn get_user(State(context): ContextState, Path(id): Path<String>, request: Request) -> ScimResult {
     let request = authorize(&context, request, Action::Read).await?;
+    let query = UserSearch::from_query(&request.query)?;
     let user = find_user(&request, &id).await?;
-    respond_with_user(&request, StatusCode::OK, &user)
+    Ok(respond_with_user(&request, &query, StatusCode::OK, &user))
 }
 
 async fn create_user(State(context): ContextState, request: Request) -> ScimResult {
     let request = authorize(&context, request, Action::ManageIdentity).await?;
+    let query = UserSearch::from_query(&request.query)?;
     let mut changes = changes::from_resource(&request.body)?;
     let name = changes.name.take().ok_or_else(changes::missing_user_name)?;
     let state = request.or_problem(request.call.current_state().await)?;
     let user =
         users::commit_change(&request, users::new_user(&state, name), UserOperation::Create, changes).await?;
-    let mut response = respond_with_user(&request, StatusCode::CREATED, &user)?;
+    let mut response = respond_with_user(&request, &query, StatusCode::CREATED, &user);
     let location = HeaderValue::from_str(&users::location(&request.issuer, &user)).ok();
     response.headers_mut().extend(location.map(|location| (header::LOCATION, location)));
     Ok(response)
@@ -99,17 +101,19 @@ async fn create_user(State(context): ContextState, request: Request) -> ScimResu
 async fn replace_user(State(context): ContextState, Path(id): Path<String>, request: Request) -> ScimResult {
     let request = authorize(&context, request, Action::ManageIdentity).await?;
     let user = find_user(&request, &id).await?;
+    let query = UserSearch::from_query(&request.query)?;
     let changes = changes::from_replacement(&request.body)?;
     let user = users::commit_change(&request, user, UserOperation::Update, changes).await?;
-    respond_with_user(&request, StatusCode::OK, &user)
+    Ok(respond_with_user(&request, &query, StatusCode::OK, &user))
 }
 
 async fn patch_user(State(context): ContextState, Path(id): Path<String>, request: Request) -> ScimResult {
     let request = authorize(&context, request, Action::ManageIdentity).await?;
     let user = find_user(&request, &id).await?;
+    let query = UserSearch::from_query(&request.query)?;
     let changes = changes::from_patch(&request.body)?;
     let user = users::commit_change(&request, user, UserOperation::Update, changes).await?;
-    respond_with_user(&request, StatusCode::OK, &user)
+    Ok(respond_with_user(&request, &query, StatusCode::OK, &user))
 }
 
 async fn delete_user(State(context): ContextState, Path(id): Path<String>, request: Request) -> ScimResult {
@@ -142,9 +146,14 @@ async fn respond_to_search(request: &AuthorizedRequest, search: &UserSearch) -> 
     Ok(respond_with_list(&page, search.start_index(), found.len()))
 }
 
-fn respond_with_user(request: &AuthorizedRequest, status: StatusCode, user: &DirectoryUser) -> ScimResult {
+fn respond_with_user(
+    request: &AuthorizedRequest,
+    query: &UserSearch,
+    status: StatusCode,
+    user: &DirectoryUser,
+) -> Response {
     let resource = users::to_resource(&request.call.local_state(), &request.issuer, user);
-    Ok(respond(status, &UserSearch::from_query(&request.query)?.project(resource)))
+    respond(status, &query.project(resource))
 }
 
 fn respond_with_list(page: &[Value], start_index: usize, total: usize) -> Response {
