@@ -29,8 +29,12 @@ pub fn read(path: &Path) -> io::Result<String> {
 /// Decodes UTF-8, or UTF-16 with a byte-order mark. For invalid UTF-8, the error names the line.
 pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
     let utf16 = |rest: &[u8], word: fn([u8; 2]) -> u16| {
-        let words: Vec<u16> = rest.as_chunks::<2>().0.iter().map(|pair| word(*pair)).collect();
-        String::from_utf16(&words).map_err(|_| invalid("it is truncated or invalid UTF-16: save it as UTF-8"))
+        let (pairs, odd_byte) = rest.as_chunks::<2>();
+        let words: Vec<u16> = pairs.iter().map(|pair| word(*pair)).collect();
+        match String::from_utf16(&words) {
+            Ok(text) if odd_byte.is_empty() => Ok(text),
+            Ok(_) | Err(_) => Err(invalid("it is truncated or invalid UTF-16: save it as UTF-8")),
+        }
     };
     match bytes.as_slice() {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
