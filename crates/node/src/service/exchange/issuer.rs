@@ -111,20 +111,34 @@ pub(super) async fn verify_jwt_with_source(
     if algorithm.family() == AlgorithmFamily::Hmac {
         return Err(invalid_proof("it is signed with a shared secret (HMAC), which is not allowed"));
     }
-    let keys = match source {
-        Some(source) => {
-            let fetch = KeyReader::new(context, &source).read();
-            context.issuers.key_cache(&source).get_or_fetch(key_id.as_deref(), fetch).await?
-        }
-        None => KeySet::parse(trusted.keys.as_bytes())
-            .map(Arc::new)
-            .ok_or_else(|| invalid_proof("`authentication.keys` is not a JWKS"))?,
+    // `None` if the set does not have the token's key.
+    let verify = |keys: &KeySet| {
+        let key = DecodingKey::from_jwk(keys.find(key_id.as_deref())?);
+        Some(key.and_then(|key| decode::<Value>(proof, &key, &jwt_validation(algorithm, trusted)).map(drop)))
     };
-    let key = keys
-        .find(key_id.as_deref())
-        .ok_or_else(|| invalid_proof("its signing key is not one of the issuer's keys"))?;
-    let key = DecodingKey::from_jwk(key).map_err(invalid)?;
-    decode::<Value>(proof, &key, &jwt_validation(algorithm, trusted)).map(drop).map_err(invalid)
+    let verified = match source {
+        Some(source) => {
+            let cache = context.issuers.key_cache(&source);
+            let keys = cache.get_or_fetch(key_id.as_deref(), KeyReader::new(context, &source).read()).await?;
+            let verified = verify(&keys);
+            // Some issuers replace their key without changing its id.
+            if matches!(&verified, Some(Err(error)) if is_wrong_key(error)) {
+                let newer = cache.get_newer(&keys, KeyReader::new(context, &source).read()).await;
+                newer.map_or(verified, |keys| verify(&keys))
+            } else {
+                verified
+            }
+        }
+        None => {
+            let keys = KeySet::parse(trusted.keys.as_bytes());
+            verify(&keys.ok_or_else(|| invalid_proof("`authentication.keys` is not a JWKS"))?)
+        }
+    };
+    verified.ok_or_else(|| invalid_proof("its signing key is not one of the issuer's keys"))?.map_err(invalid)
+}
+
+fn is_wrong_key(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm)
 }
 
 /// Explains a JWT error to the caller.

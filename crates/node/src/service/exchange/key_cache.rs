@@ -58,9 +58,26 @@ impl KeyCache {
         key_id: Option<&str>,
         fetch: impl Future<Output = Result<KeySet, CallError>> + Send + 'static,
     ) -> Result<Arc<KeySet>, CallError> {
+        self.get_usable(|keys| keys.find(key_id).is_some(), fetch).await
+    }
+
+    /// Returns keys that were fetched after `outdated`.
+    pub(super) async fn get_newer(
+        &self,
+        outdated: &Arc<KeySet>,
+        fetch: impl Future<Output = Result<KeySet, CallError>> + Send + 'static,
+    ) -> Result<Arc<KeySet>, CallError> {
+        self.get_usable(|keys| !Arc::ptr_eq(keys, outdated), fetch).await
+    }
+
+    async fn get_usable(
+        &self,
+        is_usable: impl FnOnce(&Arc<KeySet>) -> bool + Send,
+        fetch: impl Future<Output = Result<KeySet, CallError>> + Send + 'static,
+    ) -> Result<Arc<KeySet>, CallError> {
         // Subscribe first, so that a fetch that finishes in between is not missed.
         let mut changes = self.status.subscribe();
-        if let Some(keys) = self.cached_keys().filter(|keys| keys.find(key_id).is_some()) {
+        if let Some(keys) = self.cached_keys().filter(is_usable) {
             return Ok(keys);
         }
         let _permit = self
@@ -208,6 +225,17 @@ mod tests {
         assert!(
             fetched.find(Some("two")).is_some() && cache.cached_keys().unwrap().find(Some("one")).is_none()
         );
+    }
+
+    #[tokio::test]
+    async fn a_key_that_is_replaced_under_the_same_id_is_fetched_once() {
+        let cache = cache_with_key("one").await;
+        advance_time(&cache, MIN_FETCH_INTERVAL);
+        let outdated = cache.cached_keys().unwrap();
+        let fetched = cache.get_newer(&outdated, ready(keys("one"))).await.unwrap();
+        assert!(!Arc::ptr_eq(&fetched, &outdated));
+        let shared = cache.get_newer(&outdated, pending()).now_or_never().unwrap().unwrap();
+        assert!(Arc::ptr_eq(&fetched, &shared));
     }
 
     #[tokio::test]
