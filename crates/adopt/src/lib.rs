@@ -56,7 +56,8 @@ use provider_sdk::{
 use secrecy::{ExposeSecret as _, SecretString};
 pub use server::generate_admin;
 use server::{
-    describe_server, rank_for_reuse, refuse_managed_login, targets_for_server, test_login, to_target,
+    describe_server, rank_for_reuse, refuse_managed_login, refuse_own_user, targets_for_server, test_login,
+    to_target,
 };
 pub use stored_credential::{RotationTiming, StoredCredential, static_role_target_yaml};
 pub use undo::UndoPlan;
@@ -102,6 +103,8 @@ pub struct AdoptRequest {
 pub enum AdoptError {
     #[error("`{user}` is already managed as credential `{credential}`")]
     AlreadyManaged { user: String, credential: String },
+    #[error("`{0}` is Revolve's own user at this server, and a rotation would lock Revolve out")]
+    OwnUser(String),
     #[error("the name `{0}` is taken: choose another")]
     NameTaken(String),
     #[error("the name is not valid: {0}")]
@@ -190,6 +193,7 @@ impl Adoption {
         let mut targets = targets_for_server(&url, &server, existing);
         targets.sort_by_cached_key(|target| rank_for_reuse(target, &request, existing));
         refuse_managed_login(&url.user, &targets, existing)?;
+        refuse_own_user(&url, request.admin.as_ref(), &targets)?;
         let names = [url.database.as_deref(), Some(url.user.as_str()), url.directory.as_deref()];
         let default = default_name(request.application.as_ref(), &names, url.provider());
         let name = choose_name(request.name.as_deref(), &default, existing)?;
@@ -457,7 +461,9 @@ pub async fn check_login(
     let (login, mut result) = (Login::new(url.user.clone(), password.clone()), Ok(()));
     for url in url.with_each_host_first() {
         let server = describe_server(&url, params, &url.user)?;
-        refuse_managed_login(&url.user, &targets_for_server(&url, &server, existing), existing)?;
+        let targets = targets_for_server(&url, &server, existing);
+        refuse_managed_login(&url.user, &targets, existing)?;
+        refuse_own_user(&url, None, &targets)?;
         result = test_login(&url, &server, &login).await;
         if !matches!(result, Err(AdoptError::Inspection(_))) {
             break;

@@ -99,6 +99,21 @@ pub(crate) fn refuse_managed_login(
     Ok(())
 }
 
+/// Refuses the user that administers one of the server's `targets`, or that would administer the new one as `admin`.
+pub(crate) fn refuse_own_user(
+    url: &LoginUrl,
+    admin: Option<&Login>,
+    targets: &[Target],
+) -> Result<(), AdoptError> {
+    let superuser = url.conventions().superuser;
+    let is_admin_of =
+        |target: &Target| target.params.get("admin_user").map_or(superuser, String::as_str) == url.user;
+    if admin.is_some_and(|admin| admin.principal == url.user) || targets.iter().any(is_admin_of) {
+        return Err(AdoptError::OwnUser(url.user.clone()));
+    }
+    Ok(())
+}
+
 /// Checks that the application's password works, and that a wrong one does not.
 pub(crate) async fn test_login(url: &LoginUrl, server: &Target, login: &Login) -> Result<(), AdoptError> {
     let mut server = server.clone();

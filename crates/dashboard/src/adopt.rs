@@ -265,7 +265,9 @@ async fn inspect(
 impl From<AdoptError> for FormError {
     fn from(error: AdoptError) -> Self {
         let input = match &error {
-            AdoptError::AlreadyManaged { .. } | AdoptError::UndeclaredAddress { .. } => "url",
+            AdoptError::AlreadyManaged { .. }
+            | AdoptError::OwnUser(_)
+            | AdoptError::UndeclaredAddress { .. } => "url",
             AdoptError::NameTaken(_) | AdoptError::InvalidName(_) => "name",
             AdoptError::LoginRefused { .. } => "password",
             AdoptError::AccountCount | AdoptError::InvalidAccounts(_) => "accounts",

@@ -372,6 +372,9 @@ impl From<AdoptError> for CommandError {
             AdoptError::AlreadyManaged { credential, .. } => {
                 Self::refused(message, format!("`revolve rotate {credential}` rotates it"))
             }
+            AdoptError::OwnUser(_) => {
+                Self::refused(message, "give the application a user of its own, and adopt that one")
+            }
             AdoptError::NameTaken(_) | AdoptError::InvalidName(_) => {
                 Self::usage(message, "set another `--name`")
             }
