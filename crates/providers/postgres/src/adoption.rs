@@ -142,18 +142,51 @@ impl Adoptable for Postgres {
         statements.extend(
             request.users_to_drop().map(|role| format!("DROP ROLE IF EXISTS {}", escape_identifier(role))),
         );
-        if request.approved.is_some() || !request.is_inspected_by_application() {
-            let settings = PostgresSettings::parse(request.params).map_err(Fault::permanent)?;
-            let session =
-                PostgresConnector::new(settings, None)?.open_admin_session(request.inspector, None).await?;
-            if is_approved(request.approved, &statements)? {
-                run_in_transaction(&session, &statements)
-                    .await
-                    .map_err(|fault| fault.with_advice(DEPENDENCY_ADVICE))?;
+        let dropped_user = if request.drops_second_user { request.second_user } else { None };
+        let is_session_optional = request.approved.is_none() && request.is_inspected_by_application();
+        if is_session_optional && dropped_user.is_none() {
+            return Ok(ServerTeardown { statements, notes: Vec::new() });
+        }
+        let session = match open_teardown_session(request).await {
+            Ok(session) => session,
+            // The application's password may have been changed on purpose, which must not prevent the undo.
+            Err(fault) if is_session_optional => {
+                let note = format!("Revolve could not check whether the second role owns objects: {fault}");
+                return Ok(ServerTeardown { statements, notes: vec![note] });
             }
+            Err(fault) => return Err(fault),
+        };
+        if is_approved(request.approved, &statements)? {
+            run_in_transaction(&session, &statements)
+                .await
+                .map_err(|fault| fault.with_advice(DEPENDENCY_ADVICE))?;
+        } else if let Some(second_user) = dropped_user {
+            check_owns_nothing(&session, second_user, request.user).await?;
         }
         Ok(ServerTeardown { statements, notes: Vec::new() })
     }
+}
+
+async fn open_teardown_session(request: &TeardownRequest<'_>) -> Result<AdminSession, Fault> {
+    let settings = PostgresSettings::parse(request.params).map_err(Fault::permanent)?;
+    PostgresConnector::new(settings, None)?.open_admin_session(request.inspector, None).await
+}
+
+/// The second role owns what a session creates after `SET ROLE NONE`, and the application would lose access to that.
+async fn check_owns_nothing(session: &AdminSession, second_user: &str, user: &str) -> Result<(), Fault> {
+    let Some(role) = RoleProfile::read(session, second_user).await? else { return Ok(()) };
+    let owning = role.databases.iter().filter(|(_, access)| access.owns_objects);
+    let databases: Vec<String> = owning.map(|(name, _)| format!("`{name}`")).collect();
+    if databases.is_empty() {
+        return Ok(());
+    }
+    Err(Fault::rejected(format!(
+        "`{second_user}` owns objects that `{user}` may be unable to use: first run `REASSIGN OWNED BY {} TO {}` \
+         as a superuser, connected to {}",
+        role.quoted_name(),
+        escape_identifier(user),
+        databases.join(" and to ")
+    )))
 }
 
 async fn choose_roles(session: &AdminSession, request: &SetupRequest<'_>) -> Result<ServerSetup, Fault> {
