@@ -82,6 +82,8 @@ async fn dev_with_three_nodes_survives_a_leader_crash() {
         if code == Some(0) { Ok(()) } else { Err(stderr) }
     })
     .await;
+    let output = dev.process.stdout();
+    assert_eq!(output.matches("kill -9 ").count(), 1, "a second crash would cost the quorum:\n{output}");
     dev.process.signal(Signal::SIGINT);
     assert_eq!(dev.process.wait(WITHIN).await.code(), Some(0), "{}", dev.process.tail());
 }

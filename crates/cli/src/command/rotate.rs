@@ -445,6 +445,24 @@ mod tests {
     }
 
     #[test]
+    fn an_old_version_that_may_still_work_needs_attention() {
+        for (result, needs_attention) in
+            [("works", true), ("not reached", true), ("refused so far", false), ("cannot be asked", false)]
+        {
+            let test = v1::TestResult { subject: "db@1".into(), result: result.into(), ..Default::default() };
+            let rotation = v1::Rotation {
+                credential: "db".into(),
+                stage: "settled".into(),
+                from_version: 1,
+                evidence: vec![test],
+                ..Default::default()
+            };
+            let (sentence, exit) = describe_outcome(&rotation, &v1::Credential::default());
+            assert_eq!(matches!(exit, ExitKind::Attention), needs_attention, "{sentence}");
+        }
+    }
+
+    #[test]
     fn a_waiting_rotation_says_only_what_was_seen() {
         for (result, expected) in [
             ("seen in use", "has switched"),

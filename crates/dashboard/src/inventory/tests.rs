@@ -288,6 +288,53 @@ async fn nothing_is_green_for_an_application_that_has_never_connected() {
 }
 
 #[tokio::test]
+async fn the_api_and_the_pages_agree_on_the_health_of_an_application() {
+    use document::{Resource, Tone, kind::Kind};
+    use model::{
+        command::{ConnectInstance, ReportInstance, ReportInstanceState},
+        feed::budget::{InstanceConnection, InstanceState, StateReport},
+    };
+
+    for (reported, silent_for, on_page, in_list, tone) in [
+        (InstanceState::Serving, Span(0), "up to date", "no acknowledgement yet", Tone::Plain),
+        (InstanceState::Crashed, Span(0), "instance down", "instance down", Tone::Bad),
+        (InstanceState::Down, Span(0), "instance down", "instance down", Tone::Bad),
+        (
+            InstanceState::Serving,
+            Span::seconds(100),
+            "instance disconnected",
+            "instance disconnected",
+            Tone::Warn,
+        ),
+    ] {
+        let fleet = Fleet::start();
+        fleet.consumer("web", Subscription { all: true, ..Subscription::default() });
+        let reader = ReportInstance {
+            consumer: "web".parse().unwrap(),
+            instance: "a".into(),
+            credentials: Vec::new(),
+        };
+        let connection = InstanceConnection::Stream(1);
+        fleet.apply(ConnectInstance { reader, connection, program: 1, replays_feed: true });
+        let sequence = fleet.node.cluster.local().instances().values().next().unwrap().status.sequence;
+        fleet.apply(ReportInstanceState {
+            consumer: "web".parse().unwrap(),
+            instance: "a".into(),
+            report: StateReport { sequence, state: reported, wants_restart: false },
+            versions: Default::default(),
+            problem: String::new(),
+            listens: false,
+        });
+        fleet.node.cluster.advance(silent_for);
+        let message = Kind::Consumer.get(&fleet.node.cluster.local(), "web", fleet.node.cluster.now());
+        let summary = Resource::of(&message.unwrap().unwrap()).unwrap().summary;
+        assert!(summary.state == in_list && summary.tone == tone, "{reported:?}: {}", summary.state);
+        let page = fleet.read("auditor", "/ui/consumers").await;
+        assert!(page.contains(&format!(" {on_page}</span>")), "{page}");
+    }
+}
+
+#[tokio::test]
 async fn a_second_approver_sees_who_already_approved() {
     let fleet = Fleet::start();
     let request_form =

@@ -274,6 +274,44 @@ async fn the_first_steps_follow_the_state() {
 }
 
 #[tokio::test]
+async fn a_failure_that_halts_a_rollout_has_one_card() {
+    let fleet = Fleet::with_credentials(0);
+    let id = fleet.roll_out_to_web();
+    let revision = fleet.node.cluster.local().rotations().get(&id).unwrap().published_revision.unwrap();
+    fleet.apply(RecordDelivery { upto: [("web".parse().unwrap(), revision)].into() });
+    let failed = ConsumerAck {
+        basis: Default::default(),
+        consumer: "web".parse().unwrap(),
+        receipt: Receipt::Failed { detail: "exit code 1".into() },
+        ranges: vec![(revision, revision)],
+    };
+    fleet.apply(AcknowledgeEvents { acks: vec![failed], instances: vec!["a".into()] });
+    let overview = fleet.read("operator", "/ui").await;
+    assert!(
+        overview.contains("has halted") && !overview.contains("failed to act on a rotation"),
+        "{overview}"
+    );
+    let of_consumer = fleet.read("operator", "/ui?owner=team-web").await;
+    assert!(of_consumer.contains("exit code 1"), "{of_consumer}");
+}
+
+#[tokio::test]
+async fn a_rotation_advises_the_command_that_ends_its_hold() {
+    for (subject, command) in [
+        (RevocationSubject::Credential("app".parse().unwrap()), "`revolve revocation lift rev-1 "),
+        (RevocationSubject::Identity("orders".parse().unwrap()), "`revolve identity unlock orders "),
+    ] {
+        let fleet = Fleet::with_credentials(0);
+        let id = fleet.roll_out_to_web();
+        let (code, ack_within) = (ReasonCode::Hold, Span::minutes(1));
+        fleet.apply(CreateRevocation { subject, code, reason: "in doubt".into(), ack_within });
+        let state = fleet.node.cluster.local();
+        let advice = document::rotation::describe_manual_step(&state, state.rotations().get(&id).unwrap());
+        assert!(advice.as_ref().is_some_and(|it| it.contains(command)), "{advice:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_large_cluster_shows_its_findings_after_a_delay() {
     let fleet = Fleet::with_credentials(5_001);
     for name in ["login-00", "login-01"] {
@@ -398,6 +436,21 @@ impl Fleet {
         let sealed = self.node.context.keys.seal(&state, &"next".into(), &place).unwrap();
         self.finish_step(id, Step::Prepare, StepOutcome::Prepared { principal: name.to_owned(), sealed });
         id
+    }
+
+    /// Publishes the second version of the credential `app`, for which the consumer `web` is awaited.
+    fn roll_out_to_web(&self) -> RotationId {
+        let publish = || {
+            let id = self.begin_rotation("app");
+            for step in [Step::Install, Step::Verify, Step::Publish] {
+                self.finish_step(id, step, StepOutcome::Done { note: "done".into() });
+            }
+            id
+        };
+        self.credential("app", "db");
+        publish();
+        self.consumer("web", "team-web");
+        publish()
     }
 
     fn quarantine_rotation(&self, name: &str) -> RotationId {

@@ -26,6 +26,14 @@ const VALID_CONFIG: &str = r#"
 "#;
 
 #[test]
+fn the_next_root_key_may_be_in_the_home_directory() {
+    let text = format!("next_root_key_file = \"~/next.key\"\n{VALID_CONFIG}");
+    let config = load_in(&text, &[("HOME", "/home/revolve")]).unwrap();
+    assert_eq!(config.next_root_key_file, Some("/home/revolve/next.key".into()));
+    assert!(load(&text).is_ok(), "a node without a home directory still starts");
+}
+
+#[test]
 fn paths_are_relative_to_the_directory_of_the_file() {
     let config = load(VALID_CONFIG).unwrap();
     assert!(config.data.is_absolute() && config.data.ends_with("data"));

@@ -97,6 +97,10 @@ const CASES: &[(Health, Change)] = &[
         machine.ok(ConfirmConnections { connections: [(name("edge"), closed)].into() });
     }),
     (Health::NotConnected, |machine| {
+        run_instance(machine, 1, InstanceState::Serving);
+        machine.now = machine.now.plus(Span::seconds(100));
+    }),
+    (Health::NotConnected, |machine| {
         let subscription = Subscription { credentials: [name("orders-db")].into(), ..Default::default() };
         run_instance(machine, 1, InstanceState::Serving);
         subscribe(machine, subscription);

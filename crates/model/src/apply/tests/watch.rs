@@ -88,7 +88,13 @@ fn a_grant_after_many_others_is_shown_and_sent() {
     record_survey(&mut machine, &accounts(&[], &[&tables[..], &["role pg_read_all_data"]].concat()));
     let newest = findings_of(&machine, Kind::PrivilegeGrown).pop().unwrap();
     assert!(newest.text.contains("has gained role pg_read_all_data; SELECT on table_030"), "{newest:?}");
-    assert!(newest.text.contains(" more. Revolve has recorded this 31 times."), "{newest:?}");
+    assert!(newest.text.contains(" more. "), "{newest:?}");
+    // Each finding counts only the changes that it lists.
+    for text in texts(&machine, Kind::PrivilegeGrown) {
+        let listed = text.matches("has gained").count();
+        let count = if listed == 1 { " times.".to_owned() } else { format!("this {listed} times.") };
+        assert_eq!(text.contains(&count), listed > 1, "{text}");
+    }
     assert_eq!(super::conditions::send_pending(&mut machine, "ops"), [newest.key()]);
 }
 
