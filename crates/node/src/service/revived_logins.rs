@@ -12,6 +12,7 @@ use model::{
     resource::credential::Credential,
 };
 use provider_sdk::ValueOrigin;
+use tokio::time::Instant;
 
 use super::{
     context::ServiceContext,
@@ -30,7 +31,7 @@ const MAX_LOGINS_PER_COMMAND: usize = 64;
 pub(crate) enum RevivalScope<'a> {
     /// Those whose turn it is in the survey with this number.
     Survey(u64),
-    /// All of them at a database. Elsewhere, only the first `ACCOUNTS_PER_KEY_LISTING`.
+    /// All of them, as far as the timeout allows. Running out of time is an error.
     All,
     Credential(&'a CredentialName),
 }
@@ -79,7 +80,7 @@ pub(super) async fn list_and_report(
     let can_be_shown = |login: &EndedLogin| is_database || has_keys || was_shown_as_disabled(&state, login);
     // A database is asked about the current logins too, in the same request.
     let mut current = BTreeSet::new();
-    let mut credentials: Vec<_> = run_blocking(|| {
+    let credentials: Vec<_> = run_blocking(|| {
         let selected =
             state.credentials_at(name).into_iter().filter_map(|name| state.credentials().get(name));
         let selected =
@@ -96,26 +97,41 @@ pub(super) async fn list_and_report(
             .filter(|(_, logins)| !logins.is_empty())
             .collect()
     });
-    if credentials.is_empty() {
-        return Ok(LoginListing::default());
+    let (started, mut has_new_revival) = (Instant::now(), false);
+    let listings = split_into_listings(credentials, &scope, is_database);
+    for credentials in listings {
+        let check = task::build_check(&state, &*context.keys, name, None)?;
+        let remaining = timeout.saturating_sub(started.elapsed());
+        let enabled =
+            workers::steps::find_revived(check, credentials, Arc::clone(&context.tools), remaining).await?;
+        // `describe_unwatched_users` names the users of a target that cannot list them.
+        let Some(mut revived) = enabled else { return Ok(LoginListing::default()) };
+        // Afterwards, `revived` has only ended logins that are enabled, and `current` only current logins that are disabled.
+        revived.retain(|login| !current.remove(&(login.credential.clone(), login.version)));
+        has_new_revival |= report(context, &context.consensus.local(), revived).await?;
     }
-    if !is_database {
-        let listing =
-            if let RevivalScope::Survey(number) = scope { number / INTERVALS_PER_KEY_LISTING } else { 0 };
-        let first = usize::try_from(listing).unwrap_or_default().wrapping_mul(ACCOUNTS_PER_KEY_LISTING)
-            % credentials.len();
-        credentials.rotate_left(first);
-        credentials.truncate(ACCOUNTS_PER_KEY_LISTING);
-    }
-    let check = task::build_check(&state, &*context.keys, name, None)?;
-    let enabled =
-        workers::steps::find_revived(check, credentials, Arc::clone(&context.tools), timeout).await?;
-    // `describe_unwatched_users` names the users of a target that cannot list them.
-    let Some(mut revived) = enabled else { return Ok(LoginListing::default()) };
-    // Afterwards, `revived` has only ended logins that are enabled, and `current` only current logins that are disabled.
-    revived.retain(|login| !current.remove(&(login.credential.clone(), login.version)));
-    let has_new_revival = report(context, &context.consensus.local(), revived).await?;
     Ok(LoginListing { has_new_revival, disabled: current })
+}
+
+/// Groups the accounts to ask about. Each group is reported before the next begins, so a timeout loses no earlier result.
+fn split_into_listings<T: Clone>(
+    mut accounts: Vec<T>,
+    scope: &RevivalScope<'_>,
+    is_database: bool,
+) -> Vec<Vec<T>> {
+    if accounts.is_empty() {
+        return Vec::new();
+    }
+    if is_database {
+        return vec![accounts];
+    }
+    if let RevivalScope::Survey(number) = *scope {
+        let listing = usize::try_from(number / INTERVALS_PER_KEY_LISTING).unwrap_or_default();
+        let first = listing.wrapping_mul(ACCOUNTS_PER_KEY_LISTING) % accounts.len();
+        accounts.rotate_left(first);
+        accounts.truncate(ACCOUNTS_PER_KEY_LISTING);
+    }
+    accounts.chunks(ACCOUNTS_PER_KEY_LISTING).map(<[T]>::to_vec).collect()
 }
 
 /// Describes the retired users of a credential that [`check_ended_logins`] has to skip.
@@ -178,4 +194,19 @@ async fn report(
             .await??;
     }
     Ok(!logins.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{INTERVALS_PER_KEY_LISTING, RevivalScope, split_into_listings};
+
+    #[test]
+    fn a_check_covers_every_account_and_surveys_take_turns() {
+        let accounts: Vec<u32> = (0..40).collect();
+        let split = |scope, is_database| split_into_listings(accounts.clone(), &scope, is_database);
+        assert_eq!(split(RevivalScope::All, false).concat(), accounts);
+        let second = || RevivalScope::Survey(INTERVALS_PER_KEY_LISTING);
+        assert_eq!(split(second(), false).concat(), accounts[16..32]);
+        assert_eq!(split(second(), true).concat(), accounts);
+    }
 }
