@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use harness::stage::{Login, WITHIN, revocation::revoke};
+use harness::stage::{CREDENTIAL, Login, WITHIN, revocation::revoke};
 use harness::{Openbao, eventually, surroundings};
 use serde_json::{Value, json};
 
@@ -90,6 +90,16 @@ async fn a_replacement_keeps_its_networks_although_its_uses_cannot_be_inherited(
     let lookup = json!({ "secret_id": deployment.secret().await.password });
     let found = write(&bao, &format!("{ROLE}/secret-id/lookup"), lookup).await;
     assert_eq!(found["data"]["cidr_list"], json!(["192.0.2.0/24"]));
+}
+
+#[tokio::test]
+async fn a_role_name_with_capitals_is_reported() {
+    let (bao, target) = start_openbao().await;
+    let token = bao.token("capitals", &POLICY.replace("orders", "Orders")).await;
+    let deployment = start_single_node().await;
+    deployment.apply(target.with_access(&token).resources("Orders", "")).await;
+    let output = deployment.cluster.cli(["credential", "check", CREDENTIAL, "-o", "json"]);
+    assert!(format!("{output:?}").contains("write it as `orders`"), "{output:?}");
 }
 
 /// Logs in and reads a secret. Returns false if the secret ID is refused.

@@ -35,6 +35,15 @@ async fn an_existing_key_is_replaced_without_losing_its_restrictions() {
 }
 
 #[tokio::test]
+async fn a_key_that_is_listed_in_another_file_is_not_adopted() {
+    let stage = SshStage::start(1).await;
+    stage.servers[0]
+        .run(r#"(printf 'command="echo only backups" '; cat ../colleague.pub) >home/keys/deploy"#);
+    let adopting = credential(&stage.run("cat colleague"));
+    assert_refused(&stage, stage.target(&[]), adopting, "is not listed in `.ssh/authorized_keys`").await;
+}
+
+#[tokio::test]
 async fn unusable_keys_are_refused_with_the_cause() {
     let stage = SshStage::start(1).await;
     for (script, cause) in [

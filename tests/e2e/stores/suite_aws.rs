@@ -1,6 +1,9 @@
 //! Secrets Manager, at the moto emulator.
 
-use harness::{Moto, eventually, stage::WITHIN};
+use harness::{
+    Moto, eventually,
+    stage::{SingleNode, WITHIN},
+};
 use serde_json::json;
 
 use super::{
@@ -30,6 +33,24 @@ async fn a_reader_that_reads_only_at_startup_survives_the_deadline() {
 async fn another_writer_never_locks_readers_out() {
     let estate = Estate::start().await;
     check_other_writer(&estate, &add_secrets_manager(&estate).await, &["retire", "publish"]).await;
+}
+
+#[tokio::test]
+async fn an_access_key_cannot_be_rotated_in_place() {
+    let estate = Estate::start().await;
+    let moto = add_secrets_manager(&estate).await;
+    let target = format!(
+        "provider: aws-iam, params: {{region: us-east-1, endpoint_url: '{}'}}, \
+         access: {{access_key_id: {{env: SECRET}}, secret_access_key: {{env: SECRET}}}}",
+        moto.endpoint()
+    );
+    estate.declare("Target", "iam", &target, "testing");
+    let identity = "owner: team, purpose: deploys, workload: deployer, environment: production";
+    estate.declare("Identity", "deployer", identity, "");
+    let credential = "identity: deployer, target: iam, strategy: overlapping, usernames: [deploy], \
+                      stores: [{store: estate, path: deploy, keys: {AWS_SECRET_ACCESS_KEY: in-place}}]";
+    let declare = SingleNode::apply("Credential", "deploy", credential);
+    estate.node.assert_refused(&declare, "`secret_access_key`");
 }
 
 #[tokio::test]

@@ -144,6 +144,19 @@ async fn a_store_that_hangs_neither_delays_nor_hides_the_replacement_of_a_revoke
 }
 
 #[tokio::test]
+async fn a_scan_of_an_unreachable_store_can_be_repeated() {
+    let estate = Estate::start().await;
+    let address = harness::port::loopback(harness::port::free());
+    let spec =
+        format!("kind: vault-kv, params: {{url: 'http://{address}'}}, access: {{token: {{env: SECRET}}}}");
+    estate.declare("Store", "estate", &spec, "token");
+    for command in ["scan", "static-roles"] {
+        let error = estate.node.try_run(&format!("revolve store {command} estate")).unwrap_err();
+        assert!(error.contains("[target_unready]") && error.contains("can reach the store"), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn only_admins_scan_and_passwords_go_only_to_declared_targets() {
     let estate = Estate::start().await;
     let (vault, _postgres) = tokio::join!(estate.add_vault(), estate.add_postgres(&["shop", "mail"]));

@@ -279,3 +279,25 @@ fn a_revocation_waits_for_a_failed_request_only_at_the_target() {
         assert_eq!(last_ending > machine.now, waits, "{earlier:?}, {in_flight:?}");
     }
 }
+
+#[test]
+fn the_failure_of_a_store_is_not_attributed_to_the_target() {
+    for (is_at_store, place, group) in
+        [(true, " at store `kv`", "store/kv/"), (false, ": retryable", "target/")]
+    {
+        let (mut machine, id) = in_overlap(Level::SIXTH, OverlapEndAction::Retire, false);
+        watch_for(&mut machine, id, Span(2 * OVERLAP.0), &idle());
+        let failure =
+            StepFailure { class: FailureClass::Retryable, message: "it is down".into(), is_at_store };
+        machine.attempt(
+            Job::Rotation(id),
+            Step::Retire,
+            StepOutcome::Failed { failure, retry_after: Span(0) },
+        );
+        let kinds = [Kind::RotationFailing];
+        let found =
+            machine.state.findings_of_kinds(kinds, &Default::default(), machine.now, &Default::default());
+        assert!(found[0].cause.ends_with(place), "{found:?}");
+        assert!(found[0].alert_group.as_ref().unwrap().starts_with(group), "{found:?}");
+    }
+}

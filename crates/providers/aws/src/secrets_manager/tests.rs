@@ -1,5 +1,5 @@
 use provider_sdk::{Login, Material, TargetAddress};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::*;
 
@@ -71,6 +71,10 @@ async fn store_responding_once(body: &'static str) -> SecretsManager {
             format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());
         stream.write_all(response.as_bytes()).await.unwrap();
     });
+    store_at(url).await
+}
+
+async fn store_at(url: String) -> SecretsManager {
     let declared = DeclaredStore {
         name: "aws".parse().unwrap(),
         kind: DESCRIPTION.name.to_owned(),
@@ -102,4 +106,43 @@ async fn a_check_refuses_the_same_secrets_as_a_write() {
     }
     let primary = r#"{"ARN": "arn:aws:secretsmanager:eu-west-1:1:secret:a", "PrimaryRegion": "eu-west-1"}"#;
     assert_eq!(store_responding_once(primary).await.check("orders", &bundle).await, Ok(()));
+}
+
+#[tokio::test]
+async fn a_secret_with_the_new_login_in_only_some_keys_is_completed() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let store = store_at(format!("http://{}", listener.local_addr().unwrap())).await;
+    let (sender, written) = std::sync::mpsc::channel::<serde_json::Value>();
+    // The secret has only the version `theirs`.
+    tokio::spawn(async move {
+        loop {
+            let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+            while stream.read_line(&mut head).await.unwrap() > 2 {}
+            let head = head.to_lowercase();
+            let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
+            let mut request = vec![0_u8; length.parse().unwrap()];
+            stream.read_exact(&mut request).await.unwrap();
+            let request: serde_json::Value = serde_json::from_slice(&request).unwrap();
+            let (status, body) = if head.contains("putsecretvalue") {
+                sender.send(request["SecretString"].clone()).unwrap();
+                (200, "{}")
+            } else if !head.contains("getsecretvalue") {
+                (200, r#"{"VersionIdsToStages": {"theirs": ["AWSCURRENT"]}}"#)
+            } else if request["VersionId"] == "theirs" {
+                (200, r#"{"SecretString": "{\"A_PASSWORD\":\"new\",\"B_PASSWORD\":\"old\"}"}"#)
+            } else {
+                (400, r#"{"__type": "ResourceNotFoundException"}"#)
+            };
+            let size = body.len();
+            let response =
+                format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {size}\r\n\r\n{body}");
+            stream.get_mut().write_all(response.as_bytes()).await.unwrap();
+        }
+    });
+    let templates = ["A_PASSWORD", "B_PASSWORD"].map(|key| (key.to_owned(), "in-place".to_owned()));
+    let bundle = Bundle { templates: templates.into(), ..bundle(2, "db", "new") };
+
+    assert_eq!(store.stage("orders", &bundle).await, Ok(()));
+    assert_eq!(store.promote("orders", &bundle).await, Ok(()));
+    assert_eq!(written.try_iter().last().unwrap(), r#"{"A_PASSWORD":"new","B_PASSWORD":"new"}"#);
 }

@@ -150,4 +150,14 @@ mod tests {
             assert_eq!(found.as_deref(), expected);
         }
     }
+
+    #[test]
+    fn an_aspect_that_only_one_account_has_is_a_difference() {
+        let [plain, admin] =
+            [json!(null), json!(["admin"])].map(|roles| describe([("roles", roles), ("shell", json!("sh"))]));
+        for (old, new, expected) in [(&plain, &admin, "gains `admin`"), (&admin, &plain, "loses `admin`")] {
+            let found = account_differences("a", old, "b", new);
+            assert!(matches!(&found[..], [only] if only.ends_with(expected)), "{found:?}");
+        }
+    }
 }
