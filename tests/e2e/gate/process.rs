@@ -206,8 +206,15 @@ async fn a_gate_reloads_its_files_and_stops_when_its_token_is_revoked() {
     let secure = "  - {name: secure, listen: '127.0.0.1:0', identities: [agent-7], tls: {cert: gate.pem, key: gate.key}, \
                   http: {upstream: 'http://127.0.0.1:0'}}\n";
     let mut gate = env.unstarted_gate(&format!("{ORDERS}{secure}"));
-    let first = renew(&gate);
     let check = |gate: &Gate| revolve(["gate", "check", "--config"]).arg(gate.config()).output().unwrap();
+    let mut expired = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+    expired.not_after = rcgen::date_time_ymd(2001, 1, 1);
+    let key = rcgen::KeyPair::generate().unwrap();
+    gate.write("gate.pem", &expired.self_signed(&key).unwrap().pem());
+    gate.write("gate.key", &key.serialize_pem());
+    let problem = String::from_utf8(check(&gate).stderr).unwrap();
+    assert!(problem.contains("certificate of listener `secure` has expired"), "{problem}");
+    let first = renew(&gate);
     let checked = String::from_utf8(check(&gate).stdout).unwrap();
     assert!(
         checked.contains("with credential orders-db") && checked.contains("as consumer `gate-1`"),

@@ -97,3 +97,30 @@ pub(super) fn put(settings: &PostgresSettings, admin: &Login, session: AdminSess
         lock_idle().retain(|(_, session)| session.age() < MAX_AGE);
     });
 }
+
+#[cfg(test)]
+mod tests {
+    use provider_sdk::Material;
+
+    use super::*;
+
+    #[test]
+    fn a_session_is_shared_only_if_every_admin_secret_is_the_same() {
+        let params = [("host", "db"), ("admin_user", "revolve")];
+        let params = params.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let settings = PostgresSettings::parse(&params).unwrap();
+        let secrets = ["password", "client_certificate", "client_key"];
+        let key_with_other = |changed: &str| {
+            let fields = secrets.map(|name| {
+                let value = if name == changed { "other" } else { "same" };
+                (name.to_owned(), secrecy::SecretString::from(value))
+            });
+            SessionKey::new(&settings, &Login::new("revolve", Material::new(fields)))
+        };
+        let is_shared = |changed: &str| key_with_other(changed) == key_with_other("");
+        assert!(is_shared("nothing"));
+        for name in secrets {
+            assert!(!is_shared(name), "{name}");
+        }
+    }
+}

@@ -145,6 +145,12 @@ async fn new_sessions_with_an_old_login_are_detected() {
     let session = stage.session(&old).await;
     session.batch_execute("SET application_name = 'shop'").await.unwrap();
     assert_eq!(usage().await, LoginActivity::Active("1 session of shop from 127.0.0.1".into()));
+    // An application can have the same name as Revolve's own sessions.
+    session.batch_execute("SET application_name = 'revolve'").await.unwrap();
+    session.batch_execute("SELECT now()").await.unwrap();
+    assert_eq!(usage().await, LoginActivity::Active("1 session of revolve from 127.0.0.1".into()));
+    session.batch_execute("SELECT 1").await.unwrap();
+    assert_eq!(usage().await, LoginActivity::Idle, "this is what a test login looks like");
 }
 
 #[tokio::test]

@@ -427,3 +427,12 @@ fn a_busy_connection_aggregates_its_successful_calls_and_loses_none() {
     assert_eq!(peers.outcomes(), ["select 1 Failed(\"22012\")", "select 1 Aggregated(2)"]);
     assert!(!peers.relay.is_aggregating());
 }
+
+#[test]
+fn the_name_of_a_setting_is_tracked_after_a_long_parameter() {
+    let mut peers = SimulatedPeers::new(RelayMode::Recorded);
+    let long = "x".repeat(0x1400);
+    let bind = format!("B|||||\x02||\x14|{long}|||\x03a.b||");
+    assert_eq!(peers.caller(&format!("P|select set_config($2,$1,false)|||, {bind}, S")), "PBS");
+    assert!(peers.relay.custom_settings.names.contains(b"a.b".as_slice()));
+}
