@@ -31,6 +31,8 @@ struct RoleAbilities {
     databases: Vec<String>,
     /// Whether the administrative user, not the role, may read `pg_authid`.
     can_read_hashes: bool,
+    /// Whether the role was granted `CREATE` on a schema of this database.
+    can_create: bool,
     /// The next transaction id.
     marker: i64,
     gaps: Vec<String>,
@@ -78,8 +80,8 @@ impl PostgresProvider {
         if abilities.databases.len() > MAX_DATABASES {
             gaps.push(format!("the objects in more than {MAX_DATABASES} databases"));
         }
-        let has_marker = request.is_thorough || !abilities.databases.is_empty();
-        // A role that owns nothing is unlikely to create functions, so its leases do not print this warning in every job.
+        let has_marker = request.is_thorough || abilities.can_create || !abilities.databases.is_empty();
+        // Any other role is unlikely to create functions, so its leases do not print this warning in every job.
         let mut warnings = Vec::from_iter(has_marker.then(|| DEFINER_WARNING.to_owned()));
         warnings.extend(abilities.logins.iter().map(|login| {
             format!("After `SET ROLE {login}`, a change of your password changes that of `{login}`, and locks its applications out")
@@ -115,7 +117,9 @@ async fn read_abilities(
                     AND prosrc ~* '[[:<:]](execute|grant|(create|alter)[[:space:]]+(role|user))[[:>:]]' \
                     AND EXISTS (SELECT FROM reach WHERE has_function_privilege(reach.oid, routine.oid, 'EXECUTE') \
                         AND has_schema_privilege(reach.oid, pronamespace, 'USAGE')) ORDER BY 1 LIMIT 3), \
-            EXISTS (SELECT FROM reach WHERE name = 'pg_read_all_data')"
+            EXISTS (SELECT FROM reach WHERE name = 'pg_read_all_data'), \
+            EXISTS (SELECT FROM pg_namespace, aclexplode(nullif(nspacl, '{{}}')) AS item \
+                WHERE item.privilege_type = 'CREATE' AND item.grantee IN (SELECT reach.oid FROM reach))"
     );
     let rows = query(client, &text, &[&role, &user, &is_thorough]).await?;
     let row = rows.first().ok_or_else(|| Fault::retryable("the server returned no row"))?;
@@ -131,7 +135,14 @@ async fn read_abilities(
     if row.get(5) {
         gaps.push("whether the password hashes were read, which `pg_read_all_data` allows".to_owned());
     }
-    Ok(RoleAbilities { logins, databases: row.get(1), can_read_hashes, marker: row.get(3), gaps })
+    Ok(RoleAbilities {
+        logins,
+        databases: row.get(1),
+        can_read_hashes,
+        can_create: row.get(6),
+        marker: row.get(3),
+        gaps,
+    })
 }
 
 /// An md5 hash has no random salt, so its digest must not be stored. The row's version stands in for it.

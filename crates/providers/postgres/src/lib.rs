@@ -316,7 +316,10 @@ impl Provider for PostgresProvider {
                 result => result,
             });
         }
-        let mut notes = results.into_iter().collect::<Result<Vec<String>, Fault>>()?;
+        let mut notes = match results.into_iter().collect::<Result<Vec<String>, Fault>>() {
+            Ok(notes) => notes,
+            Err(fault) => return Err(self.close_sessions_if_blocked(request, fault).await),
+        };
         notes.dedup();
         Ok(notes.join("; "))
     }

@@ -20,6 +20,7 @@ use crate::check_role_name;
 use crate::errors;
 use crate::renamed;
 use crate::settings::PasswordForm;
+use crate::temporary::summarize_list;
 use crate::topology::PrimaryServer;
 use crate::verifier;
 
@@ -158,12 +159,13 @@ pub async fn retire(primary: &PrimaryServer, login: &Login) -> Result<String, Fa
     let disable = change.statement(username);
     let mut statement = format!("{setup}; {disable}");
     let mut result = change.describe(username);
-    let mut terminated = 0;
+    let mut terminated: Vec<String> = Vec::new();
     for _ in 0..MAX_LOCK_ATTEMPTS {
         match client.batch_execute(&statement).await {
-            Ok(()) if terminated == 0 => return Ok(result),
+            Ok(()) if terminated.is_empty() => return Ok(result),
             Ok(()) => {
-                return Ok(format!("{result}; {terminated} sessions that kept it locked were terminated"));
+                let holders = summarize_list(terminated);
+                return Ok(format!("{result}; it was locked, so Revolve terminated {holders}"));
             }
             Err(error) if errors::is_unknown_role(&error) => {
                 let Some(new_name) = renamed::identify(primary, login).await? else {
@@ -176,19 +178,20 @@ pub async fn retire(primary: &PrimaryServer, login: &Login) -> Result<String, Fa
                 result = format!("{result}; it had been renamed to `{new_name}`");
             }
             Err(error) if errors::is_lock_timeout(&error) => {
-                terminated += terminate_lock_holders(client, username).await?
+                terminated.extend(terminate_lock_holders(client, username).await?);
             }
             Err(error) => return Err(errors::classify_write_error(&error)),
         }
     }
+    let holders = terminated.last().map(|last| format!("; the last was {last}")).unwrap_or_default();
     Err(Fault::retryable(format!(
-        "other sessions keep `{username}` locked, and reconnect as soon as they are terminated"
+        "other sessions keep `{username}` locked, and reconnect as soon as they are terminated{holders}"
     )))
 }
 
 /// Terminates the sessions with an uncommitted change to any role, if their transaction is older than 400 ms or they
-/// belong to `username`.
-async fn terminate_lock_holders(client: &AdminSession, username: &str) -> Result<u64, Fault> {
+/// belong to `username`. Returns a description of each.
+async fn terminate_lock_holders(client: &AdminSession, username: &str) -> Result<Vec<String>, Fault> {
     const LOCK_HOLDERS: &str = "SELECT DISTINCT session.pid, session.usename::text FROM pg_locks AS held \
         JOIN pg_stat_activity AS session USING (pid) \
         WHERE held.locktype = 'relation' AND held.relation = 'pg_authid'::regclass AND held.granted \
@@ -199,16 +202,16 @@ async fn terminate_lock_holders(client: &AdminSession, username: &str) -> Result
         .query(LOCK_HOLDERS, &[&username])
         .await
         .map_err(|error| errors::classify_read_error(&error))?;
-    let mut terminated = 0;
+    let mut terminated = Vec::new();
     for holder in &holders {
         let (pid, user): (i32, Option<String>) = (holder.get(0), holder.get(1));
+        let session = format!("session {pid} of `{}`", user.as_deref().unwrap_or("unknown"));
         client.query("SELECT pg_terminate_backend($1)", &[&pid]).await.map_err(|error| {
-            let user = user.as_deref().unwrap_or("unknown");
-            errors::classify_read_error(&error).into_retryable().with_context(&format!(
-                "session {pid} of `{user}` keeps `{username}` locked, and cannot be terminated"
-            ))
+            errors::classify_read_error(&error)
+                .into_retryable()
+                .with_context(&format!("{session} keeps `{username}` locked, and cannot be terminated"))
         })?;
-        terminated += 1;
+        terminated.push(session);
     }
     Ok(terminated)
 }

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, future::Future, net::IpAddr, sync::Arc};
 
 use futures::future::{join, join_all};
 use provider_sdk::{
-    ClosedSessions, Fault, Login, PlaceKind, Probe, RetireRequest, TargetPlace,
+    ClosedSessions, Effect, Fault, Login, PlaceKind, Probe, RetireRequest, TargetPlace,
     network::{Endpoint, check_reachable},
 };
 use tokio::{
@@ -54,7 +54,7 @@ impl DiscoveredStandbys {
         let places: Vec<&str> = self.untrusted.iter().map(String::as_str).collect();
         (!places.is_empty()).then(|| {
             format!(
-                "some standbys are not listed in `standbys`, so sessions there are not terminated: {}",
+                "some standbys are not listed in `standbys`, so their clients are not seen, and sessions there are not terminated: {}",
                 places.join(", ")
             )
         })
@@ -156,6 +156,19 @@ impl PostgresProvider {
         }
         results.push((pooler, pooled));
         Ok(results.into_iter().collect())
+    }
+
+    /// A role that cannot be disabled yet, for example because a superuser's transaction locks it, must not keep its
+    /// sessions meanwhile. Returns `fault`, the failure to disable it, with the result.
+    pub async fn close_sessions_if_blocked(&self, request: &RetireRequest<'_>, fault: Fault) -> Fault {
+        if fault.class != FailureClass::Retryable || fault.effect != Effect::None {
+            return fault;
+        }
+        match self.close_sessions(request, None).await {
+            Ok(closed) if closed.count == 0 => fault,
+            Ok(_) => fault.with_advice("its sessions were closed, but it can still log in"),
+            Err(other) => fault.with_advice(&format!("its sessions could not be closed either: {other}")),
+        }
     }
 
     /// Tries the login at each server. If one refuses it, also lists where it may still work but could not be tested.

@@ -6,7 +6,10 @@ use std::{
 };
 
 use aws_lc_rs::digest::{SHA256, digest};
-use provider_sdk::{ExpiringList, Login, Probe};
+use provider_sdk::{
+    ExpiringList, Login, Probe,
+    certificate::{CLIENT_CERTIFICATE, CLIENT_KEY},
+};
 use tokio::{runtime::Handle, time::sleep};
 
 use crate::{admin_session::AdminSession, session::PostgresConnector, settings::PostgresSettings};
@@ -25,15 +28,21 @@ type LastLoginTest = tokio::sync::Mutex<Option<(Instant, bool)>>;
 /// What a session was opened with.
 #[derive(PartialEq)]
 struct SessionKey {
-    password_hash: Vec<u8>,
+    /// Of the password, the client certificate and its key.
+    secret_hashes: [Vec<u8>; 3],
     user: String,
     settings: PostgresSettings,
 }
 
 impl SessionKey {
     fn new(settings: &PostgresSettings, admin: &Login) -> Self {
-        let password_hash = digest(&SHA256, admin.password().as_bytes()).as_ref().to_vec();
-        Self { password_hash, user: admin.principal.clone(), settings: settings.clone() }
+        let secrets = [
+            admin.password(),
+            admin.material.get(CLIENT_CERTIFICATE.name),
+            admin.material.get(CLIENT_KEY.name),
+        ];
+        let secret_hashes = secrets.map(|secret| digest(&SHA256, secret.as_bytes()).as_ref().to_vec());
+        Self { secret_hashes, user: admin.principal.clone(), settings: settings.clone() }
     }
 }
 

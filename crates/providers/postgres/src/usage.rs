@@ -51,6 +51,9 @@ impl PostgresProvider {
 
 /// Counts the sessions of a role that were opened or active since `since`, or are in a statement or transaction now.
 /// `since` is sent as an age, because the server's clock may differ.
+///
+/// Any client can use Revolve's application name. A session with that name is therefore left out only if its role can be
+/// an admin user, or if its last statement is that of a test login, or one that a pooler runs around it.
 async fn sample_clients(
     client: &AdminSession,
     username: &str,
@@ -60,7 +63,9 @@ async fn sample_clients(
     const QUERY: &str = "SELECT pid, extract(epoch FROM backend_start)::text, \
             coalesce(nullif(application_name, ''), nullif(backend_type, 'client backend'), 'an unnamed client'), \
             host(client_addr) \
-        FROM pg_stat_activity WHERE usename = $1 AND application_name <> $2 \
+        FROM pg_stat_activity WHERE usename = $1 \
+            AND NOT (application_name = $2 AND (coalesce(query, '') ~* '^(SELECT 1|SET .*|DISCARD ALL)?$' \
+                OR usesysid IN (SELECT oid FROM pg_roles WHERE rolsuper OR rolcreaterole OR rolname = session_user))) \
             AND (backend_start IS NULL OR backend_type IN ('client backend', 'walsender') \
             AND (greatest(backend_start, state_change) > clock_timestamp() - $3::bigint * interval '1 millisecond' \
                 OR state IN ('active', 'fastpath function call', 'idle in transaction')))";
