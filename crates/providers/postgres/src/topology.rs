@@ -4,7 +4,7 @@
 use std::{iter, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use provider_sdk::{Fault, network::Endpoint};
+use provider_sdk::{Fault, FaultCause, network::Endpoint};
 use tokio::time::{Instant, timeout, timeout_at};
 use types::{observation::FailureClass, time::Span};
 
@@ -138,7 +138,9 @@ impl ServerTopology {
         }
         let first = self.others.first().and_then(|(_, fault)| fault.as_ref());
         let class = first.map_or(FailureClass::Unreachable, |fault| fault.class);
-        Fault::new(class, format!("no primary was found: {}", reasons.join("; ")))
+        let fault = Fault::new(class, format!("no primary was found: {}", reasons.join("; ")));
+        let are_all_standbys = self.others.iter().all(|(_, failure)| failure.is_none());
+        if are_all_standbys { fault.with_cause(FaultCause::ReadOnly) } else { fault }
     }
 
     /// Whether the topology can be reused within the same step.

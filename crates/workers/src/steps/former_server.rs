@@ -10,7 +10,7 @@ use model::{
     resource::{credential::Strategy, target::Target},
     time::Time,
 };
-use provider_sdk::{Fault, Login, Probe, Provider, RetireRequest, target::kind_of};
+use provider_sdk::{Fault, FaultCause, Login, Probe, Provider, RetireRequest, target::kind_of};
 
 use super::StepTools;
 use crate::{deadline::respond_within, task::LoginProbeRequest, thread_pool};
@@ -127,10 +127,10 @@ async fn retire_and_test(
     was_live: bool,
 ) -> Result<FormerRefusal, Fault> {
     let login = request.login;
-    // A replica is read-only, so retiring fails there. That is harmless if it already refuses the login.
+    // A failure is harmless if the server already refuses the login, but only a known replica excuses untested places.
     let is_replica = match provider.retire(request).await {
         Err(fault) if was_live => return Err(fault),
-        result => result.is_err(),
+        result => result.is_err_and(|fault| fault.cause == Some(FaultCause::ReadOnly)),
     };
     if let Some((place, reason)) = provider.sever(request).await?.missed.first() {
         return Err(Fault::unreachable(format!("sessions may still be open at {place}: {reason}")));

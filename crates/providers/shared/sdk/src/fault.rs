@@ -33,6 +33,8 @@ pub enum FaultCause {
     UnknownCall,
     /// One of a target's servers could not be read, and the others did not settle the question.
     PartlyObserved,
+    /// The servers are read-only replicas, so the change cannot be made there.
+    ReadOnly,
     /// A cause that a later release has added.
     #[serde(other)]
     Other,
