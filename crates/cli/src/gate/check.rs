@@ -1,6 +1,9 @@
 //! `revolve gate check`: validates and describes a gate's configuration without opening its listeners.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use api::v1;
 use gate::{
@@ -19,6 +22,7 @@ use crate::{
 pub async fn run(app: &App, config: &GateConfig, offline: bool) -> CommandResult {
     gate::config::check_executables(&config.listeners)
         .map_err(|error| CommandError::usage(error.to_string(), ""))?;
+    check_certificates(config)?;
     let client = app.client()?;
     let listeners = || config.listeners.iter().map(|(listener, _)| listener);
     let (mut consumer, mut verified) = (None, BTreeMap::new());
@@ -60,6 +64,21 @@ pub async fn run(app: &App, config: &GateConfig, offline: bool) -> CommandResult
     }
     app.output.print_text(&json!({ "consumer": consumer, "listeners": rows }), &text)?;
     Ok(ExitKind::Done)
+}
+
+fn check_certificates(config: &GateConfig) -> Result<(), CommandError> {
+    let now = Duration::from_millis(crate::app::now().0);
+    for (listener, _) in &config.listeners {
+        if let Some(tls) = &listener.tls
+            && tls.has_expired(now).map_err(|error| CommandError::usage(error.to_string(), ""))?
+        {
+            return Err(CommandError::refused(
+                format!("the certificate of listener `{}` has expired", listener.name),
+                "renew the file in the listener's `tls.cert`",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that the gate may read its credentials and that no fixed password is revoked. Returns the name of its consumer.

@@ -4,6 +4,7 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use arc_swap::ArcSwapOption;
@@ -62,6 +63,13 @@ pub fn upstream_tls_config(cacert: Option<&Path>) -> Result<ClientConfig, TlsCon
     let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
     let builder = builder.with_safe_default_protocol_versions()?;
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
+}
+
+impl ListenerTls {
+    /// Whether the certificate has expired at `now`, the time since the Unix epoch.
+    pub fn has_expired(&self, now: Duration) -> Result<bool, TlsConfigError> {
+        Ok(CertificateResolver::new(self.files.load()?)?.certificate_info().not_after < now)
+    }
 }
 
 /// A listener's certificate, which can be reloaded while the listener runs.

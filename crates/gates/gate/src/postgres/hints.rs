@@ -36,6 +36,8 @@ pub(super) struct SqlHints {
 pub(super) struct CustomSettings {
     pub names: BTreeSet<Vec<u8>>,
     pub is_incomplete: bool,
+    /// Whether a statement takes such a name as a parameter, which can be anywhere in a Bind.
+    pub has_bound_names: bool,
 }
 
 impl CustomSettings {
@@ -118,6 +120,7 @@ impl SqlHints {
                 let number = str::from_utf8(number).ok().and_then(|number| number.parse::<u32>().ok());
                 self.setting_parameters |=
                     number.and_then(|number| 1_u64.checked_shl(number.checked_sub(1)?)).unwrap_or(0);
+                custom_settings.has_bound_names |= self.setting_parameters != 0;
             }
             setting => custom_settings.track(setting),
         }

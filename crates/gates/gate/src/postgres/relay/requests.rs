@@ -23,7 +23,7 @@ use crate::{
     sql::MAX_TEXT_BYTES,
 };
 
-/// How much is inspected of a message other than Query or Parse, or of one longer than [`MAX_TEXT_BYTES`].
+/// How much is inspected of a message that has no SQL and no name of a setting, or of one longer than [`MAX_TEXT_BYTES`].
 const INSPECTED_BYTES: usize = 4 << 10;
 /// Maximum number of messages that wait for a response.
 const MAX_PIPELINE_DEPTH: usize = 1024;
@@ -89,7 +89,9 @@ impl<G: RelayGuard> ProtocolRelay<G> {
             let Some((tag, length)) = wire::parse_header(input.bytes())? else {
                 return Ok(StopReason::NeedsInput(HEADER_BYTES));
             };
-            let max_buffered = if matches!(tag, b'Q' | b'P') { MAX_TEXT_BYTES } else { INSPECTED_BYTES };
+            let needs_whole =
+                matches!(tag, b'Q' | b'P') || (tag == b'B' && self.custom_settings.has_bound_names);
+            let max_buffered = if needs_whole { MAX_TEXT_BYTES } else { INSPECTED_BYTES };
             let is_whole = length <= max_buffered;
             let needed_bytes = if is_whole { length } else { INSPECTED_BYTES };
             let Some(body) = input.bytes().get(HEADER_BYTES..needed_bytes) else {

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use super::{UnsentMessage, read_sql_text, text_with_literals};
+use super::{INSPECTED_BYTES, UnsentMessage, read_sql_text, text_with_literals};
 use crate::{
     Refusal, RefusalCause,
     postgres::{
@@ -77,6 +77,9 @@ impl<G: RelayGuard> ProtocolRelay<G> {
                 .enumerate()
                 .filter(|(index, _)| setting_bits >> index & 1 == 1);
             names.for_each(|(_, name)| self.custom_settings.track(name.unwrap_or_default()));
+            let last_name = setting_bits.ilog2() as usize;
+            self.custom_settings.is_incomplete |=
+                !is_whole && body.bind_parameters().nth(last_name).is_none();
         }
         let literals = self.keeps_literals.then(|| text_with_parameters(&prepared, body).into());
         if prepared.hints.may_signal
@@ -172,7 +175,8 @@ impl<G: RelayGuard> ProtocolRelay<G> {
 
 fn text_with_parameters(prepared: &PreparedStatement, bind: FieldReader<'_>) -> String {
     let mut text = text_with_literals(prepared.text());
-    for (number, value) in (1..).zip(bind.bind_parameters()) {
+    let inspected = FieldReader(&bind.0[..bind.0.len().min(INSPECTED_BYTES)]);
+    for (number, value) in (1..).zip(inspected.bind_parameters()) {
         let value = value.map_or_else(|| "NULL".to_owned(), |value| format!("'{}'", value.escape_ascii()));
         write!(text, "\n-- ${number} = {value}").expect("writing to a String cannot fail");
     }
