@@ -37,7 +37,11 @@ async fn a_moved_entry_is_not_called_refused() {
     let directory = provider(&test_target(&server, overlapping()));
     let [rotated, temporary, moved] = ["kept", "revolve_bg_1_test", "uid=kept,ou=groups,dc=example,dc=com"]
         .map(|name| login(name, "temporary"));
-    assert!(matches!(directory.probe_everywhere(&rotated).await[..], [(_, Probe::Untestable(_))]));
+    // An entry that got another name cannot be found, or told from one that was deleted.
+    for gone in [rotated, login("renamed", "temporary")] {
+        let probes = directory.probe_everywhere(&gone).await;
+        assert!(matches!(probes[..], [(_, Probe::Refused(_)), (_, Probe::Untestable(_))]), "{probes:?}");
+    }
     assert!(matches!(directory.probe_everywhere(&temporary).await[..], [(_, Probe::Admitted(_))]));
 
     directory.retire(&RetireRequest { login: &temporary, survivor: None }).await.unwrap();

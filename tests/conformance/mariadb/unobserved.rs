@@ -1,11 +1,11 @@
 //! What Revolve cannot see does not count as refused, closed or idle.
 
-use harness::MySql;
+use harness::{MySql, eventually};
 use model::time::Time;
-use provider_sdk::{FaultCause, Probe, RetireRequest};
+use provider_sdk::{FaultCause, IssueSeverity, Probe, Requirements, RetireRequest};
 use tokio::net::TcpSocket;
 
-use super::{App, SETUP, connect, login, overlapping, test_target};
+use super::{App, SETUP, TIMEOUT, connect, login, overlapping, start_mariadb_replication, test_target};
 
 #[tokio::test]
 async fn a_renamed_temporary_user_is_locked_and_loses_its_sessions() {
@@ -44,4 +44,76 @@ async fn unreachable_servers_and_lost_privileges_are_reported() {
     provider.inspector().logins_since(&old, Time(0)).await.unwrap_err();
     provider.sever(&RetireRequest { login: &old, survivor: None }).await.unwrap_err();
     assert!(matches!(provider.probe(&old).await, Probe::Unknown(_)));
+}
+
+#[tokio::test]
+async fn a_role_that_can_write_the_account_tables_is_refused_for_break_glass() {
+    let server = MySql::mariadb(&[]).await;
+    server.run(SETUP).await;
+    server.run("CREATE ROLE nested; GRANT nested TO orders").await;
+    let provider = connect(&test_target(&server, overlapping(), &App(&server)));
+    let roles = ["orders".to_owned()];
+    for (privilege, is_refused) in [
+        ("UPDATE ON mysql.global_priv", true),
+        ("UPDATE (Priv) ON mysql.global_priv", true),
+        ("INSERT ON mysql.roles_mapping", true),
+        ("INSERT ON `%`.*", true),
+        ("UPDATE ON `my_q%`.*", true),
+        ("UPDATE ON `my_shop%`.*", false),
+        ("UPDATE ON mysql.time_zone", false),
+        ("SELECT ON mysql.global_priv", false),
+    ] {
+        for role in ["orders", "nested"] {
+            server.run(&format!("GRANT {privilege} TO {role}")).await;
+            let requirements = Requirements { break_glass_roles: &roles, ..Requirements::default() };
+            let issues = provider.check(requirements).await.unwrap();
+            let has_refusal = issues.iter().any(|issue| issue.severity == IssueSeverity::Refused);
+            assert_eq!(has_refusal, is_refused, "{privilege} for {role}: {issues:?}");
+            server.run(&format!("REVOKE {privilege} FROM {role}")).await;
+        }
+    }
+}
+
+async fn start_primary_and_replica() -> (MySql, MySql) {
+    let (primary, replica) = tokio::join!(
+        MySql::mariadb(&["--server-id=1", "--log-bin=changes"]),
+        MySql::mariadb(&["--server-id=2", "--read-only"]),
+    );
+    start_mariadb_replication(&replica, &primary).await;
+    primary.run(SETUP).await;
+    eventually("the accounts to be replicated", TIMEOUT, async || {
+        replica.run("SELECT default_role FROM mysql.user WHERE User = 'app_b'").await == "orders"
+    })
+    .await;
+    (primary, replica)
+}
+
+#[tokio::test]
+async fn a_declared_replica_that_is_down_does_not_hide_an_undeclared_one() {
+    let (primary, replica) = start_primary_and_replica().await;
+    primary.run("ALTER USER app@'%' IDENTIFIED BY 'leaked' ACCOUNT UNLOCK").await;
+    eventually("the login to be replicated", TIMEOUT, async || replica.open("app", "leaked").await.is_ok())
+        .await;
+    let mut session = replica.open("app", "leaked").await.unwrap();
+    let down = TcpSocket::new_v4().unwrap();
+    down.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let application = App(&primary);
+    let mut subject = test_target(&primary, overlapping(), &application);
+    subject.params.insert("endpoints", down.local_addr().unwrap().to_string());
+    let leaked = login("app", "leaked");
+    let closed = connect(&subject).sever(&RetireRequest { login: &leaked, survivor: None }).await.unwrap();
+    assert_eq!(closed.missed.len(), 1, "{closed:?}");
+    assert!(session.query("SELECT 1").await.is_err());
+}
+
+#[tokio::test]
+async fn a_replica_without_the_account_is_named_before_a_rotation() {
+    let (primary, replica) = start_primary_and_replica().await;
+    let (provider, strategy) =
+        (connect(&test_target(&primary, overlapping(), &App(&primary))), overlapping());
+    assert_eq!(provider.check(Requirements::rotation(&strategy)).await.unwrap(), []);
+    replica.run("DROP USER app@'%'").await;
+    let issues = provider.check(Requirements::rotation(&strategy)).await.unwrap();
+    let expected = format!("127.0.0.1:{} has no account `app`@`%`", replica.port());
+    assert!(matches!(&issues[..], [issue] if issue.message.starts_with(&expected)), "{issues:?}");
 }

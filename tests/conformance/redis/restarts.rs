@@ -95,3 +95,39 @@ async fn rules_that_redis_cannot_read_back_are_not_saved() {
         server.restart().await;
     }
 }
+
+#[tokio::test]
+async fn a_revoked_login_is_replaced_while_the_file_cannot_be_written() {
+    let directory = tempfile::tempdir().unwrap();
+    let [present, moved] = ["present", "moved"].map(|name| directory.path().join(name));
+    let file = present.join("users.acl");
+    std::fs::create_dir(&present).unwrap();
+    std::fs::write(&file, format!("user default on >superuser ~* &* +@all\n{USERS}")).unwrap();
+    let mut server = Redis::start_with("superuser", |_| format!("aclfile {}\n", file.display())).await;
+    let provider = connect(&test_target(&server, overlapping(), &App(&server)));
+    let [old, new] = ["the_old_password", "the_new_password"].map(login);
+    let mut session = server.open("app", old.password()).await.unwrap();
+    // Unlike a file mode, a missing directory also stops root.
+    std::fs::rename(&present, &moved).unwrap();
+    let planned = InstallRequest { current: Some(&old), ..InstallRequest::initial(&new) };
+    provider.install(&planned).await.unwrap_err();
+    server.open("app", new.password()).await.unwrap_err();
+
+    let request = RetireRequest { login: &old, survivor: None };
+    assert!(provider.retire(&request).await.unwrap().contains("was not saved"));
+    provider.sever(&request).await.unwrap();
+    session.command("SET app:key 1").await.unwrap_err();
+    let probes = provider.probe_everywhere(&old).await;
+    assert!(matches!(probes[..], [(_, Probe::Refused(_)), (_, Probe::Unknown(_))]), "{probes:?}");
+    provider.preflight(Requirements::rotation(&overlapping())).await.unwrap();
+    let urgent = InstallRequest { is_urgent: true, ..InstallRequest::initial(&new) };
+    assert!(provider.install(&urgent).await.unwrap().contains("was not saved"));
+    server.open("app", new.password()).await.unwrap();
+
+    std::fs::rename(&moved, &present).unwrap();
+    provider.retire(&RetireRequest { login: &old, survivor: Some(&new) }).await.unwrap();
+    assert!(matches!(provider.probe_everywhere(&old).await[..], [(_, Probe::Refused(_))]));
+    server.restart().await;
+    server.open("app", old.password()).await.unwrap_err();
+    server.open("app", new.password()).await.unwrap();
+}

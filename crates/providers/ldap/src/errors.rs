@@ -196,4 +196,11 @@ mod tests {
             assert_eq!(classify_result(&result(code, "")).class, class, "{code}");
         }
     }
+
+    #[test]
+    fn a_conflict_in_the_password_history_is_retried() {
+        let class_of = |text| classify_result(&result(VALUE_EXISTS, text)).class;
+        assert_eq!(class_of("modify/add: pwdHistory: value #0 already exists"), FailureClass::Retryable);
+        assert_eq!(class_of("modify/add: member: value #0 already exists"), FailureClass::RejectedByTarget);
+    }
 }

@@ -130,4 +130,10 @@ mod tests {
             assert_eq!(verify_password(other, "x"), None, "{other}");
         }
     }
+
+    #[test]
+    fn the_most_rounds_that_mysql_allows_are_read() {
+        let rounds = parse_stored("$A$FFF$12345678901234567890x").map(|(rounds, ..)| rounds);
+        assert_eq!(rounds, Some(4_095_000));
+    }
 }

@@ -354,7 +354,7 @@ mod tests {
         address
     }
 
-    async fn sever(address: SocketAddr) -> Result<ClosedSessions, tokio::time::error::Elapsed> {
+    fn connect(address: SocketAddr) -> Box<dyn Provider> {
         let params =
             [("host", "127.0.0.1"), ("port", &address.port().to_string()), ("admin_user", "revolve")];
         let target = Target {
@@ -370,7 +370,11 @@ mod tests {
             requires_review: None,
         };
         let access = Material::from(secrecy::SecretString::from("administrator"));
-        let server = RabbitMq.connect(&target, access, &NodeSettings::default()).unwrap();
+        RabbitMq.connect(&target, access, &NodeSettings::default()).unwrap()
+    }
+
+    async fn sever(address: SocketAddr) -> Result<ClosedSessions, tokio::time::error::Elapsed> {
+        let server = connect(address);
         let login = Login::new("app", secrecy::SecretString::from("ended"));
         let request = RetireRequest { login: &login, survivor: None };
         tokio::time::timeout(STATISTICS_DELAY + Duration::from_secs(2), server.sever(&request))
@@ -410,5 +414,39 @@ mod tests {
             _ => (500, "{}"),
         });
         assert_eq!(sever(older.await).await, Ok(ClosedSessions::from(1)));
+    }
+
+    #[tokio::test]
+    async fn an_unresponsive_client_of_a_user_that_keeps_a_password_is_closed_by_name() {
+        let is_open = AtomicBool::new(true);
+        let broker = mock_broker(move |request| match request {
+            _ if request.starts_with("GET /api/connections/username/") && is_open.load(Relaxed) => {
+                (200, r#"[{"name": "a -> b"}]"#)
+            }
+            _ if request.starts_with("GET /api/connections?") => (200, r#"{"items": [{"name": "a -> b"}]}"#),
+            _ if request.starts_with("DELETE /api/connections/a%20-%3E%20b ") => {
+                is_open.store(false, Relaxed);
+                (204, "")
+            }
+            _ if request.starts_with("GET ") => (200, "[]"),
+            _ => (204, ""),
+        });
+        let server = connect(broker.await);
+        let [old, new] = ["old", "new"].map(|text| Login::new("app", secrecy::SecretString::from(text)));
+        let request = RetireRequest { login: &old, survivor: Some(&new) };
+        let closed = tokio::time::timeout(STATISTICS_DELAY, server.sever(&request)).await;
+        assert_eq!(closed.unwrap().unwrap(), ClosedSessions::from(1));
+    }
+
+    #[tokio::test]
+    async fn an_application_named_revolve_counts_as_a_client() {
+        const STATISTICS: &str = r#"[{"name": "a -> b", "user": "app", "connected_at": 5, "peer_host": "a",
+            "client_properties": {"connection_name": "revolve"}}]"#;
+        let broker = mock_broker(|request| {
+            (200, if request.starts_with("GET /api/connections?") { STATISTICS } else { "[]" })
+        });
+        let login = Login::new("app", secrecy::SecretString::from("old"));
+        let activity = connect(broker.await).inspector().logins_since(&login, Time(0)).await.unwrap();
+        assert_eq!(activity, LoginActivity::Active("1 session of revolve from a".into()));
     }
 }
