@@ -289,7 +289,7 @@ fn render_identity_details(request: &PageRequest, state: &State, identity: &Iden
 
 /// Renders who placed a hold, when and why.
 fn render_hold(request: &PageRequest, revocation: &Revocation) -> Markup {
-    html! { "by " (revocation.by) ", " (render_time(revocation.at.0, request.now)) ": " q { (revocation.reason) } " (" a href={ "/ui/revocations/" (revocation.id) } { (revocation.id) } ")." }
+    html! { "by " (revocation.by) ", " (render_time(revocation.at.0, request.now)) ": " q { (revocation.reason.describe()) } " (" a href={ "/ui/revocations/" (revocation.id) } { (revocation.id) } ")." }
 }
 
 fn render_check_form(request: &PageRequest, kind: Kind, name: &str) -> Markup {

@@ -226,7 +226,7 @@ fn render_holds(request: &PageRequest, state: &State) -> Markup {
             tr {
                 td { (link(&format!("/ui/revocations/{}", hold.id), &hold.id.to_string())) }
                 td { (hold.subject) }
-                td { (hold.reason) }
+                td { (hold.reason.describe()) }
             }
         }
     };

@@ -154,7 +154,7 @@ fn render_report(request: &PageRequest, state: &State, report: &RevocationReport
             @if let RevocationSubject::Credentials(_) = revocation.subject { (revocation.subject) } @else { (object_link(&revocation.subject.to_string())) }
             " · " (document::wording::reason_code(revocation.code.as_str())) " · by " (revocation.by) ", " (render_time(revocation.at.0, request.now))
         }
-        p.revoked-why { (revocation.reason) }
+        p.revoked-why { (revocation.reason.describe()) }
         @if let Some((at, by)) = &revocation.lifted { p { "Lifted by " (by) ", " (render_time(at.0, request.now)) } }
         (render_replacement(state, &revocation.subject))
         (render_trusting_verifiers(state, report))

@@ -182,7 +182,7 @@ fn to_summary(state: &State, rotation: &Rotation) -> v1::Rotation {
             .retry
             .last_failure
             .as_ref()
-            .map(|failure| failure.message.clone())
+            .map(|failure| failure.message.describe())
             .unwrap_or_default(),
         by_hand: document::rotation::describe_manual_step(state, rotation).unwrap_or_default(),
         started_ms: rotation.started.0,
@@ -271,7 +271,7 @@ fn render_details(request: &PageRequest, state: &State, rotation: &Rotation) -> 
             dt { "Stage" } dd { (stage_badge(&to_summary(state, rotation))) }
             @if let Some(failure) = current_failure {
                 dt { "Error" }
-                dd { (render_message(&failure.message)) @if retry.count > 1 { " (" (pluralize(retry.count as usize, "attempt")) ")" } }
+                dd { (render_message(&failure.message.describe())) @if retry.count > 1 { " (" (pluralize(retry.count as usize, "attempt")) ")" } }
                 @if rotation.stage != RotationStage::Quarantined && retry.not_before > request.now {
                     dt { "Next attempt" } dd { (render_time(retry.not_before.0, request.now)) }
                 }

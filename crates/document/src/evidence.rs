@@ -206,7 +206,7 @@ pub fn at_place(state: &State, version: &Version, observation: &PlaceObservation
     v1::TestResult {
         place: if place.is_empty() { target_name(state, version) } else { place.clone() },
         kind: kind.as_str().to_owned(),
-        note: note.clone(),
+        note: note.describe(),
         control: describe_control(observation),
         provisional: test.repeat_after.is_some(),
         ..new_test(version, tried, at, found.as_str())
@@ -250,7 +250,7 @@ pub fn of_grant_at(grant: &Grant, observation: &PlaceObservation) -> v1::TestRes
         tried: "a login".to_owned(),
         at_ms: or_zero(grant.refused_at),
         result: found.as_str().to_owned(),
-        note: note.clone(),
+        note: note.describe(),
         control: describe_control(observation),
         provisional: false,
     }

@@ -164,7 +164,7 @@ impl FromRow<&grant::Grant> for v1::Grant {
                 .retry
                 .last_failure
                 .as_ref()
-                .map(|last| last.message.clone())
+                .map(|last| last.message.describe())
                 .unwrap_or_default(),
             ended_revision: grant.ended_revision.unwrap_or_default(),
             notes: Note::describe_all(&grant.notes),

@@ -186,7 +186,7 @@ pub fn to_wire(grant: &Grant) -> Option<v1::Lease> {
             .retry
             .last_failure
             .as_ref()
-            .map(|last| last.message.clone())
+            .map(|last| last.message.describe())
             .unwrap_or_default(),
     })
 }

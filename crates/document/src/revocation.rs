@@ -288,7 +288,7 @@ impl FromRequest<v1::CreateRevocationRequest> for CreateRevocation {
             subject: FromRequest::from_request(subject)
                 .map_err(|error: FieldError| error.within("subject"))?,
             code: parse("reason_code", &wire.reason_code)?,
-            reason: wire.reason,
+            reason: wire.reason.into(),
             ack_within: if wire.ack_within_ms == 0 { DEFAULT_ACK_WITHIN } else { Span(wire.ack_within_ms) },
         })
     }
@@ -302,7 +302,7 @@ impl FromRequest<v1::RevokeCredentialsRequest> for CreateRevocation {
         Ok(Self {
             subject: RevocationSubject::Credentials(parse_all("credentials", &wire.credentials)?),
             code: parse("reason_code", &wire.reason_code)?,
-            reason: wire.reason,
+            reason: wire.reason.into(),
             ack_within: if wire.ack_within_ms == 0 { DEFAULT_ACK_WITHIN } else { Span(wire.ack_within_ms) },
         })
     }
@@ -315,7 +315,7 @@ pub fn to_wire(state: &State, revocation: &event::Revocation) -> v1::Revocation 
         id: revocation.id.to_string(),
         subject: revocation.subject.to_string(),
         reason_code: revocation.code.as_str().to_owned(),
-        reason: revocation.reason.clone(),
+        reason: revocation.reason.describe(),
         by: revocation.by.clone(),
         at_ms: revocation.at.0,
         revisions: revocation.revisions.clone(),
@@ -428,7 +428,7 @@ impl FromRow<&attempt::PlaceObservation> for v1::AtPlace {
         Self {
             place: observation.place.clone(),
             found: observation.found.as_str().to_owned(),
-            note: observation.note.clone(),
+            note: observation.note.describe(),
         }
     }
 }

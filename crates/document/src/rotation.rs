@@ -244,7 +244,7 @@ fn to_wire_without_waits(
         failure_class: last_failure.map(|failure| failure.class.as_str().to_owned()).unwrap_or_default(),
         failure: archive_problem
             .map(|problem| format!("waiting for the continuous backup: {problem}"))
-            .or_else(|| last_failure.map(|failure| failure.message.clone()))
+            .or_else(|| last_failure.map(|failure| failure.message.describe()))
             .unwrap_or_default(),
         drain_until_ms: or_zero(rotation.drain_until),
         started_ms: rotation.started.0,

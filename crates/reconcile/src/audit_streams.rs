@@ -130,7 +130,7 @@ async fn send_batch(
         failure.since.max(leading_since).plus(MISSING_RECORDS_WAIT) <= context.consensus.now()
     });
     if !has_waited && let Some(missing) = describe_skipped_records(progress.position, first) {
-        return failed(format!("the leader does not hold {missing}"));
+        return failed(format!("the leader does not hold {}", missing.describe()));
     }
     match context.executor.send_audit_records(state, stream, records).await {
         Ok(()) => AuditDeliveryOutcome::Accepted { first, last },

@@ -317,8 +317,7 @@ impl StepWorker {
     async fn abandon_orphans(&self) {
         let Ok(state) = self.context.consensus.read().await else { return };
         let finish = |(job, attempt): (Job, Attempt)| async move {
-            let outcome =
-                StepOutcome::Unknown { message: "no node is running the attempt any more".to_owned() };
+            let outcome = StepOutcome::Unknown { message: "no node is running the attempt any more".into() };
             let finish = FinishAttempt { job, fence: attempt.fence, outcome, begin_next_on: None };
             commit_outcome(&self.context, (job, attempt.fence), finish.into(), attempt.deadline).await;
         };

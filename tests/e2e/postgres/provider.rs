@@ -174,7 +174,7 @@ async fn missing_privileges_are_reported_before_any_change() {
         let outcome = stage.perform(Step::Install, &install).await;
         let StepOutcome::Failed { failure, .. } = &outcome else { panic!("{break_sql}: {outcome:?}") };
         assert_eq!(failure.class, FailureClass::RejectedByTarget, "{break_sql}: {failure:?}");
-        assert!(failure.message.contains(expected_message), "{break_sql}: {failure:?}");
+        assert!(failure.message.describe().contains(expected_message), "{break_sql}: {failure:?}");
         admin.batch_execute(repair).await.unwrap();
     }
     expect_success(&stage.perform(Step::Install, &install).await);

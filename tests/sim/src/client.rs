@@ -160,7 +160,7 @@ impl SimClient {
         };
         let codes = [ReasonCode::KeyCompromise, ReasonCode::CessationOfOperation, ReasonCode::Hold];
         let code = *self.rng.one_of(&codes)?;
-        let reason = "found in a public place".to_owned();
+        let reason = "found in a public place".into();
         Some(CreateRevocation { subject, code, reason, ack_within: Span::seconds(20) }.into())
     }
 

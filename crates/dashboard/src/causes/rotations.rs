@@ -183,7 +183,7 @@ impl<'a> RotationProblem<'a> {
 
 fn describe_failure(rotation: &Rotation, has_login: bool) -> String {
     let reason = match &rotation.progress.retry.last_failure {
-        Some(failure) => failure.message.clone(),
+        Some(failure) => failure.message.describe(),
         None => rotation.history.last().map(|last| last.note.describe()).unwrap_or_default(),
     };
     let login = if has_login { "" } else { " The credential has no working login." };

@@ -118,7 +118,13 @@ fn command_with_same_scope(change: Change, name: &str) -> Option<Command> {
         Change::Abort | Change::Retry | Change::Confirm => RetryRotation { id: name.parse().ok()? }.into(),
         Change::Revoke => {
             let subject = RevocationSubject::Credential(name.parse().ok()?);
-            CreateRevocation { subject, code: ReasonCode::Unspecified, reason, ack_within: Span(0) }.into()
+            CreateRevocation {
+                subject,
+                code: ReasonCode::Unspecified,
+                reason: reason.into(),
+                ack_within: Span(0),
+            }
+            .into()
         }
         Change::Lift => LiftRevocation { id: name.parse().ok()?, reason }.into(),
         Change::Waive | Change::Wake => ReplayConsumer { name: name.parse().ok()?, after: 0 }.into(),

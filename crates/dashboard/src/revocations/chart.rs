@@ -54,7 +54,7 @@ pub(super) fn render_svg_file(report: &RevocationReport<'_>) -> String {
                 (symbol) " " (truncate_text(&report.title(), 92))
             }
             text x=(MARGIN) y="60" fill=(FAINT_COLOUR) { (truncate_text(&report.subtitle(), 150)) }
-            text x=(MARGIN) y="80" fill=(TEXT_COLOUR) { (truncate_text(&report.revocation.reason, 150)) }
+            text x=(MARGIN) y="80" fill=(TEXT_COLOUR) { (truncate_text(&report.revocation.reason.describe(), 150)) }
             g transform={ "translate(0 " (TITLE_HEIGHT) ")" } { (chart) }
             text x=(MARGIN) y=(height - 12) fill=(FAINT_COLOUR) { (report.footer()) }
         }

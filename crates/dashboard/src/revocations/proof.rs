@@ -84,7 +84,7 @@ pub(super) struct RefusalCheck<'a> {
     pub(super) place: &'a str,
     /// `None` until there is a probe result for this place.
     pub(super) place_status: Option<PlaceStatus>,
-    pub(super) note: &'a str,
+    pub(super) note: String,
     /// The time by which the place was known to refuse the login.
     pub(super) refused_at: Option<Time>,
     pub(super) version: Option<&'a Version>,
@@ -122,13 +122,17 @@ impl<'a> RefusalCheck<'a> {
             place: if observation.place.is_empty() { target } else { &observation.place },
             test: evidence::at_place(state, version, observation),
             place_status: Some(observation.found),
-            note: if observation.found == PlaceStatus::Refused { "" } else { &observation.note },
+            note: if observation.found == PlaceStatus::Refused {
+                String::new()
+            } else {
+                observation.note.describe()
+            },
             ..target_check()
         };
         if version.places.is_empty() {
             let is_untested = version.state == VersionState::Destroyed && version.refused.is_none();
             return vec![Self {
-                note: if is_untested { "it was revoked without a test" } else { "" },
+                note: if is_untested { "it was revoked without a test".to_owned() } else { String::new() },
                 test: evidence::of_version(state, version).pop().unwrap_or_default(),
                 ..target_check()
             }];
@@ -142,7 +146,7 @@ impl<'a> RefusalCheck<'a> {
             place: if observation.place.is_empty() { grant.target.as_str() } else { &observation.place },
             test: evidence::of_grant_at(grant, observation),
             place_status: Some(observation.found),
-            note: &observation.note,
+            note: observation.note.describe(),
             refused_at: if observation.found == PlaceStatus::Refused { grant.refused_at } else { None },
             ..target_check()
         };
@@ -157,7 +161,7 @@ impl<'a> RefusalCheck<'a> {
             login,
             place,
             place_status: refused_at.map(|_| PlaceStatus::Refused),
-            note: "",
+            note: String::new(),
             refused_at,
             version: None,
             test: v1::TestResult::default(),
@@ -189,7 +193,7 @@ impl<'a> RevocationProof<'a> {
         checks.extend(grants.flat_map(RefusalCheck::for_grant));
         checks.extend(state.password_evidence(revocation).into_iter().map(|evidence| RefusalCheck {
             place_status: Some(evidence.status),
-            note: evidence.note,
+            note: evidence.note.to_owned(),
             test: evidence::of_gate_password(&evidence),
             ..RefusalCheck::at_target(evidence.subject(), evidence.gate.as_str(), evidence.refused_at)
         }));

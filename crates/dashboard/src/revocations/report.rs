@@ -104,7 +104,7 @@ impl<'a> RevocationReport<'a> {
                 (format!("{status} within {}", time_since_revocation(self.revocation, at)), BarEnd::At(at))
             }
             (true, None) => (status.to_owned(), BarEnd::Unknown),
-            (false, _) => (status_with_note(status, check.note), BarEnd::Ongoing),
+            (false, _) => (status_with_note(status, &check.note), BarEnd::Ongoing),
         };
         ChartBar { name: check.place.to_owned(), tone, text, end }
     }
@@ -148,7 +148,8 @@ impl<'a> RevocationReport<'a> {
 
     /// Formats the report as plain text for a chat message or a ticket.
     pub(super) fn to_text(&self) -> String {
-        let mut lines = vec![self.title(), self.subtitle(), format!("Reason: {}", self.revocation.reason)];
+        let mut lines =
+            vec![self.title(), self.subtitle(), format!("Reason: {}", self.revocation.reason.describe())];
         for (heading, bars, more) in self.bar_groups() {
             if !bars.is_empty() || more.is_some() {
                 lines.extend([String::new(), format!("{heading}:")]);

@@ -172,12 +172,10 @@ impl State {
         });
         let numbers: Vec<u32> = versions.map(|version| version.number).collect();
         let enabled = PlaceObservation {
+            place: String::new(),
+            found: PlaceStatus::Works,
+            note: note!(ListedAsEnabled, principal).stored_at(self.level()),
             test: PlaceTest { at: Some(now), ..PlaceTest::default() },
-            ..PlaceObservation::new(
-                "",
-                PlaceStatus::Works,
-                format!("the target lists `{principal}` as enabled again"),
-            )
         };
         for number in &numbers {
             self.update_version(&(name.clone(), *number), |version| {

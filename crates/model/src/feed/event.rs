@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     name::{CredentialName, GrantId, IdentityName, RevocationId, TargetName},
+    note::Note,
     table::Row,
     time::{Span, Time},
 };
@@ -123,7 +124,7 @@ pub struct Revocation {
     pub id: RevocationId,
     pub subject: RevocationSubject,
     pub code: ReasonCode,
-    pub reason: String,
+    pub reason: Note,
     pub by: String,
     pub at: Time,
     /// The revisions of the events that announce it.
@@ -179,7 +180,7 @@ impl std::fmt::Display for RevocationSubject {
 pub struct CreateRevocation {
     pub subject: RevocationSubject,
     pub code: ReasonCode,
-    pub reason: String,
+    pub reason: Note,
     /// How long required consumers have to enforce it.
     pub ack_within: Span,
 }

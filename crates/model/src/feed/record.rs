@@ -33,6 +33,8 @@ impl State {
     }
 
     pub(crate) fn write_revocation(&mut self, revocation: Revocation) {
+        // A restore may also bring a reason from a ledger that is at a higher level than the backup.
+        let revocation = Revocation { reason: revocation.reason.stored_at(self.level()), ..revocation };
         self.index.update_hold(&revocation);
         hooks::announce(self, CoreEvent::RevocationWritten(&revocation));
         self.feed.revocations.put(revocation.id, revocation);

@@ -188,7 +188,7 @@ impl<'a> FindingSearch<'a> {
         let owner = self.selected_owner_of(&rotation.credential)?;
         let (id, credential) = (rotation.id, &rotation.credential);
         let reason = match &rotation.progress.retry.last_failure {
-            Some(failure) => sanitize_line(&failure.message),
+            Some(failure) => sanitize_line(&failure.message.describe()),
             None => {
                 rotation.history.last().map(|last| sanitize_line(&last.note.describe())).unwrap_or_default()
             }

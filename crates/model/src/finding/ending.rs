@@ -264,12 +264,12 @@ fn advise_on_retirement(rotation: &Rotation) -> &'static str {
 }
 
 fn last_failure_message(retry: &RetryState) -> Option<String> {
-    retry.last_failure.as_ref().map(|failure| failure.message.clone())
+    retry.last_failure.as_ref().map(|failure| failure.message.describe())
 }
 
 fn describe_place(observation: &PlaceObservation) -> String {
     match observation.place.as_str() {
-        "" => observation.note.clone(),
-        place => format!("{place}: {}", observation.note),
+        "" => observation.note.describe(),
+        place => format!("{place}: {}", observation.note.describe()),
     }
 }

@@ -77,7 +77,7 @@ impl<'a> FindingSearch<'a> {
                     >= Some(expires);
             if is_late || rotation.from == Some(version.number) {
                 let (id, failure) = (rotation.id, rotation.progress.retry.last_failure.as_ref());
-                let error = failure.map(|it| sanitize_line(&it.message)).unwrap_or_default();
+                let error = failure.map(|it| sanitize_line(&it.message.describe())).unwrap_or_default();
                 let cause = quote("Its last error was", &error);
                 return is_late.then(|| {
                     (

@@ -232,10 +232,10 @@ impl<'a> FindingSearch<'a> {
         failing.filter_map(move |rotation| {
             let (id, retry, owner) =
                 (rotation.id, &rotation.progress.retry, self.selected_owner_of(&rotation.credential)?);
-            let reason = retry
-                .last_failure
-                .as_ref()
-                .map_or_else(|| "no response".to_owned(), |failure| sanitize_line(&failure.message));
+            let reason = retry.last_failure.as_ref().map_or_else(
+                || "no response".to_owned(),
+                |failure| sanitize_line(&failure.message.describe()),
+            );
             let times = if retry.count == 1 { "once".to_owned() } else { format!("{} times", retry.count) };
             let text = format!(
                 "The rotation of `{}` has failed {times} in its stage `{}`. Revolve keeps trying, so you \
@@ -334,7 +334,10 @@ impl<'a> FindingSearch<'a> {
                 "The login of {} cannot be removed from `{target}`, although its access has ended. Revolve \
                  keeps trying, so you only need to fix the cause.{}",
                 describe_grant(id),
-                quote("The last error was", &super::sanitize_line_up_to(&failure.message, caps::TEXT_BYTES))
+                quote(
+                    "The last error was",
+                    &super::sanitize_line_up_to(&failure.message.describe(), caps::TEXT_BYTES)
+                )
             );
             let next_step = format!("revolve target check {target}");
             let finding = Finding::new(Kind::GrantStuck, format!("grant/{id}"), *since, text, next_step);

@@ -109,7 +109,7 @@ impl FindingSearch<'_> {
              have no login until you fix the cause.{}",
             credential.name,
             rotation.stage.as_str(),
-            quote("The last error was", &sanitize_line(&failure.message))
+            quote("The last error was", &sanitize_line(&failure.message.describe()))
         );
         let (object, next_step) = (
             format!("rotation/{}/replacement", rotation.id),

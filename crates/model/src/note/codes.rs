@@ -59,6 +59,20 @@ note_codes! {
     TargetCompared "compared the target with its state at the start",
     UserKept "the user stays disabled: {reason}",
 
+    // The failures and test results that the state machine records without a worker.
+    DeadlinePassed "no outcome before the deadline",
+    NodeUnreachable "{node} became unreachable",
+    OtherWriterPersists "another writer keeps changing a secret, and has to be stopped first: {repairs}",
+    PasswordUnknown "Revolve never had its password, and cannot try it",
+    ListedAsEnabled "the target lists `{principal}` as enabled again",
+
+    // The reasons for revocations that no person has requested.
+    PasswordChangedInGrant "its password was changed during {grant}",
+    KnownFromConsumer "a consumer was told so",
+    LeakResponse "{leak}: {reason}",
+    ReportedAsLeaked "reported as leaked",
+    OnlyGatePasswords "{reason}; only the fixed passwords of gates are revoked",
+
     // A rotation's history.
     AbortRequested "abort asked for: {reason}",
     RetryRequested "asked to go on",
@@ -67,6 +81,8 @@ note_codes! {
     DeliveryCheckSkipped "continues because {reason}, although {obstacle}",
     DeliveryUnconfirmed "{subject} has not confirmed that it can deliver a new value; is its operator or agent running?",
     DeliveryImpossible "{subject} cannot deliver a new value: {problem}",
+    ConsumerNamed "consumer `{consumer}`",
+    InstanceNamed "instance `{instance}` of consumer `{consumer}`",
     EndingRepeated "ended; this is repeated at {at}, when no earlier attempt can take effect any more",
     GatesClosed "`overlapMax` has passed: gates close the connections that could not move",
     HoldLifted "the hold was lifted, so the overlap restarts",
@@ -161,6 +177,7 @@ note_codes! {
     TooManyReaders "consumer `{reader}` has `instances: {instances}`, and reads `{name}` from {count} addresses: \
         {addresses}",
     AuditRecordsSkipped "audit stream `{stream}` has skipped {records}, which the leader does not hold",
+    AuditRecordRange "the audit records {first} to {last}",
     BackupRestarted "the continuous backup began again with a full backup, and earlier moments may be lost: {reason}",
     LostValueMayWork "a value of `{name}` that a restore has lost may still work for `{user}`. Rotate again once \
         applications have switched",

@@ -1,4 +1,5 @@
-//! What the state machine has to say to people, in a rotation's history, a grant's notes and a recorded finding.
+//! What the state machine has to say to people, such as a rotation's history, a recorded finding or the reason
+//! for a revocation.
 //!
 //! From feature level 6 on, a note is stored as a code with arguments, and only `wording.rs` turns it into the text that
 //! people read. Logic looks at the code.
@@ -108,13 +109,15 @@ impl Note {
 
     /// Like [`Self::stored_at`], and shortens each text to [`caps::TEXT_BYTES`].
     pub(crate) fn bounded_for(self, level: Level) -> Self {
-        match self.stored_at(level) {
-            Self::Text(mut text) => {
-                text.truncate(text.floor_char_boundary(caps::TEXT_BYTES));
-                Self::Text(text)
-            }
+        self.stored_at(level).truncated(caps::TEXT_BYTES)
+    }
+
+    /// Shortens each text to `bytes`.
+    pub(crate) fn truncated(&self, bytes: usize) -> Self {
+        match self {
+            Self::Text(text) => Self::from(&text[..text.floor_char_boundary(bytes)]),
             Self::Coded(code, arguments) => {
-                Self::Coded(code, arguments.into_iter().map(|it| it.bounded_for(level)).collect())
+                Self::Coded(*code, arguments.iter().map(|it| it.truncated(bytes)).collect())
             }
         }
     }
@@ -153,6 +156,18 @@ fn argument_names(code: NoteCode) -> Vec<&'static str> {
 impl Default for Note {
     fn default() -> Self {
         Self::Text(String::new())
+    }
+}
+
+impl From<String> for Note {
+    fn from(text: String) -> Self {
+        Self::Text(text)
+    }
+}
+
+impl From<&str> for Note {
+    fn from(text: &str) -> Self {
+        Self::Text(text.to_owned())
     }
 }
 

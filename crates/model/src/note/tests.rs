@@ -4,12 +4,6 @@ use sha2::{Digest as _, Sha256};
 
 use super::{wording::WORDING, *};
 
-impl From<&str> for Note {
-    fn from(text: &str) -> Self {
-        Self::Text(text.to_owned())
-    }
-}
-
 #[test]
 fn a_reworded_sentence_names_the_same_arguments() {
     for (code, sentence) in WORDING {

@@ -7,6 +7,7 @@ use crate::{
     State,
     mutations::{Mutation, is_mutated},
     name::{GrantId, RotationId},
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     resource::target::Target,
@@ -161,7 +162,7 @@ impl State {
         }
         let attempt = self.job_process(job).and_then(|process| process.progress().attempt.as_ref());
         if attempt.is_some_and(|attempt| attempt.deadline <= now) {
-            return self.give_up_attempt(job, "no outcome before the deadline".to_owned());
+            return self.give_up_attempt(job, note!(DeadlinePassed));
         }
         if let Job::Rotation(id) = job {
             self.resume_deferred_rotation(id);

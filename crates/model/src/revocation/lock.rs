@@ -52,7 +52,7 @@ impl Apply for LockIdentity {
         let revocation = |code| CreateRevocation {
             subject: RevocationSubject::Identity(self.name.clone()),
             code,
-            reason: self.reason.clone(),
+            reason: self.reason.clone().into(),
             ack_within: RotationPolicy::default().ack_within,
         };
         let hold = state.revoke(actor, &revocation(ReasonCode::Hold), true)?;

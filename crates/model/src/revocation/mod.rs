@@ -46,7 +46,7 @@ impl Apply for CreateRevocation {
     }
 
     fn detail(&self) -> String {
-        format!("{}: {}", self.code.as_str(), self.reason)
+        format!("{}: {}", self.code.as_str(), self.reason.frozen_text())
     }
 
     fn scopes<'a>(&'a self, state: &'a State) -> Vec<ChangeScope<'a>> {
@@ -120,7 +120,7 @@ impl Apply for LiftRevocation {
 
 impl CreateRevocation {
     fn check_fields(&self) -> Result<(), Refusal> {
-        check::required_text("reason", &self.reason, Code::TextRequired)?;
+        check::required_text("reason", &self.reason.frozen_text(), Code::TextRequired)?;
         check::span_in_range("ackWithin", self.ack_within, Span::seconds(1), caps::ACK_WITHIN_MAX)?;
         if self.code == ReasonCode::BreakGlassEnded {
             return refuse(Code::OutOfRange, "`break-glass-ended` is stated by the system alone");

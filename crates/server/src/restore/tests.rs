@@ -57,7 +57,7 @@ impl RestoreFixture {
 
     fn revoke(&self, credential: &str) {
         let subject = RevocationSubject::Credential(credential.parse().unwrap());
-        let (code, reason) = (ReasonCode::KeyCompromise, "leaked".to_owned());
+        let (code, reason) = (ReasonCode::KeyCompromise, "leaked".into());
         let ack_within = Span::minutes(1);
         self.cluster.apply("test", CreateRevocation { subject, code, reason, ack_within }.into()).unwrap();
     }

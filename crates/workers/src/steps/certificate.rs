@@ -60,7 +60,9 @@ pub(super) async fn retire(
     let (mut notes, served) = (Vec::new(), proof::last_acceptances(task, rotation, tools, provider).await);
     for version in &rotation.retiring {
         let result = revoke(rotation, version, provider).await?;
-        notes.push(to_observation(version.number, ISSUER_PLACE.to_owned(), result).observation.note);
+        notes.push(
+            to_observation(version.number, ISSUER_PLACE.to_owned(), result).observation.note.describe(),
+        );
     }
     Ok(outcome_with_places(join_notes(notes), served))
 }
@@ -100,7 +102,9 @@ pub(super) async fn prove_refused(
             at_addresses.map(|observation| VersionObservation { version: version.number, observation }),
         );
     }
-    let notes = places.iter().map(|place| format!("{}: {}", place.observation.place, place.observation.note));
+    let notes = places
+        .iter()
+        .map(|place| format!("{}: {}", place.observation.place, place.observation.note.describe()));
     Ok(StepOutcome::observed(join_notes(notes.collect()), places))
 }
 

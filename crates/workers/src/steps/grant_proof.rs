@@ -169,7 +169,7 @@ async fn add_controls(
         observation.test.control = control;
         if control.is_none() {
             observation.found = PlaceStatus::NotProven;
-            observation.note = format!("{NO_CONTROL}; {}", observation.note);
+            observation.note = format!("{NO_CONTROL}; {}", observation.note.describe()).into();
         }
     }
 }

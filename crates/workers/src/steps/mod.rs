@@ -219,12 +219,12 @@ const fn max_retry_delay(class: FailureClass) -> Span {
 /// Converts a fault to an outcome. Only an install can have an unknown outcome.
 fn failure_outcome(task: &StepTask, tools: &dyn StepTools, fault: Fault) -> StepOutcome {
     match (task.step, fault.effect) {
-        (Step::Install, Effect::Unknown) => StepOutcome::Unknown { message: fault.message },
+        (Step::Install, Effect::Unknown) => StepOutcome::Unknown { message: fault.message.into() },
         _ => StepOutcome::Failed {
             retry_after: retry_delay(task, tools, fault.class),
             failure: StepFailure {
                 class: fault.class,
-                message: fault.message,
+                message: fault.message.into(),
                 is_at_store: fault.is_at_store,
             },
         },

@@ -46,5 +46,5 @@ pub(super) fn to_exception(
 
 pub(super) fn recorded_exception(rotation: &RotationContext, version: u32) -> Option<PlaceObservation> {
     let recorded = rotation.places.get(&version)?.iter().find(|it| it.place == OPEN_SESSIONS)?;
-    Some(PlaceObservation::new(OPEN_SESSIONS, PlaceStatus::CannotBeAsked, &recorded.note))
+    Some(PlaceObservation::new(OPEN_SESSIONS, PlaceStatus::CannotBeAsked, recorded.note.describe()))
 }

@@ -212,7 +212,8 @@ fn keep_pending_if_missed(
     let missed = earlier.find(|it| it.place == observation.place && it.found == PlaceStatus::NotReached);
     match missed {
         Some(missed) if rules.has_independent_places && observation.found == PlaceStatus::Works => {
-            PlaceObservation { note: format!("it still logs in there: {}", missed.note), ..missed.clone() }
+            let note = format!("it still logs in there: {}", missed.note.describe());
+            PlaceObservation { note: note.into(), ..missed.clone() }
         }
         Some(_) | None => observation,
     }
@@ -308,8 +309,9 @@ impl<'a> RefusalJudge<'a> {
         };
         if delay > Span(0) && !(self.since_retirement(version) >= delay && is_steady()) {
             observation.found = PlaceStatus::RefusedSoFar;
+            let result = observation.note.describe();
             observation.note =
-                format!("the target can take {delay} to refuse it everywhere; {}", observation.note);
+                format!("the target can take {delay} to refuse it everywhere; {result}").into();
             observation.test.repeat_after = Some(steady::pause(delay));
         }
         observation
@@ -323,7 +325,7 @@ impl<'a> RefusalJudge<'a> {
         let repeat_after = (may_get_control && waited < MAX_CONTROL_WAIT).then_some(pause);
         PlaceObservation {
             found: PlaceStatus::NotProven,
-            note: format!("{reason}; {}", observation.note),
+            note: format!("{reason}; {}", observation.note.describe()).into(),
             test: PlaceTest { repeat_after, ..PlaceTest::default() },
             ..observation
         }
@@ -338,9 +340,9 @@ impl<'a> RefusalJudge<'a> {
         // A target may report a new key as missing, and thus ignore its deletion. A pending place is retired again.
         if may_start_working_late(self.rotation, version, self.rules) {
             observation.found = PlaceStatus::NotReached;
-            "it works after its deletion, so it is deleted again".clone_into(&mut observation.note);
+            observation.note = "it works after its deletion, so it is deleted again".into();
         } else {
-            observation.note = format!("the target can take {delay} to refuse the old value");
+            observation.note = format!("the target can take {delay} to refuse the old value").into();
             observation.test.repeat_after = Some(steady::pause(delay));
         }
         observation
@@ -376,7 +378,7 @@ fn refusal_delay(rotation: &RotationContext, version: u32, rules: KeyRules) -> S
 
 pub(super) fn describe(name: &str, PlaceObservation { place, found, note, .. }: &PlaceObservation) -> String {
     let status = if *found == PlaceStatus::Refused { String::new() } else { format!("{}, ", found.as_str()) };
-    format!("`{name}`{}: {status}{note}", place_suffix(place))
+    format!("`{name}`{}: {status}{}", place_suffix(place), note.describe())
 }
 
 pub(super) fn describe_acceptance(
@@ -386,7 +388,7 @@ pub(super) fn describe_acceptance(
     observation: &PlaceObservation,
 ) -> String {
     let place = place_suffix(&observation.place);
-    match observation.note.as_str() {
+    match observation.note.describe().as_str() {
         "" if task.target.profile().has_key_ring => {
             format!("version {version} of `{name}` is still accepted{place}")
         }

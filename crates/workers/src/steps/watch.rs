@@ -41,7 +41,7 @@ pub(super) async fn watch(
         // A failed search for the new version must not hide the users of the old one.
         let new_use = new_use.ok().flatten().map(|(_, place)| {
             if place.observation.found == PlaceStatus::Works {
-                UseCheckResult::Seen(place.observation.note)
+                UseCheckResult::Seen(place.observation.note.describe())
             } else {
                 UseCheckResult::NotSeen
             }

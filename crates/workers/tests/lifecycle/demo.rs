@@ -316,7 +316,7 @@ fn pending_places_are_listed_only_once_a_version_is_refused_somewhere() {
             test: model::evidence::PlaceTest::default(),
             place: number.to_string(),
             found: *found,
-            note: String::new(),
+            note: "".into(),
         };
         let places = [(1, found.iter().enumerate().map(observation).collect())].into();
         RotationContext { places, ..rotation(None, None) }.pending_places(1)

@@ -150,7 +150,7 @@ async fn an_unrecorded_value_is_reported_before_anything_changes() {
         panic!()
     };
     assert_eq!(failure.class, FailureClass::RejectedByTarget);
-    assert!(failure.message.contains("`key-9`"), "{}", failure.message);
+    assert!(failure.message.describe().contains("`key-9`"), "{failure:?}");
     assert_eq!(fixture.keys(), ["key-9"]);
 }
 

@@ -27,7 +27,8 @@ async fn grant_requested_privileges(
         return;
     }
     let StepOutcome::Failed { failure, .. } = outcome else { panic!("{outcome:?}") };
-    let (_, statements) = failure.message.split_once("run: ").unwrap();
+    let message = failure.message.describe();
+    let (_, statements) = message.split_once("run: ").unwrap();
     assert_eq!(statements.matches("WITH ADMIN OPTION").count(), count, "{statements}");
     stage.postgres.admin().await.batch_execute(statements).await.unwrap();
 }

@@ -59,7 +59,9 @@ fn long_failure_messages_are_truncated() {
         outcome,
     );
     let rotation = machine.rotation(id);
-    assert!(rotation.progress.retry.last_failure.unwrap().message.len() <= crate::caps::TEXT_BYTES);
+    assert!(
+        rotation.progress.retry.last_failure.unwrap().message.describe().len() <= crate::caps::TEXT_BYTES
+    );
     assert!(rotation.history.last().unwrap().note.describe().len() <= crate::caps::TEXT_BYTES);
 }
 

@@ -12,6 +12,7 @@ use crate::{
     finding::Kind,
     level::Level,
     name::RotationId,
+    note::NoteCode,
     process::{
         INHERITED_VERSION,
         attempt::{Job, PlaceObservation, PlaceStatus, Step, StepOutcome, VersionObservation},
@@ -41,6 +42,20 @@ fn a_lock_disables_inherited_users_without_reporting_them_as_refused() {
     machine.ok(UnlockIdentity { name: name("orders"), reason: "a drill".into() });
     machine.run(machine.credential().rotation.unwrap());
     assert_eq!(machine.credential().current, Some(3));
+}
+
+#[test]
+fn the_note_of_an_untested_user_is_a_code_from_level_6_on() {
+    for (level, code) in [(Level::FIFTH, None), (Level::SIXTH, Some(NoteCode::PasswordUnknown))] {
+        let mut machine = Machine::with_target();
+        machine.ok(credential("orders-db", alternating()));
+        machine.ok(RaiseLevel { to: level });
+        machine.ok(LockIdentity { name: name("orders"), reason: "odd calls".into() });
+        machine.run(machine.credential().rotation.unwrap());
+        let note = machine.version(1).places[0].note.clone();
+        assert_eq!(note.code(), code);
+        assert_eq!(note.frozen_text(), "Revolve never had its password, and cannot try it");
+    }
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn a_retryable_failure_waits_is_counted_and_ends_in_quarantine() {
         (machine.stage(id), machine.version_state(1)),
         (RotationStage::Quarantined, VersionState::Active)
     );
-    assert_eq!(machine.rotation(id).progress.retry.last_failure.unwrap().message, "it failed");
+    assert_eq!(machine.rotation(id).progress.retry.last_failure.unwrap().message.describe(), "it failed");
     machine.refused(Code::WrongStep, begin(job, Step::Install));
 }
 

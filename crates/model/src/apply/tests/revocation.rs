@@ -122,7 +122,7 @@ fn an_unknown_subject_or_invalid_input_is_refused() {
     let missing = RevocationSubject::Identity(name("nobody"));
     machine.refused(Code::UnknownIdentity, revoke(missing, ReasonCode::KeyCompromise));
     let without_reason =
-        CreateRevocation { reason: String::new(), ..revoke(whole_credential(), ReasonCode::KeyCompromise) };
+        CreateRevocation { reason: "".into(), ..revoke(whole_credential(), ReasonCode::KeyCompromise) };
     machine.refused(Code::TextRequired, without_reason);
     machine.refused(Code::OutOfRange, revoke(whole_credential(), ReasonCode::BreakGlassEnded));
     let zero_deadline =

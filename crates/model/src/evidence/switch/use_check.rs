@@ -111,7 +111,7 @@ fn use_check_result(outcome: &StepOutcome) -> Option<UseCheckResult> {
         StepOutcome::Observed { places, .. } => {
             let seen = places.iter().find(|place| place.observation.found == PlaceStatus::Works);
             Some(seen.map_or(UseCheckResult::NotSeen, |place| {
-                UseCheckResult::Seen(place.observation.truncated().note)
+                UseCheckResult::Seen(place.observation.truncated().note.frozen_text())
             }))
         }
         StepOutcome::InUse { new_use: Some(UseCheckResult::Seen(clients)), .. } => {

@@ -333,7 +333,7 @@ impl State {
         let command = CreateRevocation {
             subject: RevocationSubject::Identity(identity.clone()),
             code: ReasonCode::Hold,
-            reason: reason.to_owned(),
+            reason: reason.into(),
             ack_within: RotationPolicy::default().ack_within,
         };
 

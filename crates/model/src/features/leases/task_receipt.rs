@@ -164,7 +164,7 @@ impl State {
         let measured = self.usage_of(grant.id);
         let failure =
             if grant.stage.is_terminal() { None } else { grant.progress.retry.last_failure.as_ref() };
-        let notes = grant.notes.iter().cloned().chain(failure.map(|last| Note::Text(last.message.clone())));
+        let notes = grant.notes.iter().cloned().chain(failure.map(|last| last.message.clone()));
         Some(LoginRecord {
             id: grant.id,
             lease: grant.lease.clone()?,

@@ -6,12 +6,13 @@ use serde::{Deserialize, Serialize};
 use super::{Attempt, PlaceStatus, Step, StepFailure, StepOutcome, UnfinishedStep};
 use crate::{
     Actor, State,
-    apply::{Apply, refuse, truncate_str},
+    apply::{Apply, refuse},
     caps,
     hooks::{self, CoreEvent},
     level::Level,
     mutations::{Mutation, is_mutated},
     name::NodeId,
+    note::Note,
     outcome::{CommandEffect, CommandOutcome},
     process::{Job, JobProcess, attempt::UsageMeasurement},
     refusal::{Code, Refusal},
@@ -217,15 +218,16 @@ impl State {
     }
 
     /// Finishes the attempt in flight with an unknown outcome.
-    pub(in crate::process) fn give_up_attempt(&mut self, job: Job, message: String) {
-        let before = self.content_digest();
-        let finished = self.finish_step(job, &StepOutcome::Unknown { message: message.clone() });
+    pub(in crate::process) fn give_up_attempt(&mut self, job: Job, cause: Note) {
+        let (before, detail) = (self.content_digest(), cause.frozen_text());
+        let message = cause.stored_at(self.level());
+        let finished = self.finish_step(job, &StepOutcome::Unknown { message });
         debug_assert!(finished.is_ok(), "every stage with an attempt can lose it: {finished:?}");
-        self.audit_system_change(before, "attempt.lost", job.audit_object(), message);
+        self.audit_system_change(before, "attempt.lost", job.audit_object(), detail);
     }
 }
 
 /// Truncates the failure message, which comes from the target.
 pub(in crate::process) fn truncate_failure(failure: &StepFailure) -> StepFailure {
-    StepFailure { message: truncate_str(&failure.message, caps::TEXT_BYTES).to_owned(), ..*failure }
+    StepFailure { message: failure.message.truncated(caps::TEXT_BYTES), ..*failure }
 }

@@ -188,7 +188,7 @@ pub struct StepFailure {
     /// The kind of failure, which determines what happens next.
     pub class: FailureClass,
     /// A human-readable description. Contains no secret.
-    pub message: String,
+    pub message: Note,
     /// Whether the step has failed at a store, with no request to the target outstanding.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
     pub is_at_store: bool,
@@ -198,7 +198,7 @@ impl StepFailure {
     /// A failure that is not known to be a store's.
     #[must_use]
     pub const fn new(class: FailureClass, message: String) -> Self {
-        Self { class, message, is_at_store: false }
+        Self { class, message: Note::Text(message), is_at_store: false }
     }
 }
 
@@ -224,7 +224,7 @@ pub enum StepOutcome {
     },
     /// It is unknown whether the step took effect. A probe has to determine that.
     Unknown {
-        message: String,
+        message: Note,
     },
     Probed(ProbeResult),
     /// A retired version can still log in.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{apply::truncate_str, caps, evidence::PlaceTest, stored};
+use crate::{apply::truncate_str, caps, evidence::PlaceTest, note::Note, stored};
 
 /// The observed status of one version at one place.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,20 +18,20 @@ pub struct PlaceObservation {
     /// A human-readable name, such as `db-2:5432` or `app@10.%`. It is empty if the target is a single place.
     pub place: String,
     pub found: PlaceStatus,
-    pub note: String,
+    pub note: Note,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
     pub test: PlaceTest,
 }
 
 impl PlaceObservation {
     pub fn new(place: impl Into<String>, found: PlaceStatus, note: impl Into<String>) -> Self {
-        Self { place: place.into(), found, note: note.into(), test: PlaceTest::default() }
+        Self { place: place.into(), found, note: Note::Text(note.into()), test: PlaceTest::default() }
     }
 
     /// Truncates the texts, which come from the target.
     pub(crate) fn truncated(&self) -> Self {
-        let truncate = |text: &str| truncate_str(text, caps::PLACE_BYTES).to_owned();
-        Self { place: truncate(&self.place), note: truncate(&self.note), ..self.clone() }
+        let place = truncate_str(&self.place, caps::PLACE_BYTES).to_owned();
+        Self { place, note: self.note.truncated(caps::PLACE_BYTES), ..self.clone() }
     }
 }
 

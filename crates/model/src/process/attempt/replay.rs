@@ -92,7 +92,8 @@ fn downgrade_places(note: String, mut places: Vec<VersionObservation>, level: Le
     for VersionObservation { observation, .. } in &mut places {
         observation.test = PlaceTest::default();
         if matches!(observation.found, PlaceStatus::RefusedSoFar | PlaceStatus::NotProven) {
-            observation.note = format!("{}: {}", observation.found.as_str(), observation.note);
+            observation.note =
+                format!("{}: {}", observation.found.as_str(), observation.note.frozen_text()).into();
             observation.found = PlaceStatus::CannotBeAsked;
         }
     }
@@ -102,7 +103,7 @@ fn downgrade_places(note: String, mut places: Vec<VersionObservation>, level: Le
     match places.iter().find(|place| place.observation.found == PlaceStatus::NotReached) {
         None => StepOutcome::Done { note },
         Some(VersionObservation { observation, .. }) => {
-            let message = format!("{}: {}", observation.place, observation.note);
+            let message = format!("{}: {}", observation.place, observation.note.frozen_text());
             let failure = StepFailure::new(FailureClass::Unreachable, message);
             StepOutcome::Failed { failure, retry_after: Span::seconds(5) }
         }

@@ -246,7 +246,7 @@ impl State {
         let command = CreateRevocation {
             subject: RevocationSubject::Version(name.clone(), number),
             code: ReasonCode::KeyCompromise,
-            reason: format!("its password was changed during {}", grant.id),
+            reason: note!(PasswordChangedInGrant, grant.id).stored_at(self.level()),
             ack_within: self.rotation_policy_of(name).ack_within,
         };
         hooks::apply_follow_up(self, SYSTEM_ACTOR_NAME, command).is_ok()

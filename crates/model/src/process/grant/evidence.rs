@@ -90,7 +90,7 @@ pub(super) fn bounded(places: &[VersionObservation]) -> Vec<PlaceObservation> {
     places.sort_by_key(|place| place.found == PlaceStatus::Refused);
     places.truncate(caps::MAX_PLACES);
     for place in places.iter_mut().filter(|place| place.found == PlaceStatus::Refused) {
-        place.note = String::new();
+        place.note = "".into();
     }
     places
 }

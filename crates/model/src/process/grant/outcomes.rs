@@ -68,7 +68,7 @@ impl State {
         let begins_teardown = grant.stage == GrantStage::Retire && stage != GrantStage::Retire;
         if begins_teardown && let StepOutcome::Failed { failure, .. } = outcome {
             grant.ended = Some((GrantEnd::ActivationFailed, self.now()));
-            self.add_grant_note(&mut grant, Note::Text(failure.message.clone()));
+            self.add_grant_note(&mut grant, failure.message.clone());
         }
         if matches!(outcome, StepOutcome::StillLive { .. }) {
             self.add_still_live_note(&mut grant, outcome);

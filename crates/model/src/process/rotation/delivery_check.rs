@@ -60,10 +60,10 @@ impl DeliveringInstance<'_> {
     /// Such as "instance `web-1` of consumer `orders` cannot deliver a new value: the disk is full".
     #[must_use]
     pub fn blocking_reason(&self) -> Note {
-        let consumer = format!("consumer `{}`", self.consumer.name);
+        let consumer = &self.consumer.name;
         let subject = match self.name {
-            "" => consumer,
-            name => format!("instance `{}` of {consumer}", sanitize_line_up_to(name, caps::INSTANCE_BYTES)),
+            "" => note!(ConsumerNamed, consumer),
+            name => note!(InstanceNamed, sanitize_line_up_to(name, caps::INSTANCE_BYTES), consumer),
         };
         // The limit leaves room for the rest of the note.
         match sanitize_line_up_to(&self.report.problem, caps::TEXT_BYTES / 2).as_str() {

@@ -51,7 +51,7 @@ impl State {
             {
                 rotation.retire_again_at = rotation.retire_again_at.max(Some(attempt.deadline));
                 self.write_rotation(rotation);
-                self.give_up_attempt(job, format!("{node} became unreachable"));
+                self.give_up_attempt(job, note!(NodeUnreachable, node));
             }
         }
     }

@@ -131,11 +131,14 @@ impl State {
         if users.is_empty() {
             return;
         }
+        let untested = PlaceObservation {
+            note: note!(PasswordUnknown).stored_at(self.level()),
+            ..PlaceObservation::new("", PlaceStatus::CannotBeAsked, "")
+        };
         self.update_versions(rotation, rotation.retiring.clone(), |version| {
             if version.sealed.is_none() && users.contains(&version.principal) {
-                let note = "Revolve never had its password, and cannot try it";
                 let place = version.principal.clone();
-                version.places = vec![PlaceObservation::new(place, PlaceStatus::CannotBeAsked, note)];
+                version.places = vec![PlaceObservation { place, ..untested.clone() }];
             }
         });
     }

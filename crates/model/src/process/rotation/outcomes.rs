@@ -14,7 +14,7 @@ use crate::{
     caps,
     level::Level,
     name::RotationId,
-    note::note,
+    note::{Note, note},
     outcome::{CommandEffect, CommandOutcome},
     process::{
         attempt::{
@@ -431,11 +431,12 @@ impl State {
     }
 
     /// Stores an unknown outcome as the last failure.
-    fn with_unknown_as_failure(&self, retry: RetryState, message: &str) -> RetryState {
+    fn with_unknown_as_failure(&self, retry: RetryState, message: &Note) -> RetryState {
         if self.level() < Level::SECOND {
             return retry;
         }
-        let failure = StepFailure::new(FailureClass::Retryable, message.to_owned());
+        let failure =
+            StepFailure { class: FailureClass::Retryable, message: message.clone(), is_at_store: false };
         RetryState { last_failure: Some(truncate_failure(&failure)), ..retry }
     }
 

@@ -196,9 +196,9 @@ impl State {
             rotation.progress.retry.not_before = self.now().plus(rotation.policy.overlap_max);
         }
         if rotation.readers.store_repairs.is_multiple_of(MAX_REPAIRS) {
-            let message =
-                format!("another writer keeps changing a secret, and has to be stopped first: {repairs}");
-            rotation.progress.retry.last_failure = Some(StepFailure::new(FailureClass::Permanent, message));
+            let message = note!(OtherWriterPersists, repairs).stored_at(self.level());
+            let failure = StepFailure { class: FailureClass::Permanent, message, is_at_store: false };
+            rotation.progress.retry.last_failure = Some(failure);
             next = RotationStage::Quarantined;
         }
         self.enter_rotation_stage(rotation, next);

@@ -10,7 +10,7 @@ use crate::{
     caps, finding,
     level::Level,
     name::NotificationName,
-    note::note,
+    note::{Note, note},
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     table::Row,
@@ -70,13 +70,13 @@ pub enum AuditDeliveryOutcome {
 /// Describes the records that a stream at `position` skips if it continues with the record `next`. A new stream skips
 /// nothing, because it starts with the oldest record that is held.
 #[must_use]
-pub fn describe_skipped_records(position: u64, next: u64) -> Option<String> {
+pub fn describe_skipped_records(position: u64, next: u64) -> Option<Note> {
     (position > 0 && next.saturating_sub(position) > 1)
-        .then(|| format!("the audit records {} to {}", position + 1, next - 1))
+        .then(|| note!(AuditRecordRange, position + 1, next - 1))
 }
 
 impl RecordAuditDelivery {
-    fn skipped_records(&self) -> Option<String> {
+    fn skipped_records(&self) -> Option<Note> {
         match self.outcome {
             AuditDeliveryOutcome::Accepted { first, .. } => describe_skipped_records(self.after, first),
             AuditDeliveryOutcome::Failed { .. } => None,
@@ -92,7 +92,7 @@ impl Apply for RecordAuditDelivery {
     }
 
     fn detail(&self) -> String {
-        self.skipped_records().map(|records| format!("skipped {records}")).unwrap_or_default()
+        self.skipped_records().map(|records| format!("skipped {}", records.frozen_text())).unwrap_or_default()
     }
 
     /// Audits only gaps. A record of each delivery would have to be delivered in turn, without end.

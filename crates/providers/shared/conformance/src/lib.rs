@@ -261,7 +261,7 @@ impl ConformanceSuite<'_> {
         };
         match trial.install_with(&unreachable, Some(access.clone()), &candidate).await {
             StepOutcome::Failed { failure, .. } if failure.class == FailureClass::Unreachable => {
-                Ok(CheckVerdict::Passed(failure.message))
+                Ok(CheckVerdict::Passed(failure.message.describe()))
             }
             other => Err(CheckError::Misclassified {
                 condition: "an unreachable target",

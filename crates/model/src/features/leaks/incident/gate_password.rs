@@ -12,6 +12,7 @@ use crate::{
     },
     feed::event::{ReasonCode, RevocationSubject},
     name::{ConsumerName, CredentialName, RevocationId},
+    note::{Note, note},
     resource::{credential::Version, schedule::RotationPolicy},
     sealed::Fingerprint,
     time::Time,
@@ -93,7 +94,7 @@ impl State {
         &mut self,
         leak: &Leak,
         credential: &CredentialName,
-        (actor, reason): (&str, &str),
+        (actor, reason): (&str, &Note),
     ) -> RevocationId {
         let subject =
             match self.leaked_version(&leak.found).filter(|version| version.credential == *credential) {
@@ -101,9 +102,9 @@ impl State {
                 None => RevocationSubject::Credential(credential.clone()),
             };
         let (before, id, object) = (self.content_digest(), self.next_revocation_id(), subject.to_string());
-        let reason = format!("{reason}; only the fixed passwords of gates are revoked");
+        let reason = note!(OnlyGatePasswords, reason);
         let (code, ack_within) = (ReasonCode::KeyCompromise, RotationPolicy::default().ack_within);
-        let detail = format!("{reason}; {id}");
+        let detail = format!("{}; {id}", reason.frozen_text());
         self.put_revocation(id, actor, &CreateRevocation { subject, code, reason, ack_within }, Vec::new());
         self.audit_system_change(before, "leak.revoke", object, detail);
         id

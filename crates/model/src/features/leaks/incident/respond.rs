@@ -20,7 +20,7 @@ use crate::{
     ledger::LedgerFact,
     level::Level,
     name::{ConsumerName, CredentialName, LeakId},
-    note::note,
+    note::{Note, note},
     outcome::CommandEffect,
     process::rotation::{Rotation, RotationCause},
     resource::{
@@ -102,6 +102,7 @@ impl State {
 
     fn revoke_leaked_secret(&mut self, leak: &Leak) {
         let (actor, reason) = actor_and_reason(leak);
+        let reason = reason.stored_at(self.level());
         let revoke = |subject, policy: RotationPolicy| {
             let (code, ack_within) = (ReasonCode::KeyCompromise, policy.ack_within);
             Command::from(CreateRevocation { subject, code, reason: reason.clone(), ack_within })
@@ -111,7 +112,9 @@ impl State {
                 revoke(RevocationSubject::Version(name.clone(), *number), self.rotation_policy_of(name))
             }
             LeakSubject::Grant(id) => revoke(RevocationSubject::Grant(*id), RotationPolicy::default()),
-            LeakSubject::Token { name, .. } => RevokeToken { name: name.clone(), reason }.into(),
+            LeakSubject::Token { name, .. } => {
+                RevokeToken { name: name.clone(), reason: reason.frozen_text() }.into()
+            }
             LeakSubject::GatePassword(..) | LeakSubject::Admin(_) => return,
         };
         match hooks::apply_follow_up(self, &actor, command) {
@@ -296,9 +299,10 @@ impl State {
 }
 
 /// Who asked for the strongest response, and why.
-fn actor_and_reason(leak: &Leak) -> (String, String) {
+fn actor_and_reason(leak: &Leak) -> (String, Note) {
     let actor = leak.escalations.last().map_or(&leak.reported_by, |latest| &latest.actor).clone();
     let mut reasons = leak.escalations.iter().rev().map(|step| &step.reason).chain([&leak.reason]);
-    let cause = reasons.find(|reason| !reason.is_empty()).map_or("reported as leaked", String::as_str);
-    (actor, format!("{}: {cause}", leak.id))
+    let given = reasons.find(|reason| !reason.is_empty());
+    let cause = given.map_or_else(|| note!(ReportedAsLeaked), |reason| Note::Text(reason.clone()));
+    (actor, note!(LeakResponse, leak.id, cause))
 }

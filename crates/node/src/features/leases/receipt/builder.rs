@@ -113,7 +113,8 @@ fn login_gaps(login: &LoginRecord) -> Vec<String> {
             PlaceStatus::Works => "was still accepted",
             PlaceStatus::NotReached | PlaceStatus::CannotBeAsked => "was not tried",
         };
-        let note_suffix = non_empty(&observation.note).map(|note| format!(": {note}")).unwrap_or_default();
+        let note_suffix =
+            non_empty(&observation.note.describe()).map(|note| format!(": {note}")).unwrap_or_default();
         Some(format!("{id} {outcome} at {}{note_suffix}", place_name(login, observation)))
     };
     login.places.iter().filter_map(gap_at_place).collect()
@@ -158,7 +159,7 @@ fn to_receipt_login(login: &LoginRecord) -> ReceiptLogin {
     let to_receipt_place = |observation: &PlaceObservation| ReceiptPlace {
         place: place_name(login, observation),
         found: observation.found.as_str().to_owned(),
-        note: non_empty(&observation.note),
+        note: non_empty(&observation.note.describe()),
     };
     let unmeasured_reason =
         if login.is_over { "nothing is on record" } else { "it is read when the login ends" };

@@ -148,7 +148,7 @@ async fn nothing_is_sent_without_a_signature() {
     let (node, receiver) = (node(), TestReceiver::start(200, "").await);
     put_consumer(&node, &receiver, everything());
     let subject = RevocationSubject::Credential("secret".parse().unwrap());
-    let (code, reason) = (ReasonCode::Hold, "drill".to_owned());
+    let (code, reason) = (ReasonCode::Hold, "drill".into());
     let hold = CreateRevocation { subject, code, reason, ack_within: Span::minutes(1) };
     let CommandEffect::Revoked { id, .. } = apply(&node, hold) else { panic!() };
     let waiting = wait_for_consumer(&node, |consumer| !consumer.undelivered.is_empty()).await;
@@ -209,7 +209,7 @@ async fn the_key_cache_drops_keys_that_no_longer_sign() {
     put_consumer(&node, &receiver, everything());
     assert_eq!(current().unwrap().len(), 1);
     let subject = RevocationSubject::Credential("secret".parse().unwrap());
-    let (code, reason) = (ReasonCode::Hold, "drill".to_owned());
+    let (code, reason) = (ReasonCode::Hold, "drill".into());
     apply(&node, CreateRevocation { subject, code, reason, ack_within: Span::minutes(1) });
     assert!(current().unwrap_err().to_string().contains("has no usable version"));
 
@@ -280,7 +280,7 @@ fn everything() -> Subscription {
 /// Emits two events.
 fn hold_and_lift(node: &TestNode) {
     let subject = RevocationSubject::Version("other".parse().unwrap(), 1);
-    let (code, reason) = (ReasonCode::Hold, "drill".to_owned());
+    let (code, reason) = (ReasonCode::Hold, "drill".into());
     let effect = apply(node, CreateRevocation { subject, code, reason, ack_within: Span::minutes(1) });
     let CommandEffect::Revoked { id, .. } = effect else { panic!("{effect:?}") };
     apply(node, LiftRevocation { id, reason: "over".into() });

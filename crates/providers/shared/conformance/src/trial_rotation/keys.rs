@@ -99,7 +99,7 @@ impl TrialRotation<'_> {
         self.retire_previous().await?;
         match repeated {
             StepOutcome::Failed { failure, .. } if failure.class == FailureClass::Permanent => {
-                Ok(failure.message)
+                Ok(failure.message.describe())
             }
             other => Err(CheckError::Misclassified { condition: "a lost token", outcome: Box::new(other) }),
         }
