@@ -4,6 +4,7 @@
 mod admin;
 mod failover;
 mod places;
+mod retirement;
 mod second_user;
 mod shared_tests;
 mod stage;
@@ -320,9 +321,11 @@ async fn open_transaction_does_not_block_retirement() {
     let attacker = stage.session(&stolen).await;
     let (name, password) = (&stolen.login.principal, stolen.login.password());
     attacker.batch_execute(&format!("BEGIN; ALTER ROLE {name} PASSWORD '{password}'")).await.unwrap();
+    let pid: i32 = attacker.query_one("SELECT pg_backend_pid()", &[]).await.unwrap().get(0);
+    let holder = format!("session {pid} of `{name}`");
     let retirement = RotationContext { retiring: vec![stolen], ..run };
     let message = expect_success(&stage.perform(Step::Retire, &retirement).await).to_owned();
-    assert!(message.contains("1 sessions that kept it locked were terminated"), "{message}");
+    assert!(message.contains(&holder), "{message}");
     assert!(!is_session_alive(&attacker).await);
     expect_success(&stage.perform(Step::ProveRefused, &retirement).await);
 }
