@@ -481,3 +481,17 @@ fn subject_evidence(state: &State, subject: &RevocationSubject) -> Vec<v1::Evide
         | RevocationSubject::Credentials(_) => Vec::new(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_login_that_may_work_under_another_name_has_not_ended() {
+        for (place, has_ended) in [("open sessions", true), ("other role names", false)] {
+            let test = v1::TestResult { place: place.to_owned(), ..Default::default() };
+            let wire = v1::Evidence { ended: true, tests: vec![test], ..Default::default() };
+            assert_eq!(Evidence::from(&wire).ended, has_ended, "{place}");
+        }
+    }
+}
