@@ -138,9 +138,11 @@ string_enum! {
     }
 }
 
-/// Nodes of earlier releases do not send `ended`, but a refused test login implies it.
-const fn is_ended(wire: &v1::Evidence) -> bool {
-    wire.ended || wire.refused_ms > 0
+/// Nodes of earlier releases do not send `ended`, but a refused test login implies it. A role that was not found may
+/// still work under another name.
+fn is_ended(wire: &v1::Evidence) -> bool {
+    let may_be_renamed = wire.tests.iter().any(|test| test.place == attempt::OTHER_NAMES_PLACE);
+    (wire.ended && !may_be_renamed) || wire.refused_ms > 0
 }
 
 /// Names the [`ReceiptStatus`] that the node has sent as flags.

@@ -101,6 +101,8 @@ pub struct TargetSession {
 
 /// Replaces the missing address of a client on the server's own host. The text is stored, so it must not change.
 pub const LOCAL_CLIENT: &str = "its own machine";
+/// The place that stands for the names that a missing role may have now. The text is stored, so it must not change.
+pub const OTHER_NAMES_PLACE: &str = "other role names";
 
 /// Splits a right of the form `PRIVILEGE on OBJECT`, as providers list it. A role or an attribute has no object.
 #[must_use]

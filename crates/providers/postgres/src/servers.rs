@@ -14,7 +14,7 @@ use tokio::{
     net::lookup_host,
     time::{Instant, timeout},
 };
-use types::observation::FailureClass;
+use types::observation::{FailureClass, OTHER_NAMES_PLACE};
 
 use crate::PostgresProvider;
 use crate::admin_session::AdminSession;
@@ -28,7 +28,6 @@ use crate::topology::ServerTopology;
 use crate::topology::SessionSource;
 
 const UNDECLARED_STANDBY: &str = "this standby is not listed in `standbys`";
-const OTHER_NAMES_PLACE: &str = "other role names";
 const UNKNOWN_STANDBYS_PLACE: &str = "undeclared standbys";
 
 /// Standbys that the target does not declare.

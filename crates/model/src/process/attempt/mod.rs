@@ -25,7 +25,7 @@ pub use super::{BeginAttempt, FinishAttempt, Job, StepProgress};
 pub use measurement::UsageMeasurement;
 pub use place::{PlaceObservation, PlaceStatus, VersionObservation};
 pub use prepared::RecordPrepared;
-pub use types::observation::{FailureClass, Liveness};
+pub use types::observation::{FailureClass, Liveness, OTHER_NAMES_PLACE};
 pub use unfinished::{PlaceholderKey, UnfinishedStep};
 
 /// One action that a worker performs at a target or store.
