@@ -349,8 +349,10 @@ impl Store for SecretsManager {
             if rewritten.expose_secret() == data.expose_secret() {
                 return Ok(());
             }
-            // The secret was edited after staging. The staged version would undo that edit, so write a new one.
-            if rewritten.expose_secret() != self.read_version(path, &token).await?.expose_secret() {
+            // Nothing is staged if one key already had the login, and a staged version would undo a later edit.
+            if !stages.has_version(&token)
+                || rewritten.expose_secret() != self.read_version(path, &token).await?.expose_secret()
+            {
                 return self
                     .replace(path, &StoredSecret { data: Some(data), revision: version.to_owned() }, bundle)
                     .await;
