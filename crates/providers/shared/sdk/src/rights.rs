@@ -1,6 +1,6 @@
 //! Describes and compares what values may do. An *aspect* is one named part of those rights, such as the scopes of a key.
 
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 use serde_json::Value;
 use text::truncate::join_truncated;
@@ -84,7 +84,8 @@ pub fn difference(name: &str, old: &KeyRights, new: &KeyRights) -> Option<String
 #[must_use]
 pub fn account_differences(first: &str, old: &KeyRights, second: &str, new: &KeyRights) -> Vec<String> {
     let advice = format!("give `{second}` the same rights as `{first}`: in a switch to it");
-    old.0.keys().filter_map(|name| Some(format!("{advice}, {}", difference(name, old, new)?))).collect()
+    let names: BTreeSet<&String> = old.0.keys().chain(new.0.keys()).collect();
+    names.into_iter().filter_map(|name| Some(format!("{advice}, {}", difference(name, old, new)?))).collect()
 }
 
 fn items(value: &Value) -> Option<&[Value]> {
