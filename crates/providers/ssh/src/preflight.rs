@@ -43,7 +43,9 @@ impl SshProvider {
                 "this key is also the target's `access.private_key`, so rotating it would lock Revolve out: give the target a key of its own",
             ));
         }
-        let results = self.on_each_host(|host| self.check_host(host, account, current)).await;
+        // A check has a candidate only if the current key was adopted.
+        let is_adopted = requirements.candidate.is_some() && requirements.verified_age.is_none();
+        let results = self.on_each_host(|host| self.check_host(host, account, current, is_adopted)).await;
         for (host, result) in results {
             match result {
                 Ok(issue) => issues.extend(issue),
@@ -58,10 +60,20 @@ impl SshProvider {
         host: &SshHost,
         account: Option<&str>,
         current: Option<&SshKey>,
+        is_adopted: bool,
     ) -> Result<Option<PreflightIssue>, HostError> {
         let Some(account) = account else { return self.connect_as_login_user(host).await.map(|_| None) };
         let file = KeyFile::open(self, host, account).await?;
         let Some(current) = current else { return Ok(None) };
+        // The options of a key that Revolve wrote are known, even if it is still in the target's former file.
+        let is_unlisted = is_adopted && find_entries(&file.content, &current.public).next().is_none();
+        if is_unlisted && self.probe_host(host, account, current).await?.is_accepted() {
+            return Ok(Some(PreflightIssue::refused(format!(
+                "{}: the key works but is not listed in `{}`, so Revolve can neither see its options nor remove it: \
+                 move its line there, or set the target's `authorized_keys_file`",
+                host.endpoint, self.settings.authorized_keys_file
+            ))));
+        }
         // A new key cannot copy its options from the old key's line, because a revocation removes that line first.
         let restricted = find_entries(&file.content, &current.public)
             .find(|entry| entry.has_undeclared_options(&self.settings.key_options));

@@ -189,7 +189,9 @@ impl Inspector for SshProvider {
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         Ok(Some(
-            "SSH connections that were opened with the key stay open: close them on the hosts".to_owned(),
+            "SSH connections that were opened with the key stay open: close them on the hosts, and remove the key \
+             from any other account that has it"
+                .to_owned(),
         ))
     }
 }
@@ -242,7 +244,12 @@ impl SshProvider {
             .await)
     }
 
-    async fn probe_host(&self, host: &SshHost, account: &str, key: &SshKey) -> Result<Probe, HostError> {
+    pub(crate) async fn probe_host(
+        &self,
+        host: &SshHost,
+        account: &str,
+        key: &SshKey,
+    ) -> Result<Probe, HostError> {
         SshConnection::open(&self.settings, host).await?.log_in(account, key).await
     }
 
