@@ -347,6 +347,9 @@ impl ResourceParser<'_> {
             && let Ok(kind) = target::find_target_kind(&target.provider)
         {
             kind.check_strategy(target, &put.strategy).map_err(|error| FieldError::new("strategy", error))?;
+            for placement in &put.stores {
+                super::store_checks::check_in_place(placement, kind)?;
+            }
             if let Some(address) = &put.settings.address {
                 let consumer_target = consumer_address::apply_consumer_address(target, Some(address))?;
                 let field = if address.host.is_empty() { "database" } else { "consumerHost" };

@@ -21,7 +21,9 @@ use model::{
 use provider_sdk::{
     IssueSeverity, PreflightIssue,
     bundle::{IN_PLACE, IN_PLACE_AT},
+    secret::PASSWORD,
     store,
+    target::TargetKind,
 };
 use tokio::time::{Instant, timeout_at};
 use workers::steps::{RepairMode, StoreCheckReport};
@@ -46,6 +48,22 @@ pub(super) fn check_key_level(placement: &SecretPlacement, level: Level) -> Resu
         ));
     }
     Ok(())
+}
+
+/// Refuses `in-place` for issued values that have no password. A rotation would notice only after it has issued one.
+pub(super) fn check_in_place(placement: &SecretPlacement, kind: &dyn TargetKind) -> Result<(), FieldError> {
+    if !placement.keys.values().any(|source| source == IN_PLACE || source.starts_with(IN_PLACE_AT)) {
+        return Ok(());
+    }
+    let fields = match kind.key_variables() {
+        Some(variables) if variables.field != PASSWORD => format!("`username` or `{}`", variables.field),
+        None if kind.profile().is_certificate => "`certificate` or `private_key`".to_owned(),
+        Some(_) | None => return Ok(()),
+    };
+    let problem = format!(
+        "`{IN_PLACE}` replaces only passwords, and this target issues none: give each key the value {fields}"
+    );
+    Err(FieldError::new("keys", problem))
 }
 
 /// Inspects the stores of new and changed credentials and schedules, and adds warnings to `notes`.
