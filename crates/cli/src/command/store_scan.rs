@@ -13,7 +13,7 @@ use std::{
 
 use indicatif::{ProgressBar, ProgressFinish};
 use inventory::StoreInventory;
-use model::{caps, resource::credential::Strategy};
+use model::{caps, refusal::Code, resource::credential::Strategy};
 
 use super::non_empty;
 use crate::{
@@ -131,8 +131,18 @@ impl<'a> ProgressReporter<'a> {
 
 /// Receives the next message, and fails if the stream has ended.
 pub async fn next_message<T>(stream: &mut tonic::Streaming<T>) -> Result<T, CommandError> {
-    let message = stream.message().await.map_err(|status| revolve_client::Error::of_stream(&status))?;
+    let message =
+        stream.message().await.map_err(|status| scan_error(revolve_client::Error::of_stream(&status)))?;
     message.ok_or_else(|| CommandError::failed("the node ended its response early", "repeat the command"))
+}
+
+/// Replaces the remedy for a store that does not respond, because the usual one concerns targets.
+fn scan_error(error: revolve_client::Error) -> CommandError {
+    CommandError::with_remedy(
+        error,
+        Code::TargetUnready,
+        "check that the nodes can reach the store, then try again",
+    )
 }
 
 fn parse_host_mapping(text: &str) -> Result<(String, String), &'static str> {

@@ -14,6 +14,7 @@ use super::{
     BATCH_SIZE, ProgressReporter, ScanRequest, next_message,
     report::format_paths,
     resume_file::{ResumeEntry, ResumeFile},
+    scan_error,
     selection::format_address,
 };
 use crate::{app::App, exit::CommandError, query};
@@ -62,7 +63,10 @@ impl StoreInventory {
         if let Some(cursor) = inventory.resume(app, client, request).await? {
             let (store, prefix) =
                 (request.store.to_owned(), request.options.prefix.clone().unwrap_or_default());
-            let mut pages = client.scan_store(v1::ScanStoreRequest { store, prefix, cursor }).await?;
+            let mut pages = client
+                .scan_store(v1::ScanStoreRequest { store, prefix, cursor })
+                .await
+                .map_err(scan_error)?;
             let (mut progress, mut is_last) = (ProgressReporter::new(app), false);
             while !is_last {
                 let page = next_message(&mut pages).await?;

@@ -7,6 +7,7 @@ use api::v1;
 use document::{ResourceExt as _, kind::Kind};
 use model::time::Span;
 
+use super::scan_error;
 use crate::{
     app::App,
     command::{import::names_in_use, non_empty},
@@ -38,10 +39,10 @@ pub async fn run(app: &App, args: &StaticRolesArgs) -> CommandResult {
     let mut target_names: BTreeSet<_> =
         targets.iter().filter_map(|target| Some(target.key()?.1.to_owned())).collect();
     let request = v1::ListStaticRolesRequest { store: args.store.clone(), mount: args.mount.clone() };
-    let mut roles = client.list_static_roles(request).await?;
+    let mut roles = client.list_static_roles(request).await.map_err(scan_error)?;
     let (mut documents, mut new_targets, mut exit) = (Vec::new(), BTreeMap::new(), ExitKind::Done);
     while let Some(mut role) =
-        roles.message().await.map_err(|status| revolve_client::Error::of_stream(&status))?
+        roles.message().await.map_err(|status| scan_error(revolve_client::Error::of_stream(&status)))?
     {
         let note = |text: &str| app.output.print_note(&escape_line(&format!("role `{}`: {text}", role.name)));
         if !role.managed_by.is_empty() {

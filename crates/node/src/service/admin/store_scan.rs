@@ -190,7 +190,7 @@ impl StoreScan {
         // A separate key, so that the ids in a resume file cannot be matched with the fingerprints in a backup.
         let value_key = hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&key, b"revolve/store-scan").as_ref());
         let client = call.context.tools.store(&placement).await;
-        let client = client.map_err(|fault| CallError::refused(Code::InvalidRequest, fault.message))?;
+        let client = client.map_err(|fault| CallError::refused(refusal_code(&fault), fault.message))?;
         let targets = TargetIndex::new(state.targets().values());
         Ok(Arc::new(Self { call, placement, client, targets, value_key }))
     }
@@ -220,7 +220,7 @@ impl StoreScan {
 
     fn store_error(&self, fault: &Fault) -> CallError {
         CallError::refused(
-            Code::InvalidRequest,
+            refusal_code(fault),
             format!("failed to list store `{}`: {fault}", self.placement.store.name),
         )
     }
@@ -281,6 +281,11 @@ where
         sender.send(result.map_err(task_error)??).await?;
     }
     Ok(())
+}
+
+/// A request that may succeed later is not an invalid one.
+const fn refusal_code(fault: &Fault) -> Code {
+    if fault.class.is_transient() { Code::TargetUnready } else { Code::InvalidRequest }
 }
 
 /// The message of a panic is left out, because it could quote a secret.
