@@ -64,14 +64,21 @@ impl FindingSearch<'_> {
         else {
             return finding;
         };
-        finding.cause = format!("{} at `{}`: {}", finding.cause, credential.target, failure.class.as_str());
+        // A store's refusal can be classed as unreachable, so its class is left out.
+        finding.cause = match &credential.stores[..] {
+            [placement] if failure.is_at_store => format!("{} at store `{}`", finding.cause, placement.store),
+            _ if failure.is_at_store => format!("{} at a store of `{}`", finding.cause, credential.name),
+            _ => format!("{} at `{}`: {}", finding.cause, credential.target, failure.class.as_str()),
+        };
         let failed_in =
             rotation.history.iter().rev().map(|entry| entry.stage).find(|stage| stage.step().is_some());
+        // Below feature level 6, a failure does not record where it happened.
+        let concerns_store = failure.is_at_store || failed_in == Some(RotationStage::Publish);
         let group = match &credential.stores[..] {
-            [placement] if failed_in == Some(RotationStage::Publish) => {
+            [placement] if concerns_store => {
                 outage_name(failure.class).map(|outage| format!("store/{}/{outage}", placement.store))
             }
-            _ if failed_in == Some(RotationStage::Publish) => None,
+            _ if concerns_store => None,
             _ => self.outage_group(&credential.target, failure.class),
         };
         // An alert about routine work must not hide what needs more than waiting for the outage to end.

@@ -39,7 +39,8 @@ impl FindingSearch<'_> {
         let health = self.state.health_records().get(&ManagedSystem::Target(credential.target.clone()));
         let failure = rotation.progress.retry.last_failure.as_ref();
         rotation.stage != RotationStage::Publish
-            && failure.is_some_and(|failure| failure.class == FailureClass::Unreachable)
+            && failure
+                .is_some_and(|failure| failure.class == FailureClass::Unreachable && !failure.is_at_store)
             && health
                 .is_some_and(|health| health.needs_attention && health.status != HealthStatus::PartlyReached)
     }
