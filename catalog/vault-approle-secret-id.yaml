@@ -92,6 +92,10 @@ check:
       set: {accessors: "body.data['keys'] if status == 200 else []"}
     - when: accessors | length >= 100
       fail: &too_many the role has {{ accessors | length }} secret IDs, and Revolve can inspect only 100; destroy the unused ones
+    - when: account != account | lower
+      notice: >-
+        the server ignores the case of a role's name; write it as `{{ account | lower }}`, or Revolve cannot tell whether another
+        credential has the same role
 
 issue:
   requests:
