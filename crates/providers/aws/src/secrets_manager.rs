@@ -349,7 +349,7 @@ impl Store for SecretsManager {
             if rewritten.expose_secret() == data.expose_secret() {
                 return Ok(());
             }
-            // Nothing is staged if one key already had the login, and a staged version would undo a later edit.
+            // Nothing is staged if one key already had the login. A staged version would undo a later edit.
             if !stages.has_version(&token)
                 || rewritten.expose_secret() != self.read_version(path, &token).await?.expose_secret()
             {

@@ -69,8 +69,8 @@ impl SshProvider {
         let is_unlisted = is_adopted && find_entries(&file.content, &current.public).next().is_none();
         if is_unlisted && self.probe_host(host, account, current).await?.is_accepted() {
             return Ok(Some(PreflightIssue::refused(format!(
-                "{}: the key works but is not listed in `{}`, so Revolve can neither see its options nor remove it: \
-                 move its line there, or set the target's `authorized_keys_file`",
+                "{}: the key works but is not listed in `{}`, so Revolve can neither see its options nor \
+                 remove it: move its line there, or set the target's `authorized_keys_file`",
                 host.endpoint, self.settings.authorized_keys_file
             ))));
         }

@@ -189,8 +189,8 @@ impl Inspector for SshProvider {
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         Ok(Some(
-            "SSH connections that were opened with the key stay open: close them on the hosts, and remove the key \
-             from any other account that has it"
+            "SSH connections that were opened with the key stay open: close them on the hosts, and remove \
+             the key from any other account that has it"
                 .to_owned(),
         ))
     }

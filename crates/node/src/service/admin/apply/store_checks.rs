@@ -50,7 +50,7 @@ pub(super) fn check_key_level(placement: &SecretPlacement, level: Level) -> Resu
     Ok(())
 }
 
-/// Refuses `in-place` for issued values that have no password. A rotation would notice only after it has issued one.
+/// Refuses `in-place` for issued values that have no password. A rotation would notice that too late.
 pub(super) fn check_in_place(placement: &SecretPlacement, kind: &dyn TargetKind) -> Result<(), FieldError> {
     if !placement.keys.values().any(|source| source == IN_PLACE || source.starts_with(IN_PLACE_AT)) {
         return Ok(());
