@@ -200,6 +200,7 @@ impl CertificateIssuer for PkiIssuer {
         match self.client.update::<RevocationStatus>("revoke", &body).await {
             Ok(status) if status.revocation_time > 0 => Ok(()),
             Ok(_) => Err(Fault::retryable("the revocation is still pending")),
+            // Vault has no code for this error, so only its text identifies it.
             Err(fault) if fault.message.contains("unable to verify signature") => {
                 Err(Fault::permanent(format!("no CA in `{}` has issued it", self.settings.vault.mount)))
             }

@@ -305,6 +305,7 @@ async fn connect_upstream(
         };
         let mut remedy = "see the gate's log".to_owned();
         // Wait for a newer login after a rejected password, but not when `pg_hba.conf` rejects the connection.
+        // That rejection has no code of its own, so only the server's text identifies it.
         let is_hba_rejection =
             matches!(&error, UpstreamError::Sql(error) if error.message.contains("pg_hba.conf"));
         if (error.is_authentication_failure() && !is_hba_rejection || login.is_superseded())
