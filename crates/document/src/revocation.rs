@@ -393,8 +393,10 @@ fn version_evidence(state: &State, row: &Version) -> v1::Evidence {
 
 fn replacement_state(state: &State, revoked: &Version) -> Option<ReplacementState> {
     let credential = state.credentials().get(&revoked.credential)?;
-    if credential.current.is_some_and(|current| current > revoked.number) {
-        return Some(ReplacementState::Published);
+    if let Some(current) = credential.current.filter(|current| *current > revoked.number) {
+        // Applications cannot read a version that is on hold.
+        let is_held = state.is_held(&revoked.credential, current);
+        return Some(if is_held { ReplacementState::Pending } else { ReplacementState::Published });
     }
     let rotation = state.rotations().get(&credential.rotation?)?;
     (rotation.order == RotationOrder::RevokeFirst).then_some(ReplacementState::Pending)
