@@ -180,7 +180,7 @@ impl<'a> FindingSearch<'a> {
             let end = self.describe_overlap_end(rotation);
             format!(
                 "A client still uses the old login of `{name}`{new_use}. {end} Restart that client with \
-                 the new login. The target reports: {users}"
+                 the new login. When it was last seen, the target reported: {users}"
             )
         };
         let next_step = format!("revolve rotation get {}", rotation.id);

@@ -174,7 +174,7 @@ fn the_new_login_is_seen_while_another_client_uses_the_old_one() {
         machine.wait_for_retry(id);
         machine.attempt(Job::Rotation(id), Step::Watch, outcome);
         let texts = finding_texts(&machine, Kind::OldLoginUsed);
-        assert!(texts[0].contains(expected) && texts[0].ends_with("The target reports: psql."), "{texts:?}");
+        assert!(texts[0].contains(expected) && texts[0].ends_with("the target reported: psql."), "{texts:?}");
     }
     assert_eq!(machine.stage(id), RotationStage::Drain);
     assert!(!machine.state.is_switch_in_doubt(&machine.rotation(id)));
