@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use model::{
     State,
     command::{Command, PutConsumer, Receipt, RemoveConsumer},
+    features::consumer_health::ConsumerHealth,
     feed::silence::SilencePolicy,
     name::ConsumerName,
     refusal::Code,
@@ -24,6 +25,7 @@ use crate::{
     instance::instance_conditions,
     key_ring::{self, ConsumerKeySpec},
     kind::ResourceMessage,
+    names::names,
     or_zero, scalar,
 };
 use api::v1;
@@ -134,6 +136,10 @@ document! {
 document! {
     /// Read-only status
     struct ConsumerStatus shows v1::Consumer {
+        /// `up-to-date` if everything is known to be well, or else the worst problem
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schemars(extend("enum" = names!(ConsumerHealth)))]
+        health: Option<String>,
         since_revision: u64,
         delivered_up_to: u64,
         received_up_to: u64,
@@ -252,6 +258,7 @@ pub fn to_wire(state: &State, consumer: &Consumer, now: Time) -> v1::Consumer {
         oldest = oldest.or(Some(event.at));
     }
     v1::Consumer {
+        health: ConsumerHealth::of_consumer(state, consumer, now).as_str().to_owned(),
         since_revision: consumer.since,
         delivered_up_to: consumer.delivered,
         received_up_to: consumer.received.cursor(),
@@ -288,6 +295,51 @@ fn describe_instances(state: &State, consumer: &Consumer, now: Time) -> BTreeMap
     described.collect()
 }
 
+/// Returns the text and the tone to display. Only a consumer that is up to date has the good tone.
+#[must_use]
+pub const fn health_label(health: ConsumerHealth) -> (&'static str, Tone) {
+    match health {
+        ConsumerHealth::Suspended => ("suspended", Tone::Bad),
+        ConsumerHealth::Failed => ("failed", Tone::Bad),
+        ConsumerHealth::Overdue => ("overdue", Tone::Bad),
+        ConsumerHealth::DeliveryFails => ("delivery fails", Tone::Bad),
+        ConsumerHealth::InstanceDown => ("instance down", Tone::Bad),
+        ConsumerHealth::NeverConnected => ("never connected", Tone::Warn),
+        ConsumerHealth::InstanceDisconnected => ("instance disconnected", Tone::Warn),
+        ConsumerHealth::Pending => ("not acknowledged yet", Tone::Warn),
+        ConsumerHealth::NoEventYet => ("no event yet", Tone::Plain),
+        ConsumerHealth::NotConnected => ("not connected", Tone::Plain),
+        ConsumerHealth::InstancesMissing => ("instances missing", Tone::Warn),
+        ConsumerHealth::Connected => ("connected", Tone::Plain),
+        ConsumerHealth::UpToDate => ("up to date", Tone::Good),
+    }
+}
+
+/// Combines the health with the state of the acknowledgements, whose words scripts pass to `--state`.
+fn describe_state(wire: &v1::Consumer) -> (String, Tone) {
+    let (acknowledgements, tone) = match wire.outstanding {
+        n if wire.suspended => return (format!("suspended, {n} outstanding"), Tone::Bad),
+        0 if wire.last_answer_ms == 0 => ("no acknowledgement yet".to_owned(), Tone::Plain),
+        0 => ("settled".to_owned(), Tone::Good),
+        n if !wire.undelivered.is_empty() => return (format!("{n} outstanding, delivery fails"), Tone::Bad),
+        n => (format!("{n} outstanding, oldest {}", oldest_outstanding(wire)), Tone::Warn),
+    };
+    // An older node sends no health, and a newer one may send a value that is unknown here.
+    let (label, health_tone) = match ConsumerHealth::ALL.into_iter().find(|it| it.as_str() == wire.health) {
+        Some(ConsumerHealth::UpToDate | ConsumerHealth::Pending | ConsumerHealth::NoEventYet) => {
+            return (acknowledgements, tone);
+        }
+        Some(health) => health_label(health),
+        None if wire.health.is_empty() => return (acknowledgements, tone),
+        None => (wire.health.as_str(), Tone::Plain),
+    };
+    if wire.outstanding == 0 && health_tone != Tone::Plain {
+        (label.to_owned(), health_tone)
+    } else {
+        (format!("{acknowledgements}, {label}"), health_tone)
+    }
+}
+
 impl ResourceMessage for v1::Consumer {
     type Spec = ConsumerSpec;
     type Status = ConsumerStatus;
@@ -312,13 +364,7 @@ impl ResourceMessage for v1::Consumer {
     }
 
     fn summary(&self) -> Summary {
-        let (state, tone) = match self.outstanding {
-            n if self.suspended => (format!("suspended, {n} outstanding"), Tone::Bad),
-            0 if self.last_answer_ms == 0 => ("no acknowledgement yet".to_owned(), Tone::Plain),
-            0 => ("settled".to_owned(), Tone::Good),
-            n if !self.undelivered.is_empty() => (format!("{n} outstanding, delivery fails"), Tone::Bad),
-            n => (format!("{n} outstanding, oldest {}", oldest_outstanding(self)), Tone::Warn),
-        };
+        let (state, tone) = describe_state(self);
         let gate = if self.gate { ", gate" } else { "" };
         Summary {
             about: format!("{}{gate}{}", self.owner, if self.required { ", required" } else { "" }),

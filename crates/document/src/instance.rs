@@ -1,13 +1,8 @@
 //! Names the condition of each instance of a consumer, for the API and the dashboard.
 
 use model::{
-    State,
-    feed::{
-        budget::{InstanceState, InstanceStatus},
-        instance::RunningInstance,
-    },
-    resource::consumer::Consumer,
-    time::Time,
+    State, features::consumer_health::InstanceHealth, feed::instance::RunningInstance,
+    resource::consumer::Consumer, time::Time,
 };
 
 use crate::Tone;
@@ -33,26 +28,22 @@ pub fn instance_conditions<'a>(
 ) -> Vec<InstanceCondition<'a>> {
     let instances = state.instances_of(&consumer.name).zip(state.fleet_of(consumer, now).instances);
     let conditions = instances.map(|((name, row), status)| {
-        // Below feature level 6, instances do not report their state.
-        let (label, tone) = if state.has_restart_budget() {
-            describe_status(&status, now)
-        } else {
-            ("connected", Tone::Plain)
-        };
+        let (label, tone) = describe_health(InstanceHealth::of_instance(state, &status, now));
         InstanceCondition { name, row, label, tone, is_waiting: status.is_waiting }
     });
     conditions.collect()
 }
 
-fn describe_status(status: &InstanceStatus, now: Time) -> (&'static str, Tone) {
-    match status.state {
-        InstanceState::Left | InstanceState::Finished => ("stopped", Tone::Plain),
-        InstanceState::Crashed => ("crashed", Tone::Bad),
-        _ if status.is_gone(now) => ("disconnected", Tone::Warn),
-        InstanceState::Unknown => ("not known to serve", Tone::Plain),
-        InstanceState::Starting => ("starting", Tone::Plain),
-        InstanceState::Serving => ("serving", Tone::Good),
-        InstanceState::Restarting => ("restarting", Tone::Plain),
-        InstanceState::Down => ("down", Tone::Bad),
+const fn describe_health(health: InstanceHealth) -> (&'static str, Tone) {
+    match health {
+        InstanceHealth::Connected => ("connected", Tone::Plain),
+        InstanceHealth::Stopped => ("stopped", Tone::Plain),
+        InstanceHealth::Crashed => ("crashed", Tone::Bad),
+        InstanceHealth::Disconnected => ("disconnected", Tone::Warn),
+        InstanceHealth::Unknown => ("not known to serve", Tone::Plain),
+        InstanceHealth::Starting => ("starting", Tone::Plain),
+        InstanceHealth::Serving => ("serving", Tone::Good),
+        InstanceHealth::Restarting => ("restarting", Tone::Plain),
+        InstanceHealth::Down => ("down", Tone::Bad),
     }
 }

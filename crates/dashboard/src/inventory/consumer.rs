@@ -1,9 +1,10 @@
 //! The detail page of a consumer: its health, its outstanding events and the available actions.
 
-use document::{Tone, instance::instance_conditions, kind::Kind};
+use document::{consumer::health_label, kind::Kind};
 use maud::{Markup, html};
 use model::{
     State,
+    features::consumer_health::ConsumerHealth,
     feed::event::{Event, EventSubject},
     resource::{consumer::Consumer, credential::Credential},
     time::Time,
@@ -11,7 +12,6 @@ use model::{
 
 use super::{MAX_DETAIL_ROWS, instances};
 use crate::{
-    causes::pluralize,
     change_kind::Change,
     changes::{change_button, change_form, is_offered},
     components::{badge, render_message, render_time, table},
@@ -20,65 +20,13 @@ use crate::{
     rotations::progress::render_names,
 };
 
-/// The status of an outstanding event, ordered from worst to best.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum AckStatus {
-    Failed,
-    Overdue,
-    Pending,
-}
-
-impl AckStatus {
-    /// As in the findings, only a required consumer can be overdue.
-    fn for_event(consumer: &Consumer, event: &Event, now: Time) -> Self {
-        match (
-            consumer.failed.contains_key(&event.revision),
-            consumer.required && consumer.deadline(event) <= now,
-        ) {
-            (true, _) => Self::Failed,
-            (false, true) => Self::Overdue,
-            (false, false) => Self::Pending,
-        }
-    }
-
-    fn badge(self) -> Markup {
-        match self {
-            Self::Failed => badge(Tone::Bad, "failed"),
-            Self::Overdue => badge(Tone::Bad, "overdue"),
-            Self::Pending => badge(Tone::Warn, "not acknowledged yet"),
-        }
-    }
-}
-
-/// Renders a badge for the consumer's worst known problem. It is green only if every running instance serves.
 pub(super) fn render_health(state: &State, consumer: &Consumer, now: Time) -> Markup {
-    let outstanding: Vec<AckStatus> =
-        state.outstanding_events(consumer).map(|event| AckStatus::for_event(consumer, event, now)).collect();
-    let instances = instance_conditions(state, consumer, now);
-    let count = |tone| instances.iter().filter(|instance| instance.tone == tone).count();
-    let running = state.running_instances(&consumer.name).count();
-    let has_server_cursor = consumer.channel.has_server_cursor();
-    match outstanding.iter().min() {
-        _ if state.suspending_event(consumer, now).is_some() => badge(Tone::Bad, "suspended"),
-        Some(worst @ (AckStatus::Failed | AckStatus::Overdue)) => worst.badge(),
-        _ if !consumer.delivery_problem().is_empty() => badge(Tone::Bad, "delivery fails"),
-        _ if count(Tone::Bad) > 0 => {
-            badge(Tone::Bad, &format!("{} down", pluralize(count(Tone::Bad), "instance")))
-        }
-        _ if state.has_never_connected(consumer) => badge(Tone::Warn, "never connected"),
-        _ if count(Tone::Warn) > 0 => {
-            badge(Tone::Warn, &format!("{} disconnected", pluralize(count(Tone::Warn), "instance")))
-        }
-        Some(AckStatus::Pending) => {
-            badge(Tone::Warn, &format!("{} pending", pluralize(outstanding.len(), "event")))
-        }
-        None if has_server_cursor && consumer.last_answer.is_none() => badge(Tone::Plain, "no event yet"),
-        None if has_server_cursor => badge(Tone::Good, "up to date"),
-        None if running == 0 => badge(Tone::Plain, "not connected"),
-        None if running < consumer.instances as usize => badge(Tone::Warn, "instances missing"),
-        None if count(Tone::Good) < running => badge(Tone::Plain, "connected"),
-        None => badge(Tone::Good, "up to date"),
-    }
+    health_badge(ConsumerHealth::of_consumer(state, consumer, now))
+}
+
+fn health_badge(health: ConsumerHealth) -> Markup {
+    let (text, tone) = health_label(health);
+    badge(tone, text)
 }
 
 pub(super) fn render_summary(request: &PageRequest, state: &State, consumer: &Consumer) -> Markup {
@@ -108,7 +56,7 @@ pub(super) fn render_details(request: &PageRequest, state: &State, consumer: &Co
     let mut outstanding: Vec<&Event> = state.outstanding_events(consumer).collect();
     // The worst status comes first. Within a status, the events of revocations come first.
     outstanding.sort_by_cached_key(|event| {
-        (AckStatus::for_event(consumer, event, request.now), event.revocation.is_none())
+        (ConsumerHealth::of_event(consumer, event, request.now), event.revocation.is_none())
     });
     let may_waive = is_offered(request, state, Change::Waive, name);
     let headers =
@@ -124,7 +72,7 @@ pub(super) fn render_details(request: &PageRequest, state: &State, consumer: &Co
                 td { (render_event_subject(event)) }
                 td {
                     div {
-                        (AckStatus::for_event(consumer, event, request.now).badge())
+                        (health_badge(ConsumerHealth::of_event(consumer, event, request.now)))
                         @if let Some(reason) = consumer.failed.get(&event.revision).filter(|reason| !is_shown_at_instance(reason)) {
                             span.below { (render_message(reason)) }
                         }

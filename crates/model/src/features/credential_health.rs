@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::leaks::fingerprint::LeakSubject;
+use super::{consumer_health::is_disconnected, leaks::fingerprint::LeakSubject};
 use crate::{
     State, caps,
     feed::{
@@ -246,7 +246,7 @@ impl<'a> CredentialHealthIndex<'a> {
             return None;
         }
         let is_connected =
-            |status: &InstanceStatus| !self.state.has_restart_budget() || !status.is_gone(self.now);
+            |status: &InstanceStatus| !self.state.has_restart_budget() || !is_disconnected(status, self.now);
         let connected =
             self.state.instances_of(&consumer.name).filter(|(_, row)| is_connected(&row.status)).count();
         if self.state.has_never_connected(consumer) {

@@ -4,6 +4,7 @@
 //! tables. The core is everything outside of this folder, and reaches features only through `hooks.rs`.
 
 pub mod breakglass;
+pub mod consumer_health;
 pub mod credential_health;
 pub mod gates;
 
