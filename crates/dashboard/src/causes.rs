@@ -225,11 +225,6 @@ pub(super) fn list_matches(list: &[String], text: &str) -> bool {
     list.is_empty() || list.iter().any(is_same)
 }
 
-/// Formats a count with its noun, such as `1 rotation` or `2 rotations`.
-pub(super) fn pluralize(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}
-
 /// Builds one cause from the model's findings, which must all have the same cause and severity.
 fn cause_from_findings(state: &State, findings: &[Finding]) -> Option<FindingCause> {
     let first = findings.first()?;

@@ -4,7 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use document::{Tone, kind::Kind};
 use maud::{Markup, PreEscaped, html};
-use model::time::Time;
+use model::{finding::describe_time, time::Time};
 use serde_json::Value;
 
 /// Document fields whose keys are user-defined and must be shown verbatim.
@@ -57,15 +57,9 @@ fn time_element(at: Time, now: Option<Time>) -> Markup {
     html! { time datetime=(text) title=(exact) { (shown) } }
 }
 
-/// Uses the largest unit that fits twice, so that 119 minutes do not become "1 hour". `times.js` does the same.
+/// `times.js` does the same.
 fn format_relative_time(at: Time, now: Time) -> String {
-    const UNITS: [(u64, &str); 4] = [(86_400, "days"), (3_600, "hours"), (60, "minutes"), (1, "seconds")];
-    let seconds = at.0.abs_diff(now.0) / 1_000;
-    match UNITS.into_iter().find(|(size, _)| seconds >= 2 * size) {
-        None => "just now".to_owned(),
-        Some((size, unit)) if at > now => format!("in {} {unit}", seconds / size),
-        Some((size, unit)) => format!("{} {unit} ago", seconds / size),
-    }
+    if at.0.abs_diff(now.0) < 2_000 { "just now".to_owned() } else { describe_time(at, now) }
 }
 
 /// Renders a message, turning text between backticks into `<code>`.

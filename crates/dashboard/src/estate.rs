@@ -8,13 +8,14 @@ use document::{
 use maud::{Markup, html};
 use model::{
     State,
+    finding::count_of,
     name::CredentialName,
     resource::{credential::Credential, notification::ResourceSelector},
     time::{Span, Time},
 };
 
 use crate::{
-    causes::{matching_identity, pluralize},
+    causes::matching_identity,
     components::render_time,
     filter::filtered_url,
     request::PageRequest,
@@ -128,7 +129,7 @@ impl EstateSummary {
                     h2 { a href=(filtered_url(request, "/ui/revocations", &[("severity", "")])) { "From revocation to proof" } }
                     @if let Some(longest) = self.proof_times.last() {
                         b { (self.proof_times[self.proof_times.len() / 2]) }
-                        p { "Median of " (pluralize(self.proof_times.len(), "recent revocation")) "; the longest took " (longest) "." }
+                        p { "Median of " (count_of(self.proof_times.len(), "recent revocation")) "; the longest took " (longest) "." }
                     } @else {
                         b { "–" }
                         @if self.unproven == 0 { p { "No recent revocation was timed." } }

@@ -4,7 +4,7 @@ use document::Tone;
 use maud::{Markup, html};
 use model::{
     State,
-    finding::{Kind, Severity, command_words},
+    finding::{Kind, Severity, command_words, count_of},
     process::grant::GrantStage,
     time::Span,
 };
@@ -51,7 +51,7 @@ pub(super) async fn findings_page(request: PageRequest) -> PageResult {
     let cards = html! {
         (render_staleness_warning(&request, summary.as_deref()))
         @if summary.is_some() {
-            h2 { @if shown.is_empty() { "No findings" } @else { (causes::pluralize(shown.len(), "issue")) } }
+            h2 { @if shown.is_empty() { "No findings" } @else { (count_of(shown.len(), "issue")) } }
         }
         @for cause in shown.iter().skip(skipped).take(MAX_CARDS) { (render_card(&request, &state, cause, rows)) }
         (render_page_links(&request, ("kind", request.param("kind")), shown.len(), MAX_CARDS))

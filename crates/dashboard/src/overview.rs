@@ -6,12 +6,16 @@ mod tests;
 
 use document::{Tone, kind::Kind};
 use maud::{Markup, html};
-use model::{State, finding::Kind as Finding, process::attempt::Job};
+use model::{
+    State,
+    finding::{Kind as Finding, count_of},
+    process::attempt::Job,
+};
 use node::service::admin::status::may_have_user;
 
 use crate::{
     HOME, causes,
-    causes::{FindingCause, FindingsSummary, pluralize},
+    causes::{FindingCause, FindingsSummary},
     change_kind::Change,
     changes::is_within_limits,
     components::{badge, count_label, link, render_message, render_time, resource_link, table},
@@ -186,7 +190,7 @@ fn render_in_progress(request: &PageRequest, state: &State, summary: &FindingsSu
         @if activity.in_overlap > 0 {
             p {
                 a href=(filter::filtered_url(request, "/ui/rotations", &[("state", "drain"), ("severity", "")])) {
-                    (pluralize(activity.in_overlap, "rotation"))
+                    (count_of(activity.in_overlap, "rotation"))
                 }
                 @if activity.in_overlap == 1 { " is waiting for its overlap to end" }
                 @else { " are waiting for their overlap to end" }
@@ -202,7 +206,7 @@ fn render_paused_schedules(state: &State, summary: &FindingsSummary) -> Markup {
         @if !summary.paused_schedules.is_empty() {
             h2 #paused { "Paused" }
             p {
-                "No rotations start for " (pluralize(summary.paused_schedules.len(), "schedule")) ": "
+                "No rotations start for " (count_of(summary.paused_schedules.len(), "schedule")) ": "
                 @for (index, name) in summary.paused_schedules.iter().take(MAX_CARDS).enumerate() {
                     @if index > 0 { ", " }
                     (resource_link(Kind::Schedule, name.as_str()))

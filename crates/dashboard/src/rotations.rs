@@ -8,7 +8,7 @@ use document::{Tone, kind::Kind, wording};
 use maud::{Markup, html};
 use model::{
     State,
-    finding::Severity,
+    finding::{Severity, count_of},
     name::RotationId,
     process::{
         attempt::Job,
@@ -18,7 +18,7 @@ use model::{
 };
 
 use crate::{
-    causes::{matching_identity, pluralize},
+    causes::matching_identity,
     change_kind::Change,
     changes,
     changes::change_button,
@@ -271,7 +271,7 @@ fn render_details(request: &PageRequest, state: &State, rotation: &Rotation) -> 
             dt { "Stage" } dd { (stage_badge(&to_summary(state, rotation))) }
             @if let Some(failure) = current_failure {
                 dt { "Error" }
-                dd { (render_message(&failure.message.describe())) @if retry.count > 1 { " (" (pluralize(retry.count as usize, "attempt")) ")" } }
+                dd { (render_message(&failure.message.describe())) @if retry.count > 1 { " (" (count_of(retry.count, "attempt")) ")" } }
                 @if rotation.stage != RotationStage::Quarantined && retry.not_before > request.now {
                     dt { "Next attempt" } dd { (render_time(retry.not_before.0, request.now)) }
                 }

@@ -2,7 +2,7 @@
 
 const CLOCK = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23", timeZoneName: "short" });
 /** @type {[number, string][]} */
-const UNITS = [[86_400, "days"], [3_600, "hours"], [60, "minutes"], [1, "seconds"]];
+const UNITS = [[31_536_000, "years"], [86_400, "days"], [3_600, "hours"], [60, "minutes"], [1, "seconds"]];
 
 // The audit page needs the zone to know when "last night" was.
 // biome-ignore lint/suspicious/noDocumentCookie: the Cookie Store API needs HTTPS.

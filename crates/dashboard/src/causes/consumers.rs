@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{
     State,
     feed::event::{Event, EventKind, EventSubject, ReasonCode},
-    finding::{Kind, Severity, describe_event},
+    finding::{Kind, Severity, count_of, describe_event},
     resource::consumer::Consumer,
     time::Time,
 };
 
 use super::{
     CauseItem, CauseKey, CauseUrgency, FindingCause, SuggestedChange, SummaryScope, list_matches,
-    matching_identity, pluralize,
+    matching_identity,
 };
 use crate::change_kind::Change;
 
@@ -127,7 +127,7 @@ fn cause_title(cause: &FindingCause) -> String {
     let optional = if cause.kind() == Kind::ReceiptLate { "optional " } else { "" };
     let (subject, has) = match cause.items.as_slice() {
         [only] => (format!("`{}`", only.object.trim_start_matches("consumer/")), "has"),
-        _ => (pluralize(cause.total, &format!("{optional}consumer")), "have"),
+        _ => (count_of(cause.total, &format!("{optional}consumer")), "have"),
     };
     match cause.key.urgency {
         CauseUrgency::FailedOnLeak => format!("{subject} failed to act on a leak"),

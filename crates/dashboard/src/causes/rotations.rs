@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use document::rotation::effective_stage;
 use model::{
     State,
-    finding::Kind,
+    finding::{Kind, count_of},
     name::{RotationId, TargetName},
     process::{
         attempt::{FailureClass, Job},
@@ -16,7 +16,7 @@ use model::{
 
 use super::{
     CauseItem, CauseKey, CauseUrgency, FindingCause, SuggestedChange, SummaryScope, credential_object_names,
-    matching_identity, pluralize,
+    matching_identity,
 };
 use crate::change_kind::Change;
 
@@ -93,7 +93,7 @@ pub(super) fn collect_causes(
             (false, 1) => "is failing",
             (false, _) => "are failing",
         };
-        let title = format!("{}: {} {status}", problem.title(), pluralize(cause.total, "rotation"));
+        let title = format!("{}: {} {status}", problem.title(), count_of(cause.total, "rotation"));
         FindingCause { title, target: problem.target().cloned(), ..cause }
     });
     (titled.collect(), activity)

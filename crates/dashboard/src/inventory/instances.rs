@@ -9,6 +9,7 @@ use maud::{Markup, html};
 use model::{
     State,
     feed::rollout::{HaltCause, HaltingInstance},
+    finding::count_of,
     process::{attempt::Job, rotation::Rotation},
     resource::consumer::Consumer,
     time::Time,
@@ -16,7 +17,6 @@ use model::{
 
 use super::MAX_DETAIL_ROWS;
 use crate::{
-    causes::pluralize,
     components::{badge, list_table, render_message, render_time},
     request::PageRequest,
 };
@@ -44,7 +44,7 @@ pub(super) fn render_rollouts(request: &PageRequest, state: &State, consumer: &C
             }
         }
         @if rotations.len() > MAX_DETAIL_ROWS {
-            p { "And " (pluralize(rotations.len() - MAX_DETAIL_ROWS, "further rotation")) "." }
+            p { "And " (count_of(rotations.len() - MAX_DETAIL_ROWS, "further rotation")) "." }
         }
     }
 }
@@ -71,7 +71,7 @@ fn render_wait(state: &State, consumer: &Consumer, rotation: &Rotation, now: Tim
         } @else if consumer.channel.has_server_cursor() || awaited.missing == 0 {
             p { "It waits for this consumer to confirm the switch." }
         } @else {
-            p { "It waits for " (pluralize(awaited.missing, "more instance")) " to connect and switch." }
+            p { "It waits for " (count_of(awaited.missing, "more instance")) " to connect and switch." }
         }
     }
 }

@@ -320,7 +320,7 @@ async fn a_large_cluster_shows_its_findings_after_a_delay() {
         while !fleet
             .read("operator", "/ui")
             .await
-            .contains(&format!("{} stopped", super::pluralize(id.0 as usize, "rotation")))
+            .contains(&format!("{} stopped", super::count_of(id.0, "rotation")))
         {
             assert!(started_at.elapsed() < Duration::from_secs(30), "{id} is not shown");
         }

@@ -31,7 +31,9 @@ impl FindingSearch<'_> {
     }
 }
 
-pub(super) fn describe_time(at: Time, now: Time) -> String {
+/// Such as "in 23 hours" or "3 days ago".
+#[must_use]
+pub fn describe_time(at: Time, now: Time) -> String {
     let amount = Span(at.0.abs_diff(now.0)).to_words();
     if at <= now { format!("{amount} ago") } else { format!("in {amount}") }
 }
@@ -44,7 +46,8 @@ pub(crate) fn describe_span(span: Span) -> String {
 }
 
 /// Such as "1 event" or "2 events".
-pub(crate) fn count_of(count: impl ToString, noun: &str) -> String {
+#[must_use]
+pub fn count_of(count: impl ToString, noun: &str) -> String {
     let count = count.to_string();
     format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }
