@@ -3,6 +3,7 @@
 use model::{
     State,
     evidence::UNSEEN_CLIENTS,
+    feed::event::RevocationSubject,
     note::{Note, NoteCode},
     process::{
         attempt::{FailureClass, Job, Step},
@@ -298,6 +299,12 @@ fn to_wire_without_waits(
 /// Names the hold that a rotation waits for, and the command that lifts it. The text follows "waiting for".
 fn describe_hold(state: &State, rotation: &rotation::Rotation) -> Option<String> {
     let hold = state.blocking_hold(rotation)?;
+    // Lifting the hold of a lock would not replace the values that the lock has revoked.
+    if let RevocationSubject::Identity(name) = &state.revocations().get(&hold)?.subject {
+        return Some(format!(
+            "the identity to be unlocked with `revolve identity unlock {name} --reason REASON`"
+        ));
+    }
     Some(format!("the hold to be lifted with `revolve revocation lift {hold} --reason REASON`"))
 }
 

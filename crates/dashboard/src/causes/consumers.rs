@@ -29,7 +29,8 @@ pub(super) fn collect_causes(scope: SummaryScope<'_>) -> (Vec<FindingCause>, BTr
         if !list_matches(&selector.owners, &consumer.owner) {
             continue;
         }
-        outstanding.retain(|event| is_in_environment(scope, event));
+        outstanding
+            .retain(|event| is_in_environment(scope, event) && !is_shown_as_halt(scope, consumer, event));
         let worst = outstanding
             .iter()
             .map(|event| (event_urgency(consumer, event, now), *event))
@@ -66,6 +67,23 @@ fn is_in_environment(SummaryScope { state, selector, .. }: SummaryScope<'_>, eve
             .is_some_and(|identity| list_matches(&selector.environments, &identity.environment)),
         EventSubject::Grant(_) => true,
     }
+}
+
+/// Whether the card of a halted rollout already reports this failure. After the deadline, the consumer also counts as late.
+fn is_shown_as_halt(scope: SummaryScope<'_>, consumer: &Consumer, event: &Event) -> bool {
+    let SummaryScope { state, selector, now } = scope;
+    let EventSubject::Version { credential, .. } = &event.about else { return false };
+    if event_urgency(consumer, event, now) != CauseUrgency::FailedOnRotation
+        || consumer.deadline(event) <= now
+        || matching_identity(state, selector, credential).is_none()
+    {
+        return false;
+    }
+    let rotation = state.credentials().get(credential).and_then(|row| state.rotations().get(&row.rotation?));
+    let Some(rotation) = rotation else { return false };
+    // The card names only the instance that has halted the rollout first.
+    let first = state.halting_instances(rotation, now).into_iter().min_by_key(|instance| instance.since);
+    first.is_some_and(|instance| instance.consumer.name == consumer.name)
 }
 
 fn event_urgency(consumer: &Consumer, event: &Event, now: Time) -> CauseUrgency {

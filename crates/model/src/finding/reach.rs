@@ -213,8 +213,12 @@ fn describe_recorded(recorded: &RecordedFinding) -> String {
     let bytes = if is_long { 2 * caps::TEXT_BYTES } else { caps::TEXT_BYTES / 2 };
     let mut sentences =
         Vec::from_iter(notes.iter().map(|note| to_sentence(sanitize_line_up_to(&note.describe(), bytes))));
-    if recorded.count > 1 {
-        sentences.push(format!("Revolve has recorded this {} times.", recorded.count));
+    // When its list is full, a new finding continues the count, which then includes the changes of the earlier one.
+    let lists_occurrences = recorded.kind == Kind::PrivilegeGrown && matches!(recorded.text, Note::Coded(..));
+    let count =
+        if lists_occurrences { notes.len().min(recorded.count as usize) } else { recorded.count as usize };
+    if count > 1 {
+        sentences.push(format!("Revolve has recorded this {count} times."));
     }
     // Its notes are listed, so each would repeat this advice.
     if recorded.kind == Kind::PrivilegeGrown {
