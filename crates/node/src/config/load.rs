@@ -23,10 +23,21 @@ impl NodeConfig {
             text::read(path).map_err(|source| ConfigError::Unreadable { path: path.into(), source })?;
         let mut config: Self =
             text::from_toml(&text).map_err(|error| ConfigError::Malformed { path: path.into(), error })?;
+        config.expand_next_root_key_file(environment("HOME"));
         config.resolve_paths(path.parent().unwrap_or(Path::new(".")))?;
         config.apply_environment(environment)?;
         config.check()?;
         Ok(config)
+    }
+
+    /// This file may be missing, so a `~` that is taken literally would go unnoticed.
+    fn expand_next_root_key_file(&mut self, home: Option<String>) {
+        let Some(path) = &mut self.next_root_key_file else { return };
+        let Ok(rest) = path.strip_prefix("~") else { return };
+        match home {
+            Some(home) => *path = Path::new(&home).join(rest),
+            None => tracing::warn!("`~` in `next_root_key_file` is not expanded, because HOME is not set"),
+        }
     }
 
     /// Rejects an empty path, which would resolve to `dir` itself, the directory that contains the root key.
