@@ -14,6 +14,8 @@ use crate::{exit::CommandError, output::Output, settings::Settings};
 
 /// How long a command that follows a stream waits before it connects again.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+/// How often a node may fail at the same entry of a followed log before the command gives up.
+const MAX_STREAM_FAILURES: u32 = 30;
 
 /// The hint printed at Ctrl-C about how to resume watching.
 static RESUME_HINT: Mutex<Option<String>> = Mutex::new(None);
@@ -126,7 +128,47 @@ pub const fn is_outage(error: &Error) -> bool {
     error.is_transient() || matches!(error, Error::Failed { .. })
 }
 
-/// Whether to reconnect after a stream ended with `error`. The token or certificate may have been renewed meanwhile.
-pub const fn may_resume_after(error: &Error) -> bool {
-    is_outage(error) || matches!(error, Error::Unauthenticated(_) | Error::Certificate { .. })
+/// Decides whether to open a followed log again after its stream has failed.
+#[derive(Default)]
+pub struct StreamRetries {
+    position: u64,
+    /// How often in a row a node has failed to read the entry after `position`.
+    failures: u32,
+}
+
+impl StreamRetries {
+    /// `position` is the last entry that was received. The token or certificate may have been renewed meanwhile.
+    pub fn may_resume(&mut self, status: &tonic::Status, position: u64) -> bool {
+        let error = Error::of_stream(status);
+        // A broken connection gives `Failed` too, but only the errors of a node have details.
+        let has_node_failed = matches!(error, Error::Failed { .. }) && !status.details().is_empty();
+        let earlier = if position == self.position { self.failures } else { 0 };
+        *self = Self { position, failures: if has_node_failed { earlier + 1 } else { 0 } };
+        self.failures < MAX_STREAM_FAILURES
+            && (is_outage(&error) || matches!(error, Error::Unauthenticated(_) | Error::Certificate { .. }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::{Code, Status};
+
+    use super::{MAX_STREAM_FAILURES, StreamRetries};
+
+    #[test]
+    fn a_followed_log_survives_outages_but_not_a_lasting_failure() {
+        let unreadable = Status::with_details(Code::Internal, "a segment is damaged", vec![1].into());
+        for (status, makes_progress, expected) in [
+            (Status::unavailable("restarting"), false, 100),
+            (Status::internal("the connection broke"), false, 100),
+            (Status::permission_denied("not an auditor"), false, 0),
+            (unreadable.clone(), true, 100),
+            (unreadable, false, MAX_STREAM_FAILURES - 1),
+        ] {
+            let mut retries = StreamRetries::default();
+            let position = |round: u32| if makes_progress { u64::from(round) } else { 7 };
+            let resumed = (0..100).take_while(|round| retries.may_resume(&status, position(*round)));
+            assert_eq!(u32::try_from(resumed.count()), Ok(expected), "{status}");
+        }
+    }
 }

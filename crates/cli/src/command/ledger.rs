@@ -15,7 +15,7 @@ use model::ledger::{LedgerEntry, LedgerHead};
 use server::ledger_file::{self, LedgerLine, LedgerPublicKey};
 
 use crate::{
-    app::App,
+    app::{App, StreamRetries},
     exit::{CommandError, CommandResult, ExitKind},
     output::{self, LineFile},
 };
@@ -73,18 +73,25 @@ async fn export_ledger(app: &App, args: ExportLedgerArgs) -> CommandResult {
     let mut last = file_head;
     let request = WatchLedgerRequest { after, follow: args.follow };
     let mut stream = app.client()?.watch_ledger(request).await?;
+    let mut retries = StreamRetries::default();
     loop {
+        let after = last.map_or(after, |last| last.sequence);
         let response = match stream.message().await {
             Ok(Some(response)) => response,
-            Ok(None) | Err(_) if args.follow => {
-                let after = last.map_or(after, |last| last.sequence);
-                tracing::warn!("the ledger stream was interrupted after entry {after}; connecting again");
+            Ok(None) if !args.follow => return Ok(ExitKind::Done),
+            Err(status) if !args.follow || !retries.may_resume(&status, after) => {
+                return Err(anyhow::anyhow!("the ledger stream was interrupted: {status}").into());
+            }
+            ended @ (Ok(None) | Err(_)) => {
+                let cause = ended.as_ref().err().map(tonic::Status::message);
+                tracing::warn!(
+                    cause,
+                    "the ledger stream was interrupted after entry {after}; connecting again"
+                );
                 let request = WatchLedgerRequest { after, follow: true };
                 stream = app.reconnect(|client| async move { client.watch_ledger(request).await }).await?;
                 continue;
             }
-            Ok(None) => return Ok(ExitKind::Done),
-            Err(status) => return Err(anyhow::anyhow!("the ledger stream was interrupted: {status}").into()),
         };
         let Some(entry) = response.entry else { continue };
         let parsed = document::ledger::from_wire(&entry).context("the cluster sent a malformed entry")?;

@@ -13,9 +13,10 @@ use model::{
     evidence::{UNSEEN_CLIENTS, describe_login_use},
     note::NoteCode,
     process::attempt::PlaceStatus,
+    refusal::Code,
     time::Time,
 };
-use revolve_client::Client;
+use revolve_client::{Client, Error};
 
 use super::{non_empty, readers, rotation::note_wait};
 use crate::{
@@ -41,8 +42,18 @@ pub struct RotateArgs {
 
 pub async fn run(app: &App, args: RotateArgs) -> CommandResult {
     let client = app.client()?;
-    let v1::Schedule { name, policy, .. } = find_schedule(&client, &args.name).await?;
-    let id = client.trigger_schedule(TriggerScheduleRequest { name }).await?.rotation;
+    let v1::Schedule { name, credential, policy, .. } = find_schedule(&client, &args.name).await?;
+    let id = match client.trigger_schedule(TriggerScheduleRequest { name }).await {
+        Ok(started) => started.rotation,
+        Err(Error::Refused(mut refused)) => {
+            let open = fetch_open_rotation(&client, &credential).await;
+            if let Some(remedy) = advise_on_refusal(&refused.code, open.as_ref()) {
+                refused.remedy = remedy;
+            }
+            return Err(Error::Refused(refused).into());
+        }
+        Err(error) => return Err(error.into()),
+    };
     app.output.print_note(&format!("Rotating `{}` ({id})", args.name));
     let rotation = follow_rotation(app, &client, &id, args.timeout).await?;
     let credential = query::fetch_credential(&client, &rotation.credential).await?;
@@ -72,6 +83,34 @@ pub async fn run(app: &App, args: RotateArgs) -> CommandResult {
         ));
     }
     Ok(exit)
+}
+
+/// Returns `None` after an error too, because the rotation is only needed for better advice.
+async fn fetch_open_rotation(client: &Client, credential: &str) -> Option<v1::Rotation> {
+    let id = query::fetch_credential(client, credential).await.ok()?.rotation;
+    if id.is_empty() {
+        return None;
+    }
+    client.get_rotation(GetRotationRequest { id }).await.ok()?.rotation
+}
+
+/// Replaces the general advice for a refusal if a window, a freeze, a hold or a manual step is in the way.
+fn advise_on_refusal(code: &str, open: Option<&v1::Rotation>) -> Option<String> {
+    if code == Code::InUse.as_str() {
+        return Some("see the reason for the hold with `revolve revocation list`".to_owned());
+    }
+    if code != Code::RotationInFlight.as_str() {
+        return None;
+    }
+    let v1::Rotation { id, deferred_until_ms, by_hand, .. } = open?;
+    if *deferred_until_ms > 0 {
+        let start = format_utc(Time(*deferred_until_ms));
+        Some(format!(
+            "{id} waits for its window or a freeze until {start}; run it now with `revolve rotation retry {id}`"
+        ))
+    } else {
+        (!by_hand.is_empty()).then(|| format!("{id} is waiting for {by_hand}"))
+    }
 }
 
 /// Returns the schedule of the credential `name`, or else the schedule of that name.
@@ -325,7 +364,11 @@ fn describe_proof(rotation: &v1::Rotation, credential: &v1::Credential, details:
     } else {
         format!("but no test could show that version {old} is refused; {details}.")
     };
-    (proof, ExitKind::Done)
+    // Some values cannot be tested at all, such as those of a manual target, so only a failed test needs attention.
+    let has_failed_test = !is_refused
+        && old_version_tests()
+            .any(|test| test.has_status(PlaceStatus::Works) || test.has_status(PlaceStatus::NotReached));
+    (proof, if has_failed_test { ExitKind::Attention } else { ExitKind::Done })
 }
 
 /// Names the gate listeners that still accept the old value as their fixed password, which is meant to outlive rotations.
@@ -415,7 +458,23 @@ fn describe_outcome(rotation: &v1::Rotation, credential: &v1::Credential) -> (St
 
 #[cfg(test)]
 mod tests {
-    use super::{ExitKind, TestResult, UNSEEN_CLIENTS, describe_fixed_passwords, describe_outcome, v1};
+    use super::{
+        ExitKind, TestResult, UNSEEN_CLIENTS, advise_on_refusal, describe_fixed_passwords, describe_outcome,
+        v1,
+    };
+
+    #[test]
+    fn a_refusal_advises_on_what_the_open_rotation_waits_for() {
+        let running = v1::Rotation { id: "rot-3".into(), ..Default::default() };
+        let frozen = v1::Rotation { deferred_until_ms: 1, ..running.clone() };
+        let held = v1::Rotation { by_hand: "the hold to be lifted".into(), ..running.clone() };
+        let advice = |rotation| advise_on_refusal("rotation_in_flight", Some(rotation));
+        assert_eq!(advice(&running), None);
+        assert!(advice(&frozen).unwrap().ends_with("run it now with `revolve rotation retry rot-3`"));
+        assert_eq!(advice(&held).unwrap(), "rot-3 is waiting for the hold to be lifted");
+        assert!(advise_on_refusal("in_use", None).unwrap().contains("the hold"));
+        assert_eq!(advise_on_refusal("identity_locked", Some(&held)), None);
+    }
 
     #[test]
     fn the_last_line_names_the_limits_of_the_proof() {

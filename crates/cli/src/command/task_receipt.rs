@@ -107,6 +107,14 @@ pub async fn run_get(app: &App, args: GetReceiptArgs) -> CommandResult {
         app.output.print_note(receipt.verdict());
         receipt.gaps.iter().for_each(|gap| app.output.print_note(&format!("- {}", escape_line(gap))));
     }
+    if args.wait && receipt.result == ReceiptResult::Open {
+        app.output.print_note(&format!(
+            "no login is active, but an undeclared task stays open until its name has gone unused for {}; end it now with \
+             `revolve task complete {}`",
+            model::caps::RUN_IDLE_TIMEOUT,
+            args.name
+        ));
+    }
     if runs > 1 && args.started.is_none() {
         app.output.print_note(&format!("this is the newest of {runs} runs; `--started` selects another"));
     }

@@ -325,16 +325,15 @@ impl DemoScript {
                 "Start with --gate to try a gate, which lets a caller use the login without having it.",
             )?,
         }
-        // If one node is already dead, killing another could lose the majority.
-        let alive = (1..).take(self.nodes().count()).filter(|id| self.nodes().pid(*id).is_some()).count();
-        if alive > 1 && alive == self.nodes().count() {
-            self.print_kill_hint()?;
-        }
+        self.print_kill_hint()?;
         print_line("")
     }
 
+    /// Printed only at the start, because after one crash a second one could cost the cluster its quorum.
     fn print_kill_hint(&self) -> anyhow::Result<()> {
-        if let Some(pid) = self.nodes().pid(self.leader) {
+        if self.nodes().count() >= 3
+            && let Some(pid) = self.nodes().pid(self.leader)
+        {
             print_line(&format!(
                 "Kill the leader and see a rotation finish exactly once:\n  revolve schedule trigger demo && kill -9 {pid}",
             ))?;
@@ -379,7 +378,6 @@ impl DemoScript {
                     "new leader        node-{} in term {}",
                     cluster.leader, cluster.term
                 ))?;
-                self.print_kill_hint()?;
             }
             tokio::time::sleep(IDLE_POLL_INTERVAL).await;
         }

@@ -39,6 +39,7 @@ pub(super) async fn run(app: &App, args: TailAuditArgs) -> CommandResult {
         WatchAuditRequest { after_sequence, last, follow }
     };
     let mut records = open_stream(app.client()?, request(cursor.sequence)).await?;
+    let mut retries = app::StreamRetries::default();
     loop {
         let Some(stream) = &mut records else { return Err(diverged_log_error(cursor.sequence)) };
         match stream.message().await {
@@ -50,7 +51,7 @@ pub(super) async fn run(app: &App, args: TailAuditArgs) -> CommandResult {
             }
             Ok(Some(WatchAuditResponse { record: None })) => {}
             Ok(None) if !follow => return Ok(ExitKind::Done),
-            Err(status) if !follow || !app::may_resume_after(&Error::of_stream(&status)) => {
+            Err(status) if !follow || !retries.may_resume(&status, cursor.sequence) => {
                 return Err(stream_error(status).into());
             }
             ended @ (Ok(None) | Err(_)) => {
