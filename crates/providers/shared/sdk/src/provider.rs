@@ -391,7 +391,7 @@ pub async fn check_wrong_password_refused<P: Provider + ?Sized>(
     match provider.probe(&wrong_login).await {
         Probe::Refused(_) => Ok(()),
         Probe::Live | Probe::Admitted(_) => Err(Fault::permanent(format!(
-            "the target accepts any password for `{name}`: rotating it would prove nothing"
+            "the target accepts any password for `{name}`, so changing its password would prove nothing"
         ))),
         Probe::Unknown(fault) if fault.class == FailureClass::RejectedByTarget => {
             Err(fault
