@@ -143,3 +143,14 @@ fn a_foreign_key_is_kept_but_one_that_a_restore_has_lost_is_replaced() {
         assert_check_by(logins, "password", None, &secret, is_refused.then_some("another user"));
     }
 }
+
+#[test]
+fn a_secret_with_a_number_that_a_write_would_round_is_refused() {
+    for (secret, refusal) in [
+        (json!({ "account": 1.234_567_890_123e22 }), Some("`account` has a number")),
+        (json!({ "bank": { "accounts": [-1e22] } }), Some("`bank` has a number")),
+        (json!({ "account": u64::MAX, "ratio": 1.5, "text": "12345678901234567890123" }), None),
+    ] {
+        assert_check("password", Some(ReaderLogin::User), &secret, refusal);
+    }
+}
