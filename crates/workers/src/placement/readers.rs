@@ -50,6 +50,12 @@ impl ReaderLogin {
                 ));
             }
         };
+        if let Some((key, _)) = fields.iter().find(|(_, value)| has_rounded_number(value)) {
+            return Err(Fault::rejected(format!(
+                "key `{}` has a number beyond 64 bits, which a rotation could round: put it in quotes",
+                key.escape_debug()
+            )));
+        }
         // Revolve writes `version` together with `credential`, so a `version` without it belongs to an application.
         if !bundle.is_in_place() && fields.contains_key("version") && !fields.contains_key("credential") {
             return Err(Fault::rejected(
@@ -119,5 +125,17 @@ impl ReaderLogin {
                     && !bundle.templates.values().any(|source| source.contains("username"))
             }
         }
+    }
+}
+
+/// The JSON parser reads an integer beyond 64 bits as a floating-point number.
+fn has_rounded_number(value: &Value) -> bool {
+    match value {
+        Value::Number(number) => {
+            number.is_f64() && number.as_f64().is_some_and(|float| float.abs() >= 2_f64.powi(63))
+        }
+        Value::Array(items) => items.iter().any(has_rounded_number),
+        Value::Object(fields) => fields.values().any(has_rounded_number),
+        Value::Null | Value::Bool(_) | Value::String(_) => false,
     }
 }
