@@ -19,7 +19,7 @@ use crate::{
 
 const DEFINING_PRIVILEGES: [&str; 4] = ["CREATE VIEW", "CREATE ROUTINE", "TRIGGER", "EVENT"];
 
-async fn role_privileges(
+pub async fn role_privileges(
     session: &mut MySqlSession,
     dialect: Dialect,
     role: &str,
@@ -45,14 +45,9 @@ pub async fn check_role(
 
 /// Says what Revolve cannot check if these privileges cover the tables that hold password hashes.
 fn describe_gap(granted: &BTreeSet<DataPrivilege>) -> Option<String> {
-    let covers_account_tables = |it: &&DataPrivilege| {
-        let is_prefix = it.database.strip_suffix('%').is_some_and(|prefix| "mysql".starts_with(prefix));
-        (it.database.is_empty() || it.database == "mysql" || is_prefix)
-            && ["", "user", "global_priv"].contains(&it.table.as_str())
-    };
     let can_access = granted
         .iter()
-        .filter(covers_account_tables)
+        .filter(|it| it.covers_system_table(&["user", "global_priv"]))
         .any(|it| ["SELECT", "INSERT", "UPDATE"].contains(&it.verb.as_str()));
     can_access.then(|| {
         "what was done with the password hashes in the database `mysql`, which the role can access".to_owned()

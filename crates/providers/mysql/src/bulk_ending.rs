@@ -59,7 +59,7 @@ impl AccountControl for MySqlProvider {
             users.iter().filter(|name| **name != self.admin.principal).map(String::as_str).collect();
         let (writer, mut session) = self.connect_to_writer().await?;
         let dialect = accounts::read_server_info(&mut session).await?.dialect;
-        let discovered = members::discover(&mut session, dialect, self.connector.settings()).await?.endpoints;
+        let discovered = members::discover(&mut session, dialect, self).await?.endpoints;
         let others = self.connector.servers().iter().chain(&discovered).filter(|server| *server != writer);
         let at_others = join_all(others.map(async |server| {
             let mut session = self.connector.open_admin_session(server, &self.admin).await?;

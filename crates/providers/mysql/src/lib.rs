@@ -339,6 +339,9 @@ impl Provider for MySqlProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let PreflightReport { mut issues, live_users, .. } = self.run_checks(requirements).await?;
         issues.extend(self.hidden_sessions().await?.map(PreflightIssue::notice));
+        if let Some(strategy) = requirements.strategy {
+            issues.extend(self.check_replica_accounts(&strategy.usernames()).await?);
+        }
         issues.extend(self.connector.settings().network.tls.unverified_notice());
         for name in live_users {
             match self.check_wrong_password_refused(&name, requirements).await {

@@ -2,16 +2,19 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use futures::future::join_all;
 use mysql_async::{Error, Row};
 use provider_sdk::{
     Fault,
-    network::{Endpoint, is_loopback, parse_endpoints},
+    network::{Endpoint, check_reachable, is_loopback, parse_endpoints},
 };
 use tokio::{net::lookup_host, time::timeout};
 
+use crate::MySqlProvider;
 use crate::accounts;
 use crate::accounts::Dialect;
 use crate::errors;
+use crate::places::REACHABILITY_TIMEOUT;
 use crate::preflight::has_global_privilege;
 use crate::session::MySqlSession;
 use crate::settings::MySqlSettings;
@@ -57,8 +60,9 @@ impl DiscoveredMembers {
 pub async fn discover(
     session: &mut MySqlSession,
     dialect: Dialect,
-    settings: &MySqlSettings,
+    provider: &MySqlProvider,
 ) -> Result<DiscoveredMembers, Fault> {
+    let settings = provider.connector.settings();
     let port = settings.network.servers[0].port;
     let mut discovered = galera_members(session, port).await?;
     if dialect == Dialect::MySql {
@@ -66,7 +70,18 @@ pub async fn discover(
         add_aurora_readers(session, settings, &mut discovered).await?;
     }
     add_replicas(session, dialect, settings, &mut discovered).await?;
-    Ok(remove_declared(discovered, &settings.network.servers).await)
+    let (mut members, possibly_declared) = remove_declared(discovered, &settings.network.servers).await;
+    // The counts also agree if a declared server is down and an undeclared one is up. Visiting a server under two names
+    // does no harm, so only those that Revolve cannot use under the reported name are left out.
+    let usable = join_all(possibly_declared.into_iter().map(|server| keep_if_usable(provider, server))).await;
+    members.endpoints.extend(usable.into_iter().flatten());
+    Ok(members)
+}
+
+async fn keep_if_usable(provider: &MySqlProvider, server: Endpoint) -> Option<Endpoint> {
+    check_reachable(&server, REACHABILITY_TIMEOUT).await.ok()?;
+    provider.connector.open_admin_session(&server, &provider.admin).await.ok()?;
+    Some(server)
 }
 
 /// Whether this server is a cluster member that accepts writes and replicates them to the others.
@@ -93,13 +108,16 @@ pub async fn is_delayed(session: &mut MySqlSession) -> Result<bool, Fault> {
         .any(|row| row.get_opt::<u64, _>("SQL_Delay").and_then(Result::ok).is_some_and(|delay| delay > 0)))
 }
 
-/// Removes the declared servers. They may be reported under another name, so all count as declared unless more servers
-/// are reported than `endpoints` lists.
-async fn remove_declared(discovered: DiscoveredMembers, servers: &[Endpoint]) -> DiscoveredMembers {
+/// Removes the declared servers. They may be reported under another name, so unless more servers are reported than
+/// `endpoints` lists, the remaining addresses are returned separately, as possibly declared.
+async fn remove_declared(
+    discovered: DiscoveredMembers,
+    servers: &[Endpoint],
+) -> (DiscoveredMembers, Vec<Endpoint>) {
     let other_declared_count = servers.len() - 1;
     let total = discovered.endpoints.len() + discovered.unlocated_count;
-    if total <= other_declared_count {
-        return DiscoveredMembers::default();
+    if total == 0 {
+        return (discovered, Vec::new());
     }
     let mut known = BTreeSet::new();
     for server in servers {
@@ -111,8 +129,11 @@ async fn remove_declared(discovered: DiscoveredMembers, servers: &[Endpoint]) ->
             undeclared.push(server);
         }
     }
+    if total <= other_declared_count {
+        return (DiscoveredMembers::default(), undeclared);
+    }
     let unlocated_count = (total - other_declared_count).saturating_sub(undeclared.len());
-    DiscoveredMembers { endpoints: undeclared, unlocated_count }
+    (DiscoveredMembers { endpoints: undeclared, unlocated_count }, Vec::new())
 }
 
 async fn resolve_addresses(server: &Endpoint) -> BTreeSet<std::net::SocketAddr> {
@@ -278,13 +299,14 @@ mod tests {
             unlocated_count: 0,
         };
         let primary = server("localhost", 3306);
-        let one = remove_declared(discovered.clone(), &[primary.clone(), server("localhost", 3307)]).await;
+        let (one, _) =
+            remove_declared(discovered.clone(), &[primary.clone(), server("localhost", 3307)]).await;
         assert_eq!(one, DiscoveredMembers { endpoints: vec![server("127.0.0.1", 3308)], unlocated_count: 0 });
-        let both = [primary, server("proxy-a", 1), server("proxy-b", 1)];
+        let both = [primary, server("localhost", 1), server("localhost", 2)];
         assert_eq!(
-            remove_declared(discovered, &both).await,
-            DiscoveredMembers::default(),
-            "declared under other names"
+            remove_declared(discovered.clone(), &both).await,
+            (DiscoveredMembers::default(), discovered.endpoints),
+            "possibly declared under other names"
         );
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 use provider_sdk::{
-    ClosedSessions, Fault, Login, LoginActivity, PlaceKind, Probe, RetireRequest, TEMPORARY_PREFIX,
-    TargetPlace, Topology,
+    ClosedSessions, Fault, Login, LoginActivity, PlaceKind, PreflightIssue, Probe, RetireRequest,
+    TEMPORARY_PREFIX, TargetPlace, Topology,
     clients::SamplingGoal,
     network::{Endpoint, check_reachable, is_loopback},
 };
@@ -15,15 +15,16 @@ use types::{observation::FailureClass, time::Time};
 
 use crate::{
     MySqlProvider, accounts, accounts::MySqlAccount, activity, activity::SessionsByAddress, members,
-    members::DiscoveredMembers, renamed::find_renamed, session::MySqlSession,
+    members::DiscoveredMembers, quoting::quote_account, random_login, renamed::find_renamed,
+    session::MySqlSession,
 };
 
 /// How many times to poll replicas for a new password within one attempt.
 const MAX_REPLICA_POLLS: u32 = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Short, because the check follows a failed login, which may already have taken the whole `connect_timeout`.
-const REACHABILITY_TIMEOUT: Duration = Duration::from_millis(500);
+/// Short, because the check adds to a login, which may itself take the whole `connect_timeout`.
+pub const REACHABILITY_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a login is repeated after a refusal that may have happened by chance.
 const MAX_REPEATED_LOGINS: usize = 3;
 
@@ -117,7 +118,7 @@ impl MySqlProvider {
     pub(super) async fn discover_members(&self) -> Result<DiscoveredMembers, Fault> {
         let mut session = self.admin_session().await?;
         let dialect = accounts::read_server_info(&mut session).await?.dialect;
-        members::discover(&mut session, dialect, self.connector.settings()).await
+        members::discover(&mut session, dialect, self).await
     }
 
     pub(super) async fn list_places(&self) -> Result<Vec<TargetPlace>, Fault> {
@@ -184,6 +185,41 @@ impl MySqlProvider {
         Ok(accounts::split_declared(user_accounts, self.user_host()).0)
     }
 
+    /// Names the replicas that lack an account of the primary, and so never get its passwords. This does not block,
+    /// because such a replica may only be lagging.
+    pub(super) async fn check_replica_accounts(&self, users: &[&str]) -> Result<Vec<PreflightIssue>, Fault> {
+        let discovered = self.discover_members().await?.endpoints;
+        let replicas: Vec<&Endpoint> = self.connector.servers()[1..].iter().chain(&discovered).collect();
+        let results = join_all(replicas.iter().map(|server| self.find_missing_account(server, users))).await;
+        let notices = replicas.into_iter().zip(results).filter_map(|(server, result)| match result {
+            Ok(account) => Some(format!(
+                "{server} has no account {}, so a rotation may wait for it: unless that server is only \
+                 lagging, create the account there",
+                account?
+            )),
+            Err(fault) => {
+                Some(format!("failed to check the accounts at {}", at_server(server, fault).message))
+            }
+        });
+        Ok(notices.map(PreflightIssue::notice).collect())
+    }
+
+    async fn find_missing_account(
+        &self,
+        replica: &Endpoint,
+        users: &[&str],
+    ) -> Result<Option<String>, Fault> {
+        for name in users {
+            let login = random_login(name);
+            if self.read_declared_account(replica, &login).await?.is_none()
+                && self.read_declared_account(self.primary(), &login).await?.is_some()
+            {
+                return Ok(Some(quote_account(name, self.user_host())));
+            }
+        }
+        Ok(None)
+    }
+
     async fn probe_by_stored_hash(&self, server: &Endpoint, login: &Login) -> Result<Option<Probe>, Fault> {
         let Some(account) = self.read_declared_account(server, login).await? else {
             return Ok(Some(Probe::Refused("there is no such account".into())));
@@ -222,7 +258,7 @@ impl MySqlProvider {
     ) -> Result<(DiscoveredMembers, Vec<(String, Probe)>), Fault> {
         let mut session = self.admin_session().await?;
         let dialect = accounts::read_server_info(&mut session).await?.dialect;
-        let members = members::discover(&mut session, dialect, self.connector.settings()).await?;
+        let members = members::discover(&mut session, dialect, self).await?;
         let user_accounts = accounts::read_accounts(&mut session, dialect, &login.principal).await?;
         if user_accounts.is_empty() {
             let renamed = find_renamed(&mut session, dialect, login).await?;
@@ -359,7 +395,7 @@ impl MySqlProvider {
     ) -> Result<(&Endpoint, DiscoveredMembers, u64), Fault> {
         let (server, mut session) = self.connect_to_writer().await?;
         let dialect = accounts::read_server_info(&mut session).await?.dialect;
-        let members = members::discover(&mut session, dialect, self.connector.settings()).await;
+        let members = members::discover(&mut session, dialect, self).await;
         let terminated = activity::terminate_sessions(&mut session, &[username]).await;
         Ok((
             server,

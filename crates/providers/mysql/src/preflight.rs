@@ -6,11 +6,12 @@ use provider_sdk::{Fault, PreflightIssue, Requirements};
 use types::{strategy::Strategy, time::Span};
 
 use crate::{
+    access_report::role_privileges,
     accounts,
     accounts::{Dialect, MySqlAccount, ServerInfo},
     errors,
     grants::GrantSet,
-    privileges::AccountId,
+    privileges::{AccountId, direct_roles},
     quoting::{quote_account, quote_identifier},
     session::MySqlSession,
 };
@@ -28,8 +29,24 @@ const DANGEROUS_GLOBAL_PRIVILEGES: [&str; 10] = [
     "SUPER",
     "UPDATE",
 ];
-/// Privileges on the `mysql` database that allow creating logins.
-const DANGEROUS_GRANT_TABLE_PRIVILEGES: [&str; 3] = ["ALL PRIVILEGES", "INSERT", "UPDATE"];
+/// The tables of the database `mysql` that define logins, their privileges, and code that runs as another user.
+const ACCESS_TABLES: [&str; 15] = [
+    "columns_priv",
+    "db",
+    "default_roles",
+    "event",
+    "func",
+    "global_grants",
+    "global_priv",
+    "plugin",
+    "proc",
+    "procs_priv",
+    "proxies_priv",
+    "role_edges",
+    "roles_mapping",
+    "tables_priv",
+    "user",
+];
 
 /// Amazon RDS and Azure do not grant the privilege to end other users' sessions, but provide a procedure for it.
 pub const KILL_PROCEDURES: [&str; 2] = ["rds_kill", "az_kill"];
@@ -405,7 +422,17 @@ pub async fn check_break_glass_role(
     role: &str,
 ) -> Result<Vec<PreflightIssue>, Fault> {
     let name = quote_identifier(role);
-    let grants = match session.query(&format!("SHOW GRANTS FOR {name}")).await {
+    let dialect = admin.server_info.dialect;
+    let mut query = format!("SHOW GRANTS FOR {name}");
+    // Unlike MariaDB, MySQL lists the privileges of nested roles only on request.
+    if dialect == Dialect::MySql {
+        let nested = direct_roles(session, dialect, &(role.to_owned(), "%".to_owned())).await?;
+        let nested: Vec<String> = nested.iter().map(|(role, host)| quote_account(role, host)).collect();
+        if !nested.is_empty() {
+            query = format!("{query} USING {}", nested.join(", "));
+        }
+    }
+    let grants = match session.query(&query).await {
         Ok(lines) => GrantLines(lines),
         Err(error) if errors::server_code(&error) == Some(errors::NO_SUCH_GRANT) => {
             let message = format!("there is no role {name}: create it with its grants first");
@@ -413,9 +440,11 @@ pub async fn check_break_glass_role(
         }
         Err(error) => return Err(errors::classify_read_error(&error)),
     };
-    if grants.has_any("*.*", &DANGEROUS_GLOBAL_PRIVILEGES)
-        || grants.has_any("`mysql`.*", &DANGEROUS_GRANT_TABLE_PRIVILEGES)
-    {
+    let can_write_access_tables = role_privileges(session, dialect, role)
+        .await?
+        .iter()
+        .any(|it| ["INSERT", "UPDATE"].contains(&it.verb.as_str()) && it.covers_system_table(&ACCESS_TABLES));
+    if can_write_access_tables || grants.has_any("*.*", &DANGEROUS_GLOBAL_PRIVILEGES) {
         return Ok(vec![PreflightIssue::refused(format!(
             "{name} can create logins that outlive a grant, or access the server's files, so it is not allowed for break-glass"
         ))]);

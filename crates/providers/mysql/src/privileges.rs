@@ -34,6 +34,14 @@ impl DataPrivilege {
         }
     }
 
+    /// Whether it applies to one of these tables of the database `mysql`.
+    pub fn covers_system_table(&self, tables: &[&str]) -> bool {
+        if self.table.is_empty() {
+            return self.database.is_empty() || matches_pattern(self.database.as_bytes(), b"mysql");
+        }
+        self.database == "mysql" && tables.contains(&self.table.as_str())
+    }
+
     fn to_right(&self) -> Option<AccessRight> {
         let action = match self.verb.as_str() {
             "SELECT" => AccessAction::Read,
@@ -43,6 +51,19 @@ impl DataPrivilege {
         let [database, table] =
             [&self.database, &self.table].map(|name| if name.is_empty() { "*" } else { name });
         Some(AccessRight::new(action, format!("{database}.{table}")))
+    }
+}
+
+/// Whether the database pattern of a grant, which has the syntax of `LIKE`, matches `name`.
+fn matches_pattern(pattern: &[u8], name: &[u8]) -> bool {
+    match (pattern, name) {
+        ([], _) => name.is_empty(),
+        ([b'%', rest @ ..], _) => (0..=name.len()).any(|skipped| matches_pattern(rest, &name[skipped..])),
+        (_, []) => false,
+        ([b'_', rest @ ..], [_, tail @ ..]) => matches_pattern(rest, tail),
+        ([b'\\', literal, rest @ ..] | [literal, rest @ ..], [first, tail @ ..]) => {
+            literal == first && matches_pattern(rest, tail)
+        }
     }
 }
 

@@ -12,8 +12,8 @@ type Sha256Hash = Zeroizing<[u8; SHA256_OUTPUT_LEN]>;
 
 const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 const SALT_LEN: usize = 20;
-/// Bounds the work of one comparison. A hash with more rounds counts as an unknown format.
-const MAX_ROUNDS: usize = 1_000_000;
+/// The highest `caching_sha2_password_digest_rounds`. A hash with more rounds counts as an unknown format.
+const MAX_ROUNDS: usize = 4_095_000;
 
 /// Whether `password` matches the stored hash. `None` if the hash has another format.
 pub fn verify_password(stored: &str, password: &str) -> Option<bool> {
