@@ -8,6 +8,7 @@ use rustls::ClientConfig;
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
+use crate::connections::OWN_CONNECTION_NAME;
 use crate::transport;
 use crate::transport::AmqpTransport;
 
@@ -178,7 +179,8 @@ fn start_ok(login: &Login) -> Zeroizing<Vec<u8>> {
     // A table entry is a name with its length, a type (`t` boolean, `F` table, `S` string) and a value.
     const CAPABILITY: &[u8] = b"\x1cauthentication_failure_closet\x01";
     let capabilities = [&short_string("capabilities")[..], b"F", &long_string(CAPABILITY)].concat();
-    let name = [&short_string("connection_name")[..], b"S", &long_string(b"revolve")].concat();
+    let name =
+        [&short_string("connection_name")[..], b"S", &long_string(OWN_CONNECTION_NAME.as_bytes())].concat();
     let response =
         Zeroizing::new([b"\0", login.principal.as_bytes(), b"\0", login.password().as_bytes()].concat());
     let response = Zeroizing::new(long_string(&response));

@@ -19,8 +19,8 @@ const REQUIRED_EMPTY_POLLS: u32 = 3;
 pub const STATISTICS_DELAY: Duration = Duration::from_secs(6);
 /// How long to sample connections, to catch short ones.
 const SAMPLE_DURATION: Duration = Duration::from_secs(1);
-/// The connection name that Revolve uses.
-pub const OWN_CONNECTION_NAME: &str = "revolve";
+/// The name of Revolve's test logins, which do not count as use. An application would not choose it by accident.
+pub const OWN_CONNECTION_NAME: &str = "revolve (test login)";
 
 /// Closes a user's connections and returns once they are gone. With `keeps_password`, the user has a newer password, so
 /// later connections are left open.
@@ -47,10 +47,13 @@ pub async fn close(api: &ManagementApi, user: &str, keeps_password: bool) -> Res
             }
         }
         remaining.retain(|name| !stale.contains(name));
+        // On the second request, the broker no longer waits for an unresponsive client.
         if keeps_password {
             remaining.retain(|name| seen.contains(name));
+            for name in &remaining {
+                api.close_connection(name).await?;
+            }
         } else if !remaining.is_empty() {
-            // On the second request, the broker no longer waits for an unresponsive client.
             api.close_connections(user).await?;
         }
         empty_polls = if remaining.is_empty() { empty_polls + 1 } else { 0 };
