@@ -12,6 +12,7 @@ use crate::errors::NO_SUCH_ATTRIBUTE;
 use crate::errors::NO_SUCH_OBJECT;
 use crate::errors::SUCCESS;
 use crate::errors::VALUE_EXISTS;
+use crate::errors::is_history_conflict;
 use crate::groups::LdapGroup;
 use crate::must_change;
 use crate::names;
@@ -55,7 +56,9 @@ pub async fn install(
         }
     };
     match result.rc {
-        SUCCESS | VALUE_EXISTS if keeps_others => Ok(format!("`{dn}` has one more password")),
+        SUCCESS | VALUE_EXISTS if keeps_others && !is_history_conflict(&result) => {
+            Ok(format!("`{dn}` has one more password"))
+        }
         SUCCESS => Ok(format!("`{dn}` has a new password")),
         NO_SUCH_OBJECT => Err(Fault::rejected(format!("there is no entry `{dn}`: create it first"))),
         CONSTRAINT_VIOLATION if directory == DirectoryKind::ActiveDirectory => {
@@ -271,8 +274,7 @@ async fn apply_with_history_retry(
             PasswordChange::ExtendedOperation(secret) => session.set_password(dn, secret).await?,
         };
         attempts += 1;
-        let is_too_soon = result.rc == VALUE_EXISTS && result.text.contains("pwdHistory");
-        if !is_too_soon || attempts == MAX_HISTORY_ATTEMPTS {
+        if !is_history_conflict(&result) || attempts == MAX_HISTORY_ATTEMPTS {
             return Ok(result);
         }
         tokio::time::sleep(HISTORY_RETRY_INTERVAL).await;

@@ -104,8 +104,14 @@ pub fn classify_result(result: &LdapResult) -> Fault {
         // A replica. After a failover, the host name may resolve to the primary.
         REFERRAL => Fault::retryable(format!("the server is read-only and refers to another: {reason}")),
         TIME_LIMIT | ADMIN_LIMIT | BUSY | UNAVAILABLE | OTHER => Fault::retryable(reason),
+        _ if is_history_conflict(result) => Fault::retryable(reason),
         _ => Fault::rejected(reason),
     }
+}
+
+/// Whether OpenLDAP rejected a password change because its history has another one from the same second.
+pub fn is_history_conflict(result: &LdapResult) -> bool {
+    result.rc == VALUE_EXISTS && result.text.contains("pwdHistory")
 }
 
 /// Classifies a failure to connect, before any change was sent.

@@ -1,7 +1,7 @@
 //! Entries that were moved or renamed. Such an entry keeps its password, so a refusal under its former DN proves nothing.
 //!
 //! A temporary entry has a unique name and password, so Revolve follows it. For any other entry, one with the same name
-//! may be unrelated, so it is only reported.
+//! may be unrelated, and one with another name cannot be told from a deleted one, so its absence is only reported.
 
 use ldap3::{Scope, ldap_escape};
 use provider_sdk::{Fault, Login, Probe, TEMPORARY_PREFIX, network::Endpoint};
@@ -22,7 +22,7 @@ impl LdapProvider {
         let directory = self.settings().directory;
         let mut notes = vec![entries::retire(session, directory, dn).await?];
         if login.principal.starts_with(TEMPORARY_PREFIX) {
-            for moved in find_candidates(session, dn, login).await? {
+            for moved in find_candidates(session, dn, login).await?.unwrap_or_default() {
                 let probe = self.probe_at(server, &moved, login.password()).await;
                 if let Probe::Unknown(fault) = probe {
                     return Err(fault);
@@ -48,18 +48,20 @@ impl LdapProvider {
             Err(fault) => Err(fault),
         };
         let candidates = match found {
-            Ok(candidates) => candidates,
+            Ok(candidates) => candidates?,
             Err(fault) if fault.class == FailureClass::RejectedByTarget => {
                 return Some(Probe::Untestable(format!("failed to check whether `{dn}` was moved: {fault}")));
             }
             Err(fault) => return Some(Probe::Unknown(fault)),
         };
+        if !login.principal.starts_with(TEMPORARY_PREFIX) {
+            let change = candidates
+                .first()
+                .map_or_else(|| "renamed".to_owned(), |moved| format!("moved to `{moved}`"));
+            let reason = format!("`{dn}` is gone, and may have been {change} with its password");
+            return Some(Probe::Untestable(reason));
+        }
         for moved in candidates {
-            if !login.principal.starts_with(TEMPORARY_PREFIX) {
-                return Some(Probe::Untestable(format!(
-                    "`{dn}` is gone, and may have been moved to `{moved}` with its password"
-                )));
-            }
             match self.probe_at(server, &moved, login.password()).await {
                 Probe::Refused(_) => {}
                 Probe::Live | Probe::Admitted(_) => {
@@ -72,10 +74,14 @@ impl LdapProvider {
     }
 }
 
-/// If there is no entry at `dn`, returns the entries that it may have become.
-async fn find_candidates(session: &mut LdapSession, dn: &str, login: &Login) -> Result<Vec<String>, Fault> {
+/// Returns the entries that the one at `dn` may have become, or `None` if it is still there.
+async fn find_candidates(
+    session: &mut LdapSession,
+    dn: &str,
+    login: &Login,
+) -> Result<Option<Vec<String>>, Fault> {
     if session.read_entry(dn, "(objectClass=*)", &["objectClass"]).await?.is_some() {
-        return Ok(Vec::new());
+        return Ok(None);
     }
     let filter = if login.principal.starts_with(TEMPORARY_PREFIX) {
         // A rename leaves these attributes as they are.
@@ -90,6 +96,6 @@ async fn find_candidates(session: &mut LdapSession, dn: &str, login: &Login) -> 
         candidates.extend(found.into_iter().map(|entry| entry.dn));
     }
     // The entry itself may have been replicated to this server since the first read.
-    candidates.retain(|candidate| !names::is_same_dn(candidate, dn));
-    Ok(candidates)
+    let is_present = candidates.iter().any(|candidate| names::is_same_dn(candidate, dn));
+    Ok((!is_present).then_some(candidates))
 }

@@ -46,6 +46,7 @@ impl Topology for LdapProvider {
         };
         let servers = self.servers().await;
         let mut probes = self.probe_at_each(&servers.endpoints, &dn, login.password()).await;
+        let mut at_other_dn = None;
         for (server, (_, probe)) in servers.endpoints.iter().zip(&mut probes) {
             if !matches!(probe, Probe::Refused(_)) {
                 continue;
@@ -53,9 +54,15 @@ impl Topology for LdapProvider {
             if let Some(fault) = servers.blocking_fault() {
                 *probe = Probe::Unknown(fault.clone());
             } else if let Some(moved) = self.probe_moved_entry(server, &dn, login).await {
-                *probe = moved;
+                // The refusal stays, because it also shows that applications cannot use this login.
+                if matches!(moved, Probe::Untestable(_)) {
+                    at_other_dn = Some(("another DN".to_owned(), moved));
+                } else {
+                    *probe = moved;
+                }
             }
         }
+        probes.extend(at_other_dn);
         // A denied discovery limits the proof only at Active Directory. Other directories usually hide their
         // configuration, so `endpoints` has to list their replicas.
         if self.settings().directory == DirectoryKind::ActiveDirectory
