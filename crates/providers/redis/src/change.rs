@@ -9,6 +9,7 @@ use crate::{permissions, servers::RedisServer, session::RedisSession, user::hash
 pub struct PasswordChange<'a> {
     session: &'a RedisSession,
     rules: Vec<String>,
+    is_urgent: bool,
 }
 
 impl<'a> PasswordChange<'a> {
@@ -28,33 +29,42 @@ impl<'a> PasswordChange<'a> {
                 format!("there is no user `{name}` at {}: create it with its rules first", session.place);
             return if server.is_required { Err(Fault::rejected(message)) } else { Ok(None) };
         };
-        // Saving first detects a server that cannot persist its users. An urgent install continues where saving is unsafe,
-        // because a login that works until the next restart is better than none.
-        let persistence = if request.is_urgent {
-            session.user_persistence().await?
+        // Saving first detects a server that cannot persist its users. An urgent install continues there, because a login
+        // that works until the next restart is better than none.
+        if request.is_urgent {
+            // As in `retire_login`, the server has to be assessed before its users change.
+            session.user_persistence().await?;
         } else {
-            session.check_safe_to_save().await?
-        };
-        session.save_users_to(&persistence).await.map_err(|fault| Fault { effect: Effect::None, ..fault })?;
+            let persistence = session.check_safe_to_save().await?;
+            let saved = session.save_users_to(&persistence).await;
+            saved.map_err(|fault| Fault { effect: Effect::None, ..fault })?;
+        }
         let current = request.current.filter(|current| current.principal == *name);
         let current = current.map(|current| hash_password(current.password()));
         Ok(Some(Self {
             session,
             rules: user.rules_to_add_password(&hash_password(request.login.password()), current.as_deref()),
+            is_urgent: request.is_urgent,
         }))
     }
 
-    pub async fn apply(&self, name: &str) -> Result<(), Fault> {
+    /// Returns `false` if the change was not saved.
+    pub async fn apply(&self, name: &str) -> Result<bool, Fault> {
         let changed = async {
             self.session.set_user(name, &self.rules).await?;
-            self.session.save_users().await
+            let persistence = self.session.user_persistence().await?;
+            if self.is_urgent {
+                self.session.save_users_if_writable(&persistence).await
+            } else {
+                self.session.save_users_to(&persistence).await
+            }
         };
         changed.await.map_err(|fault: Fault| Fault { effect: Effect::Unknown, ..fault })
     }
 }
 
 /// Retires a login at a server. Also installs the surviving login, in case the server was down when that was installed.
-/// Returns `false` if the server has no file to save the change in.
+/// Returns `false` if the server has no writable file to save the change in.
 pub async fn retire_login(server: &RedisServer, request: &RetireRequest<'_>) -> Result<bool, Fault> {
     let session = server.session()?;
     let name = &request.login.principal;
@@ -95,13 +105,9 @@ pub fn describe_disabled(name: &str) -> String {
 
 /// Summarizes the results of [`retire_login`] at each server.
 pub fn summarize_retirement(results: Vec<Result<bool, Fault>>, description: &str) -> Result<String, Fault> {
-    let is_unsaved = results.iter().any(|result| matches!(result, Ok(false)));
-    let results = ChangeResults::from_results(results.into_iter().map(|result| result.map(drop)));
-    let mut note = results.summarize(description)?;
-    if is_unsaved {
-        note.push_str("; that was not saved at servers without an ACL file, so a restart undoes it");
-    }
-    Ok(note)
+    let mut summary = ChangeResults::default();
+    results.into_iter().for_each(|result| summary.add_saved(result));
+    summary.summarize(description)
 }
 
 async fn save_retirement(
@@ -109,7 +115,7 @@ async fn save_retirement(
     name: &str,
     persistence: Result<UserPersistence, Fault>,
 ) -> Result<bool, Fault> {
-    let saved = async { session.save_users_to(&persistence?).await };
+    let saved = async { session.save_users_if_writable(&persistence?).await };
     saved.await.map_err(|fault: Fault| {
         fault.with_context(&format!("the login of `{name}` has ended in memory, but that was not saved, so a restart would bring it back"))
     })
@@ -122,7 +128,8 @@ pub async fn kill_sessions(server: &RedisServer, name: &str) -> Result<u64, Faul
     if session.read_user(name).await?.is_some() {
         // The server runs one command at a time, so all earlier connections are closed when it replies.
         count = session.execute::<u64>(&["CLIENT", "KILL", "USER", name]).await?;
-        session.save_users().await.map_err(|fault| fault.with_context("the users were not saved"))?;
+        let saved = async { session.save_users_if_writable(&session.user_persistence().await?).await };
+        saved.await.map_err(|fault: Fault| fault.with_context("the users were not saved"))?;
     }
     session.check_discovery()?;
     Ok(count)
@@ -159,6 +166,7 @@ pub async fn delete_user(server: &RedisServer, name: &str) -> Result<(), Fault> 
 #[derive(Default)]
 pub struct ChangeResults {
     succeeded: usize,
+    is_unsaved: bool,
     failures: Vec<Fault>,
 }
 
@@ -176,6 +184,12 @@ impl ChangeResults {
         }
     }
 
+    /// Adds a result that says whether the change was saved.
+    pub fn add_saved(&mut self, result: Result<bool, Fault>) {
+        self.is_unsaved |= matches!(result, Ok(false));
+        self.add(result.map(drop));
+    }
+
     /// Summarizes where the change succeeded and failed. Fails if it succeeded nowhere.
     pub fn summarize(self, description: &str) -> Result<String, Fault> {
         let mut failures = self.failures.into_iter();
@@ -185,7 +199,13 @@ impl ChangeResults {
             return Err(fault);
         }
         let failures: String = failures.map(|fault| format!("; failed elsewhere: {fault}")).collect();
-        Ok(format!("{description} at {}{failures}", format_server_count(self.succeeded)))
+        let mut note = format!("{description} at {}{failures}", format_server_count(self.succeeded));
+        if self.is_unsaved {
+            note.push_str(
+                "; that was not saved at servers without a writable ACL file, so a restart undoes it",
+            );
+        }
+        Ok(note)
     }
 }
 

@@ -9,7 +9,11 @@
 //! - the server has already rewritten the file since it started, so that doing it again adds no duplicate.
 //!
 //! Redis also writes some ACL rules in a form that it cannot read. Those prevent saving to either kind of file.
+//!
+//! A file that cannot be written stops a planned rotation. It stops neither a retirement nor the replacement of a revoked
+//! login. Those are made in memory, and the retirement stays pending until the server has saved it.
 
+use ::redis::RedisError;
 use provider_sdk::Fault;
 
 use crate::{
@@ -39,6 +43,17 @@ pub enum UserPersistence {
     Unknown,
     /// The server might not start from the saved file. Holds the reason and the next step.
     Unsafe(String),
+}
+
+impl UserPersistence {
+    /// The command that saves the users, if they can be saved safely.
+    const fn save_command(&self) -> Option<[&'static str; 2]> {
+        match self {
+            Self::AclFile | Self::Unknown => Some(["ACL", "SAVE"]),
+            Self::ConfigFile { .. } => Some(["CONFIG", "REWRITE"]),
+            Self::MemoryOnly | Self::Unsafe(_) => None,
+        }
+    }
 }
 
 /// Where a server persists its users, before it is known whether saving them is safe.
@@ -118,18 +133,41 @@ impl RedisSession {
 
     /// Returns `false` if the server has no file that its users can safely be saved in.
     pub async fn save_users_to(&self, persistence: &UserPersistence) -> Result<bool, Fault> {
-        let command = match persistence {
-            UserPersistence::AclFile | UserPersistence::Unknown => ["ACL", "SAVE"],
-            UserPersistence::ConfigFile { .. } => ["CONFIG", "REWRITE"],
-            UserPersistence::MemoryOnly | UserPersistence::Unsafe(_) => return Ok(false),
-        };
-        match self.query_raw::<()>(&command).await {
-            Ok(()) => Ok(true),
-            Err(error) if errors::has_no_acl_file(&error) => Ok(false),
-            Err(error) => Err(errors::classify_write_error(&error).with_context(&self.place).with_advice(
-                "its users would not survive a restart: give it an `aclfile` that it can write",
-            )),
+        self.send_save(persistence).await.map_err(|error| self.save_fault(&error))
+    }
+
+    /// Like [`Self::save_users_to`], but also returns `false` if the server cannot write its file.
+    pub async fn save_users_if_writable(&self, persistence: &UserPersistence) -> Result<bool, Fault> {
+        match self.send_save(persistence).await {
+            Err(error) if error.code() == Some(errors::GENERIC_ERROR) => Ok(false),
+            result => result.map_err(|error| self.save_fault(&error)),
         }
+    }
+
+    /// Returns the reason if the server cannot write its file. The statistics do not show whether its last attempt
+    /// failed, so this saves again if any did.
+    pub async fn find_save_failure(&self, persistence: &UserPersistence) -> Result<Option<Fault>, Fault> {
+        let Some(command) = persistence.save_command() else { return Ok(None) };
+        let info: String = self.query(&["INFO", "commandstats"]).await?;
+        let failures = read_counter(&info, &command.join("|").to_lowercase(), "failed_calls=");
+        if failures.is_none_or(|count| count == 0) {
+            return Ok(None);
+        }
+        Ok(self.save_users_to(persistence).await.err())
+    }
+
+    async fn send_save(&self, persistence: &UserPersistence) -> Result<bool, RedisError> {
+        let Some(command) = persistence.save_command() else { return Ok(false) };
+        match self.query_raw::<()>(&command).await {
+            Err(error) if errors::has_no_acl_file(&error) => Ok(false),
+            result => result.map(|()| true),
+        }
+    }
+
+    fn save_fault(&self, error: &RedisError) -> Fault {
+        errors::classify_write_error(error)
+            .with_context(&self.place)
+            .with_advice("its users would not survive a restart: give it an `aclfile` that it can write")
     }
 
     async fn find_user_file(&self) -> Result<UserPersistence, Fault> {
@@ -177,12 +215,16 @@ fn has_loaded_modules(info: &str) -> bool {
     names.any(|name| !BUILT_IN_MODULES.contains(&name))
 }
 
-/// Counts a command's successful calls, from a line such as `cmdstat_config|rewrite:calls=2,usec=9,failed_calls=1`.
+/// Counts a command's successful calls.
 pub fn count_calls(info: &str, command: &str) -> usize {
-    let line = info.lines().find_map(|line| line.strip_prefix(&format!("cmdstat_{command}:")));
-    let count =
-        |name: &str| line?.split(',').find_map(|field| field.strip_prefix(name)?.parse::<usize>().ok());
+    let count = |name: &str| read_counter(info, command, name);
     count("calls=").zip(count("failed_calls=")).map_or(0, |(calls, failed)| calls.saturating_sub(failed))
+}
+
+/// Reads a field of a line such as `cmdstat_config|rewrite:calls=2,usec=9,failed_calls=1`.
+fn read_counter(info: &str, command: &str, name: &str) -> Option<usize> {
+    let line = info.lines().find_map(|line| line.strip_prefix(&format!("cmdstat_{command}:")))?;
+    line.split(',').find_map(|field| field.strip_prefix(name)?.parse::<usize>().ok())
 }
 
 #[cfg(test)]

@@ -135,7 +135,7 @@ impl RedisProvider {
                 result.clone()?;
             }
             should_retry |= result.is_err();
-            results.add(result);
+            results.add_saved(result);
         }
         Ok((results, should_retry))
     }
@@ -193,7 +193,8 @@ impl Provider for RedisProvider {
         for (index, repair) in repairs {
             let session = servers[index].session()?;
             session.set_user(&repair.user, &repair.rules).await?;
-            session.save_users().await?;
+            // The install fails if this is not saved, unless it is urgent.
+            session.save_users_if_writable(&session.user_persistence().await?).await?;
         }
         Ok(())
     }

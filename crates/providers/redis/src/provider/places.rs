@@ -41,12 +41,17 @@ impl Topology for RedisProvider {
                 Ok(session) if matches!(probe, Probe::Refused(_)) => session,
                 Ok(_) | Err(_) => return vec![(place, probe)],
             };
+            let after_restart = format!("{place} after a restart");
             match session.user_persistence().await {
                 Ok(UserPersistence::Unsafe(reason)) => {
                     let unsaved = Probe::Untestable(format!("its users are not saved: {reason}"));
-                    vec![(place.clone(), probe), (format!("{place} after a restart"), unsaved)]
+                    vec![(place, probe), (after_restart, unsaved)]
                 }
-                Ok(_) => vec![(place, probe)],
+                Ok(persistence) => match session.find_save_failure(&persistence).await {
+                    Ok(None) => vec![(place, probe)],
+                    Ok(Some(fault)) => vec![(place, probe), (after_restart, Probe::Unknown(fault))],
+                    Err(fault) => vec![(place, Probe::Unknown(fault))],
+                },
                 Err(fault) => vec![(place, Probe::Unknown(fault))],
             }
         });
