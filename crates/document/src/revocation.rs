@@ -348,6 +348,20 @@ pub fn evidence(state: &State, revocation: &event::Revocation) -> Vec<v1::Eviden
     evidence
 }
 
+/// Like [`evidence`], for a caller that has already found the revoked logins. The result has only its `evidence` set.
+#[must_use]
+pub fn status_of_logins(
+    state: &State,
+    revocation: &event::Revocation,
+    versions: &[&Version],
+    grants: &[&Grant],
+) -> RevocationStatus {
+    let mut evidence = Vec::from_iter(versions.iter().map(|row| version_evidence(state, row)));
+    evidence.extend(grants.iter().map(|row| v1::Evidence::from_row(*row)));
+    evidence.extend(state.password_evidence(revocation).iter().map(v1::Evidence::from_row));
+    RevocationStatus::from(&v1::GetRevocationResponse { evidence, ..Default::default() })
+}
+
 fn target_evidence(state: &State, revocation: &event::Revocation) -> Vec<v1::Evidence> {
     let events = revocation.revisions.iter().filter_map(|revision| state.events().get(revision));
     let mut seen = BTreeSet::new();

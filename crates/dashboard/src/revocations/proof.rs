@@ -3,10 +3,9 @@
 use std::collections::{BTreeSet, HashMap};
 
 use api::v1;
-use document::{Tone, evidence};
+use document::{RevocationStatus, Tone, evidence, revocation::status_of_logins};
 use model::{
     State,
-    evidence::RefusalExceptions,
     feed::event::{EventSubject, ReasonCode, Revocation, RevocationSubject},
     name::IdentityName,
     process::{
@@ -179,18 +178,19 @@ pub(crate) struct RevocationProof<'a> {
 
 impl<'a> RevocationProof<'a> {
     pub(crate) fn build(state: &'a State, logins: &IdentityLogins<'a>, revocation: &'a Revocation) -> Self {
-        let (versions, grants) =
+        let (versions, mut grants) =
             (revoked_versions(state, logins, revocation), logins.grants(state, revocation));
         let logins_with_records = if matches!(revocation.subject, RevocationSubject::Grant(_)) {
             grants.len()
         } else {
             versions.len()
         };
+        // A request that ended before its user was created has no login.
+        grants.retain(|grant| grant.principal.is_some());
+        let status = status_of_logins(state, revocation, &versions, &grants);
         let mut checks: Vec<_> =
             versions.into_iter().flat_map(|version| RefusalCheck::for_version(state, version)).collect();
-        // A request that ended before its user was created has no login.
-        let grants = grants.into_iter().filter(|grant| grant.principal.is_some());
-        checks.extend(grants.flat_map(RefusalCheck::for_grant));
+        checks.extend(grants.into_iter().flat_map(RefusalCheck::for_grant));
         checks.extend(state.password_evidence(revocation).into_iter().map(|evidence| RefusalCheck {
             place_status: Some(evidence.status),
             note: evidence.note.to_owned(),
@@ -200,7 +200,7 @@ impl<'a> RevocationProof<'a> {
         checks.sort_by_key(RefusalCheck::is_refused);
         // The revocation has one event for each login that it announced.
         let pruned_logins = revocation.revisions.len().saturating_sub(logins_with_records);
-        let (tone, verdict) = compute_verdict(revocation, &checks, pruned_logins);
+        let (tone, verdict) = describe_verdict(revocation, &status, &checks, pruned_logins);
         Self { checks, tone, verdict }
     }
 
@@ -269,19 +269,22 @@ fn revoked_versions<'a>(
     found
 }
 
-/// `pruned_logins` is the number of logins whose records no longer exist.
-fn compute_verdict(
+/// Words the verdict of `status`. `pruned_logins` is the number of logins whose records no longer exist.
+fn describe_verdict(
     revocation: &Revocation,
+    status: &RevocationStatus,
     checks: &[RefusalCheck<'_>],
     pruned_logins: usize,
 ) -> (Tone, String) {
-    let is_proven = |check: &RefusalCheck<'_>| check.is_refused() && check.refused_at.is_some();
-    let is_all_proven = pruned_logins == 0 && checks.iter().all(is_proven);
+    let is_complete = pruned_logins == 0;
     let last_refused_at = checks.iter().filter_map(|check| check.refused_at).max();
     if revocation.lifted.is_some() {
         return (Tone::Plain, "hold lifted".to_owned());
     }
-    if is_all_proven && let Some(last_refused_at) = last_refused_at {
+    if is_complete
+        && status.is_refused()
+        && let Some(last_refused_at) = last_refused_at
+    {
         let text = if last_refused_at < revocation.at {
             "revoked login already refused".to_owned()
         } else {
@@ -292,25 +295,19 @@ fn compute_verdict(
     if revocation.code == ReasonCode::Hold {
         return (Tone::Plain, "on hold, login not disabled".to_owned());
     }
-    // Name the places that cannot be checked as exceptions, but only if each login was refused at some other place.
-    let has_refusal = |login: &str| checks.iter().any(|check| check.is_refused() && check.login == login);
-    if let Some(exceptions) =
-        RefusalExceptions::from_results(checks.iter().map(|check| (check.place, check.place_status)))
-        && pruned_logins == 0
-        && checks.iter().all(|check| check.is_refused() || has_refusal(&check.login))
-    {
+    if is_complete && let Some(exceptions) = status.exceptions() {
         return (Tone::Warn, format!("revoked login {exceptions}"));
+    }
+    if is_complete && status.is_refused_so_far() {
+        return (Tone::Warn, "revoked login refused so far".to_owned());
     }
     let unrefused: Vec<_> = checks.iter().filter(|check| !check.is_refused()).collect();
     let tone =
         if unrefused.iter().any(|check| check.status().0 == Tone::Bad) { Tone::Bad } else { Tone::Warn };
     let reason = match unrefused.as_slice() {
-        [] if is_all_proven => return (Tone::Plain, "no login to revoke".to_owned()),
+        [] if is_complete && checks.is_empty() => return (Tone::Plain, "no login to revoke".to_owned()),
         [] if pruned_logins > 0 => format!("no record is left of {pruned_logins} of its logins"),
         [] => "the last test is not finished".to_owned(),
-        all if all.iter().all(|check| check.place_status == Some(PlaceStatus::RefusedSoFar)) => {
-            return (Tone::Warn, "revoked login refused so far".to_owned());
-        }
         [one] if one.place_status.is_none() => format!("no refusal seen at {}", one.place),
         [one] => format!("{} {}", one.place, one.status().1),
         _ => format!("{} of {} checks saw no refusal", unrefused.len(), checks.len()),
