@@ -8,17 +8,21 @@ pub enum NoteCode {
     TargetUnchecked,
     /// The target or store lacks something, and the note has the statement that adds it.
     FixNeeded,
+    /// Like [`Self::FixNeeded`], and the statement concerns one of the credential's users.
+    UserFixNeeded,
     NoSchedule,
     /// Names the target of a new credential, and all who can read it.
     Readers,
     Other,
 }
 
-/// Each code with its name, and the words by which to recognize it in a note from a node of release 0.4 or earlier.
-const CODES: [(NoteCode, &str, &str); 5] = [
+/// Each code with its name, and the words by which to recognize it in a note from a node of release 0.4 or earlier. The
+/// first match counts.
+const CODES: [(NoteCode, &str, &str); 6] = [
     (NoteCode::UntestedValue, "untested-value", "the adopted password was not tested: "),
     (NoteCode::TargetUnchecked, "target-unchecked", "the target was not asked"),
     (NoteCode::FixNeeded, "fix-needed", "; run: "),
+    (NoteCode::UserFixNeeded, "user-fix-needed", "; run: "),
     (NoteCode::NoSchedule, "no-schedule", "no schedule rotates"),
     (NoteCode::Readers, "readers", ", and can be read by "),
 ];
@@ -43,13 +47,6 @@ pub fn coded_notes<'a>(
         });
         (known.map_or(NoteCode::Other, |(code, ..)| *code), note.as_str())
     })
-}
-
-/// Whether a [`NoteCode::FixNeeded`] concerns this user. The note ends with a statement for the target, which spells out the
-/// user's name however the rest is worded.
-#[must_use]
-pub fn is_fix_for_user(note: &str, user: &str) -> bool {
-    note.contains(user)
 }
 
 #[cfg(test)]

@@ -34,35 +34,54 @@ const LOCKED: u8 = 1;
 const CHANGE_AFTER_RESET: u8 = 2;
 /// The control that 389 Directory Server adds to a successful bind if the password must be changed.
 const PASSWORD_EXPIRED: &str = "2.16.840.1.113730.3.4.4";
-const MUST_CHANGE: &str = "the directory demands a password change before it allows anything else";
 
-/// Whether the password is correct, but must be changed before the entry can do anything else.
-pub fn must_change(probe: &Probe) -> bool {
-    matches!(probe, Probe::Admitted(reason) if reason == MUST_CHANGE)
+/// What a bind proves about the password.
+pub struct BindOutcome {
+    pub probe: Probe,
+    /// Whether the password is correct, but must be changed before the entry can do anything else.
+    pub must_change: bool,
 }
 
-/// Classifies a bind result by what it proves about the password.
-pub fn classify_bind(result: &LdapResult) -> Probe {
+impl From<Probe> for BindOutcome {
+    fn from(probe: Probe) -> Self {
+        Self { probe, must_change: false }
+    }
+}
+
+pub fn classify_bind(result: &LdapResult) -> BindOutcome {
+    let must_change = match policy_error(result) {
+        Some(CHANGE_AFTER_RESET) => true,
+        Some(EXPIRED | LOCKED) => false,
+        Some(_) | None if result.rc == SUCCESS => {
+            result.ctrls.iter().any(|control| control.1.ctype == PASSWORD_EXPIRED)
+        }
+        // Active Directory sends this code only for a correct password.
+        Some(_) | None => result.rc == INVALID_CREDENTIALS && windows_error(&result.text) == Some("773"),
+    };
+    let probe = if must_change {
+        Probe::Admitted("the directory demands a password change before it allows anything else".into())
+    } else {
+        classify_other_bind(result)
+    };
+    BindOutcome { probe, must_change }
+}
+
+fn classify_other_bind(result: &LdapResult) -> Probe {
     let reason = describe_result(result);
     match policy_error(result) {
-        // The server reports these two only for a correct password.
+        // The server reports this only for a correct password.
         Some(EXPIRED) => return Probe::Admitted("it has expired".into()),
-        Some(CHANGE_AFTER_RESET) => return Probe::Admitted(MUST_CHANGE.into()),
         Some(LOCKED) => return Probe::Unknown(Fault::retryable(format!("the account is locked: {reason}"))),
-        Some(_) | None if result.rc == SUCCESS => {
-            let is_marked = result.ctrls.iter().any(|control| control.1.ctype == PASSWORD_EXPIRED);
-            return if is_marked { Probe::Admitted(MUST_CHANGE.into()) } else { Probe::Live };
-        }
+        Some(_) | None if result.rc == SUCCESS => return Probe::Live,
         Some(_) | None => {}
     }
     if result.rc != INVALID_CREDENTIALS {
         return Probe::Unknown(classify_result(result).with_advice("the password was not checked"));
     }
-    // Active Directory adds a Windows error code. It sends 530 (wrong time of day), 531 (wrong workstation), 532 (password
-    // expired) and 773 only for a correct password. It sends 775 without checking the password.
+    // Active Directory adds a Windows error code. It sends 530 (wrong time of day), 531 (wrong workstation) and 532
+    // (password expired) only for a correct password. It sends 775 without checking the password.
     match windows_error(&result.text) {
         Some("530" | "531" | "532") => Probe::Admitted(reason),
-        Some("773") => Probe::Admitted(MUST_CHANGE.into()),
         Some("775") => Probe::Unknown(Fault::retryable(format!("the account is locked: {reason}"))),
         Some(_) | None => Probe::Refused(reason),
     }
@@ -167,14 +186,14 @@ mod tests {
             let text = format!("80090308: LdapErr: DSID-0C090447, comment: error, data {code}, v3839\0");
             classify_bind(&result(49, &text))
         };
-        assert!(matches!(classify_bind(&result(49, "")), Probe::Refused(_)));
-        assert!(matches!(windows("52e"), Probe::Refused(_)));
-        assert!(matches!(windows("532"), Probe::Admitted(_)));
-        assert!(must_change(&windows("773")) && !must_change(&windows("531")));
-        assert!(matches!(windows("775"), Probe::Unknown(_)));
-        assert_eq!(classify_bind(&result(0, "")), Probe::Live);
+        assert!(matches!(classify_bind(&result(49, "")).probe, Probe::Refused(_)));
+        assert!(matches!(windows("52e").probe, Probe::Refused(_)));
+        assert!(matches!(windows("532").probe, Probe::Admitted(_)));
+        assert!(windows("773").must_change && !windows("531").must_change);
+        assert!(matches!(windows("775").probe, Probe::Unknown(_)));
+        assert_eq!(classify_bind(&result(0, "")).probe, Probe::Live);
         for code in [8, 13, 51, 52, 53] {
-            assert!(matches!(classify_bind(&result(code, "")), Probe::Unknown(_)), "{code}");
+            assert!(matches!(classify_bind(&result(code, "")).probe, Probe::Unknown(_)), "{code}");
         }
     }
 
@@ -185,10 +204,10 @@ mod tests {
             let control = RawControl { ctype: PASSWORD_POLICY.into(), crit: false, val };
             classify_bind(&LdapResult { ctrls: vec![Control(None, control)], ..result(rc, "") })
         };
-        assert!(matches!(probe_of(49, EXPIRED), Probe::Admitted(_)));
-        assert!(must_change(&probe_of(0, CHANGE_AFTER_RESET)));
-        assert!(matches!(probe_of(49, LOCKED), Probe::Unknown(_)));
-        assert!(matches!(probe_of(49, 9), Probe::Refused(_)));
+        assert!(matches!(probe_of(49, EXPIRED).probe, Probe::Admitted(_)));
+        assert!(probe_of(0, CHANGE_AFTER_RESET).must_change);
+        assert!(matches!(probe_of(49, LOCKED).probe, Probe::Unknown(_)));
+        assert!(matches!(probe_of(49, 9).probe, Probe::Refused(_)));
     }
 
     #[test]

@@ -15,7 +15,9 @@ use tokio::sync::OnceCell;
 use types::observation::FailureClass;
 
 use crate::{
-    check_strategy, entries, errors, groups, must_change, names, password, policy, preflight, replicas,
+    check_strategy, entries,
+    errors::BindOutcome,
+    groups, must_change, names, password, policy, preflight, replicas,
     session::{LdapConnector, LdapSession},
     settings::{DirectoryKind, LdapSettings},
 };
@@ -113,13 +115,30 @@ impl LdapProvider {
         ServerFailover::new(self, self.servers().await.endpoints)
     }
 
-    /// Probes at each of `servers`, and returns each result with its place. The place is empty if there is only one server.
-    async fn probe_at_each(&self, servers: &[Endpoint], dn: &str, secret: &str) -> Vec<(String, Probe)> {
+    /// Binds at each of `servers`, and returns each result with its place. The place is empty if there is only one server.
+    async fn bind_at_each(&self, servers: &[Endpoint], dn: &str, secret: &str) -> Vec<(String, BindOutcome)> {
         if let [only] = servers {
-            return vec![(String::new(), self.probe_at(only, dn, secret).await)];
+            return vec![(String::new(), self.bind_at(only, dn, secret).await)];
         }
-        let probes = join_all(servers.iter().map(|server| self.probe_at(server, dn, secret))).await;
-        servers.iter().map(ToString::to_string).zip(probes).collect()
+        let binds = join_all(servers.iter().map(|server| self.bind_at(server, dn, secret))).await;
+        servers.iter().map(ToString::to_string).zip(binds).collect()
+    }
+
+    /// Binds at the first server that responds.
+    async fn bind_at_first(&self, login: &Login) -> BindOutcome {
+        let dn = match self.account_dn(&login.principal) {
+            Ok(dn) => dn,
+            Err(fault) => return Probe::Unknown(fault).into(),
+        };
+        let mut first_failure = None;
+        for server in &self.servers().await.endpoints {
+            let bind = self.bind_at(server, &dn, login.password()).await;
+            if !matches!(&bind.probe, Probe::Unknown(fault) if fault.class == FailureClass::Unreachable) {
+                return bind;
+            }
+            first_failure.get_or_insert(bind);
+        }
+        first_failure.unwrap_or_else(|| Probe::Unknown(Fault::unreachable("no server is known")).into())
     }
 
     /// Returns the issues that affect the requested strategy.
@@ -150,14 +169,22 @@ impl LdapProvider {
         Ok(issues)
     }
 
-    /// Attempts a login at one server. A locked account refuses every password, so in that case the password is
-    /// compared with the entry's stored values.
     async fn probe_at(&self, server: &Endpoint, dn: &str, secret: &str) -> Probe {
-        let probe = self.connector.probe(server, dn, secret).await;
-        if !matches!(probe, Probe::Refused(_)) || self.settings().directory == DirectoryKind::ActiveDirectory
-        {
-            return probe;
+        self.bind_at(server, dn, secret).await.probe
+    }
+
+    /// Attempts a login at one server.
+    async fn bind_at(&self, server: &Endpoint, dn: &str, secret: &str) -> BindOutcome {
+        let bind = self.connector.try_bind(server, dn, secret).await;
+        let is_refused = matches!(bind.probe, Probe::Refused(_));
+        if !is_refused || self.settings().directory == DirectoryKind::ActiveDirectory {
+            return bind;
         }
+        self.confirm_refusal(server, dn, secret, bind.probe).await.into()
+    }
+
+    /// A locked account refuses every password, so in that case the password is compared with the entry's stored values.
+    async fn confirm_refusal(&self, server: &Endpoint, dn: &str, secret: &str, probe: Probe) -> Probe {
         let mut session = match self.connector.open_admin_session(server, &self.admin).await {
             Ok(session) => session,
             // While Revolve's own password is being replaced, there may be no login to read the lock with.
@@ -195,8 +222,8 @@ impl LdapProvider {
         let note = match entries::install(session, directory, dn, login.password(), keeps_others).await {
             // Some policies reject the current password, which an earlier attempt may have set.
             Err(fault) if fault.class == FailureClass::RejectedByTarget => {
-                let probe = self.probe(login).await;
-                if probe != Probe::Live && !errors::must_change(&probe) {
+                let bind = self.bind_at_first(login).await;
+                if bind.probe != Probe::Live && !bind.must_change {
                     return Err(fault);
                 }
                 format!("`{dn}` has this password already")
@@ -320,6 +347,10 @@ impl<'a> ServerFailover<'a> {
     }
 }
 
+fn into_probes(binds: Vec<(String, BindOutcome)>) -> Vec<(String, Probe)> {
+    binds.into_iter().map(|(place, bind)| (place, bind.probe)).collect()
+}
+
 #[async_trait]
 impl Provider for LdapProvider {
     async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
@@ -365,22 +396,8 @@ impl Provider for LdapProvider {
         fail_if_blocking(&issues)
     }
 
-    /// Probes at the first server that responds.
     async fn probe(&self, login: &Login) -> Probe {
-        let dn = match self.account_dn(&login.principal) {
-            Ok(dn) => dn,
-            Err(fault) => return Probe::Unknown(fault),
-        };
-        let mut first_fault = None;
-        for server in &self.servers().await.endpoints {
-            let probe = self.probe_at(server, &dn, login.password()).await;
-            let Probe::Unknown(fault) = probe else { return probe };
-            if fault.class != FailureClass::Unreachable {
-                return Probe::Unknown(fault);
-            }
-            first_fault = first_fault.or(Some(fault));
-        }
-        Probe::Unknown(first_fault.unwrap_or_else(|| Fault::unreachable("no server is known")))
+        self.bind_at_first(login).await.probe
     }
 
     async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
@@ -401,26 +418,26 @@ impl Provider for LdapProvider {
         let name = &login.principal;
         let (dn, servers) = (self.account_dn(name)?, self.servers().await);
         // These logins also reset the count of failures, which the test of a wrong password above has raised.
-        let places = self.probe_at_each(&servers.endpoints, &dn, login.password()).await;
+        let places = self.bind_at_each(&servers.endpoints, &dn, login.password()).await;
         if let Some(fault) = servers.blocking_fault() {
             return Err(fault.clone());
         }
-        if places.iter().any(|(_, probe)| errors::must_change(probe))
-            && !places.iter().any(|(_, probe)| *probe == Probe::Live)
+        if places.iter().any(|(_, bind)| bind.must_change)
+            && !places.iter().any(|(_, bind)| bind.probe == Probe::Live)
         {
             return Err(Fault::rejected(format!(
                 "`{name}` can bind, but must change its password before it can work: let Revolve write `pwdReset` (389 Directory \
                  Server: `passwordExpirationTime`; Active Directory: `pwdLastSet`), or exempt the entry from that policy"
             )));
         }
-        let is_behind = |probe: &Probe| matches!(probe, Probe::Refused(_)) || errors::must_change(probe);
-        if let Some((place, _)) = places.iter().find(|(_, probe)| is_behind(probe)) {
+        let is_behind = |bind: &BindOutcome| matches!(bind.probe, Probe::Refused(_)) || bind.must_change;
+        if let Some((place, _)) = places.iter().find(|(_, bind)| is_behind(bind)) {
             let message = format!("waiting for {place} to replicate the new password of `{name}`");
             // A rotation can wait indefinitely, but a person is waiting for a grant.
             let is_temporary = name.starts_with(TEMPORARY_PREFIX);
             return Err(if is_temporary { Fault::retryable(message) } else { Fault::unreachable(message) });
         }
-        Ok(Verification { note, places: if places.len() > 1 { places } else { Vec::new() } })
+        Ok(Verification { note, places: if places.len() > 1 { into_probes(places) } else { Vec::new() } })
     }
 
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {

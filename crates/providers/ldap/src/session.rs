@@ -12,6 +12,7 @@ use provider_sdk::{
 use rustls::ClientConfig;
 
 use crate::errors;
+use crate::errors::BindOutcome;
 use crate::errors::NO_SUCH_OBJECT;
 use crate::errors::PASSWORD_POLICY;
 use crate::errors::REFERRAL;
@@ -85,7 +86,7 @@ impl LdapConnector {
         })
     }
 
-    pub async fn probe(&self, server: &Endpoint, dn: &str, password: &str) -> Probe {
+    pub async fn try_bind(&self, server: &Endpoint, dn: &str, password: &str) -> BindOutcome {
         let bound = async {
             // The server would accept it as an unauthenticated bind (RFC 4513, section 5.1.2).
             if password.is_empty() {
@@ -100,7 +101,7 @@ impl LdapConnector {
         };
         match bound.await {
             Ok(result) => errors::classify_bind(&result),
-            Err(fault) => Probe::Unknown(fault.with_context(&server.to_string())),
+            Err(fault) => Probe::Unknown(fault.with_context(&server.to_string())).into(),
         }
     }
 

@@ -159,12 +159,7 @@ impl UserPair<'_> {
         if self.current.is_some() {
             issues.append(&mut access_losses);
         }
-        let managing_would_help = !self.is_managed() && !is_second_in_use;
-        if let Some(blocking) =
-            issues.iter_mut().find(|issue| managing_would_help && issue.severity > IssueSeverity::Notice)
-        {
-            blocking.message = format!("{} ({MANAGE_SECOND_USER_HINT})", blocking.message);
-        }
+        let first_blocking = issues.iter().position(|issue| issue.severity > IssueSeverity::Notice);
         let hba_issues = hba::check(self, next, &databases).await?;
         if self.current.is_some() {
             issues.extend(hba_issues);
@@ -176,6 +171,12 @@ impl UserPair<'_> {
         issues.extend(access_losses.into_iter().map(as_notice));
 
         let surplus = self.check_surplus(next, &shared, &issues).await?;
+        // The hint comes last, so that `check_surplus` recognizes the issues that both directions report.
+        let managing_would_help = !self.is_managed() && !is_second_in_use;
+        if managing_would_help && let Some(blocking) = first_blocking.and_then(|index| issues.get_mut(index))
+        {
+            blocking.message = format!("{} ({MANAGE_SECOND_USER_HINT})", blocking.message);
+        }
         issues.extend(surplus);
         issues.extend([first, second].into_iter().flat_map(objects::check_directly_owned_objects));
         issues.extend(skipped);
@@ -194,7 +195,7 @@ impl UserPair<'_> {
         let mut role_issues = roles::check(self.session(), reverse, &databases).await?;
         let limit = roles::check_connection_limit(reverse);
         let mut object_issues = objects::check(self, reverse, &databases, shared_role).await?;
-        object_issues.retain(|issue| reported.iter().all(|known| !known.message.starts_with(&issue.message)));
+        object_issues.retain(|issue| reported.iter().all(|known| known.message != issue.message));
         Ok(if self.is_managed() {
             role_issues.into_iter().chain(limit).chain(object_issues).map(as_notice).collect()
         } else if self.current.is_none() {

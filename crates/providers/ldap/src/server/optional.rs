@@ -45,7 +45,8 @@ impl Topology for LdapProvider {
             Err(fault) => return vec![(String::new(), Probe::Unknown(fault))],
         };
         let servers = self.servers().await;
-        let mut probes = self.probe_at_each(&servers.endpoints, &dn, login.password()).await;
+        let mut probes =
+            super::into_probes(self.bind_at_each(&servers.endpoints, &dn, login.password()).await);
         let mut at_other_dn = None;
         for (server, (_, probe)) in servers.endpoints.iter().zip(&mut probes) {
             if !matches!(probe, Probe::Refused(_)) {
@@ -82,7 +83,7 @@ impl Topology for LdapProvider {
             return None;
         }
         let dn = self.account_dn(&login.principal).ok()?;
-        Some((consumers.to_string(), self.connector.probe(&consumers, &dn, login.password()).await))
+        Some((consumers.to_string(), self.connector.try_bind(&consumers, &dn, login.password()).await.probe))
     }
 }
 

@@ -30,6 +30,7 @@ impl<T> PartialRead<Vec<T>> {
         for (server, response) in responses {
             match response {
                 Ok(list) => lists.push(list),
+                // This only keeps the text from naming the server twice, and decides nothing else.
                 Err(fault) if fault.message.contains(&server) => faults.push(fault),
                 Err(fault) => faults.push(fault.with_context(&server)),
             }

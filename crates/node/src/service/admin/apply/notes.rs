@@ -17,12 +17,21 @@ impl ChangeNotes {
         self.0.insert(0, (NoteCode::Other, text));
     }
 
-    pub(super) fn add_issues<'a>(&mut self, issues: impl IntoIterator<Item = &'a PreflightIssue>) {
+    /// `users` are those of the credential that is changed, if any.
+    pub(super) fn add_issues<'a>(
+        &mut self,
+        issues: impl IntoIterator<Item = &'a PreflightIssue>,
+        users: &[&str],
+    ) {
         for issue in issues {
-            self.add(
-                if issue.fix.is_some() { NoteCode::FixNeeded } else { NoteCode::Other },
-                describe_issue(issue),
-            );
+            let code = match &issue.fix {
+                Some(statement) if users.iter().any(|user| statement.contains(*user)) => {
+                    NoteCode::UserFixNeeded
+                }
+                Some(_) => NoteCode::FixNeeded,
+                None => NoteCode::Other,
+            };
+            self.add(code, describe_issue(issue));
         }
     }
 
@@ -35,5 +44,22 @@ impl ChangeNotes {
 impl Extend<String> for ChangeNotes {
     fn extend<T: IntoIterator<Item = String>>(&mut self, texts: T) {
         self.0.extend(texts.into_iter().map(|text| (NoteCode::Other, text)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_statement_decides_whether_a_fix_concerns_a_user() {
+        let issues = [
+            PreflightIssue::missing("a role is missing", "CREATE ROLE app"),
+            PreflightIssue::missing("applications stay connected", "GRANT pg_signal_backend TO admin"),
+            PreflightIssue::notice("`app` is in use"),
+        ];
+        let mut notes = ChangeNotes::default();
+        notes.add_issues(&issues, &["app"]);
+        assert_eq!(notes.into_codes_and_texts().0, ["user-fix-needed", "fix-needed", "other"]);
     }
 }
