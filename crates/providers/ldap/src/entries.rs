@@ -246,6 +246,7 @@ async fn modify_passwords(
     changes: Vec<Mod<Vec<u8>>>,
 ) -> Result<LdapResult, Fault> {
     let result = apply_with_history_retry(session, dn, PasswordChange::Modify(&changes)).await?;
+    // All violations of the password policy share one result code, so only the server's text tells them apart.
     if result.rc != CONSTRAINT_VIOLATION || !result.text.contains("too young") {
         return Ok(result);
     }

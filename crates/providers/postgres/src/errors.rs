@@ -248,6 +248,7 @@ pub fn is_unknown_role(error: &Error) -> bool {
 }
 
 /// PgBouncer serves only the databases that it is configured for.
+/// It has one code for all errors, so only the text identifies this one.
 fn is_unknown_to_pooler(db_error: &ServerError) -> bool {
     db_error.code == SqlState::PROTOCOL_VIOLATION && db_error.message.starts_with("no such database")
 }

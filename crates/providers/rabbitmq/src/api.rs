@@ -352,6 +352,7 @@ impl ManagementApi {
         };
         let name = &self.admin.principal;
         match reply.status.as_u16() {
+            // A missing tag and a wrong password have the same status, so only the server's text tells them apart.
             401 if reason.starts_with("Not ") => Fault::rejected(format!(
                 "`{name}` lacks the tag `administrator`; run: rabbitmqctl set_user_tags {} administrator",
                 shell_quote(name)

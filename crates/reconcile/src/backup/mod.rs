@@ -286,6 +286,7 @@ impl LogWriter<'_> {
         let (state, now) = (self.context.consensus.local(), self.context.runtime.uptime());
         let recorded = state.backup_progress().and_then(|progress| progress.problem.as_ref());
         let is_recent = self.reported.is_some_and(|at| now < at + REPORT_INTERVAL);
+        // The text is compared only to keep the record current, so rewording it costs one more record.
         // The state may have truncated the recorded reason.
         if recorded.is_none_or(|(_, recorded)| !reason.starts_with(recorded) && !is_recent) {
             tracing::error!(reason, "the continuous backup is failing");
