@@ -348,7 +348,7 @@ pub fn evidence(state: &State, revocation: &event::Revocation) -> Vec<v1::Eviden
     evidence
 }
 
-/// Like [`evidence`], for a caller that has already found the revoked logins. The result has only its `evidence` set.
+/// Like [`evidence()`], for a caller that has already found the revoked logins. The result has only its `evidence` set.
 #[must_use]
 pub fn status_of_logins(
     state: &State,
