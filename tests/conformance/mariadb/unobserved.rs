@@ -117,3 +117,16 @@ async fn a_replica_without_the_account_is_named_before_a_rotation() {
     let expected = format!("127.0.0.1:{} has no account `app`@`%`", replica.port());
     assert!(matches!(&issues[..], [issue] if issue.message.starts_with(&expected)), "{issues:?}");
 }
+
+#[tokio::test]
+async fn a_renamed_rotated_user_is_reported_under_its_other_name() {
+    let server = MySql::mariadb(&[]).await;
+    server.run(SETUP).await;
+    server.run("ALTER USER app IDENTIFIED BY 'leaked' ACCOUNT UNLOCK; RENAME USER app TO kept").await;
+    let provider = connect(&test_target(&server, overlapping(), &App(&server)));
+    let probes = provider.probe_everywhere(&login("app", "leaked")).await;
+    let [(_, Probe::Refused(_)), (place, Probe::Untestable(reason))] = &probes[..] else {
+        panic!("{probes:?}")
+    };
+    assert!(place == "other role names" && reason.contains("kept@%"), "{probes:?}");
+}
