@@ -11,7 +11,10 @@ use provider_sdk::{
     network::{Endpoint, check_reachable, is_loopback},
 };
 use tokio::time::sleep;
-use types::{observation::FailureClass, time::Time};
+use types::{
+    observation::{FailureClass, OTHER_NAMES_PLACE},
+    time::Time,
+};
 
 use crate::{
     MySqlProvider, accounts, accounts::MySqlAccount, activity, activity::SessionsByAddress, members,
@@ -263,13 +266,13 @@ impl MySqlProvider {
         if user_accounts.is_empty() {
             let renamed = find_renamed(&mut session, dialect, login).await?;
             let probes = renamed.into_iter().filter_map(|(name, account)| {
-                let probe = if login.principal.starts_with(TEMPORARY_PREFIX) {
-                    probe_from_hashes(&account, login.password(), false)?
-                } else {
-                    // It may be an unrelated user, so Revolve does not lock it.
-                    Probe::Untestable("it has the same password, and may be the renamed user".into())
-                };
-                Some((format!("{name}@{}", account.host), probe))
+                let place = format!("{name}@{}", account.host);
+                if login.principal.starts_with(TEMPORARY_PREFIX) {
+                    return Some((place, probe_from_hashes(&account, login.password(), false)?));
+                }
+                // It may be an unrelated user, so Revolve does not lock it.
+                let reason = format!("{place} has the same password, and may be the renamed user");
+                Some((OTHER_NAMES_PLACE.to_owned(), Probe::Untestable(reason)))
             });
             return Ok((members, probes.collect()));
         }

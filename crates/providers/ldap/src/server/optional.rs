@@ -8,7 +8,10 @@ use provider_sdk::{
     AccountControl, Fault, Inspector, Login, LoginActivity, PlaceKind, Probe, TargetPlace, TemporaryUser,
     TemporaryUsers, Topology, network::Endpoint,
 };
-use types::time::{Span, Time};
+use types::{
+    observation::OTHER_NAMES_PLACE,
+    time::{Span, Time},
+};
 
 use super::LdapProvider;
 use crate::{
@@ -57,7 +60,7 @@ impl Topology for LdapProvider {
             } else if let Some(moved) = self.probe_moved_entry(server, &dn, login).await {
                 // The refusal stays, because it also shows that applications cannot use this login.
                 if matches!(moved, Probe::Untestable(_)) {
-                    at_other_dn = Some(("another DN".to_owned(), moved));
+                    at_other_dn = Some((OTHER_NAMES_PLACE.to_owned(), moved));
                 } else {
                     *probe = moved;
                 }
