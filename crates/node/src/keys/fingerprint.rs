@@ -202,6 +202,35 @@ mod tests {
         assert_eq!(found, [file, "PEM", "PEM\n"]);
     }
 
+    /// An adoption is refused if its value shares a fingerprint with a revoked one.
+    #[tokio::test]
+    async fn a_private_key_shares_a_fingerprint_with_its_other_formats_and_with_no_other_key() {
+        use aws_lc_rs::{
+            encoding::{AsDer as _, Pkcs8V1Der},
+            rsa,
+        };
+        use base64::{Engine as _, prelude::BASE64_STANDARD};
+
+        let node = TestNode::start_upgraded();
+        let fingerprints = |label: &str, der: &[u8]| {
+            let lines = Vec::from_iter(der.chunks(48).map(|line| BASE64_STANDARD.encode(line)));
+            let pem = format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"));
+            let location = associated::grant(model::name::GrantId(1));
+            let sealed = node.context.keys.seal(&node.cluster.local(), &pem.into(), &location).unwrap();
+            Vec::from_iter(sealed.fingerprints())
+        };
+        let [key, other] = [(); 2].map(|()| {
+            let der: Pkcs8V1Der<'static> =
+                rsa::KeyPair::generate(rsa::KeySize::Rsa2048).unwrap().as_der().unwrap();
+            der.as_ref().to_vec()
+        });
+        // PKCS #8 puts a header of 26 bytes before the key in PKCS #1.
+        let converted = fingerprints("RSA PRIVATE KEY", &key[26..]);
+        let is_shared = |der: &[u8]| fingerprints("PRIVATE KEY", der).iter().any(|it| converted.contains(it));
+        assert!(is_shared(&key));
+        assert!(!is_shared(&other));
+    }
+
     #[tokio::test]
     async fn fingerprints_differ_between_clusters_and_are_not_attached_without_a_key() {
         let attached = |node: TestNode| {
