@@ -16,7 +16,7 @@ use sha2::{Digest as _, Sha256};
 use workers::{DataKey, Seal, seal::SealError};
 use zeroize::Zeroizing;
 
-use super::{KeyError, Keyring};
+use super::{KeyError, Keyring, lookup::key_digests};
 
 /// Endings of the names of fields that identify a login or its server. Finding one of them is not a leak.
 const PUBLIC_FIELD_SUFFIXES: [&str; 20] = [
@@ -135,7 +135,10 @@ fn private_key_block(text: &str) -> Option<Zeroizing<String>> {
 fn fingerprints_of(key: &hmac::Key, plaintext: &SecretString) -> Vec<Fingerprint> {
     let texts = secret_texts(&Material::from_text(plaintext.clone()));
     let digests = texts.iter().map(|text| leak::digest(text.expose_secret()));
-    let mut fingerprints: Vec<_> = digests.map(|digest| keyed_fingerprint(key, &digest)).collect();
+    // These identify a private key in every format, so that a revoked one cannot be converted and adopted again.
+    let keys = texts.iter().flat_map(|text| key_digests(text.expose_secret()));
+    let mut fingerprints: Vec<_> =
+        digests.chain(keys).map(|digest| keyed_fingerprint(key, &digest)).collect();
     fingerprints.dedup();
     fingerprints
 }

@@ -1,5 +1,5 @@
-//! Finds what a reported value belongs to. Versions and grants have fingerprints. Admin secrets and private keys are
-//! decrypted for each lookup, so nothing more has to be stored for them.
+//! Finds what a reported value belongs to. Versions and grants have fingerprints. Admin secrets are decrypted for each
+//! lookup. So are private keys, because those that an earlier release stored have a fingerprint only of their text.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +43,11 @@ impl Keyring {
         let matches = digests.iter().enumerate().flat_map(|(index, digest)| {
             let fingerprint = keyed_fingerprint(&key, digest);
             let mut found: Vec<_> = state.find_by_fingerprint(fingerprint).collect();
-            found.extend(opened.get(digest).into_iter().flatten().cloned());
+            for decrypted in opened.get(digest).into_iter().flatten() {
+                if found.iter().all(|known| known.subject != decrypted.subject) {
+                    found.push(decrypted.clone());
+                }
+            }
             // A version's status already covers the gates that accept its value and the admin login that it rotates, so
             // those are not separate matches.
             if found.iter().any(|found| matches!(found.subject, LeakSubject::Version(..))) {
@@ -121,7 +125,7 @@ impl Keyring {
     }
 }
 
-fn key_digests(text: &str) -> Vec<[u8; 32]> {
+pub(super) fn key_digests(text: &str) -> Vec<[u8; 32]> {
     if text.len() < MIN_PRIVATE_KEY_BYTES { Vec::new() } else { leak::private_key_digests(text) }
 }
 
