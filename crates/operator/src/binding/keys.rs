@@ -6,10 +6,15 @@
 use std::{cell::Cell, collections::BTreeSet};
 
 use agent::{CredentialValue, EnvMapping};
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::Api;
 use revolve_client::proto::Credential;
 
 use super::{
-    reconcile::BindingPass, references::SecretReference, secret::BoundSecret, spec::CredentialBinding,
+    reconcile::BindingPass,
+    references::{EnvSource, SecretReference},
+    secret::BoundSecret,
+    spec::CredentialBinding,
 };
 use crate::error::ReconcileError;
 
@@ -62,7 +67,7 @@ impl BindingPass<'_> {
         Err(ReconcileError::blocked("UsernameNotRead", message))
     }
 
-    /// Fails if a workload gets a changing part of the login from another Secret, which comes later in `envFrom`.
+    /// Fails if a workload gets a changing part of the login from a Secret or ConfigMap that comes later in `envFrom`.
     pub(super) async fn check_shadowed_keys(
         &self,
         credential: &Credential,
@@ -75,13 +80,13 @@ impl BindingPass<'_> {
         let users = self.users();
         for (id, workload) in &users.workloads {
             for key in &keys {
-                let Some(other) = self.find_shadowing_secret(&workload.references, key).await? else {
+                let Some(other) = self.find_shadowing_source(&workload.references, key).await? else {
                     continue;
                 };
                 let name = self.binding.secret_name();
                 let message = format!(
-                    "{id} does not get key `{key}` of Secret `{name}`, because Secret `{other}` sets the same variable; \
-                     remove it there, or list `{name}` last in `envFrom`"
+                    "{id} does not get key `{key}` of Secret `{name}`, because {other}, or \
+                     list `{name}` last in `envFrom`"
                 );
                 return Err(ReconcileError::blocked("KeyShadowed", message));
             }
@@ -89,8 +94,8 @@ impl BindingPass<'_> {
         Ok(())
     }
 
-    /// Returns `None` if at least one of the references still delivers `key`.
-    async fn find_shadowing_secret(
+    /// Returns the cause and a remedy, or `None` if at least one of the references still delivers `key`.
+    async fn find_shadowing_source(
         &self,
         references: &[SecretReference],
         key: &str,
@@ -100,20 +105,48 @@ impl BindingPass<'_> {
             if !reference.delivers(key) {
                 continue;
             }
-            for (name, other_key) in reference.shadowing_keys(key) {
-                // That Secret gets the new value too.
-                if self.bindings_of_credential.iter().any(|binding| binding.secret_name() == name) {
-                    continue;
-                }
-                let other = self.secrets().get_opt(&name).await?;
-                if other.and_then(|other| other.data).is_some_and(|data| data.contains_key(&other_key)) {
-                    found = Some(name);
+            for (source, other_key) in reference.shadowing_keys(key) {
+                if let Some(cause) = self.describe_shadowing(&source, &other_key).await? {
+                    found = Some(cause);
                     continue 'references;
                 }
             }
             return Ok(None);
         }
         Ok(found)
+    }
+
+    /// Returns `None` only if `source` is known not to set another value for `key`.
+    async fn describe_shadowing(
+        &self,
+        source: &EnvSource,
+        key: &str,
+    ) -> Result<Option<String>, ReconcileError> {
+        let (kind, name, has_key) = match source {
+            EnvSource::Secret(name) => {
+                // That Secret gets the new value too.
+                if self.bindings_of_credential.iter().any(|binding| binding.secret_name() == name.as_str()) {
+                    return Ok(None);
+                }
+                let data = self.secrets().get_opt(name).await?.and_then(|other| other.data);
+                ("Secret", name, data.is_some_and(|data| data.contains_key(key)))
+            }
+            EnvSource::ConfigMap(name) => {
+                let api =
+                    Api::<ConfigMap>::namespaced(self.context.kube.clone(), self.binding.namespace_name());
+                let data = match api.get_opt(name).await {
+                    Err(kube::Error::Api(status)) if status.code == 403 => {
+                        return Ok(Some(format!(
+                            "ConfigMap `{name}` may set the same variable, and the operator may not read it; give its \
+                             role `get` on `configmaps`"
+                        )));
+                    }
+                    result => result?.and_then(|other| other.data),
+                };
+                ("ConfigMap", name, data.is_some_and(|data| data.contains_key(key)))
+            }
+        };
+        Ok(has_key.then(|| format!("{kind} `{name}` sets the same variable; remove it there")))
     }
 
     /// Fails if a write would remove a key without which a workload cannot start its pods.

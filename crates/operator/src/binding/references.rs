@@ -35,12 +35,19 @@ pub struct SecretReference {
     pub overridden_keys: BTreeSet<String>,
     /// The prefix of an `envFrom`.
     pub prefix: String,
-    /// The name and the prefix of each Secret that follows in `envFrom`, and so takes precedence.
-    pub later_secrets: Vec<(String, String)>,
+    /// Each source that follows in `envFrom`, and so takes precedence, with its prefix.
+    pub later_sources: Vec<(EnvSource, String)>,
     pub mode: ReadMode,
     /// When the container last started.
     pub started: Option<Timestamp>,
     pub has_restarted: bool,
+}
+
+/// The object that an entry of `envFrom` names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EnvSource {
+    Secret(String),
+    ConfigMap(String),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,13 +73,13 @@ impl SecretReference {
         self.includes(key) && !self.overridden_keys.contains(key)
     }
 
-    /// Each later Secret, with the key by which it would set the same variable as `key`.
-    pub fn shadowing_keys(&self, key: &str) -> Vec<(String, String)> {
+    /// Each later source, with the key by which it would set the same variable as `key`.
+    pub fn shadowing_keys(&self, key: &str) -> Vec<(EnvSource, String)> {
         let variable = format!("{}{key}", self.prefix);
-        self.later_secrets
+        self.later_sources
             .iter()
-            .filter_map(|(name, prefix)| {
-                Some((name.clone(), variable.strip_prefix(prefix.as_str())?.to_owned()))
+            .filter_map(|(source, prefix)| {
+                Some((source.clone(), variable.strip_prefix(prefix.as_str())?.to_owned()))
             })
             .collect()
     }
@@ -96,13 +103,13 @@ pub fn references_of(pod: &Value) -> BTreeMap<&str, Vec<SecretReference>> {
                 let is_env_from = mode == ReadMode::Variable && keys.is_none();
                 let overridden_keys =
                     if is_env_from { keys_set_by_env(container, secret) } else { BTreeSet::new() };
-                let (prefix, later_secrets) =
+                let (prefix, later_sources) =
                     if is_env_from { env_from_order(container, secret) } else { Default::default() };
                 let reference = SecretReference {
                     keys,
                     overridden_keys,
                     prefix,
-                    later_secrets,
+                    later_sources,
                     mode,
                     started,
                     has_restarted,
@@ -125,17 +132,19 @@ fn variables(container: &Value) -> impl Iterator<Item = NamedReference<'_>> {
     })
 }
 
-/// The prefix of the last `envFrom` of `secret`, and the name and prefix of each Secret after it.
-fn env_from_order(container: &Value, secret: &str) -> (String, Vec<(String, String)>) {
+/// The prefix of the last `envFrom` of `secret`, and each source after it with its prefix.
+fn env_from_order(container: &Value, secret: &str) -> (String, Vec<(EnvSource, String)>) {
     let (mut own_prefix, mut later) = (String::new(), Vec::new());
     for source in items(&container["envFrom"]) {
-        let Some(name) = source["secretRef"]["name"].as_str() else { continue };
         let prefix = source["prefix"].as_str().unwrap_or_default().to_owned();
-        if name == secret {
-            own_prefix = prefix;
-            later.clear();
-        } else {
-            later.push((name.to_owned(), prefix));
+        match (source["secretRef"]["name"].as_str(), source["configMapRef"]["name"].as_str()) {
+            (Some(name), _) if name == secret => {
+                own_prefix = prefix;
+                later.clear();
+            }
+            (Some(name), _) => later.push((EnvSource::Secret(name.to_owned()), prefix)),
+            (None, Some(name)) => later.push((EnvSource::ConfigMap(name.to_owned()), prefix)),
+            (None, None) => {}
         }
     }
     (own_prefix, later)
@@ -256,14 +265,19 @@ mod tests {
     fn only_a_later_env_from_with_a_matching_prefix_can_shadow_a_key() {
         let pod = json!({"spec": {"containers": [{"envFrom": [
             {"secretRef": {"name": "earlier"}},
+            {"configMapRef": {"name": "earlier"}},
             {"prefix": "DB_", "secretRef": {"name": "db"}},
             {"prefix": "MAIL_", "secretRef": {"name": "mail"}},
             {"secretRef": {"name": "later"}},
+            {"prefix": "DB_", "configMapRef": {"name": "db"}},
         ]}]}});
         let references = references_of(&pod).remove("db").unwrap();
         assert_eq!(
             references[0].shadowing_keys("PASSWORD"),
-            [("later".to_owned(), "DB_PASSWORD".to_owned())]
+            [
+                (EnvSource::Secret("later".to_owned()), "DB_PASSWORD".to_owned()),
+                (EnvSource::ConfigMap("db".to_owned()), "PASSWORD".to_owned())
+            ]
         );
     }
 

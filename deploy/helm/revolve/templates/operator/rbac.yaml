@@ -17,6 +17,7 @@ rules:
 {{ include "revolve.boundRole" (list $ (print "revolve-operator-" $.Release.Namespace) . "revolve-operator") }}
 rules:
   - {apiGroups: [""], resources: [secrets], verbs: [get, list, watch, create, patch]}
+  - {apiGroups: [""], resources: [configmaps], verbs: [get]}
   - {apiGroups: [""], resources: [pods], verbs: [list, watch, delete]}
   - {apiGroups: [""], resources: [pods/eviction], verbs: [create]}
   - {apiGroups: [argoproj.io], resources: [rollouts], verbs: [list, watch, patch]}
