@@ -2,12 +2,15 @@
 
 use super::{Machine, TO_PUBLISH, consumer, name, single};
 use crate::{
-    apply::tests::machine::revoke,
+    apply::tests::machine::{begin, revoke},
     command::{AbortRotation, LiftRevocation, RaiseLevel, Receipt, TriggerSchedule},
     feed::event::{EventKind, ReasonCode, RevocationSubject},
     level::Level,
     name::{RevocationId, RotationId},
-    process::{attempt::Step, rotation::RotationStage},
+    process::{
+        attempt::{Job, Step},
+        rotation::RotationStage,
+    },
     refusal::Code,
     time::Span,
 };
@@ -137,6 +140,31 @@ fn a_rotation_without_an_overlap_is_refused_during_a_hold() {
     machine.refused(Code::InUse, TriggerSchedule { name: schedule });
     lift(&mut machine, HOLD);
     machine.trigger();
+}
+
+fn hold_before_the_only_password_is_replaced(level: Level) -> (Machine, RotationId) {
+    let mut machine = Machine::with_credential(single());
+    machine.ok(RaiseLevel { to: level });
+    let id = machine.trigger();
+    machine.perform(id, &[Step::Prepare]);
+    hold(&mut machine);
+    (machine, id)
+}
+
+#[test]
+fn a_rotation_without_an_overlap_keeps_the_password_during_a_later_hold() {
+    let (mut machine, id) = hold_before_the_only_password_is_replaced(Level::SIXTH);
+    assert_eq!(machine.state.blocking_hold(&machine.rotation(id)), Some(HOLD));
+    for node in machine.state.nodes().values() {
+        assert_eq!(machine.state.ready_work_of(Job::Rotation(id), node.id, machine.now), None);
+    }
+    machine.refused(Code::NotYet, begin(Job::Rotation(id), Step::Install));
+    lift(&mut machine, HOLD);
+    machine.run(id);
+    assert_eq!(machine.stage(id), RotationStage::Settled);
+
+    let (mut machine, id) = hold_before_the_only_password_is_replaced(Level::FIFTH);
+    machine.perform(id, &[Step::Install]);
 }
 
 #[test]
