@@ -190,6 +190,9 @@ document! {
         #[schemars(extend("enum" = names!(PlaceStatus)))]
         found: String,
         note: String,
+        /// The code of `note`, such as `PasswordUnknown`
+        #[serde(skip_serializing_if = "Option::is_none")]
+        note_code: Option<String>,
     }
 }
 

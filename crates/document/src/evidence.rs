@@ -14,7 +14,7 @@ use model::{
 };
 
 use crate::{
-    Timestamp, Tone,
+    Timestamp, Tone, code_name,
     field::document,
     names::{names, string_enum},
     or_zero,
@@ -41,6 +41,9 @@ document! {
         result: String,
         /// The response, or why the result proves nothing
         note: String,
+        /// The code of `note`, such as `PasswordUnknown`
+        #[serde(skip_serializing_if = "Option::is_none")]
+        note_code: Option<String>,
         /// What shows that the test could have had another result; empty if nothing does
         control: String,
         /// Whether the test is going to be repeated
@@ -207,6 +210,7 @@ pub fn at_place(state: &State, version: &Version, observation: &PlaceObservation
         place: if place.is_empty() { target_name(state, version) } else { place.clone() },
         kind: kind.as_str().to_owned(),
         note: note.describe(),
+        note_code: code_name(note.code()),
         control: describe_control(observation),
         provisional: test.repeat_after.is_some(),
         ..new_test(version, tried, at, found.as_str())
@@ -223,6 +227,7 @@ pub fn of_gate_password(evidence: &PasswordEvidence<'_>) -> v1::TestResult {
         at_ms: or_zero(evidence.refused_at),
         result: evidence.status.as_str().to_owned(),
         note: evidence.note.to_owned(),
+        note_code: String::new(),
         control: if evidence.refused_at.is_some() { "none needed".to_owned() } else { String::new() },
         provisional: false,
     }
@@ -251,6 +256,7 @@ pub fn of_grant_at(grant: &Grant, observation: &PlaceObservation) -> v1::TestRes
         at_ms: or_zero(grant.refused_at),
         result: found.as_str().to_owned(),
         note: note.describe(),
+        note_code: code_name(note.code()),
         control: describe_control(observation),
         provisional: false,
     }

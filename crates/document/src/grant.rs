@@ -10,8 +10,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    FieldError, FromRequest, FromRow, Span, TestResult, Timestamp, code_name, field::document, names::names,
-    or_zero, parse,
+    FieldError, FromRequest, FromRow, Span, TestResult, Timestamp, code_name, failure_code, field::document,
+    names::names, or_zero, parse,
 };
 use api::v1;
 
@@ -43,6 +43,9 @@ document! {
         review_note: Option<String>,
         failed_attempts: u32,
         failure: Option<String>,
+        /// The code of `failure`, such as `DeadlinePassed`
+        #[serde(skip_serializing_if = "Option::is_none")]
+        failure_code: Option<String>,
         ended_revision: Option<u64>,
         /// Why activation failed, and what was left behind at the target
         notes: Vec<String>,
@@ -159,6 +162,7 @@ impl FromRow<&grant::Grant> for v1::Grant {
             reviewed_ms: review.map_or(0, |review| review.at.0),
             review_note: review.map(|review| review.note.clone()).unwrap_or_default(),
             failed_attempts: grant.progress.retry.count,
+            failure_code: failure_code(grant.progress.retry.last_failure.as_ref()),
             failure: grant
                 .progress
                 .retry

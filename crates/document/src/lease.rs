@@ -11,7 +11,7 @@ use secrecy::SecretString;
 use serde::Serialize;
 
 use crate::{
-    FieldError, FromRequest, Timestamp, check_no_token,
+    FieldError, FromRequest, Timestamp, check_no_token, failure_code,
     field::document,
     grant::end_reason,
     names::{names, string_enum},
@@ -56,6 +56,9 @@ document! {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         warnings: Vec<String>,
         failure: Option<String>,
+        /// The code of `failure`, such as `DeadlinePassed`
+        #[serde(skip_serializing_if = "Option::is_none")]
+        failure_code: Option<String>,
     }
 }
 
@@ -181,6 +184,7 @@ pub fn to_wire(grant: &Grant) -> Option<v1::Lease> {
             .as_ref()
             .map(|it| Note::describe_all(&it.not_compared))
             .unwrap_or_default(),
+        failure_code: failure_code(grant.progress.retry.last_failure.as_ref()),
         failure: grant
             .progress
             .retry

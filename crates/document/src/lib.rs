@@ -108,3 +108,7 @@ fn or_zero(time: Option<model::time::Time>) -> u64 {
 fn code_name(code: Option<model::note::NoteCode>) -> String {
     code.map(|code| code.as_str().to_owned()).unwrap_or_default()
 }
+
+fn failure_code(failure: Option<&model::process::attempt::StepFailure>) -> String {
+    code_name(failure.and_then(|failure| failure.message.code()))
+}

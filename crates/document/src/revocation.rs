@@ -23,7 +23,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    FieldError, FromRequest, FromRow, TestResult, Timestamp,
+    FieldError, FromRequest, FromRow, TestResult, Timestamp, code_name,
     credential::AtPlace,
     evidence,
     field::document,
@@ -47,6 +47,9 @@ document! {
         #[schemars(extend("enum" = names!(event::ReasonCode)))]
         reason_code: String,
         reason: String,
+        /// The code of the text in `reason`, such as `LeakResponse`
+        #[serde(skip_serializing_if = "Option::is_none")]
+        reason_note_code: Option<String>,
         by: String,
         at: Timestamp = at_ms,
         revisions: Vec<u64>,
@@ -318,6 +321,7 @@ pub fn to_wire(state: &State, revocation: &event::Revocation) -> v1::Revocation 
         subject: revocation.subject.to_string(),
         reason_code: revocation.code.as_str().to_owned(),
         reason: revocation.reason.describe(),
+        reason_note_code: code_name(revocation.reason.code()),
         by: revocation.by.clone(),
         at_ms: revocation.at.0,
         revisions: revocation.revisions.clone(),
@@ -433,7 +437,7 @@ impl FromRow<&PasswordEvidence<'_>> for v1::Evidence {
             subject: format!("{} at {place}", evidence.subject()),
             state: state.to_owned(),
             refused_ms: or_zero(evidence.refused_at),
-            places: vec![v1::AtPlace { place, found, note: evidence.note.to_owned() }],
+            places: vec![v1::AtPlace { place, found, note: evidence.note.to_owned(), ..Default::default() }],
             trusted_by: Vec::new(),
             tests: vec![evidence::of_gate_password(evidence)],
             ..Self::default()
@@ -447,6 +451,7 @@ impl FromRow<&attempt::PlaceObservation> for v1::AtPlace {
             place: observation.place.clone(),
             found: observation.found.as_str().to_owned(),
             note: observation.note.describe(),
+            note_code: code_name(observation.note.code()),
         }
     }
 }

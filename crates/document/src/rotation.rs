@@ -16,6 +16,7 @@ use serde::Serialize;
 
 use crate::{
     ConsumerJob, FromRow, RotationWait, TestResult, Timestamp, code_name, consumer_job, evidence,
+    failure_code,
     field::document,
     names::{names, string_enum},
     or_zero,
@@ -43,6 +44,9 @@ document! {
         #[schemars(extend("enum" = names!(FailureClass)))]
         failure_class: Option<String>,
         failure: Option<String>,
+        /// The code of `failure`, such as `DeadlinePassed`
+        #[serde(skip_serializing_if = "Option::is_none")]
+        failure_code: Option<String>,
         /// Why the rotation waits
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         waits: Vec<RotationWait> = (waits),
@@ -243,6 +247,7 @@ fn to_wire_without_waits(
         failed_attempts: rotation.progress.retry.count,
         not_before_ms: rotation.progress.retry.not_before.0,
         failure_class: last_failure.map(|failure| failure.class.as_str().to_owned()).unwrap_or_default(),
+        failure_code: if archive_problem.is_some() { String::new() } else { failure_code(last_failure) },
         failure: archive_problem
             .map(|problem| format!("waiting for the continuous backup: {problem}"))
             .or_else(|| last_failure.map(|failure| failure.message.describe()))
