@@ -8,21 +8,20 @@ pub enum NoteCode {
     TargetUnchecked,
     /// The target or store lacks something, and the note has the statement that adds it.
     FixNeeded,
-    /// Like [`Self::FixNeeded`], and the statement concerns one of the credential's users.
-    UserFixNeeded,
     NoSchedule,
     /// Names the target of a new credential, and all who can read it.
     Readers,
     Other,
 }
 
-/// Each code with its name, and the words by which to recognize it in a note from a node of release 0.4 or earlier. The
-/// first match counts.
-const CODES: [(NoteCode, &str, &str); 6] = [
+/// Separates a note from its statement. Released clients look for it, so it must not change.
+const BEFORE_STATEMENT: &str = "; run: ";
+
+/// Each code with its name, and the words by which to recognize it in a note from a node of release 0.4 or earlier.
+const CODES: [(NoteCode, &str, &str); 5] = [
     (NoteCode::UntestedValue, "untested-value", "the adopted password was not tested: "),
     (NoteCode::TargetUnchecked, "target-unchecked", "the target was not asked"),
-    (NoteCode::FixNeeded, "fix-needed", "; run: "),
-    (NoteCode::UserFixNeeded, "user-fix-needed", "; run: "),
+    (NoteCode::FixNeeded, "fix-needed", BEFORE_STATEMENT),
     (NoteCode::NoSchedule, "no-schedule", "no schedule rotates"),
     (NoteCode::Readers, "readers", ", and can be read by "),
 ];
@@ -49,6 +48,13 @@ pub fn coded_notes<'a>(
     })
 }
 
+/// Whether the statement that ends a [`NoteCode::FixNeeded`] names this user. Released clients rely on that code, so such
+/// a fix cannot have a code of its own.
+#[must_use]
+pub fn is_fix_for_user(note: &str, user: &str) -> bool {
+    note.split_once(BEFORE_STATEMENT).map_or(note, |(_, statement)| statement).contains(user)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -63,5 +69,14 @@ mod tests {
             codes_of(&["other".into(), "untested-value".into()]),
             [NoteCode::Other, NoteCode::UntestedValue]
         );
+    }
+
+    #[test]
+    fn only_the_statement_decides_whether_a_fix_concerns_a_user() {
+        assert!(is_fix_for_user("a role is missing; run: CREATE ROLE app", "app"));
+        assert!(!is_fix_for_user(
+            "applications stay connected; run: GRANT pg_signal_backend TO admin",
+            "app"
+        ));
     }
 }

@@ -7,7 +7,7 @@ mod plan;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use api::note::{NoteCode, coded_notes};
+use api::note::{NoteCode, coded_notes, is_fix_for_user};
 use api::v1::{self, resource::Kind as Message};
 use document::{Obstacle, Span, kind::Kind};
 use model::feed::event::ReasonCode;
@@ -109,13 +109,10 @@ impl CredentialSplit<'_> {
         let request = v1::ApplyRequest { resources, dry_run: true, ..Default::default() };
         let changes = self.client.apply_resources(request).await?.changes;
         let users: Vec<&String> = plan.moves.iter().flat_map(|migration| &migration.usernames).collect();
-        // Fallback for released nodes: they send no codes, so only the text tells whom a fix concerns.
-        let lacks_codes = changes.iter().all(|change| change.note_codes.is_empty());
-        let names_user = |note: &str| users.iter().any(|user| note.contains(user.as_str()));
         // Other notes are only advice, or also turn up in the check of the shared credential.
         let is_blocker = |(code, note): &(NoteCode, &str)| {
-            matches!(code, NoteCode::TargetUnchecked | NoteCode::UserFixNeeded)
-                || (lacks_codes && *code == NoteCode::FixNeeded && names_user(note))
+            *code == NoteCode::TargetUnchecked
+                || (*code == NoteCode::FixNeeded && users.iter().any(|user| is_fix_for_user(note, user)))
         };
         let notes = changes.iter().flat_map(|change| coded_notes(&change.notes, &change.note_codes));
         let mut missing = self.blocking_issues(&self.args.name).await?;

@@ -17,21 +17,12 @@ impl ChangeNotes {
         self.0.insert(0, (NoteCode::Other, text));
     }
 
-    /// `users` are those of the credential that is changed, if any.
-    pub(super) fn add_issues<'a>(
-        &mut self,
-        issues: impl IntoIterator<Item = &'a PreflightIssue>,
-        users: &[&str],
-    ) {
+    pub(super) fn add_issues<'a>(&mut self, issues: impl IntoIterator<Item = &'a PreflightIssue>) {
         for issue in issues {
-            let code = match &issue.fix {
-                Some(statement) if users.iter().any(|user| statement.contains(*user)) => {
-                    NoteCode::UserFixNeeded
-                }
-                Some(_) => NoteCode::FixNeeded,
-                None => NoteCode::Other,
-            };
-            self.add(code, describe_issue(issue));
+            self.add(
+                if issue.fix.is_some() { NoteCode::FixNeeded } else { NoteCode::Other },
+                describe_issue(issue),
+            );
         }
     }
 
@@ -44,22 +35,5 @@ impl ChangeNotes {
 impl Extend<String> for ChangeNotes {
     fn extend<T: IntoIterator<Item = String>>(&mut self, texts: T) {
         self.0.extend(texts.into_iter().map(|text| (NoteCode::Other, text)));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_statement_decides_whether_a_fix_concerns_a_user() {
-        let issues = [
-            PreflightIssue::missing("a role is missing", "CREATE ROLE app"),
-            PreflightIssue::missing("applications stay connected", "GRANT pg_signal_backend TO admin"),
-            PreflightIssue::notice("`app` is in use"),
-        ];
-        let mut notes = ChangeNotes::default();
-        notes.add_issues(&issues, &["app"]);
-        assert_eq!(notes.into_codes_and_texts().0, ["user-fix-needed", "fix-needed", "other"]);
     }
 }

@@ -113,7 +113,7 @@ pub(super) async fn check_stores(
             let problem = format!("credential `{}`: {}", change.name, refused.message);
             return Err(CallError::refused(Code::TakenByAnother, problem));
         }
-        notes.add_issues(&inspection.issues, &[]);
+        notes.add_issues(&inspection.issues);
     }
     Ok(())
 }

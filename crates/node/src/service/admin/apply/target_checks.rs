@@ -259,7 +259,7 @@ pub(super) async fn check_targets(
                     let problem = format!("{} `{}`: {}", change.kind, change.name, describe_issue(refused));
                     return Err(CallError::refused(Code::InvalidRequest, problem));
                 }
-                notes.add_issues(&issues, &declared_users(command));
+                notes.add_issues(&issues);
             }
         }
         if let Command::PutSchedule(put) = command
@@ -276,7 +276,7 @@ pub(super) async fn check_targets(
                 .credentials()
                 .get(&put.name)
                 .map(|credential| shared_admin_issues(after, &*call.context.keys, credential));
-            notes.add_issues(shared.iter().flatten(), &declared_users(command));
+            notes.add_issues(shared.iter().flatten());
         }
         if let Command::PutConsumer(put) = command {
             notes.extend(after.sharing_warning(put));
@@ -298,10 +298,6 @@ pub(super) async fn check_targets(
         }
     }
     Ok(notes)
-}
-
-fn declared_users(command: &Command) -> Vec<&str> {
-    if let Command::PutCredential(put) = command { put.strategy.usernames() } else { Vec::new() }
 }
 
 fn add_legacy_notes(state: &State, put: &PutCredential, notes: &mut ChangeNotes) {
