@@ -64,6 +64,19 @@ func TestAFailingFirstLoginIsRetriedAndDoesNotBlockARevocation(t *testing.T) {
 	eventually(t, func() bool { return node.acknowledged.Load() == 3 })
 }
 
+func TestOnlyAWatcherWithAPoolReportsThatItsPoolHasSwitched(t *testing.T) {
+	node, watcher := watchWithoutPool(t, 0)
+	watcher.stop()
+	<-watcher.done
+	watcher.startedAt = time.Now().Add(-poolWait)
+	for _, basis := range []string{"process-alive", "pool-closed"} {
+		watcher.pending = []pendingUpdate{{revisionRange{First: 1, Last: 1}, []string{"db"}}}
+		expect(t, watcher.acknowledge(t.Context()), nil)
+		expect(t, node.basis.Load().(string), basis)
+		watcher.AddLoginCheck("db", func(context.Context, Secret) error { return nil })
+	}
+}
+
 func TestTheSameHostAndProcessIDGiveDifferentInstanceNames(t *testing.T) {
 	_, first := watchScriptedNode(t)
 	expect(t, first.Close(), nil)
@@ -154,6 +167,7 @@ func (emptyConn) Ping(ctx context.Context) error                    { return sle
 // scriptedNode serves the latest event of one credential.
 type scriptedNode struct {
 	latest                             atomic.Pointer[Event]
+	basis                              atomic.Value
 	refusesReads                       atomic.Bool
 	polls, reads, acknowledged, failed atomic.Uint64
 }
@@ -189,6 +203,7 @@ func watchWithoutPool(t *testing.T, revision uint64) (*scriptedNode, *Watcher) {
 		case "acknowledgements":
 			var receipt acknowledgeRequest
 			if json.NewDecoder(r.Body).Decode(&receipt) == nil {
+				node.basis.Store(receipt.Detail)
 				stages := map[string]*atomic.Uint64{"enforced": &node.acknowledged, "failed": &node.failed}
 				stages[receipt.Stage].Store(receipt.Ranges[len(receipt.Ranges)-1].Last)
 			}

@@ -27,6 +27,7 @@ class Node:
         self.refuses_reads, self.reads, self.polls, self.acknowledged = False, 0, 0, 0
         self.instances: set[str] = set()
         self.receipts: set[tuple[str, int, int]] = set()
+        self.basis = ""
         self.publish(0, "rotated", 1)
 
     def publish(self, revision: int, kind: str, version: int) -> None:
@@ -44,6 +45,7 @@ class Node:
                 self.instances.add(request.headers["revolve-instance"])
             case "acknowledgements":
                 receipt = json.loads(request.content)
+                self.basis = receipt["detail"]
                 self.receipts |= {(receipt["stage"], it["first"], it["last"]) for it in receipt["ranges"]}
                 self.acknowledged = receipt["ranges"][-1]["last"]
         return httpx.Response(200, json=event | {"events": [event], "versions": [event], "upTo": event["revision"]})
@@ -98,6 +100,7 @@ def test_a_failing_login_is_retried_and_does_not_block_a_revocation(node: Node, 
     assert node.receipts == {("failed", 1, 3), ("enforced", 4, 4)}
     restarted.set_login_check(node, "db", lambda _: asyncio.sleep(0))
     eventually(lambda: ("enforced", 1, 3) in node.receipts)
+    assert node.basis == "pool-closed"
 
 
 @pytest.mark.usefixtures("restarted")
@@ -105,6 +108,7 @@ def test_a_watcher_without_a_pool_acknowledges_after_waiting(node: Node, monkeyp
     assert not node.receipts
     monkeypatch.setattr("revolve_client._watcher.POOL_WAIT_SECONDS", 0)
     eventually(lambda: ("enforced", 1, 3) in node.receipts)
+    assert node.basis == "process-alive"
 
 
 def test_a_revocation_applies_during_a_drain_even_if_reads_fail(node: Node, watcher: Watcher) -> None:

@@ -13,7 +13,7 @@ const until = (condition: () => boolean) => eventually(async () => condition() |
 
 /** Watches a node that serves only the latest event. */
 async function watch(context: TestContext, revision = 0) {
-  const node = { latest: event({ revision }), refusesReads: false, polls: 0, errors: 0, acknowledged: 0 };
+  const node = { latest: event({ revision }), refusesReads: false, polls: 0, errors: 0, acknowledged: 0, basis: "" };
   const instances: string[] = [];
   const receipts = new Set<string>();
   const fetch = async (url: string, init: RequestInit) => {
@@ -22,7 +22,8 @@ async function watch(context: TestContext, revision = 0) {
       return Response.json(latest, { status: node.refusesReads ? 500 : 200 });
     }
     if (url.endsWith("/acknowledgements")) {
-      const { stage, ranges } = JSON.parse(String(init.body));
+      const { stage, ranges, detail } = JSON.parse(String(init.body));
+      node.basis = detail;
       for (const { first, last } of ranges) {
         receipts.add(`${stage} ${first}-${last}`);
         node.acknowledged = stage === "enforced" ? last : node.acknowledged;
@@ -86,14 +87,16 @@ test("a failing first login is retried, even in a closed pool, and does not bloc
   assert.deepEqual([...receipts], ["failed 1-3", "enforced 4-4"]);
   watcher.addPool(WORKING_POOL);
   await until(() => receipts.has("enforced 1-3"));
+  assert.equal(node.basis, "pool-closed");
 });
 
 test("a watcher without a pool acknowledges after waiting", async (context) => {
-  const { receipts } = await watch(context, 3);
+  const { node, receipts } = await watch(context, 3);
   assert.equal(receipts.size, 0);
   const now = performance.now.bind(performance);
   context.mock.method(performance, "now", () => now() + 60_000);
   await until(() => receipts.has("enforced 1-3"));
+  assert.equal(node.basis, "process-alive");
 });
 
 test("open watchers do not share an instance name", async (context) => {
