@@ -41,7 +41,7 @@ pub struct LeaseTemplate {
     pub identities: BTreeSet<IdentityName>,
     /// The maximum number of concurrent leases; 0 means unlimited.
     pub at_once: u32,
-    /// The maximum number of leases per minute; 0 means unlimited. An identity that exceeds it is locked.
+    /// The maximum number of leases per minute for each identity; 0 means unlimited. One that exceeds it is locked.
     pub per_minute: u32,
     /// The minutes in which leases are issued and renewed. `None` means any time.
     pub window: Option<Timing>,
