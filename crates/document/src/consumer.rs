@@ -333,7 +333,8 @@ fn describe_state(wire: &v1::Consumer) -> (String, Tone) {
         None if wire.health.is_empty() => return (acknowledgements, tone),
         None => (wire.health.as_str(), Tone::Plain),
     };
-    if wire.outstanding == 0 && health_tone != Tone::Plain {
+    // Only "settled" would contradict a problem.
+    if tone == Tone::Good && health_tone != Tone::Plain {
         (label.to_owned(), health_tone)
     } else {
         (format!("{acknowledgements}, {label}"), health_tone)

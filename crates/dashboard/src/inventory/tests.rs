@@ -297,13 +297,19 @@ async fn the_api_and_the_pages_agree_on_the_health_of_an_application() {
 
     for (reported, silent_for, on_page, in_list, tone) in [
         (InstanceState::Serving, Span(0), "up to date", "no acknowledgement yet", Tone::Plain),
-        (InstanceState::Crashed, Span(0), "instance down", "instance down", Tone::Bad),
-        (InstanceState::Down, Span(0), "instance down", "instance down", Tone::Bad),
+        (
+            InstanceState::Crashed,
+            Span(0),
+            "instance down",
+            "no acknowledgement yet, instance down",
+            Tone::Bad,
+        ),
+        (InstanceState::Down, Span(0), "instance down", "no acknowledgement yet, instance down", Tone::Bad),
         (
             InstanceState::Serving,
             Span::seconds(100),
             "instance disconnected",
-            "instance disconnected",
+            "no acknowledgement yet, instance disconnected",
             Tone::Warn,
         ),
     ] {
