@@ -255,7 +255,13 @@ func (w *Watcher) revoke(credential string, matches func(version uint32) bool) {
 
 // acknowledge sends a receipt for the updates that wait for no login.
 func (w *Watcher) acknowledge(ctx context.Context) error {
+	// This is read first, because a pool that is added after the tests has not tried the login.
+	lacksPool := map[string]bool{}
+	for credential := range w.logins {
+		lacksPool[credential] = len(w.checksOf(credential)) == 0
+	}
 	blocked, failures := w.verifyPending(ctx)
+	basis := "pool-closed"
 	var ranges []revisionRange
 	var remaining []pendingUpdate
 	for _, update := range w.pending {
@@ -263,13 +269,17 @@ func (w *Watcher) acknowledge(ctx context.Context) error {
 			remaining = append(remaining, update)
 		} else {
 			ranges = append(ranges, update.revisions)
+			if slices.ContainsFunc(update.needs, func(credential string) bool { return lacksPool[credential] }) {
+				// Nothing has tried the login, so the cluster has to look for its use at the target.
+				basis = "process-alive"
+			}
 		}
 	}
 	if len(ranges) == 0 {
 		// Polls do not wait while an update is pending, so this avoids a busy loop.
 		return errors.Join(failures, sleep(ctx, time.Second/2))
 	}
-	err := w.feed.sendReceipt(ctx, "enforced", "pool-closed", ranges...)
+	err := w.feed.sendReceipt(ctx, "enforced", basis, ranges...)
 	if err == nil {
 		w.pending = remaining
 	}

@@ -189,13 +189,19 @@ export class Watcher {
   /** Acknowledges the updates that wait for no login, and returns whether none is left. */
   async #acknowledge(feed: Feed): Promise<boolean> {
     let ready = this.#unacknowledged;
+    // This is read first, because a pool that is added after the tests has not tried the login.
+    const pooled = new Set(this.#pools.map((pool) => pool.credential));
     for (const name of new Set(ready.flatMap(({ needs }) => needs))) {
       if (!(await this.#verifyCurrent(feed, name))) {
         ready = ready.filter(({ needs }) => !needs.includes(name));
       }
     }
-    const ranges = ready.slice(0, MAX_RECEIPT_RANGES).map(({ range }) => range);
-    if (ranges.length > 0 && (await feed.sendReceipt(ranges, { stage: "enforced", detail: "pool-closed" }))) {
+    ready = ready.slice(0, MAX_RECEIPT_RANGES);
+    const ranges = ready.map(({ range }) => range);
+    // The weaker basis makes the cluster look for the login's use at the target.
+    const isTested = ready.every(({ needs }) => needs.every((name) => pooled.has(name)));
+    const detail = isTested ? "pool-closed" : "process-alive";
+    if (ranges.length > 0 && (await feed.sendReceipt(ranges, { stage: "enforced", detail }))) {
       this.#unacknowledged = this.#unacknowledged.filter(({ range }) => !ranges.includes(range));
     }
     return this.#unacknowledged.length === 0;

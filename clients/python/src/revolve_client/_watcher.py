@@ -215,9 +215,14 @@ class Watcher:
     async def _acknowledge(self, feed: Feed) -> bool:
         """Acknowledge the updates that wait for no login, and return whether none is left."""
         needed = {name for names in self._unacknowledged.values() for name in names}
+        # This is read first, because a pool that is added after the tests has not tried the login.
+        without_pool = {name for name in needed if name not in self._last_checks}
         ready = {name for name in needed if await self._verify_current(feed, name)}
         ranges = [revisions for revisions, names in self._unacknowledged.items() if names <= ready][:MAX_RECEIPT_RANGES]
-        if len(ranges) > 0 and await self._transport.run(feed.send_receipt(ranges, basis="pool-closed")):
+        # The weaker basis makes the cluster look for the login's use at the target.
+        is_untested = any(self._unacknowledged[revisions] & without_pool for revisions in ranges)
+        basis = "process-alive" if is_untested else "pool-closed"
+        if len(ranges) > 0 and await self._transport.run(feed.send_receipt(ranges, basis=basis)):
             for revisions in ranges:
                 del self._unacknowledged[revisions]
         return not self._unacknowledged
