@@ -157,6 +157,28 @@ async fn changed_names_are_announced_and_a_changed_subject_or_usage_stops_the_re
     assert_eq!(save_current(node, "kept"), serial);
 }
 
+#[tokio::test]
+async fn a_certificate_under_another_root_replaces_only_a_revoked_one() {
+    let node = &SingleNode::init();
+    let (_process, bao) = (node.start("").await, start_pki(node).await);
+    node.run(&declaration("shop", &target(&bao, "ttl: 1d"), ""));
+    rotate(node).await;
+    let serial = save_current(node, "first");
+    // The new root has the name of the old one, so only its key tells them apart.
+    for command in [
+        "write pki/root/rotate/internal common_name=root issuer_name=second key_type=ec",
+        "write pki/root/replace default=second",
+    ] {
+        bao.run(&Vec::from_iter(command.split(' ')), "").await.unwrap();
+    }
+    let id = trigger(node);
+    wait_for_rotation(node, &id, "failure", "name it in `issuedBy`").await;
+    assert_eq!(save_current(node, "kept"), serial);
+
+    node.run("revolve revocation create credential shop --reason-code key-compromise --reason leaked --yes");
+    wait_for_output(node, "revolve secret get shop -o json | jq '.version > 1'", "true").await;
+}
+
 /// Of the expired certificates, only the latest waits for an address that is down.
 async fn wait_for_one_pending_version(node: &SingleNode) {
     let filter = r#"[.status.versions[] | select(.state == "revoked")] | length == 1"#;
