@@ -124,6 +124,9 @@ async fn a_failed_challenge_is_explained_and_a_foreign_certificate_is_replaced()
     node.run(&format!("revolve rotation abort {id} --reason misconfigured --yes"));
     wait_for_rotation(node, &id, "stage", "aborted").await;
 
+    // The issuer's root is not that of the adopted certificate, so it has to be declared as trusted.
+    node.run(&declaration("ca", "provider: trust-bundle", "adoptPassword: {file: root.pem}"));
+    node.run(&declaration("shop", &pebble.target("domains: shop.test"), "issuedBy: ca"));
     let _challenges = answer_challenges(node, &pebble).await;
     let id = trigger(node);
     wait_for_rotation(node, &id, "stage", "settled").await;

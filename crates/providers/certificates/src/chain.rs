@@ -19,6 +19,7 @@ use rustls_pki_types::{
 use types::time::{Span, Time};
 use x509_parser::{
     error::X509Error,
+    extensions::ParsedExtension,
     parse_x509_certificate,
     prelude::{ASN1Time, GeneralName, X509Certificate},
     public_key::PublicKey,
@@ -28,6 +29,8 @@ pub const CERTIFICATE_FIELD: &str = "certificate";
 pub const PRIVATE_KEY_FIELD: &str = "private_key";
 /// How far an issuer's clock may be ahead of ours.
 const CLOCK_SKEW: Span = Span::minutes(1);
+/// The least time before an expiry that leaves room for a retry and a rollout.
+const MIN_RENEWAL_TIME: Span = Span::hours(2);
 
 /// The messages never quote the input, because it may contain a private key.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -149,6 +152,41 @@ impl CertificateChain {
         }
         expiries.into_values().filter(|expiry| *expiry > self.starts()).fold(self.expires(), Ord::min)
     }
+
+    /// Whether the renewal can wait no longer: a tenth of the lifetime is left, or too little for another attempt.
+    pub fn is_about_to_expire(&self, now: Time) -> bool {
+        let end = self.usable_until();
+        now.plus(Span(end.since(self.starts()).0 / 10).max(MIN_RENEWAL_TIME)) >= end
+    }
+
+    /// The name of the CA that has signed the last certificate. It is the root, as far as the chain shows.
+    pub fn root_name(&self) -> String {
+        self.top().issuer().to_string()
+    }
+
+    /// Whether this chain leads to the root of `other`. Chains usually omit their root, so its name and key id are compared.
+    pub fn reaches_root_of(&self, other: &Self) -> bool {
+        let top = other.top();
+        let is_root = top.issuer() == top.subject() && is_signed_by(&top, &top);
+        self.0.iter().map(parse_checked).filter(|signed| signed.issuer() == top.issuer()).any(|signed| {
+            if is_root {
+                is_signed_by(&signed, &top)
+            } else {
+                authority_key_id(&signed) == authority_key_id(&top)
+            }
+        })
+    }
+
+    pub fn reaches_one_of(&self, roots: &[CertificateDer<'_>]) -> bool {
+        let chain = Vec::from_iter(self.0.iter().map(parse_checked));
+        roots.iter().filter_map(|der| parse_x509_certificate(der).ok()).any(|(_, root)| {
+            chain.iter().any(|signed| signed.issuer() == root.subject() && is_signed_by(signed, &root))
+        })
+    }
+
+    fn top(&self) -> X509Certificate<'_> {
+        parse_checked(&self.0[self.0.len() - 1])
+    }
 }
 
 /// Reads the first private key of a PEM text, in the format PKCS #8, PKCS #1 or SEC 1.
@@ -194,6 +232,13 @@ pub fn is_signed_by(certificate: &X509Certificate<'_>, issuer: &X509Certificate<
         Err(X509Error::SignatureUnsupportedAlgorithm) => certificate.issuer() == issuer.subject(),
         result => result.is_ok(),
     }
+}
+
+fn authority_key_id(certificate: &X509Certificate<'_>) -> Option<Vec<u8>> {
+    certificate.extensions().iter().find_map(|extension| {
+        let ParsedExtension::AuthorityKeyIdentifier(id) = extension.parsed_extension() else { return None };
+        Some(id.key_identifier.as_ref()?.0.to_vec())
+    })
 }
 
 fn has_name(certificate: &X509Certificate<'_>, domain: &str) -> bool {
@@ -245,6 +290,14 @@ mod tests {
             let expected = CertificateChain::from_pem(&ending_in(&year)).unwrap().expires();
             assert_eq!(chain.usable_until(), expected, "{copies:?}");
         }
+    }
+
+    #[test]
+    fn a_certificate_is_about_to_expire_in_the_last_tenth_of_its_lifetime() {
+        let pem = certificate(&KeyPair::generate().unwrap(), "shop.test", [2000, 2001]);
+        let chain = CertificateChain::from_pem(&pem).unwrap();
+        let is_urgent = |days| chain.is_about_to_expire(chain.starts().plus(Span::days(days)));
+        assert_eq!([0, 329, 330, 400].map(is_urgent), [false, false, true, true]);
     }
 
     #[test]

@@ -10,11 +10,12 @@ use provider_sdk::{
     Login, PlaceKind, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TargetPlace, Topology,
     Verification,
     network::Endpoint,
-    tls::{KeyFamily, inspection_config},
+    tls::{KeyFamily, inspection_config, load_trusted_cas},
 };
+use rustls_pki_types::UnixTime;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::TlsConnector;
-use types::observation::KeyTimes;
+use types::{observation::KeyTimes, time::Time};
 
 use crate::{
     authority::RootCa,
@@ -41,6 +42,32 @@ impl CertificateProvider {
             )),
             pem => pem.map(RootCa::from_pem).transpose().map_err(Fault::permanent),
         }
+    }
+
+    /// Fails if clients that trust `current` may not trust `new`, unless `current` is about to fail them too. The fault
+    /// is `Unreachable`, because the step must be retried until then.
+    async fn check_root_is_kept(
+        &self,
+        current: &CertificateChain,
+        new: &CertificateChain,
+    ) -> Result<(), Fault> {
+        // Public CAs move between roots that systems already trust.
+        let are_both_trusted = || {
+            load_trusted_cas(None)
+                .is_ok_and(|roots| current.reaches_one_of(&roots) && new.reaches_one_of(&roots))
+        };
+        if new.reaches_root_of(current)
+            || current.is_about_to_expire(Time(UnixTime::now().as_secs() * 1_000))
+            || are_both_trusted()
+            || self.issuer.is_revoked(current).await?
+        {
+            return Ok(());
+        }
+        Err(Fault::unreachable(format!(
+            "the new certificate is held back, because clients may not trust its root `{}`, which is not the current \
+             one's: once they do, put that root in a trust bundle and name it in `issuedBy`",
+            new.root_name()
+        )))
     }
 
     /// Returns the certificate that `address` serves, preferring one of `family`. The handshake proves that the server has
@@ -209,6 +236,12 @@ impl KeyIssuer for CertificateProvider {
         let order = CertificateOrder::resume_or_create(request.idempotency_key, &self.settings).await?;
         let current = request.current.map(CertificateChain::from_login).transpose()?;
         let signed = self.issuer.sign(&order, &self.settings.domains, current.as_ref(), root.as_ref()).await;
+        // The order stays open while its certificate is held back, so that retries do not use up an issuer's rate limit.
+        if let (None, Some(current), Ok(pem)) = (&root, &current, &signed)
+            && let Ok(new) = CertificateChain::from_pem(pem)
+        {
+            self.check_root_is_kept(current, &new).await?;
+        }
         let will_be_retried = signed.as_ref().is_err_and(|fault| fault.class.is_transient());
         if !will_be_retried {
             order.forget();
