@@ -2,7 +2,7 @@
 
 use std::{path::Path, process::Command};
 
-use harness::stage::{CREDENTIAL, Login};
+use harness::stage::{CREDENTIAL, Login, TARGET};
 use harness::{Child, port, surroundings};
 use model::resource::credential::Strategy;
 use revolve_client::v1;
@@ -62,6 +62,9 @@ async fn passwords_conform_and_are_adopted_rotated_and_revoked() {
     let request = v1::CheckRequest { kind: v1::ResourceKind::Credential.into(), name: CREDENTIAL.into() };
     let issues = deployment.client.check(request).await.unwrap().obstacles;
     assert!(issues.iter().any(|issue| issue.what.contains("a former password of `orders`")), "{issues:?}");
+    let request = v1::CheckRequest { kind: v1::ResourceKind::Target.into(), name: TARGET.into() };
+    let issues = deployment.client.check(request).await.unwrap().obstacles;
+    assert!(issues.iter().any(|issue| issue.what.contains("a former password or key")), "{issues:?}");
     assert_revokes_login(&deployment, works).await;
 }
 
