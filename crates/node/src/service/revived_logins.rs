@@ -9,7 +9,7 @@ use model::{
     command::RecordRevivedLogins,
     evidence::EndedLogin,
     name::{CredentialName, TargetName},
-    resource::credential::Credential,
+    resource::credential::{Credential, VersionState},
 };
 use provider_sdk::ValueOrigin;
 use tokio::time::Instant;
@@ -145,6 +145,7 @@ pub(crate) fn describe_unwatched_users(
         return Vec::new();
     };
     let has_keys = context.tools.capabilities(target).is_ok_and(|it| it.origin == ValueOrigin::Issued);
+    let has_logins = !target.profile().has_key_ring && !target.profile().is_certificate;
     let (users, mut ended) = (credential.strategy.usernames(), state.ended_logins_of(credential));
     ended.retain(|login| users.contains(&login.principal.as_str()) && !was_shown_as_disabled(state, login));
     let (name, target) = (&credential.name, &credential.target);
@@ -153,6 +154,12 @@ pub(crate) fn describe_unwatched_users(
         what,
         mend: String::new(),
     };
+    if has_keys && has_logins && ended.is_empty() {
+        // A key that is recorded under its account, as an adopted one can be, has no id to look for in a list.
+        let mut erased = state.versions_of(name).filter(|version| version.state == VersionState::Destroyed);
+        ended
+            .extend(erased.find(|version| users.contains(&version.principal.as_str())).map(EndedLogin::from));
+    }
     let describe = |login: &EndedLogin| {
         let (version, user) = (login.version, &login.principal);
         // A revived key is less serious, because the check reports unrecorded keys. No check can see a revived password.
@@ -173,6 +180,26 @@ pub(crate) fn describe_unwatched_users(
         )
     };
     ended.iter().map(describe).collect()
+}
+
+/// Sums up [`describe_unwatched_users`] for a target, which may have thousands of credentials.
+pub(crate) fn describe_unwatched_credentials(
+    context: &ServiceContext,
+    state: &State,
+    target: &TargetName,
+) -> Option<String> {
+    let credentials =
+        state.credentials_at(target).into_iter().filter_map(|name| state.credentials().get(name));
+    let mut unwatched = credentials.filter(|row| !describe_unwatched_users(context, state, row).is_empty());
+    let first = &unwatched.next()?.name;
+    let others = match unwatched.count() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    Some(format!(
+        "Revolve cannot see whether a former password or key of credential `{first}`{others} works again, for example \
+         after a restore of `{target}`: see `revolve credential check {first}`"
+    ))
 }
 
 fn was_shown_as_disabled(state: &State, login: &EndedLogin) -> bool {

@@ -33,7 +33,9 @@ use crate::{
         access_expiry::check_access_expiry,
         call::ApiCall,
         health::{self, HealthResult},
-        revived_logins::{RevivalScope, check_ended_logins, describe_unwatched_users},
+        revived_logins::{
+            RevivalScope, check_ended_logins, describe_unwatched_credentials, describe_unwatched_users,
+        },
     },
     task::{self, shared_access::shared_admin_issues},
 };
@@ -159,7 +161,9 @@ async fn survey(
     });
     let expiry = expiry
         .unwrap_or_else(|error| vec![format!("the expiry of Revolve's own access is not known: {error}")]);
-    unwatched.into_iter().chain(expiry).map(PreflightIssue::notice).collect()
+    // The check of a credential names each of its users instead.
+    let former = credential.is_none().then(|| describe_unwatched_credentials(&call.context, state, target));
+    unwatched.into_iter().chain(former.flatten()).chain(expiry).map(PreflightIssue::notice).collect()
 }
 
 /// Checks each lease template of a target for permissions that the target cannot grant, and for roles that are too broad
