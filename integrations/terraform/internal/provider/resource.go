@@ -196,8 +196,13 @@ func (r *kindResource) remove(ctx context.Context, name string) error {
 		}
 		// A lease ends only some time after this run has revoked it or removed its template.
 		isLeased, listErr := r.hasOpenLease(ctx, name)
-		if isLeased || listErr != nil {
-			return listErr != nil, errors.Join(err, listErr)
+		if listErr != nil {
+			return true, errors.Join(err, listErr)
+		}
+		if isLeased {
+			// Waiting is useless if a credential blocks the removal too.
+			isBlocked, listErr := r.hasCredential(ctx, name)
+			return isBlocked || listErr != nil, errors.Join(err, listErr)
 		}
 		// The last lease may have ended since the refusal.
 		return true, r.cluster.call(ctx, manageScope, request, nil)
@@ -209,6 +214,17 @@ func (r *kindResource) hasOpenLease(ctx context.Context, name string) (bool, err
 	type lease struct{ Target, Identity string }
 	found, err := findItem(ctx, r.cluster, "/v1/leases", url.Values{"open": {"true"}}, func(open lease) bool {
 		return r.name == "Target" && open.Target == name || r.name == "Identity" && open.Identity == name
+	})
+	return found != nil, err
+}
+
+// hasCredential reports whether the resource is the target or the identity of a credential.
+func (r *kindResource) hasCredential(ctx context.Context, name string) (bool, error) {
+	type credential struct {
+		Spec struct{ Target, Identity string }
+	}
+	found, err := findItem(ctx, r.cluster, "/v1/credentials", url.Values{}, func(item credential) bool {
+		return r.name == "Target" && item.Spec.Target == name || r.name == "Identity" && item.Spec.Identity == name
 	})
 	return found != nil, err
 }
