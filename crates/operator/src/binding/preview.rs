@@ -30,6 +30,12 @@ impl BindingPass<'_> {
         let users = all_users.clone().of_keys(&keys);
         let rollout = self.rollout(&value, revision_after_write(&secret))?;
 
+        // A rotation does not change the name of a single user.
+        let source_of = |key: &String| self.binding.spec.keys.get(key).unwrap_or(key).clone();
+        let mut rotated_keys = keys.clone();
+        rotated_keys.retain(|key| credential.strategy != "single-user" || source_of(key) != "username");
+        let rotated_users = users.clone().of_keys(&rotated_keys);
+
         let mut problems = Vec::from_iter(secret.external_obstacle());
         if secret.is_external && !secret.is_right() {
             problems
@@ -57,7 +63,7 @@ impl BindingPass<'_> {
             } else {
                 secret.wrong_keys().cloned().collect()
             },
-            workloads: preview_workloads(&rollout, &all_users, &users),
+            workloads: preview_workloads(&rollout, &all_users, &users, &rotated_users),
             obstacles: problems,
         })
     }
@@ -75,13 +81,14 @@ fn revision_after_write(secret: &BoundSecret<'_>) -> SecretRevision {
     revision
 }
 
-/// Lists the users of bound keys first.
+/// Lists the workloads that a rotation affects first.
 fn preview_workloads(
     rollout: &SecretRollout,
     all_users: &SecretUsers,
     users: &SecretUsers,
+    rotated_users: &SecretUsers,
 ) -> Vec<WorkloadPreview> {
-    let (plan, bound) = (rollout.plan(users), users.pods_by_workload());
+    let (plan, bound) = (rollout.plan(users), rotated_users.pods_by_workload());
     let describe = |(id, pods): (&WorkloadId, Vec<&PodSummary>)| {
         let template = all_users.workloads.get(id).into_iter().flat_map(|workload| &workload.references);
         let references = pods.iter().flat_map(|pod| &pod.references).chain(template);
