@@ -102,6 +102,18 @@ fn reports(value: &str) -> [(&'static str, String); 5] {
 }
 
 #[test]
+fn the_commit_messages_of_a_report_are_searched_apart_from_its_findings() {
+    let message = format!("Set the password to {VALUE}");
+    let gitleaks = json!([{"RuleID": "x", "Secret": "another0Secret1", "Message": message}]);
+    let sarif = json!({"runs": [{"results": [{"partialFingerprints": {"commitMessage": message},
+        "locations": [{"physicalLocation": {"region": {"snippet": {"text": "another0Secret1"}}}}]}]}]});
+    for input in [gitleaks, sarif] {
+        let (report, index) = find(input.to_string(), VALUE);
+        assert!(report.findings_of(index).is_empty());
+    }
+}
+
+#[test]
 fn generated_values_are_found_unquoted_in_any_surroundings() {
     let surroundings = [
         "§",

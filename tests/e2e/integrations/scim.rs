@@ -40,6 +40,18 @@ async fn owner_leave_lists_revoked_and_retained_tokens() {
     );
 }
 
+#[tokio::test]
+async fn owner_leave_warns_of_a_name_that_matches_nothing() {
+    let cluster = start_at_level_4().await;
+    cluster.token("laptop", "billing", "operator").await;
+    for (name, is_unknown) in [("biling", true), ("billing", false)] {
+        let output = cluster.cli(["owner", "leave", name, "--reason", "left"]);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{stderr}");
+        assert_eq!(stderr.contains("check the spelling"), is_unknown, "{stderr}");
+    }
+}
+
 async fn start_at_level_4() -> Cluster {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();

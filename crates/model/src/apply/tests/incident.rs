@@ -391,3 +391,20 @@ fn stored_forms_keep_their_numbers_and_fields() {
     let lines: Vec<_> = encoded.map(|bytes| bytes.escape_ascii().to_string()).collect();
     insta::assert_snapshot!("stored-forms", lines.join("\n"));
 }
+
+#[test]
+fn a_lookup_is_not_called_a_test_login() {
+    let mut machine = Machine::alternating();
+    machine.ok(RaiseLevel { to: Level::FIFTH });
+    machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
+    let id = machine.running_rotation();
+    machine.run(id);
+    let mut vault = target("db");
+    let profile = vault.profile();
+    vault.profile.insert(profile).is_tested_by_lookup = true;
+    machine.ok(vault);
+    for number in [1, 2] {
+        let detail = machine.state.leaked_secret(&report(version(number), None).found, None).status_detail;
+        assert!(detail.contains("a lookup") && !detail.contains("login"), "{detail}");
+    }
+}

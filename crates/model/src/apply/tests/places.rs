@@ -185,6 +185,21 @@ fn an_overlap_ends_by_its_policy_though_the_old_login_is_used() {
 }
 
 #[test]
+fn a_replacement_is_missing_since_the_revocation_and_not_since_the_start_of_its_rotation() {
+    let mut machine = machine(overlapping());
+    machine.trigger();
+    machine.wait(Span::minutes(1));
+    let revoked_at = machine.now;
+    machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
+    let id = machine.credential().rotation.unwrap();
+    machine.perform(id, &[Step::Retire, Step::Sever, Step::ProveRefused]);
+    let rejected = super::machine::failed(crate::process::attempt::FailureClass::RejectedByTarget, Span(0));
+    machine.attempt(Job::Rotation(id), Step::Prepare, rejected);
+    let found = super::findings::findings_of(&machine, Kind::ReplacementMissing);
+    assert!(found[0].since >= revoked_at);
+}
+
+#[test]
 fn a_revoked_login_that_still_works_and_a_failed_replacement_are_findings() {
     let mut machine = machine(overlapping());
     machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise));

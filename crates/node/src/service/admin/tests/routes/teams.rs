@@ -223,6 +223,17 @@ async fn a_team_does_each_daily_task_with_its_own_role() {
 }
 
 #[tokio::test]
+async fn a_requester_can_end_their_grant_after_their_team_has_lost_the_target() {
+    let estate = two_teams().await;
+    let id = request_grant(&estate, "shop-dev", "erp-shop", "shop").await.unwrap();
+    estate.apply("admin", vec![erp(&estate, "erp-shop", &["billing"]).into()]).await.unwrap();
+    for (caller, is_allowed) in [("shop-ci", false), ("shop-dev", true)] {
+        let ended = call!(estate, caller, end_grant, EndGrantRequest { id: &id, reason: "done" });
+        assert_eq!(ended.is_ok(), is_allowed, "{caller}: {ended:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_refusal_names_the_missing_declaration() {
     let estate = two_teams().await;
     estate

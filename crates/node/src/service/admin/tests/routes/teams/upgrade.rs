@@ -134,3 +134,21 @@ async fn the_upgrade_keeps_all_access_and_reports_what_looks_unintended() {
     estate.apply("admin", vec![stored, erp(&estate, "erp-shop", &["shop"]).into()]).await.unwrap();
     assert_eq!(unreviewed(), ["consumer/shop-app", "target/erp-billing"]);
 }
+
+#[tokio::test]
+async fn the_upgrade_reports_the_consumer_of_a_team_that_has_a_token_but_no_identity() {
+    let estate = two_teams_at_level_5().await;
+    let consumers = vec![
+        target_subscriber("reports-app", "reports", "erp").into(),
+        target_subscriber("vendor-app", "vendor", "erp").into(),
+    ];
+    estate.apply("admin", consumers).await.unwrap();
+    estate.node.issue_token_with("reports", Role::Operator, |token| token.owners = vec![owner("reports")]);
+
+    estate.node.cluster.apply("system", RaiseLevel { to: Level::SIXTH }.into()).unwrap();
+
+    let mut objects = findings(&estate, finding::Kind::TeamsUnreviewed);
+    objects.retain(|object| object.starts_with("consumer/"));
+    objects.sort();
+    assert_eq!(objects, ["consumer/reports-app", "consumer/shop-app"]);
+}
