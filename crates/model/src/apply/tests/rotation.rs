@@ -406,3 +406,15 @@ fn a_value_issued_by_the_target_is_recorded_at_install() {
     assert_eq!((candidate(&machine).principal.as_str(), candidate(&machine).sealed), ("key-7", Some(sealed)));
     assert_eq!(machine.rotation(id).stage, RotationStage::Verify);
 }
+
+#[test]
+fn a_refused_abort_does_not_call_a_working_version_ended() {
+    let mut machine = Machine::alternating();
+    machine.ok(crate::command::RaiseLevel { to: Level::SIXTH });
+    let first = machine.trigger();
+    machine.perform(first, &TO_PUBLISH);
+    let id = machine.trigger();
+    let refusal = machine.send("alice", AbortRotation { id, reason: "not today".into() }).unwrap_err();
+    assert_eq!(refusal.code, Code::PastAbort);
+    assert!(refusal.to_string().contains("has to end the previous rotation's old version"), "{refusal}");
+}
