@@ -65,6 +65,7 @@ impl State {
         };
         let may_begin = is_allowed
             && !must_delay_change()
+            && self.hold_on_step(job).is_none()
             && !self.awaits_test_of_successor(job, work.step)
             && self.archive_problem_blocking(job, work.step).is_none()
             && self.pending_manual_step(job).is_none();

@@ -77,6 +77,9 @@ impl Apply for BeginAttempt {
             return refuse(Code::AttemptInFlight, message);
         }
         state.check_no_ending_comes_first(job)?;
+        if let Some(hold) = state.hold_on_step(job) {
+            return refuse(Code::NotYet, format!("{job} waits until the hold {hold} is lifted"));
+        }
         let deadline = state.now().plus(process.step_timeout()).plus(caps::ATTEMPT_GRACE);
         if state.defer_if_untouched(job) || state.begin_delivery_check(job) {
             return Ok(CommandEffect::Changed);

@@ -4,9 +4,10 @@
 //!   the hold, and a range or a snapshot covers both. Such an acknowledgement does not count as a switch.
 //! - The overlap has no deadline during the hold, and the next rotation cannot take it over.
 //! - Lifting the last hold announces the version again and restarts the overlap. Only the new event counts.
+//! - From feature level 6 on, a rotation without an overlap does not begin to replace the password during a hold.
 //! - A final revocation retires its versions without an overlap, so it never waits for a hold.
 
-use super::{Rotation, RotationOrder, RotationStage, gates::is_held_in_drain};
+use super::{Rotation, RotationOrder, RotationStage, TargetChange, gates::is_held_in_drain};
 use crate::{
     State,
     apply::refuse,
@@ -14,6 +15,7 @@ use crate::{
     level::Level,
     name::{CredentialName, RevocationId, RotationId},
     note::note,
+    process::attempt::Job,
     refusal::{Code, Refusal},
     resource::credential::Credential,
 };
@@ -23,8 +25,30 @@ impl State {
     #[must_use]
     pub fn blocking_hold(&self, rotation: &Rotation) -> Option<RevocationId> {
         let is_waiting = matches!(rotation.stage, RotationStage::Distribute | RotationStage::Drain)
-            || is_held_in_drain(rotation);
+            || is_held_in_drain(rotation)
+            || self.is_about_to_replace_only_value(rotation);
         if is_waiting { self.hold_on_new_version(rotation) } else { None }
+    }
+
+    /// The hold that keeps the job's next step from beginning.
+    pub(in crate::process) fn hold_on_step(&self, job: Job) -> Option<RevocationId> {
+        let Job::Rotation(id) = job else { return None };
+        let rotation = self.rotations().get(&id).filter(|it| self.is_about_to_replace_only_value(it))?;
+        self.hold_on_new_version(rotation)
+    }
+
+    /// Whether a routine rotation has changed nothing yet, and its next step ends the value that applications have.
+    fn is_about_to_replace_only_value(&self, rotation: &Rotation) -> bool {
+        if self.level() < Level::SIXTH {
+            return false;
+        }
+        rotation.stage == RotationStage::Install
+            && rotation.target_change == TargetChange::NotYet
+            && rotation.order == RotationOrder::OverlapFirst
+            && rotation.from.is_some()
+            && rotation.ring.is_none()
+            && !rotation.replaces_exposed_value()
+            && self.credentials().get(&rotation.credential).is_some_and(|it| !it.strategy.has_overlap())
     }
 
     pub(crate) fn hold_on_new_version(&self, rotation: &Rotation) -> Option<RevocationId> {
