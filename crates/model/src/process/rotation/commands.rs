@@ -63,7 +63,7 @@ impl Apply for AbortRotation {
             rotation.order,
             rotation.completed_stages,
         ) else {
-            let reason = state.past_abort_suffix(rotation.order);
+            let reason = state.past_abort_suffix(&rotation);
             let message =
                 format!("{} is in `{}` and cannot go back{reason}", self.id, rotation.stage.as_str());
             return refuse(Code::PastAbort, message);
@@ -253,14 +253,25 @@ impl State {
     }
 
     /// Says why it is too late for an abort. It is empty below feature level 5, so that old audit logs replay unchanged.
-    fn past_abort_suffix(&self, order: RotationOrder) -> &'static str {
+    fn past_abort_suffix(&self, rotation: &Rotation) -> &'static str {
         if self.level() < Level::FIFTH {
             return "";
         }
-        match order {
+        match rotation.order {
+            RotationOrder::RevokeFirst if self.has_yet_to_end_previous_version(rotation) => {
+                ": it has to end the previous rotation's old version first. To end that now, revoke it"
+            }
             RotationOrder::OverlapFirst => ": the old version is already being retired",
             RotationOrder::RevokeFirst | RotationOrder::RevokeOnly => ": it began by ending a version",
         }
+    }
+
+    /// Whether the rotation has taken over an overlap, whose old version still works.
+    fn has_yet_to_end_previous_version(&self, rotation: &Rotation) -> bool {
+        if self.level() < Level::SIXTH {
+            return false;
+        }
+        rotation.retiring.iter().any(|number| self.is_live(&rotation.credential, *number))
     }
 
     /// When a repair finishes, queues the other versions that are still live for an ordinary drain and retirement.
