@@ -6,9 +6,10 @@ use revolve_client::Client;
 
 use crate::app::App;
 
-/// Prints the active holds among the newest page of revocations. With `credential`, prints only those that cover it.
+/// Prints the active holds, however old they are. With `credential`, prints only those that cover it.
 pub async fn note_holds(app: &App, client: &Client, credential: Option<&v1::Credential>) {
-    let revocations = match client.revocations(v1::ListRevocationsRequest::default()).await {
+    let all = v1::ListRevocationsRequest { limit: u32::MAX, ..Default::default() };
+    let revocations = match client.revocations(all).await {
         Ok(response) => response.revocations,
         Err(error) => return app.output.print_note(&format!("holds could not be listed: {error}")),
     };
