@@ -76,6 +76,7 @@ impl DemoScript {
             self.leader
         ))?;
         if self.is_persistent {
+            check_restore_confirmed(&admin).await?;
             remove_previous_gate(&admin).await?;
         }
         self.declare_resources(&admin).await?;
@@ -386,6 +387,17 @@ impl DemoScript {
     fn print_event(&self, text: &str) -> anyhow::Result<()> {
         print_line(&format!("{}  {text}", clock_time()))
     }
+}
+
+/// A restored cluster rotates nothing until it is confirmed, so the demo could not run.
+async fn check_restore_confirmed(admin: &Client) -> anyhow::Result<()> {
+    if admin.get_status(v1::GetStatusRequest {}).await?.observing.is_some() {
+        bail!(
+            "this data comes from a restore that is not confirmed: start each node with `revolve server --config FILE`, \
+             confirm the restore as `revolve help restore` describes, stop the nodes, and try again"
+        );
+    }
+    Ok(())
 }
 
 pub async fn issue_consumer_token(admin: &Client, consumer: &str) -> anyhow::Result<secrecy::SecretString> {
