@@ -169,7 +169,10 @@ async fn execute_step(
     if !state.is_attempt_archived(fence) {
         state = match wait_for_archive(context, job, fence).await {
             Ok(state) => state,
-            Err(reason) => return failed_outcome(FailureClass::Unreachable, reason),
+            Err(reason) => {
+                let message = format!("the step is not archived yet, so it was not performed; {reason}");
+                return failed_outcome(FailureClass::Unreachable, message);
+            }
         };
     }
     let Some(work) = state.begun_work(job, fence) else {
