@@ -24,6 +24,8 @@ use crate::{
 
 /// Failed attempts to remove an unused candidate from a store before the abort goes on without that.
 const UNSTAGE_RETRIES: u32 = 3;
+/// The target cannot tell them from the sessions of the restored password, which an abort must not close.
+const SESSIONS_LEFT_OPEN: &str = "any sessions of the aborted password stay open";
 
 /// Restores the target, then the stores, and then retires the candidate. The old login must work before consumers
 /// return to it.
@@ -97,6 +99,9 @@ async fn retire_candidate(
         unclosed = retire_and_close_sessions(task, rotation, provider, &request, &mut notes).await?;
     } else {
         notes.push(provider.retire(&request).await?);
+        if tools.capabilities(&task.target)?.origin == ValueOrigin::Generated {
+            notes.push(SESSIONS_LEFT_OPEN.to_owned());
+        }
     }
     if target_may_ignore_deletion
         && let Some(waiting) =
