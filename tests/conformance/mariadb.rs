@@ -287,7 +287,7 @@ async fn login_is_retired_on_undeclared_replicas() {
     proxied.params.insert("consumer_port", replica.port().to_string());
     let proxied = connect(&proxied);
     assert_eq!(proxied.probe_for_consumers(&old).await, Some((replica_address.clone(), Probe::Live)));
-    assert_eq!(proxied.probe_for_consumers(&new).await, None);
+    assert!(matches!(proxied.probe_for_consumers(&new).await, Some((_, Probe::Refused(_)))));
     replica.run("START SLAVE SQL_THREAD").await;
     eventually("the new password at the replica", TIMEOUT, async || at_replica().await == Probe::Live).await;
     let retirement = RetireRequest { login: &old, survivor: Some(&new) };

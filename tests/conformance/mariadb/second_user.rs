@@ -60,6 +60,7 @@ pub async fn check_matches_first_user(server: &MySql, default_role: fn(&str, &st
     server.run("GRANT INSERT ON books.* TO third@'%'").await;
     let fault = preflight(&*managed, "third").await.unwrap_err();
     assert!(fault.message.contains("never changes the first user"), "{fault}");
+    assert!(fault.message.contains("revoke it from"), "{fault}");
 }
 
 /// Rotates from `one` to `second`, which then works with the default role, and from the first user's other hosts.

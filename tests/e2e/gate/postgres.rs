@@ -71,6 +71,22 @@ async fn a_fixed_password_works_through_ten_rotations_without_a_failed_query() {
 }
 
 #[tokio::test]
+async fn a_session_that_has_left_its_default_role_does_not_get_it_back() {
+    let env = GateEnv::start().await;
+    let defaults = "ALTER ROLE app_a SET role = 'orders'; ALTER ROLE app_b SET role = 'orders'";
+    env.postgres.admin().await.batch_execute(defaults).await.unwrap();
+    let gate = env.gate(&format!("listeners:\n{}", fixed_listener("direct", ""))).await;
+    let caller = connect_app(gate.address("direct")).await;
+    caller.batch_execute("SET ROLE NONE").await.unwrap();
+    let before = value(&caller, "SELECT session_user").await;
+
+    let rotation = env.trigger(CREDENTIAL).await;
+    env.wait_for_stage(&rotation, "settled").await;
+    assert_ne!(value(&caller, "SELECT session_user").await, before);
+    assert_eq!(value(&caller, "SHOW role").await, "none");
+}
+
+#[tokio::test]
 async fn a_session_switches_logins_once_its_state_can_be_transferred() {
     let env = GateEnv::start().await;
     let pooler = PgBouncer::start(&env.postgres).await;

@@ -177,6 +177,7 @@ async fn undeclared_standby_is_reported_and_severed_only_once_trusted() {
     let session = standby.client(name, password, "postgres").await.unwrap();
     let retirement = RotationContext { retiring: vec![version.clone()], ..stage.single_user_rotation() };
 
+    assert_use_is_unknown(&stage, &version).await;
     let message = stage.perform(Step::Sever, &retirement).await.to_string();
     assert!(message.contains("sessions there are not terminated: 127.0.0.2"), "{message}");
     assert!(is_session_alive(&session).await);
@@ -189,6 +190,7 @@ async fn undeclared_standby_is_reported_and_severed_only_once_trusted() {
     stage.set_param("tls", "verify");
     stage.set_param("ca_file", certificate.display());
     // The standby's certificate is for another address, so it receives no credentials.
+    assert_use_is_unknown(&stage, &version).await;
     let message = stage.perform(Step::Sever, &retirement).await.to_string();
     assert!(message.contains("not at 127.0.0.2:"), "{message}");
     assert!(is_session_alive(&session).await);
@@ -199,6 +201,12 @@ async fn undeclared_standby_is_reported_and_severed_only_once_trusted() {
     let message = stage.perform(Step::Sever, &retirement).await.to_string();
     assert!(message.contains("1 session closed") && !message.contains("not terminated"), "{message}");
     assert!(!is_session_alive(&session).await);
+}
+
+async fn assert_use_is_unknown(stage: &ProviderFixture, version: &OpenedVersion) {
+    let fault = stage.provider().inspector().logins_since(&version.login, Time::MAX).await.unwrap_err();
+    assert!(fault.message.contains("127.0.0.2") && fault.message.contains("`standbys`"), "{fault}");
+    assert_ne!(fault.class, FailureClass::Unreachable, "an outage would not hold the old login");
 }
 
 /// Starts a TCP forwarder through which the server sees `from` as the client's address.

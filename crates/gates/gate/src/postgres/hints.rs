@@ -278,7 +278,7 @@ mod tests {
             set_config($3, $1, false); UPDATE t SET mail = 'i.j'; SET LOCAL k.l = 1; SELECT set_config(
                         'm.n', current_setting('o.p'), false)"#;
         assert_eq!(SqlHints::scan(text.as_bytes(), &mut custom_settings).setting_parameters, 0b100);
-        assert_eq!(Vec::from_iter(custom_settings.names), [b"a.b", b"c.d", b"e.f", b"m.n", b"o.p"]);
+        assert_eq!(Vec::from_iter(custom_settings.names), [b"a.b", b"c.d", b"e.f", b"k.l", b"m.n", b"o.p"]);
     }
 
     #[test]

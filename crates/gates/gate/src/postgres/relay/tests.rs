@@ -436,3 +436,17 @@ fn the_name_of_a_setting_is_tracked_after_a_long_parameter() {
     assert_eq!(peers.caller(&format!("P|select set_config($2,$1,false)|||, {bind}, S")), "PBS");
     assert!(peers.relay.custom_settings.names.contains(b"a.b".as_slice()));
 }
+
+#[test]
+fn a_setting_name_that_cannot_be_read_is_remembered_as_missing() {
+    for (text, is_incomplete) in [
+        ("select set_config($64,$1,false)".to_owned(), false),
+        ("select set_config($65,$1,false)".to_owned(), true),
+        ("select set_config($$a.b$$,$1,false)".to_owned(), true),
+        ("x".repeat(crate::sql::MAX_TEXT_BYTES), true),
+    ] {
+        let mut peers = SimulatedPeers::new(RelayMode::Recorded);
+        assert_eq!(peers.caller(&format!("Q{text}|")), "Q");
+        assert_eq!(peers.relay.custom_settings.is_incomplete, is_incomplete, "{text:.40}");
+    }
+}
