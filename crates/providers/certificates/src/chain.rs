@@ -30,7 +30,7 @@ pub const PRIVATE_KEY_FIELD: &str = "private_key";
 /// How far an issuer's clock may be ahead of ours.
 const CLOCK_SKEW: Span = Span::minutes(1);
 /// The least time before an expiry that leaves room for a retry and a rollout.
-const MIN_RENEWAL_TIME: Span = Span::hours(2);
+const MIN_RENEWAL_TIME: Span = Span::minutes(10);
 
 /// The messages never quote the input, because it may contain a private key.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -17,6 +17,8 @@ use crate::settings::CertificateSettings;
 const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
 /// The longest pause that an attempt waits out. A longer one fails the attempt.
 const MAX_SLEEP: Duration = Duration::from_secs(5);
+/// How long retries judge a certificate that is held back, before they ask the issuer for another one.
+const MAX_HELD_AGE: Duration = Duration::from_secs(15 * 60);
 
 static ORDERS: Mutex<BTreeMap<String, Arc<CertificateOrder>>> = Mutex::new(BTreeMap::new());
 
@@ -29,6 +31,8 @@ pub struct CertificateOrder {
     pub url: OnceLock<String>,
     /// The end of the pause that the issuer has asked for, and its reason.
     pause: Mutex<Option<(Instant, String)>>,
+    /// When a certificate was last held back, and its chain as PEM.
+    held: Mutex<Option<(Instant, String)>>,
 }
 
 impl CertificateOrder {
@@ -47,14 +51,23 @@ impl CertificateOrder {
             spawn_blocking(move || settings.generate_request()).await.map_err(Fault::retryable)?;
         let (key, request) =
             generated.map_err(|error| Fault::permanent(format!("failed to generate a key: {error}")))?;
-        let (url, pause) = Default::default();
-        let order = Arc::new(Self { name: name.clone(), created: Instant::now(), key, request, url, pause });
+        let (url, pause, held) = Default::default();
+        let order =
+            Arc::new(Self { name: name.clone(), created: Instant::now(), key, request, url, pause, held });
         lock(&ORDERS).insert(name, Arc::clone(&order));
         Ok(order)
     }
 
     pub fn forget(&self) {
         lock(&ORDERS).remove(&self.name);
+    }
+
+    pub fn hold(&self, pem: &str) {
+        *lock(&self.held) = Some((Instant::now(), pem.to_owned()));
+    }
+
+    pub fn recently_held(&self) -> Option<String> {
+        lock(&self.held).clone().filter(|(since, _)| since.elapsed() < MAX_HELD_AGE).map(|(_, pem)| pem)
     }
 
     pub fn pause_for(&self, seconds: u64, reason: String) {

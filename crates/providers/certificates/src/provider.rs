@@ -44,13 +44,11 @@ impl CertificateProvider {
         }
     }
 
-    /// Fails if clients that trust `current` may not trust `new`, unless `current` is about to fail them too. The fault
+    /// Fails if clients that trust `current` may not trust `pem`, unless `current` is about to fail them too. The fault
     /// is `Unreachable`, because the step must be retried until then.
-    async fn check_root_is_kept(
-        &self,
-        current: &CertificateChain,
-        new: &CertificateChain,
-    ) -> Result<(), Fault> {
+    async fn check_root_is_kept(&self, current: &CertificateChain, pem: &str) -> Result<(), Fault> {
+        // The caller reports a chain that cannot be parsed.
+        let Ok(new) = CertificateChain::from_pem(pem) else { return Ok(()) };
         // Public CAs move between roots that systems already trust.
         let are_both_trusted = || {
             load_trusted_cas(None)
@@ -235,12 +233,14 @@ impl KeyIssuer for CertificateProvider {
         let root = self.required_root()?;
         let order = CertificateOrder::resume_or_create(request.idempotency_key, &self.settings).await?;
         let current = request.current.map(CertificateChain::from_login).transpose()?;
+        let trusted = current.as_ref().filter(|_| root.is_none());
+        if let Some((trusted, held)) = trusted.zip(order.recently_held()) {
+            self.check_root_is_kept(trusted, &held).await?;
+        }
         let signed = self.issuer.sign(&order, &self.settings.domains, current.as_ref(), root.as_ref()).await;
         // The order stays open while its certificate is held back, so that retries do not use up an issuer's rate limit.
-        if let (None, Some(current), Ok(pem)) = (&root, &current, &signed)
-            && let Ok(new) = CertificateChain::from_pem(pem)
-        {
-            self.check_root_is_kept(current, &new).await?;
+        if let (Some(trusted), Ok(pem)) = (trusted, &signed) {
+            self.check_root_is_kept(trusted, pem).await.inspect_err(|_| order.hold(pem))?;
         }
         let will_be_retried = signed.as_ref().is_err_and(|fault| fault.class.is_transient());
         if !will_be_retried {
