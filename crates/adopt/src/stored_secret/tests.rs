@@ -193,3 +193,10 @@ fn only_the_declared_host_and_port_match_a_target() {
         assert_eq!(index.find(&ConnectionString::parse(url).unwrap().address()).is_some(), is_match, "{url}");
     }
 }
+
+#[test]
+fn the_secret_id_of_an_approle_is_listed_but_its_role_id_is_not() {
+    let logins = find_logins(&SecretDocument::parse(r#"{"VAULT_ROLE_ID": "a", "VAULT_SECRET_ID": "b"}"#));
+    let keys = Vec::from_iter(logins.into_iter().flat_map(|login| login.password_keys));
+    assert_eq!(keys, ["VAULT_SECRET_ID"]);
+}
