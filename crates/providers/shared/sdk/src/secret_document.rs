@@ -21,7 +21,7 @@ use crate::{
 /// Endings of key names, in lower case and without separators. Keys with the same beginning belong together.
 const PASSWORD_ENDINGS: [&str; 4] = ["password", "passwd", "pass", "pwd"];
 /// A key with one of these endings holds a token, which is not paired with a user name next to it.
-const TOKEN_ENDINGS: [&str; 4] = ["token", "secret", "key", "value"];
+const TOKEN_ENDINGS: [&str; 5] = ["token", "secret", "secretid", "key", "value"];
 const USER_ENDINGS: [&str; 3] = ["username", "user", "login"];
 const HOST_ENDINGS: [&str; 5] = ["host", "hostname", "server", "address", "endpoint"];
 const DATABASE_ENDINGS: [&str; 3] = ["dbname", "database", "db"];
