@@ -235,7 +235,7 @@ fn render_holds(request: &PageRequest, state: &State) -> Markup {
         }
     };
     html! {
-        @if total > 0 { h2 #holds { "On hold" } (table("Active holds", &["Hold", "What", "Reason"], &rows)) }
+        @if total > 0 { h2 #holds { "On hold" } p.hint { "Until a hold is lifted, applications cannot read the value, and supervised programs are stopped." } (table("Active holds", &["Hold", "What", "Reason"], &rows)) }
         @if total > MAX_CARDS { p { a href="/ui/revocations" { "And " (total - MAX_CARDS) " more" } } }
     }
 }

@@ -1,26 +1,6 @@
 //! Plain words for the released names that JSON, flags and stored data use. Unknown input is returned unchanged.
 
-/// Describes the stage of a rotation.
-#[must_use]
-pub fn stage(name: &str) -> &str {
-    match name {
-        "prepare" => "preparing",
-        "install" => "setting the new value",
-        "uncertain" => "checking whether it was set",
-        "distribute" => "waiting for verifiers",
-        "verify" => "testing the new value",
-        "publish" => "publishing",
-        "drain" => "waiting for applications",
-        "retire" => "disabling the old value",
-        "sever" => "closing old sessions",
-        "prove-refused" => "testing the old value",
-        "rollback" => "rolling back",
-        "quarantined" => "stopped",
-        "settled" => "completed",
-        "aborted" => "rolled back",
-        other => other,
-    }
-}
+pub use model::finding::describe_stage as stage;
 
 /// Describes why something was revoked.
 #[must_use]

@@ -292,6 +292,9 @@ impl Report {
         self.format.get_or_insert(format);
         let report = scanner::read_report(text.trim_end())?;
         self.add_findings(report.findings, file.budget)?;
+        for message in &report.commit_messages {
+            self.search.search(message.as_str(), file.budget, &|line| file.line(line), &mut |_| {});
+        }
         report.other_documents.iter().for_each(|document| self.add_text(file, document, &mut |_| {}));
         Ok(())
     }

@@ -81,6 +81,8 @@ pub(crate) struct ScannerReport<'a> {
     pub findings: Vec<ScannerFinding>,
     /// The JSON documents without findings, such as log lines. They are searched as text.
     pub other_documents: Vec<&'a str>,
+    /// These belong to no finding: a match in one does not mean that the finding's own secret is known.
+    pub commit_messages: Vec<SecretText>,
     value_count: usize,
 }
 
@@ -189,6 +191,12 @@ impl<'de> Visitor<'de> for FieldReader<'_, '_> {
             (_, "Match" | "Line" | "RawV2") | ("SecretParts" | "dependent_captures", _) => {
                 finding.context.push(text.to_owned().into());
                 report.value_count += 1;
+            }
+            // The findings of a commit follow each other, and each repeats its message.
+            ("", "Message") | (_, "commitMessage")
+                if report.commit_messages.last().is_none_or(|last| last.as_str() != text) =>
+            {
+                report.commit_messages.push(text.to_owned().into());
             }
             (_, "File" | "file" | "path" | "uri" | "link") if finding.file.is_empty() => {
                 finding.file.push_str(text)

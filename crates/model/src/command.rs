@@ -273,10 +273,21 @@ impl State {
     /// refuses unknown resources.
     #[must_use]
     pub fn scope_violation(&self, token: &Token, roles: &[Role], command: &Command) -> Option<String> {
-        if token.is_unlimited() {
+        if token.is_unlimited() || self.ends_own_grant(token, command) {
             return None;
         }
         self.find_violation(token, roles, &command.scopes(self))
+    }
+
+    /// A requester can always give up their access, even after their team has lost the target. An envelope is the
+    /// access of its holders, and a lease that of its identity.
+    fn ends_own_grant(&self, token: &Token, command: &Command) -> bool {
+        let Command::EndGrant(end) = command else { return false };
+        self.grants().get(&end.id).is_some_and(|grant| {
+            grant.lease.is_none()
+                && grant.envelope.is_none()
+                && self.is_same_person(&grant.requester, &token.principal)
+        })
     }
 }
 

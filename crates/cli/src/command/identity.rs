@@ -229,5 +229,12 @@ pub async fn run_owner(app: &App, verb: OwnerCommand) -> CommandResult {
     let next =
         if returned { "" } else { "; `revolve finding list` shows what has ended and what is left to do" };
     app.output.print_note(&format!("`{owner}` is the owner of {owned_count} identities{next}"));
+    let has_tokens = !response.revoked_tokens.is_empty() || !response.kept_tokens.is_empty();
+    if !returned && !has_tokens && owned_count == 0 {
+        app.output.print_note(&format!(
+            "warning: `{owner}` had no token to revoke and owns no identity, so check the spelling; \
+             `revolve owner return` undoes this"
+        ));
+    }
     Ok(ExitKind::Done)
 }

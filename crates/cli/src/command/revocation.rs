@@ -359,11 +359,15 @@ pub async fn note_partial_publications(
     let mut has_any = false;
     let open = api::v1::ListRotationsRequest { open_only: true, ..Default::default() };
     for rotation in client.rotations(open).await?.rotations {
-        if credentials.contains(rotation.credential.as_str())
-            && is_served_despite_failure(client, &rotation).await?
-        {
+        if !credentials.contains(rotation.credential.as_str()) {
+            continue;
+        }
+        if is_served_despite_failure(client, &rotation).await? {
             app.output.print_note(&describe_partial_publication(&rotation));
             has_any = true;
+        } else if !rotation.failure.is_empty() {
+            let failure = crate::output::escape_line(&rotation.failure);
+            app.output.print_note(&format!("The last attempt of {} failed: {failure}", rotation.id));
         }
     }
     Ok(has_any)

@@ -4,8 +4,8 @@ use maud::{Markup, html};
 use model::{
     State,
     command::{
-        ApproveGrant, CloseFinding, Command, CreateRevocation, EndLeases, LiftRevocation, LockIdentity,
-        ReplayConsumer, RetryRotation, TriggerSchedule,
+        ApproveGrant, CloseFinding, Command, CreateRevocation, EndGrant, EndLeases, LiftRevocation,
+        LockIdentity, ReplayConsumer, RetryRotation, TriggerSchedule,
     },
     feed::event::{ReasonCode, RevocationSubject},
     process::{
@@ -128,9 +128,8 @@ fn command_with_same_scope(change: Change, name: &str) -> Option<Command> {
         }
         Change::Lift => LiftRevocation { id: name.parse().ok()?, reason }.into(),
         Change::Waive | Change::Wake => ReplayConsumer { name: name.parse().ok()?, after: 0 }.into(),
-        Change::Approve | Change::Deny | Change::Withdraw | Change::End | Change::Review => {
-            ApproveGrant { id: name.parse().ok()? }.into()
-        }
+        Change::Approve | Change::Deny | Change::Review => ApproveGrant { id: name.parse().ok()? }.into(),
+        Change::Withdraw | Change::End => EndGrant { id: name.parse().ok()?, reason }.into(),
         Change::EndLease => {
             let id = Some(name.parse().ok()?);
             EndLeases { id, task: String::new(), step: String::new(), identity: None, reason }.into()

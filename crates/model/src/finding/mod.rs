@@ -45,7 +45,7 @@ pub use expiry::expiry_warning_period;
 pub use kind::{Kind, Severity, UnknownFindingKindError, UnknownSeverityError};
 pub use list::{FindingFilter, FindingPosition, FindingPositionError, abridge_findings};
 pub use recorded::*;
-pub use wording::{count_of, describe_time};
+pub use wording::{count_of, describe_stage, describe_time};
 
 owned_tables! {
     (finding):

@@ -5,7 +5,7 @@ use super::{
     alert::first_attempt_in,
     derive::{FindingSearch, describe_event},
     sanitize_line,
-    wording::{count_of, describe_grant, quote},
+    wording::{count_of, describe_grant, describe_stage, quote},
 };
 use crate::{
     access::token::Role,
@@ -238,10 +238,10 @@ impl<'a> FindingSearch<'a> {
             );
             let times = if retry.count == 1 { "once".to_owned() } else { format!("{} times", retry.count) };
             let text = format!(
-                "The rotation of `{}` has failed {times} in its stage `{}`. Revolve keeps trying, so you \
+                "The rotation of `{}` has failed {times} while {}. Revolve keeps trying, so you \
                  only need to fix the cause. The last error was: {reason}",
                 rotation.credential,
-                rotation.stage.as_str()
+                describe_stage(rotation.stage.as_str())
             );
             let next_step = format!("revolve rotation get {id}");
             let finding = Finding::new(

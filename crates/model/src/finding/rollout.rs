@@ -105,17 +105,22 @@ impl FindingSearch<'_> {
             .get(&rotation.credential)
             .filter(|credential| credential.current.is_none())?;
         let text = format!(
-            "`{}` was revoked, and the rotation that replaces it fails in its stage `{}`. Applications \
-             have no login until you fix the cause.{}",
+            "`{}` was revoked, and the rotation that replaces it has failed. Applications have no login \
+             until you fix the cause.{}",
             credential.name,
-            rotation.stage.as_str(),
             quote("The last error was", &sanitize_line(&failure.message.describe()))
         );
         let (object, next_step) = (
             format!("rotation/{}/replacement", rotation.id),
             format!("revolve rotation get {}", rotation.id),
         );
-        let finding = Finding::new(Kind::ReplacementMissing, object, rotation.started, text, next_step);
+        // A revocation can take over a rotation that began long before it.
+        let revoked_at = rotation.retiring.iter().filter_map(|number| {
+            let version = self.state.versions().get(&(credential.name.clone(), *number))?;
+            Some(self.state.events().get(&version.revoked_revision?)?.at)
+        });
+        let since = revoked_at.fold(rotation.started, Ord::max);
+        let finding = Finding::new(Kind::ReplacementMissing, object, since, text, next_step);
         Some(self.with_failure_cause(
             rotation,
             finding.with_owners([self.selected_owner_of(&rotation.credential)?]),

@@ -87,6 +87,28 @@ pub(super) fn to_sentence(mut text: String) -> String {
     text
 }
 
+/// Describes the stage of a rotation. An unknown name is returned unchanged.
+#[must_use]
+pub fn describe_stage(name: &str) -> &str {
+    match name {
+        "prepare" => "preparing",
+        "install" => "setting the new value",
+        "uncertain" => "checking whether it was set",
+        "distribute" => "waiting for verifiers",
+        "verify" => "testing the new value",
+        "publish" => "publishing",
+        "drain" => "waiting for applications",
+        "retire" => "disabling the old value",
+        "sever" => "closing old sessions",
+        "prove-refused" => "testing the old value",
+        "rollback" => "rolling back",
+        "quarantined" => "stopped",
+        "settled" => "completed",
+        "aborted" => "rolled back",
+        other => other,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -269,9 +269,12 @@ impl State {
             let teams = in_use(self.teams_at_store(store));
             rows.push((format!("store/{store}"), ResourceTeams { teams, needs_review: owners.len() > 1 }));
         }
-        // A consumer's owner may be just a contact or a third party. It counts as a team only if it also owns an identity.
+        // A consumer's owner may be just a contact or a third party. It counts as a team only if it also owns an
+        // identity, or if a token is limited to it.
+        let identity_owners = self.identities().values().map(|row| &row.owner);
+        let token_owners = limits.iter().flat_map(|limits| &limits.owners);
         let team_names: BTreeSet<_> =
-            self.identities().values().map(|row| row.owner.to_lowercase()).collect();
+            identity_owners.chain(token_owners).map(|owner| owner.to_lowercase()).collect();
         for consumer in self.consumers().values() {
             let owners = self.foreign_owners_selected_by(consumer);
             let needs_review = team_names.contains(&consumer.owner.to_lowercase())

@@ -337,7 +337,7 @@ impl State {
         }
         match (status, refused_at) {
             (SecretStatus::Works, _) => match self.leaked_version(found) {
-                Some(version) => self.explain_live_version(version),
+                Some(version) => self.explain_live_version(version, self.describe_test(found)),
                 None => "it has neither expired nor been revoked".to_owned(),
             },
             (SecretStatus::Ending, _) if self.is_refused_so_far(found) => REFUSED_SO_FAR.to_owned(),
@@ -408,21 +408,27 @@ impl State {
         Some(format!("it is {}", sanitize_line(&RefusalExceptions::from_places(places)?.to_string())))
     }
 
-    fn describe_proof(&self, found: &FingerprintMatch) -> &'static str {
+    fn describe_test(&self, found: &FingerprintMatch) -> &'static str {
+        let target = self.leaked_target(found).and_then(|name| self.targets().get(name));
+        let is_lookup = target.is_some_and(|target| target.profile().is_tested_by_lookup);
+        if is_lookup { "a lookup of the value" } else { "a test login" }
+    }
+
+    fn describe_proof(&self, found: &FingerprintMatch) -> String {
         let evidence = self.leaked_version(found).and_then(|version| version.evidence.as_ref());
         if evidence.is_some_and(|known| known.revived.is_some()) {
-            "it had been enabled again, and the target listed it as disabled"
+            "it had been enabled again, and the target listed it as disabled".to_owned()
         } else {
-            "a test login was refused"
+            format!("{} was refused", self.describe_test(found))
         }
     }
 
-    fn explain_live_version(&self, version: &Version) -> String {
+    fn explain_live_version(&self, version: &Version, test: &str) -> String {
         let check = self.login_checks().get(&(version.credential.clone(), version.number));
         let checked = |found| check.filter(|check| check.found == found).map(|check| check.at);
         let evidence = match (checked(Liveness::Refused), checked(Liveness::Live).max(version.verified)) {
-            (Some(at), _) => format!("although a test login was refused at {at}"),
-            (None, Some(at)) => format!("and a test login succeeded at {at}"),
+            (Some(at), _) => format!("although {test} was refused at {at}"),
+            (None, Some(at)) => format!("and {test} succeeded at {at}"),
             (None, None) => "and has not been tested".to_owned(),
         };
         format!("the version is {}, {evidence}", version.state.as_str())
