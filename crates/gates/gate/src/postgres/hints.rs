@@ -35,6 +35,7 @@ pub(super) struct SqlHints {
 #[derive(Debug, Default)]
 pub(super) struct CustomSettings {
     pub names: BTreeSet<Vec<u8>>,
+    /// Whether a name may be missing, which prevents a move.
     pub is_incomplete: bool,
     /// Whether a statement takes such a name as a parameter, which can be anywhere in a Bind.
     pub has_bound_names: bool,
@@ -77,7 +78,9 @@ impl SqlHints {
             offset += 1;
             if is_keyword("set") {
                 let (first, rest) = split_name(rest);
-                let setting = if first.eq_ignore_ascii_case(b"session") { split_name(rest).0 } else { first };
+                // `SET LOCAL` leaves a custom setting behind, with an empty value.
+                let is_scope = first.eq_ignore_ascii_case(b"session") || first.eq_ignore_ascii_case(b"local");
+                let setting = if is_scope { split_name(rest).0 } else { first };
                 hints.may_change_lexing |= setting.eq_ignore_ascii_case(b"names");
                 if setting.contains(&b'.') {
                     custom_settings
@@ -118,8 +121,9 @@ impl SqlHints {
         match split_name(&rest[start..]).0 {
             [b'$', number @ ..] => {
                 let number = str::from_utf8(number).ok().and_then(|number| number.parse::<u32>().ok());
-                self.setting_parameters |=
-                    number.and_then(|number| 1_u64.checked_shl(number.checked_sub(1)?)).unwrap_or(0);
+                let bit = number.and_then(|number| 1_u64.checked_shl(number.checked_sub(1)?));
+                self.setting_parameters |= bit.unwrap_or(0);
+                custom_settings.is_incomplete |= bit.is_none();
                 custom_settings.has_bound_names |= self.setting_parameters != 0;
             }
             setting => custom_settings.track(setting),

@@ -113,6 +113,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
                 return Err(UnsentMessage::refused(refusal, None, None));
             }
         };
+        self.custom_settings.is_incomplete |= !is_whole;
         let hints =
             if is_whole { SqlHints::scan(text, &mut self.custom_settings) } else { SqlHints::UNSCANNED };
         if is_cacheable

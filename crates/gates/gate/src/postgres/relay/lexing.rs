@@ -2,9 +2,16 @@
 //! strings. ASCII text without a backslash means the same under all settings. When a policy applies, any other text is
 //! only forwarded while the settings are known to match that assumption.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
 use crate::{Refusal, RefusalCause};
 
 pub(super) const LEXING_SETTINGS: [&str; 2] = ["client_encoding", "standard_conforming_strings"];
+/// PostgreSQL reads a date literal when it parses the statement, under these settings.
+const DATE_SETTINGS: [&[u8]; 3] = [b"DateStyle", b"IntervalStyle", b"TimeZone"];
+
+/// A hash of the value of each of the [`DATE_SETTINGS`].
+pub(super) type DateSettings = [u64; DATE_SETTINGS.len()];
 
 #[derive(Default)]
 pub(super) struct LexingState {
@@ -20,6 +27,9 @@ pub(super) struct LexingState {
     reported: TextSettings,
     /// The same, updated with the results of `SHOW` within the current batch.
     current: TextSettings,
+    pub dates: DateSettings,
+    /// The values of `dates` under which a `PREPARE` may have run. Two are enough to know that one differs.
+    dates_of_prepares: Vec<DateSettings>,
 }
 
 /// The default value represents unknown settings.
@@ -77,8 +87,26 @@ impl LexingState {
         !self.have_strings_changed || !text.contains(&b'\\')
     }
 
+    pub fn record_prepare(&mut self) {
+        if self.dates_of_prepares.len() < 2 && !self.dates_of_prepares.contains(&self.dates) {
+            self.dates_of_prepares.push(self.dates);
+        }
+    }
+
+    /// Whether the dates in `text` still mean what they did under `before`, or else at the time of each `PREPARE`.
+    pub fn reads_dates_as_before(&self, text: &[u8], before: Option<DateSettings>) -> bool {
+        let is_unchanged = match before {
+            Some(before) => before == self.dates,
+            None => self.dates_of_prepares.iter().all(|dates| *dates == self.dates),
+        };
+        is_unchanged || !may_contain_date(text)
+    }
+
     /// Applies a value from a ParameterStatus message.
     pub fn apply_parameter_status(&mut self, name: &[u8], value: &[u8]) {
+        if let Some(index) = DATE_SETTINGS.iter().position(|setting| *setting == name) {
+            self.dates[index] = BuildHasherDefault::<DefaultHasher>::default().hash_one(value);
+        }
         let previous = self.reported;
         self.reported.set(name, value);
         self.current.set(name, value);
@@ -119,4 +147,10 @@ impl LexingState {
     pub fn known_settings(&self) -> TextSettings {
         if self.may_change { TextSettings::default() } else { self.current }
     }
+}
+
+/// Whether a string literal has as many digits as the shortest date.
+fn may_contain_date(text: &[u8]) -> bool {
+    let mut literals = text.split(|byte| *byte == b'\'').skip(1).step_by(2);
+    literals.any(|literal| literal.iter().filter(|byte| byte.is_ascii_digit()).count() >= 3)
 }

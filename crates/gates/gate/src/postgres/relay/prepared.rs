@@ -6,7 +6,8 @@ use std::{
 };
 
 use super::{
-    BackendSignal, BatchState, PendingResponse, ProtocolRelay, RelayGuard, lexing::TextSettings,
+    BackendSignal, BatchState, PendingResponse, ProtocolRelay, RelayGuard,
+    lexing::{DateSettings, TextSettings},
     requests::UnsentMessage,
 };
 use crate::{
@@ -34,6 +35,7 @@ pub struct PreparedStatement {
     pub is_missing: bool,
     /// The settings under which it was parsed, if its meaning depends on them.
     pub(super) text_settings: Option<TextSettings>,
+    pub(super) date_settings: DateSettings,
     pub(super) statement: Option<Arc<AnalyzedStatement>>,
     pub(super) hints: SqlHints,
 }
@@ -119,9 +121,16 @@ impl<G: RelayGuard> ProtocolRelay<G> {
             && prepared.text_settings.is_none_or(|settings| self.lexing.matches(settings))
     }
 
-    /// Like [`Self::can_repeat`], for a `PREPARE` whose text comes from the upstream.
+    /// Whether a new upstream would give the statement the meaning that it has now.
+    pub fn can_move(&self, prepared: &PreparedStatement) -> bool {
+        self.can_repeat(prepared)
+            && self.lexing.reads_dates_as_before(prepared.text(), Some(prepared.date_settings))
+    }
+
+    /// Like [`Self::can_move`], for a `PREPARE` whose text comes from the upstream.
     pub fn can_repeat_sql(&self, text: &[u8]) -> bool {
         self.lexing.reads_backslashes_as_before(text)
+            && self.lexing.reads_dates_as_before(text, None)
             && (!self.checks_policies() || self.lexing.check_text(text).is_ok())
     }
 

@@ -316,6 +316,9 @@ impl<G: RelayGuard> ProtocolRelay<G> {
         }
         self.is_holding_requests |= hints.is_barrier || (self.checks_policies() && hints.may_reassign_name);
         self.lexing.may_change |= hints.may_change_lexing;
+        if hints.may_create_name {
+            self.lexing.record_prepare();
+        }
         if hints.reads_sequence {
             self.sequences.inserts_remaining = SequenceTracker::INSERTS_AFTER_READ;
         }

@@ -450,3 +450,23 @@ fn a_setting_name_that_cannot_be_read_is_remembered_as_missing() {
         assert_eq!(peers.relay.custom_settings.is_incomplete, is_incomplete, "{text:.40}");
     }
 }
+
+#[test]
+fn a_prepared_date_moves_only_under_the_time_zone_in_which_it_was_read() {
+    for (text, has_date) in
+        [("select '2030-01-02 03:04'::timestamptz", true), ("select 'a' limit 100", false)]
+    {
+        let mut peers = SimulatedPeers::new(RelayMode::Recorded);
+        peers.upstream("STimeZone|UTC|");
+        peers.caller(&format!("Qprepare p as {text}|"));
+        peers.upstream("CPREPARE|, ZI");
+        peers.caller(&format!("Ps|{text}|||, S"));
+        peers.upstream("1, ZI");
+        for (zone, can_move) in [("Asia/Tokyo", !has_date), ("UTC", true)] {
+            peers.upstream(&format!("STimeZone|{zone}|"));
+            let (_, prepared) = peers.relay.prepared_statements().next().unwrap();
+            assert_eq!(peers.relay.can_move(prepared), can_move, "{text} in {zone}");
+            assert_eq!(peers.relay.can_repeat_sql(text.as_bytes()), can_move, "{text} in {zone}");
+        }
+    }
+}

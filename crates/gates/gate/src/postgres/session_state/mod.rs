@@ -58,6 +58,12 @@ const CUSTOM_SETTINGS_SQL: &str = "
     )
     SELECT 'setting', name, value FROM custom, pg_catalog.current_setting(name, true) value WHERE value IS NOT NULL";
 
+/// Returns a row if the session has no role although it began with one. A null value resets the setting, here only
+/// until the end of the batch.
+const LEFT_ROLE_SQL: &[u8] = b"SELECT 'left', 'role', 'none' WHERE CASE
+    WHEN pg_catalog.current_setting('role') IN ('none', session_user::pg_catalog.text)
+    THEN pg_catalog.set_config('role', NULL, true) NOT IN ('none', session_user::pg_catalog.text) END";
+
 /// Lists the settings that have a default on the role or the database.
 const ROLE_DEFAULTS_SQL: &[u8] =
     b"SELECT name FROM pg_catalog.pg_settings WHERE source IN ('global', 'database', 'user', 'database user')";
@@ -92,6 +98,8 @@ impl SessionSnapshot {
         // Set this after the state query, which would otherwise mistake the timeout for the caller's own setting.
         old_upstream.peer.output.put_own_statement(SET_LOCK_TIMEOUT_SQL, &[]);
         old_upstream.peer.output.put_own_statement(CUSTOM_SETTINGS_SQL.as_bytes(), &[&custom]);
+        // This comes last, because it changes the role for the rest of the batch.
+        old_upstream.peer.output.put_own_statement(LEFT_ROLE_SQL, &[]);
         let mut snapshot = Self::from_rows(old_upstream.sync().await?, username, relay);
         if snapshot.blockers.is_empty() && !snapshot.statements.describe(old_upstream).await? {
             snapshot.add_blocker("a PREPARE that no longer matches the schema");
@@ -138,7 +146,7 @@ impl SessionSnapshot {
                 b"setting" => snapshot.settings.push((name, value)),
                 b"inherited" => drop(snapshot.inherited.insert(name, value)),
                 b"role" if value == b"none" || value == username.as_bytes() => {}
-                b"role" => roles.push((name, value)),
+                b"role" | b"left" => roles.push((name, value)),
                 b"listen" => snapshot.channels.push(name),
                 b"sql" => listed.sql.entry(name).or_default().0 = value,
                 b"types" => listed.sql.entry(name).or_default().1 = value,
@@ -153,7 +161,7 @@ impl SessionSnapshot {
         snapshot.settings.extend(roles);
         snapshot.add_statements(listed, relay);
         if relay.custom_settings.is_incomplete {
-            snapshot.add_blocker("more custom settings than the gate keeps");
+            snapshot.add_blocker("custom settings that the gate cannot track");
         }
         snapshot
     }
@@ -174,7 +182,7 @@ impl SessionSnapshot {
             if !name.is_unnamed() && (is_gone || listed.sql.contains_key(name.as_bytes())) {
                 continue;
             }
-            if !relay.can_repeat(prepared) {
+            if !relay.can_move(prepared) {
                 self.add_blocker("a prepared statement that cannot be repeated");
             }
             self.statements.add(*name, StatementSource::Parse(Arc::clone(prepared)));

@@ -47,6 +47,7 @@ impl<G: RelayGuard> ProtocolRelay<G> {
             shape: OnceLock::new(),
             is_missing: false,
             text_settings: self.lexing.settings_for(text),
+            date_settings: self.lexing.dates,
             statement,
             hints,
         });
