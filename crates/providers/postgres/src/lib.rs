@@ -463,15 +463,19 @@ impl Inspector for PostgresProvider {
 
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
         let activity =
-            self.sample_activity(login, since, SamplingGoal::AllClients(usage::SAMPLE_DURATION)).await?;
-        if activity != LoginActivity::Idle {
-            return Ok(activity);
-        }
-        match self.find_pooled_clients(&login.principal).await {
-            Ok(clients) => Ok(clients.map_or(activity, LoginActivity::Active)),
+            self.sample_activity(login, since, SamplingGoal::AllClients(usage::SAMPLE_DURATION)).await;
+        match &activity {
             // The console is optional. `hidden_sessions` reports that it cannot be used, with the cause.
-            Err(_) => Ok(activity),
+            Ok(LoginActivity::Idle) => {
+                if let Ok(Some(clients)) = self.find_pooled_clients(&login.principal).await {
+                    return Ok(LoginActivity::Active(clients));
+                }
+            }
+            Err(fault) if fault.cause == Some(provider_sdk::FaultCause::PartlyObserved) => {}
+            Ok(LoginActivity::Active(_) | LoginActivity::Unsupported) | Err(_) => return activity,
         }
+        self.require_visible_standbys().await?;
+        activity
     }
 
     async fn find_first_use(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, future::Future, net::IpAddr, sync::Arc};
 
 use futures::future::{join, join_all};
 use provider_sdk::{
-    ClosedSessions, Effect, Fault, Login, PlaceKind, Probe, RetireRequest, TargetPlace,
+    ClosedSessions, Effect, Fault, FaultCause, Login, PlaceKind, Probe, RetireRequest, TargetPlace,
     network::{Endpoint, check_reachable},
 };
 use tokio::{
@@ -250,9 +250,28 @@ impl PostgresProvider {
         Ok(remains.map(|reason| (OTHER_NAMES_PLACE.to_owned(), Probe::Untestable(reason))))
     }
 
-    /// Lists each server and the consumers' address, with the reason if one is unavailable. Cascading standbys are
-    /// included.
-    pub async fn list_places(&self) -> Result<Vec<TargetPlace>, Fault> {
+    /// Fails if the sessions of an undeclared standby cannot be read. That is no outage, because the standby is
+    /// replicating, and so may have clients.
+    pub async fn require_visible_standbys(&self) -> Result<(), Fault> {
+        let known = self.topology(SessionSource::Cached).await.servers();
+        let mut hidden = Vec::new();
+        for place in self.list_servers().await? {
+            if place.unavailable_reason.is_some() && known.iter().all(|it| it.place_name() != place.name) {
+                hidden.push(place.name);
+            }
+        }
+        if hidden.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "the login may be in use at a standby whose clients are not seen: add {} to `standbys`",
+            hidden.join(", ")
+        );
+        Err(Fault::rejected(message).with_cause(FaultCause::UndeclaredServer))
+    }
+
+    /// Lists each server, with the reason if it is unavailable. Cascading standbys are included.
+    async fn list_servers(&self) -> Result<Vec<TargetPlace>, Fault> {
         let server = |name, reason| TargetPlace { name, kind: PlaceKind::Server, unavailable_reason: reason };
         let results = self.run_at_all_servers(|client| async move { query_standbys(&client).await }).await?;
         let (mut places, mut reported) = (Vec::new(), ReportedStandbys::default());
@@ -272,6 +291,12 @@ impl PostgresProvider {
         untrusted.extend(trusted.iter().map(PostgresConnector::place_name));
         untrusted.retain(|name| !places.iter().any(|place| place.name == *name));
         places.extend(untrusted.into_iter().map(|name| server(name, Some(UNDECLARED_STANDBY.to_owned()))));
+        Ok(places)
+    }
+
+    /// Lists each server and the consumers' address, with the reason if one is unavailable.
+    pub async fn list_places(&self) -> Result<Vec<TargetPlace>, Fault> {
+        let mut places = self.list_servers().await?;
         if let Some((name, consumer)) = self.connector.settings().consumer_settings() {
             let reached = check_reachable(&consumer.endpoint(), consumer.connect_timeout).await;
             let reason = reached.err().map(|error| error.to_string());

@@ -193,7 +193,12 @@ async fn find_evidence(
         provider.inspector().list_logins().await?;
         return Ok(Some(format!("the sealed password of `{name}` was changed or removed")));
     }
-    Ok(match provider.inspector().logins_since(login, since).await? {
+    let activity = match provider.inspector().logins_since(login, since).await {
+        // The password has been tested above, and the check of the target names such servers.
+        Err(fault) if fault.cause == Some(provider_sdk::FaultCause::UndeclaredServer) => return Ok(None),
+        activity => activity?,
+    };
+    Ok(match activity {
         LoginActivity::Active(client) => Some(format!("`{name}` was used: {client}")),
         LoginActivity::Unsupported | LoginActivity::Idle => None,
     })

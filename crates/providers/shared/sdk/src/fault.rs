@@ -35,6 +35,8 @@ pub enum FaultCause {
     PartlyObserved,
     /// The servers are read-only replicas, so the change cannot be made there.
     ReadOnly,
+    /// The declared servers were read, but the target has others that Revolve cannot read.
+    UndeclaredServer,
     /// A cause that a later release has added.
     #[serde(other)]
     Other,
