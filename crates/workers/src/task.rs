@@ -142,6 +142,8 @@ pub struct ProofContext {
     pub store_change: Option<String>,
     /// The overlap was cut short, so the old value may end only if it is not in use.
     pub must_confirm_idle: bool,
+    /// The old value may be kept while the one that stays in use is refused.
+    pub must_confirm_survivor: bool,
     /// An idle session counts as use of the old value, because no consumer confirms that it has been abandoned.
     pub counts_idle_sessions: bool,
     /// The candidate has failed its verification so often that something may have replaced it.

@@ -59,12 +59,6 @@ impl Topology for MySqlProvider {
         } else {
             self.connector.probe(proxy, login).await
         };
-        // A proxy with its own password list, such as ProxySQL, learns a rotated password only after it is published,
-        // so its refusal must not stop a rotation.
-        let is_rotated = !login.principal.starts_with(TEMPORARY_PREFIX);
-        if is_rotated && matches!(probe, Probe::Refused(_)) {
-            return None;
-        }
         Some((proxy.to_string(), probe))
     }
 

@@ -296,7 +296,8 @@ impl DifferenceCollector {
             let is_allowed = privileges.iter().all(|privilege| self.admin.can_grant(privilege));
             self.add(
                 format!(
-                    "{destination_account} lacks {names} ON {object}{option}, which {source_account} has"
+                    "{destination_account} lacks {names} ON {object}{option}, which {source_account} has; if \
+                     that is intended, revoke it from {source_account} too"
                 ),
                 format!("GRANT {names} ON {object} TO {destination_account}{option}"),
                 blocker.or((!is_allowed).then_some(NO_RIGHT_BLOCKER)),
@@ -308,7 +309,8 @@ impl DifferenceCollector {
                 let is_allowed = self.admin.can_grant_role(role);
                 self.add(
                     format!(
-                        "{destination_account} lacks the role {role}{option}, which {source_account} has"
+                        "{destination_account} lacks the role {role}{option}, which {source_account} has; if that \
+                         is intended, revoke it from {source_account} too"
                     ),
                     format!("GRANT {role} TO {destination_account}{option}"),
                     blocker.or((!is_allowed).then_some(NO_RIGHT_BLOCKER)),

@@ -40,6 +40,11 @@ pub(super) static DESCRIPTION: KindDescription = KindDescription {
         ENDPOINTS,
         CONSUMER_HOST,
         CONSUMER_PORT,
+        Param::optional(
+            "consumer_auth",
+            ParamType::OneOf(&["target", "store", "consumer"]),
+            "where a proxy at `consumer_host` gets passwords; with `store` or `consumer`, a new login is published before the proxy accepts it",
+        ),
         MANAGE_SECOND_USER,
         // Enough to keep a server busy without using up the connections of its other clients.
         Param::default(
@@ -70,6 +75,8 @@ impl MySqlSettings {
     pub fn parse(raw_params: &BTreeMap<String, String>) -> Result<Self, ParamError> {
         let params = Params::read(raw_params, &DESCRIPTION)?;
         let network = NetworkSettings::read(params)?;
+        // Only validated here. The rotation steps read it.
+        params.choice("consumer_auth")?;
         let admin_user = params.required("admin_user")?;
         crate::check_user_name(admin_user).map_err(|error| ParamError::invalid("admin_user", error))?;
         Ok(Self {

@@ -3,7 +3,7 @@
 //! A place is a server, an account or the address that consumers connect to. These rules decide what a result means:
 //!
 //! - A new version must work at the consumers' address. If this node cannot reach that address, the step only notes it,
-//!   unless a version has worked there before.
+//!   unless a version has worked there before. A proxy that learns passwords from their publication may refuse it.
 //! - A lagging replica delays the step while the old version still works, because waiting then costs nothing.
 //! - An independent place that is up and fails its test stops a rotation. An unreachable one is recorded and stays
 //!   pending.
@@ -78,7 +78,14 @@ pub(super) async fn verify(
     if has_overlap && let Some(replica) = &lagging {
         return Err(replica_lag_fault(replica, version));
     }
-    if let Some((place, probe)) = probe_for_consumers(&version.login, provider).await {
+    let mut at_consumers = probe_for_consumers(&version.login, provider).await;
+    if let Some((place, Probe::Refused(_))) = &at_consumers
+        && proxy::may_publish_refused(task, rotation, place, provider).await
+    {
+        notes.push(format!("{place}, where consumers connect, has yet to learn it"));
+        at_consumers = None;
+    }
+    if let Some((place, probe)) = at_consumers {
         match &probe {
             Probe::Live | Probe::Admitted(_) => {
                 notes.push(format!("it logs in at {place}, where consumers connect"))
@@ -87,7 +94,7 @@ pub(super) async fn verify(
                 // A pooler may look passwords up at the replica.
                 return match lagging {
                     Some(replica) => Err(replica_lag_fault(&replica, version)),
-                    None => Ok(refused_for_consumers(version, &place, reason)),
+                    None => Ok(refused_for_consumers(task, version, &place, reason)),
                 };
             }
             Probe::Unknown(_) if probe.is_lagging() => return Err(replica_lag_fault(&place, version)),
@@ -152,11 +159,11 @@ pub(super) async fn probe_for_consumers(login: &Login, provider: &dyn Provider) 
     Some(last)
 }
 
-fn refused_for_consumers(version: &OpenedVersion, place: &str, reason: &str) -> StepOutcome {
+fn refused_for_consumers(task: &StepTask, version: &OpenedVersion, place: &str, reason: &str) -> StepOutcome {
     let message = format!(
-        "`{}` is refused at {place}, where consumers connect: {reason}; configure the pooler or proxy there to look \
-         passwords up at the target",
-        version.login.principal
+        "`{}` is refused at {place}, where consumers connect: {reason}; {}",
+        version.login.principal,
+        proxy::advice_for_refusal(task)
     );
     let failure = StepFailure::new(FailureClass::RejectedByTarget, message);
     StepOutcome::Failed { failure, retry_after: REFUSAL_RETRY_DELAY }

@@ -39,6 +39,68 @@ pub(super) fn reads_store(task: &StepTask, rotation: &RotationContext) -> bool {
         && declared.unwrap_or_else(|| param("consumer_host").is_some_and(is_rds_proxy))
 }
 
+/// Only at MySQL can a consumer give passwords to a proxy, such as ProxySQL.
+fn may_have_password_list(task: &StepTask) -> bool {
+    task.target.provider == "mysql" && may_have_proxy(task)
+}
+
+/// Whether the candidate is published although the proxy at `place` refuses it. That is so if the proxy learns passwords
+/// from their publication, or if no login works there that applications could keep.
+pub(super) async fn may_publish_refused(
+    task: &StepTask,
+    rotation: &RotationContext,
+    place: &str,
+    provider: &dyn Provider,
+) -> bool {
+    if !may_have_password_list(task) {
+        return false;
+    }
+    let Some(current) = &rotation.current else { return true };
+    let source = task.target.params.get("consumer_auth").map(|source| source.trim());
+    learns_after_publication(source, current.number, rotation.has_worked_at(place))
+        || matches!(provider.probe_for_consumers(&current.login).await, Some((_, Probe::Refused(_))))
+}
+
+/// Without a declared `source`, an earlier rotation has to show it: the proxy did not know the version in use before its
+/// publication either. The first version shows nothing, because it is entered by hand when the proxy is set up.
+fn learns_after_publication(source: Option<&str>, current: u32, was_known_before: bool) -> bool {
+    source.map_or(current > 1 && !was_known_before, |source| source == "consumer")
+}
+
+/// Says how to make a proxy accept a new login.
+pub(super) fn advice_for_refusal(task: &StepTask) -> &'static str {
+    if may_have_password_list(task) {
+        "if the proxy there gets passwords from a store or a consumer, set the target's `consumer_auth` to `store` or \
+         `consumer`"
+    } else {
+        "configure the pooler or proxy there to look passwords up at the target"
+    }
+}
+
+/// Fails while a proxy accepts an old login and has not learned the new one.
+pub(super) async fn confirm_survivor(
+    task: &StepTask,
+    rotation: &RotationContext,
+    provider: &dyn Provider,
+) -> Result<(), Fault> {
+    let (Some(old), Some(new)) = (rotation.retiring.last(), &rotation.survivor) else { return Ok(()) };
+    if rotation.proof.must_confirm_survivor
+        && may_have_password_list(task)
+        && let Some((place, Probe::Refused(reason))) =
+            probe_within(RETIRED_PROBE_TIMEOUT, provider, &new.login).await
+        && !matches!(
+            probe_within(RETIRED_PROBE_TIMEOUT, provider, &old.login).await,
+            Some((_, Probe::Refused(_)))
+        )
+    {
+        return Err(Fault::retryable(format!(
+            "the old login is kept, because the new one is refused at {place}, where consumers connect: add it to \
+             the proxy's password list ({reason})"
+        )));
+    }
+    Ok(())
+}
+
 /// The task to verify a candidate with, if it has to bypass such a proxy.
 pub(super) fn bypass(task: &StepTask, rotation: &RotationContext) -> Option<StepTask> {
     (task.step == Step::Verify && reads_store(task, rotation)).then(|| {
@@ -230,4 +292,25 @@ pub(super) fn declares_pooler(task: &StepTask) -> bool {
 
 fn may_have_proxy(task: &StepTask) -> bool {
     PROXY_PARAMS.iter().any(|name| task.target.params.contains_key(*name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxy_is_expected_to_learn_a_password_only_if_that_is_declared_or_has_happened() {
+        for (source, current, was_known_before, expected) in [
+            (None, 1, false, false),
+            (None, 2, false, true),
+            (None, 2, true, false),
+            (Some("target"), 2, false, false),
+            // A proxy that reads one of the credential's stores is not tested before the publication.
+            (Some("store"), 2, false, false),
+            (Some("consumer"), 1, true, true),
+        ] {
+            let learns = learns_after_publication(source, current, was_known_before);
+            assert_eq!(learns, expected, "{source:?} {current} {was_known_before}");
+        }
+    }
 }

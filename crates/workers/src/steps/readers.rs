@@ -7,7 +7,7 @@ use model::process::attempt::{StepOutcome, UnfinishedStep};
 use provider_sdk::{Fault, Provider};
 
 use super::{
-    StepTools, key_ring,
+    StepTools, key_ring, proxy,
     stores::{RepairMode, StoreStatus, confirm_store},
     survivor,
     watch::find_old_use,
@@ -33,6 +33,7 @@ pub(super) async fn check_before_retiring(
     if let Some(outcome) = confirm_stores(rotation, tools).await? {
         return Ok(Some(outcome));
     }
+    Box::pin(proxy::confirm_survivor(task, rotation, provider)).await?;
     if rotation.proof.stores.is_some() && task.target.is_manual() {
         return Ok(Some(StepOutcome::Unfinished(UnfinishedStep::StoresConfirmed)));
     }
