@@ -1,5 +1,9 @@
 //! Decides whether a new credential may take over its login and its value, once the target has been asked about them.
 
+use base64::{
+    Engine as _,
+    prelude::{BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD},
+};
 use model::{
     State,
     access::scope::{ChangeScope, TargetUse},
@@ -10,6 +14,7 @@ use model::{
 };
 use provider_sdk::{Material, ValueOrigin, target};
 use secrecy::{ExposeSecret as _, SecretString};
+use sha2::{Digest as _, Sha256};
 
 use super::{
     PlannedChange,
@@ -99,8 +104,12 @@ pub(super) fn check(
         let value =
             call.context.keys.open(before, &adopt.sealed, &associated::version(&put.name, adopt.version))?;
         check_key_not_shared(call, after, put, &adopt.username, &value)?;
+        let material = Material::from_text(value);
+        if let Some(origin) = find_ended_ssh_key(before, &material) {
+            return Err(ended_value_error(call, change, &origin));
+        }
         let kind = after.targets().get(&put.target).and_then(|target| target::kind_of(target).ok());
-        let weakness = kind.and_then(|kind| kind.weakness(&Material::from_text(value)));
+        let weakness = kind.and_then(|kind| kind.weakness(&material));
         notes.extend(
             weakness.map(|weakness| format!("the adopted value is weak, because {weakness}: rotate it soon")),
         );
@@ -143,6 +152,32 @@ fn check_key_not_shared(
         }
     }
     Ok(())
+}
+
+/// Recognizes an ended SSH key in a signing key by its public half. An SSH key that an earlier release stored has a
+/// fingerprint only of its text, which a conversion changes.
+fn find_ended_ssh_key(state: &State, material: &Material) -> Option<String> {
+    let fingerprint = ssh_fingerprint(material.get("jwk"))?;
+    let mut ended = state.versions().values().filter(|version| version.revoked_revision.is_some());
+    let key = ended.find(|version| version.listed_as().is_some_and(|name| name.ends_with(&fingerprint)))?;
+    Some(format!("`{}@{}`, which has ended", key.credential, key.number))
+}
+
+/// The fingerprint that OpenSSH gives the RSA key of a JWK (RFC 4253, section 6.6).
+fn ssh_fingerprint(jwk: &str) -> Option<String> {
+    let jwk: serde_json::Value = serde_json::from_str(jwk).ok()?;
+    let mut hash = Sha256::new();
+    hash.update(b"\0\0\0\x07ssh-rsa");
+    for member in ["e", "n"] {
+        let mut number = BASE64_URL_SAFE_NO_PAD.decode(jwk[member].as_str()?).ok()?;
+        // SSH's integers are signed.
+        if *number.first()? >= 0x80 {
+            number.insert(0, 0);
+        }
+        hash.update(u32::try_from(number.len()).ok()?.to_be_bytes());
+        hash.update(&number);
+    }
+    Some(format!("SHA256:{}", BASE64_STANDARD_NO_PAD.encode(hash.finalize())))
 }
 
 fn ended_value_error(call: &ApiCall, change: &PlannedChange, origin: &str) -> CallError {
@@ -192,4 +227,19 @@ fn login_takeover_reason(
     } else {
         reason
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ssh_fingerprint;
+
+    #[test]
+    fn an_rsa_jwk_has_the_fingerprint_that_ssh_keygen_prints() {
+        let modulus = "tPE4g934MQGJ8up5H7jgoQLK2tmpmPnKt2Jl76287rrZAG6UFhrpmXW65TU7\
+                       Y33EFE2JsZxGztQgdoAbKG51fl47sO3uDMBFdTbRg3yF-wtnGzdo84Jui8Ik\
+                       lqKHcTIiZ8hfa0R4josnG0xMFSoON_xSlQeB40ge7WOIE4hUHiM";
+        let jwk = serde_json::json!({"kty": "RSA", "e": "AQAB", "n": modulus}).to_string();
+        assert_eq!(ssh_fingerprint(&jwk).unwrap(), "SHA256:94O5/HQ4eazPEFd4WfQ6RaYUUuwjubLCfUroO2xndW0");
+        assert_eq!(ssh_fingerprint(r#"{"kty": "EC"}"#), None);
+    }
 }
