@@ -4,18 +4,34 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::note::Note;
+
 /// Why a command was refused. The state is unchanged, except for the audit record of the refusal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
     pub code: Code,
     /// A human-readable description. It never contains a secret.
     pub message: String,
+    /// The message as a code, for the refusals that findings, grants and leaks quote. It is not sent between nodes.
+    #[serde(skip)]
+    note: Option<Box<Note>>,
 }
 
 impl Refusal {
     #[must_use]
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
+        Self { code, message: message.into(), note: None }
+    }
+
+    /// The message is the frozen sentence, because the audit record of the refusal quotes it.
+    pub(crate) fn from_note(code: Code, note: Note) -> Self {
+        let message = note.frozen_text();
+        Self { code, message, note: note.code().is_some().then(|| Box::new(note)) }
+    }
+
+    /// The form in which the state quotes this refusal.
+    pub(crate) fn as_note(&self) -> Note {
+        self.note.as_deref().cloned().unwrap_or_else(|| Note::Text(self.message.clone()))
     }
 }
 

@@ -61,9 +61,13 @@ pub(super) fn render_details(request: &PageRequest, state: &State, consumer: &Co
     let may_waive = is_offered(request, state, Change::Waive, name);
     let headers =
         ["Event", "Type", "Status", "Since", "Due"].into_iter().chain(may_waive.then_some("Action"));
-    let is_shown_at_instance = |reason: &str| {
-        let mut problems = state.instances_of(&consumer.name).map(|(_, row)| row.problem.as_str());
-        problems.any(|problem| !problem.is_empty() && reason.ends_with(problem))
+    // An instance that has failed on an event shows its problem in its own row.
+    let is_shown_at_instance = |revision: u64| {
+        consumer.failures().filter(|(_, failure)| failure.revision == revision).any(|(failed, _)| {
+            state
+                .instances_of(&consumer.name)
+                .any(|(name, row)| name == failed.as_str() && !row.problem.is_empty())
+        })
     };
     let rows = html! {
         @for event in outstanding.iter().take(MAX_DETAIL_ROWS) {
@@ -73,8 +77,10 @@ pub(super) fn render_details(request: &PageRequest, state: &State, consumer: &Co
                 td {
                     div {
                         (health_badge(ConsumerHealth::of_event(consumer, event, request.now)))
-                        @if let Some(reason) = consumer.failed.get(&event.revision).filter(|reason| !is_shown_at_instance(reason)) {
-                            span.below { (render_message(reason)) }
+                        @if let Some(reason) = consumer.failed.get(&event.revision) {
+                            @if !is_shown_at_instance(event.revision) {
+                                span.below { (render_message(reason)) }
+                            }
                         }
                     }
                 }

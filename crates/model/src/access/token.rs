@@ -525,7 +525,7 @@ impl Apply for RevokeToken {
         // A session expires within a day, so keeping it would not prevent a lockout.
         let is_protected = !token.is_exchanged() || state.protects_admin_sessions_below_level_5();
         if is_admin && is_protected && !has_other_admin {
-            let message = format!("`{}` is the last admin token that does not expire", self.name);
+            let message = note!(LastAdminToken, self.name);
             return refuse(Code::LastAdmin, message);
         }
         let replicas = state.replicas_of(&self.name).filter(|replica| replica.revoked.is_none());

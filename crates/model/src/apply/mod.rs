@@ -6,6 +6,7 @@ use crate::{
     Actor, State,
     access::scope::ChangeScope,
     level::Level,
+    note::Note,
     outcome::{CommandEffect, CommandOutcome},
     refusal::{Code, Refusal},
     table::{Row, Table},
@@ -76,8 +77,8 @@ pub(crate) fn truncate_str(text: &str, bytes: usize) -> &str {
     text.get(..text.floor_char_boundary(bytes)).unwrap_or_default()
 }
 
-pub(crate) fn refuse<T>(code: Code, message: impl Into<String>) -> Result<T, Refusal> {
-    Err(Refusal::new(code, message))
+pub(crate) fn refuse<T>(code: Code, message: impl Into<Note>) -> Result<T, Refusal> {
+    Err(Refusal::from_note(code, message.into()))
 }
 
 pub(crate) fn put_if_changed<V: Row + PartialEq>(table: &mut Table<V>, key: V::Key, row: V) -> CommandEffect {

@@ -38,7 +38,7 @@ pub(crate) struct Lockout<'a> {
 
 impl Consumer {
     /// Each failure with the name of its instance.
-    pub(crate) fn failures(&self) -> impl Iterator<Item = (&String, &InstanceFailure)> {
+    pub fn failures(&self) -> impl Iterator<Item = (&String, &InstanceFailure)> {
         self.instance_failures
             .iter()
             .chain(self.further_failures.iter().map(|(name, failure)| (name, failure)))

@@ -264,4 +264,66 @@ note_codes! {
     LongerException "by an exception that ends later",
     WithoutGate "without a gate",
     OtherGates "through {gates} instead of {old_gates}",
+
+    // Refusals that the state quotes.
+    TemplateClosed "template `{template}` has no leases at this time",
+    TemplateRateExceeded "template `{template}` allows {count} leases in a minute",
+    TemplateForOthers "template `{template}` is not for identity `{identity}`",
+    NoTemplateForRole "no template leases role `{role}` at target `{target}`",
+    TooAutonomous "identity `{name}` is {autonomy}, and the template is not for such",
+    ExceptionEnded "the exception of template `{template}` has ended, and its `may` {reason}: narrow it, or \
+        declare another `exception`",
+    GateNotListed "template `{name}` does not name `{gate}` in `gates`",
+    GateRequired "template `{name}` lends only through {gates}: connect there with your own proof",
+    GateNamed "gate `{gate}`",
+    TaskIsOver "task `{task}` is over",
+    TaskOfOtherIdentity "task `{task}` is done by identity `{identity}`",
+    TaskInOtherStep "task `{task}` is not in step `{step}`",
+    ItsWorkload "its workload",
+    RenewedByOther "only {holder} renews {lease}",
+    TaskTooDeep "task `{parent}` was handed on {count} times already",
+    TaskForOtherPerson "task `{parent}` is not done for `{person}`",
+    ParentLacksRole "the present step of task `{parent}` has no role `{role}` at `{target}`",
+    StepUnknown "task `{task}` has the steps {steps}",
+    StepIsOver "step `{step}` of task `{task}` is over",
+    StepLacksRole "step `{step}` of task `{name}` has no role `{role}` at `{target}`",
+    NoStepEntered "task `{name}` has not entered a step",
+    OwnTaskDeclared "identity `{declarer}` cannot write its own task",
+    DeclaresNoTasks "identity `{declarer}` works only in declared tasks, and declares none",
+    ProofMatchesBoth "the proof of `{declarer}` is also one of `{identity}`: tell them apart in \
+        `authentication`",
+    DeclarerNotAllowed "identity `{declarer}` may not declare tasks for `{identity}`: {problem}",
+    NotInTasksFrom "it is not in `tasksFrom`",
+    DeclarerOnHold "it is on hold",
+    DeclarerReviewOverdue "its review is overdue",
+    DeclaredTaskRequired "identity `{identity}` works only in declared tasks, and nobody has declared \
+        `{task}` for it",
+    TaskNotDeclared "nobody has declared `{task}` for identity `{identity}`",
+    NoClaim "none",
+    ClaimValue "`{value}`",
+    ClaimDiffers "task `{task}` is bound to `{name}` `{expected}`, and the proof has {actual}",
+    RoleNotOffered "target `{target}` does not hand out the role `{role}`",
+    LastAdminToken "`{token}` is the last admin token that does not expire",
+    NothingHonoured "{subject} has no version that is still honoured",
+    WouldLockRevolveOut "revoking credential `{name}` would lock Revolve out of its target: replace it with \
+        `revolve schedule trigger`, then end the old one with `revolve revocation create version \
+        {name}@N`",
+
+    // Phrases and gaps in measurements.
+    ItsWindow "its window",
+    ItsStagger "its stagger",
+    FreezeNamed "freeze `{name}`",
+    WithoutApprover "break-glass without an approver as {roles} for up to {ttl}",
+    RoleNamed "role `{role}`",
+    UncomparedRights "other rights",
+    Nothing "nothing",
+    AndMore "{listed} and {count} more",
+    RightCountGrown "rights: {count} instead of {previous_count}",
+    AndMoreRights "{listed}; and {count} more",
+    RightsUnlisted "only {listed} of the {total} rights used are listed",
+    CountersReset "the target has reset its counters",
+    TooManyRightsUsed "more than {count} rights are in use",
+
+    // Any number of notes. The sentence is their separator.
+    Alternatives " or ",
 }

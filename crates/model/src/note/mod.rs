@@ -75,6 +75,11 @@ impl Note {
     }
 
     #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        matches!(self, Self::Text(text) if text.is_empty())
+    }
+
+    #[must_use]
     pub fn describe_all(notes: &[Self]) -> Vec<String> {
         notes.iter().map(Self::describe).collect()
     }
@@ -90,6 +95,10 @@ impl Note {
             Self::Coded(..) | Self::Text(_) => vec![note],
         };
         Self::Coded(NoteCode::List, notes.into_iter().flat_map(flatten).collect())
+    }
+
+    pub(crate) fn alternatives(notes: impl IntoIterator<Item = Self>) -> Self {
+        Self::Coded(NoteCode::Alternatives, notes.into_iter().collect())
     }
 
     pub(crate) fn last_argument(&self) -> Option<&Self> {
@@ -132,6 +141,9 @@ impl Note {
         };
         if code == NoteCode::List {
             return arguments.join("; ");
+        }
+        if code == NoteCode::Alternatives {
+            return arguments.join(sentence_of(code));
         }
         let (names, mut parts) = (argument_names(code), sentence_of(code).split('{'));
         let mut text = parts.next().unwrap_or_default().to_owned();

@@ -23,6 +23,7 @@ use crate::{
 const HOSTS_PARAM: &str = "hosts";
 /// The file in which those hosts keep the keys.
 const KEY_FILE_PARAM: &str = "authorized_keys_file";
+const DEFAULT_KEY_FILE: &str = ".ssh/authorized_keys";
 
 /// The former servers of one target, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,7 +169,8 @@ fn server_left_by(target: &Target, new: &Target, level: Level) -> Option<(String
     // The hosts may go on reading the former file.
     let has_other_key_file = params.get(KEY_FILE_PARAM) != new.params.get(KEY_FILE_PARAM);
     if level >= Level::FIFTH && has_other_key_file {
-        let file = params.get(KEY_FILE_PARAM).map_or("the default file", String::as_str);
+        let default = if level < Level::SIXTH { "the default file" } else { DEFAULT_KEY_FILE };
+        let file = params.get(KEY_FILE_PARAM).map_or(default, String::as_str);
         return Some((format!("{} ({file})", Vec::from_iter(listed_hosts(target)).join(",")), params));
     }
     let is_removed = |host: &&str| !listed_hosts(new).any(|kept| kept.eq_ignore_ascii_case(host));

@@ -97,6 +97,7 @@ impl Apply for PutTarget {
             state.record_finding(Kind::PrivilegeGrown, self.object(), text, Vec::new());
         }
         if let Some(policy) = old.and_then(|old| self.widened_without_approver(Some(old))) {
+            let policy = note!(WithoutApprover, policy.roles.join(", "), policy.max_ttl);
             let text = note!(ApprovalRelaxed, actor, policy, self.name);
             state.record_finding(Kind::PrivilegeGrown, self.object(), text, Vec::new());
         }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Actor, State,
     access::scope::{ChangeScope, TargetUse},
-    apply::{Apply, check, put_if_changed, refuse, truncate_str},
+    apply::{Apply, check, put_if_changed, refuse},
     caps,
     finding::Kind,
     hooks::{self, CoreEvent},
@@ -89,15 +89,14 @@ impl LeaseTemplate {
     }
 
     /// Describes the role or the permissions that a lease gets.
-    fn describe_access(&self) -> String {
-        self.may.as_ref().map_or_else(|| format!("role `{}`", self.role), ToString::to_string)
+    fn describe_access(&self) -> Note {
+        self.may.as_ref().map_or_else(|| note!(RoleNamed, self.role), |may| Note::Text(may.to_string()))
     }
 
     fn check_autonomy(&self, identity: &Identity) -> Result<(), Refusal> {
         let (name, autonomy) = (&identity.name, identity.autonomy);
         if autonomy > self.autonomy {
-            let message =
-                format!("identity `{name}` is {}, and the template is not for such", autonomy.as_str());
+            let message = note!(TooAutonomous, name, autonomy.as_str());
             return refuse(Code::NotLeased, message);
         }
         Ok(())
@@ -147,7 +146,7 @@ impl LeaseTemplate {
         if (&self.target, &self.role) != (&old.target, &old.role) {
             widenings.push(note!(OtherRole, self.role, self.target, old.role, old.target));
         }
-        widenings.extend(self.describe_permission_widening(old));
+        widenings.extend(self.describe_permission_widening(old, level));
         widenings.extend(self.describe_gate_widening(old));
         if self.max_ttl > old.max_ttl {
             widenings.push(note!(LongerLeases, self.max_ttl, old.max_ttl));
@@ -176,14 +175,14 @@ impl LeaseTemplate {
     }
 
     /// The model does not know what a role allows, so a switch between a role and `may` always counts as widening.
-    fn describe_permission_widening(&self, old: &Self) -> Option<Note> {
+    fn describe_permission_widening(&self, old: &Self, level: Level) -> Option<Note> {
         let gained = match (&old.may, &self.may) {
             (None, None) => return None,
-            (Some(before), Some(after)) => after.excess_over(before).join(", "),
-            (None, Some(_)) | (Some(_), None) => "other rights".to_owned(),
+            (Some(before), Some(after)) => Note::Text(after.excess_over(before).join(", ")),
+            (None, Some(_)) | (Some(_), None) => note!(UncomparedRights),
         };
         let [gained, before, after] = [gained, old.describe_access(), self.describe_access()]
-            .map(|text| truncate_str(&text, caps::TEXT_BYTES / 4).to_owned());
+            .map(|note| note.stored_at(level).truncated(caps::TEXT_BYTES / 4));
         (!gained.is_empty()).then(|| note!(BeforeAndAfter, gained, before, after))
     }
 }
@@ -197,8 +196,11 @@ impl Apply for PutLeaseTemplate {
 
     fn detail(&self) -> String {
         let permissions = self.may.as_ref().map(|permissions| format!(": {permissions}")).unwrap_or_default();
-        let gates =
-            if self.gates.is_empty() { String::new() } else { format!(" through {}", self.describe_gates()) };
+        let gates = if self.gates.is_empty() {
+            String::new()
+        } else {
+            format!(" through {}", self.describe_gates().frozen_text())
+        };
         format!("role {} at {} for at most {}{gates}{permissions}", self.role, self.target, self.max_ttl)
     }
 

@@ -181,7 +181,7 @@ impl State {
                 return Ok(CommandEffect::Revoked { id: existing.id, revisions: existing.revisions });
             }
             None if nothing_new => {
-                let message = format!("{} has no version that is still honoured", command.subject);
+                let message = note!(NothingHonoured, command.subject);
                 return refuse(Code::NothingToRevoke, message);
             }
             Some(existing) if versions.is_empty() => existing.revisions,
@@ -230,13 +230,7 @@ impl State {
                 .is_some_and(|credential| numbers.iter().any(|number| Some(*number) >= credential.current))
         };
         let Some(name) = versions.iter().find(is_in_use).map(|(name, _)| name.clone()) else { return Ok(()) };
-        let next_step = format!(
-            "replace it with `revolve schedule trigger`, then end the old one with `revolve revocation create version {name}@N`"
-        );
-        refuse(
-            Code::InUse,
-            format!("revoking credential `{name}` would lock Revolve out of its target: {next_step}"),
-        )
+        refuse(Code::InUse, note!(WouldLockRevolveOut, name))
     }
 
     /// Writes the revocation and its events, and marks the versions as revoked unless it is a hold. `announced` lists

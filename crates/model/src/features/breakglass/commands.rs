@@ -291,7 +291,7 @@ impl State {
         if self.require_target(target)?.break_glass_roles.iter().any(|allowed| allowed == role) {
             return Ok(());
         }
-        refuse(Code::RoleNotAllowed, format!("target `{target}` does not hand out the role `{role}`"))
+        refuse(Code::RoleNotAllowed, note!(RoleNotOffered, target, role))
     }
 
     /// Returns the grant, or refuses if `actor` may be its requester. `verb` names the refused action in the message.

@@ -34,7 +34,7 @@ impl State {
             .check_role(&grant.target, &grant.role)
             .and_then(|()| self.transition_grant(&mut grant, GrantEvent::Started));
         if let Err(refusal) = started {
-            return self.cancel_scheduled_grant(grant, &Note::Text(refusal.message));
+            return self.cancel_scheduled_grant(grant, &refusal.as_note());
         }
         let (before, object) = (self.content_digest(), format!("grant/{}", grant.id));
         self.write_grant(Grant { expires: Some(end), ..grant });

@@ -229,13 +229,10 @@ impl State {
             return Ok(None);
         };
         if !stored_task.is_open(now) {
-            return refuse(Code::TaskOver, format!("task `{task}` is over"));
+            return refuse(Code::TaskOver, note!(TaskIsOver, task));
         }
         if stored_task.identity != *identity {
-            return refuse(
-                Code::OutsideStep,
-                format!("task `{task}` is done by identity `{}`", stored_task.identity),
-            );
+            return refuse(Code::OutsideStep, note!(TaskOfOtherIdentity, task, stored_task.identity));
         }
         Ok(Some(stored_task))
     }

@@ -17,7 +17,7 @@ use crate::{
     hooks,
     level::Level,
     name::{ConsumerName, GrantId, IdentityName, TargetName, TaskName},
-    note::note,
+    note::{Note, note},
     outcome::{CommandEffect, CommandOutcome},
     process::{
         attempt::StepProgress,
@@ -108,7 +108,7 @@ impl Apply for IssueLease {
         if declaration.is_some()
             && task_step.is_some_and(|(_, step)| !self.step.is_empty() && self.step != step.name)
         {
-            return refuse(Code::OutsideStep, format!("task `{}` is not in step `{}`", self.task, self.step));
+            return refuse(Code::OutsideStep, note!(TaskInOtherStep, self.task, self.step));
         }
         state.check_lease_limits(template, &self.identity)?;
         let origin =
@@ -147,10 +147,10 @@ impl Apply for IssueLease {
         let Err(refusal) = outcome else { return };
         let kinds = [(Code::OffSchedule, Kind::LeaseOffSchedule), (Code::LeaseBurst, Kind::LeaseBurst)];
         let Some((_, kind)) = kinds.into_iter().find(|(code, _)| *code == refusal.code) else { return };
-        let text = note!(LeaseRefused, split_actor(actor).0, self.identity, refusal.message);
+        let text = note!(LeaseRefused, split_actor(actor).0, self.identity, refusal.as_note());
         state.record_finding(kind, self.object(), text, state.owners_of([&self.identity]));
         if kind == Kind::LeaseBurst {
-            state.auto_lock_identity(&self.identity, &refusal.message);
+            state.auto_lock_identity(&self.identity, refusal.as_note());
         }
     }
 }
@@ -171,8 +171,8 @@ impl Apply for RenewLease {
         let (mut grant, lease) = state.known_lease(self.id)?;
         let (requester, gate) = (Requester::from_actor(state, actor), state.gate_of(self.id));
         if requester.has_token && requester.consumer() != gate {
-            let holder = gate.map_or_else(|| "its workload".to_owned(), |gate| format!("gate `{gate}`"));
-            return refuse(Code::NotLeased, format!("only {holder} renews {}", self.id));
+            let holder = gate.map_or_else(|| note!(ItsWorkload), |gate| note!(GateNamed, gate));
+            return refuse(Code::NotLeased, note!(RenewedByOther, holder, self.id));
         }
         // A gate renews with its own token, which lacks the workload's claims. Those were checked on admission.
         let requester = if gate.is_some() { Requester::cluster() } else { requester };
@@ -329,11 +329,11 @@ impl State {
     }
 
     /// Puts a misbehaving identity on hold. Its leases end, but its long-lived logins keep working.
-    fn auto_lock_identity(&mut self, identity: &IdentityName, reason: &str) {
+    fn auto_lock_identity(&mut self, identity: &IdentityName, reason: Note) {
         let command = CreateRevocation {
             subject: RevocationSubject::Identity(identity.clone()),
             code: ReasonCode::Hold,
-            reason: reason.into(),
+            reason: reason.stored_at(self.level()),
             ack_within: RotationPolicy::default().ack_within,
         };
 

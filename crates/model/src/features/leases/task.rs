@@ -16,6 +16,7 @@ use crate::{
     features::leases::origin::{RequestOrigin, Requester},
     level::Level,
     name::{GrantId, IdentityName, TargetName, TaskName},
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     process::grant::GrantEnd,
     refusal::{Code, Refusal},
@@ -214,11 +215,11 @@ impl StartTask {
     fn check_subtask(&self, state: &State, parent: &TaskName) -> Result<(), Refusal> {
         let parent_task = state.open_task(parent)?;
         if state.task_ancestors(parent).count() + 1 >= caps::MAX_TASK_DEPTH {
-            let message = format!("task `{parent}` was handed on {} times already", caps::MAX_TASK_DEPTH - 1);
+            let message = note!(TaskTooDeep, parent, caps::MAX_TASK_DEPTH - 1);
             return refuse(Code::BeyondParent, message);
         }
         if !self.on_behalf_of.is_empty() && self.on_behalf_of != parent_task.on_behalf_of {
-            let message = format!("task `{parent}` is not done for `{}`", self.on_behalf_of);
+            let message = note!(TaskForOtherPerson, parent, self.on_behalf_of);
             return refuse(Code::BeyondParent, message);
         }
         let parent_has =
@@ -226,10 +227,7 @@ impl StartTask {
         let excess = self.steps.iter().flat_map(|step| &step.logins).find(|login| !parent_has(login));
         match excess {
             Some(login) => {
-                let message = format!(
-                    "the present step of task `{parent}` has no role `{}` at `{}`",
-                    login.role, login.target
-                );
+                let message = note!(ParentLacksRole, parent, login.role, login.target);
                 refuse(Code::BeyondParent, message)
             }
             None => Ok(()),
@@ -259,14 +257,14 @@ impl Apply for EnterStep {
         let index = task.steps.iter().position(|step| step.name == self.step);
         let Some(number) = index.and_then(|index| u32::try_from(index + 1).ok()) else {
             let steps: Vec<&str> = task.steps.iter().map(|step| step.name.as_str()).collect();
-            let message = format!("task `{}` has the steps {}", self.task, steps.join(", "));
+            let message = note!(StepUnknown, self.task, steps.join(", "));
             return refuse(Code::OutsideStep, message);
         };
         if number == task.entered_steps {
             return Ok(CommandEffect::Unchanged);
         }
         if number < task.entered_steps {
-            let message = format!("step `{}` of task `{}` is over", self.step, self.task);
+            let message = note!(StepIsOver, self.step, self.task);
             return refuse(Code::OutsideStep, message);
         }
         // Check first, so that a refusal does not end the current leases.
@@ -290,7 +288,7 @@ impl State {
     pub(crate) fn open_task(&self, name: &TaskName) -> Result<&Task, Refusal> {
         match self.tasks().get(name) {
             Some(task) if task.is_open(self.now()) => Ok(task),
-            Some(_) => refuse(Code::TaskOver, format!("task `{name}` is over")),
+            Some(_) => refuse(Code::TaskOver, note!(TaskIsOver, name)),
             None => refuse(Code::UnknownTask, format!("there is no task `{name}`")),
         }
     }
@@ -306,19 +304,16 @@ impl State {
         let Some(name) = existing else { return Ok(None) };
         let task = self.open_task(&name)?;
         if task.identity != *identity {
-            let message = format!("task `{name}` is done by identity `{}`", task.identity);
+            let message = note!(TaskOfOtherIdentity, name, task.identity);
             return refuse(Code::OutsideStep, message);
         }
         match task.current_step() {
             Some(step) if step.logins.contains(login) => Ok(Some((task, step))),
             Some(step) => {
-                let message = format!(
-                    "step `{}` of task `{name}` has no role `{}` at `{}`",
-                    step.name, login.role, login.target
-                );
+                let message = note!(StepLacksRole, step.name, name, login.role, login.target);
                 refuse(Code::OutsideStep, message)
             }
-            None => refuse(Code::OutsideStep, format!("task `{name}` has not entered a step")),
+            None => refuse(Code::OutsideStep, note!(NoStepEntered, name)),
         }
     }
 

@@ -45,7 +45,7 @@ pub struct AccountReport {
     #[serde(rename = "now")]
     pub account: Option<WatchedAccount>,
     /// Describes the rights that the account has gained. May be empty.
-    pub gained: String,
+    pub gained: Note,
     /// Whether the account was active outside the hours of its identity.
     pub is_off_hours: bool,
     /// Whether the account has a session, and the use of its identity is due to be recorded.

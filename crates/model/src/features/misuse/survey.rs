@@ -16,6 +16,7 @@ use crate::{
     finding::Kind,
     level::Level,
     name::TargetName,
+    note::{Note, note},
     process::grant::GrantStage,
     time::{Span, Time},
 };
@@ -177,7 +178,7 @@ impl State {
         (is_off_hours || is_in_use || old != Some(&new)).then(|| AccountReport {
             name: name.to_owned(),
             account: Some(new),
-            gained,
+            gained: gained.stored_at(self.level()),
             is_off_hours,
             is_in_use,
         })
@@ -186,7 +187,7 @@ impl State {
 
 impl WatchedAccount {
     /// Replaces the account's rights and describes the new ones. Rights in the first observation do not count as new.
-    fn replace_rights(&mut self, rights: &BTreeSet<String>) -> String {
+    fn replace_rights(&mut self, rights: &BTreeSet<String>) -> Note {
         let fingerprints = if rights.len() <= caps::MAX_ACCOUNT_RIGHTS {
             rights.iter().map(|right| right_fingerprint(right)).collect()
         } else {
@@ -205,15 +206,15 @@ impl WatchedAccount {
                 describe_new_rights(new)
             }
             Some((previous_count, _)) if count > previous_count => {
-                format!("rights: {count} instead of {previous_count}")
+                note!(RightCountGrown, count, previous_count)
             }
-            Some(_) | None => String::new(),
+            Some(_) | None => Note::default(),
         }
     }
 }
 
 /// Lists roles and attributes before the rights on single objects, and counts the rights that do not fit.
-fn describe_new_rights(mut rights: Vec<&str>) -> String {
+fn describe_new_rights(mut rights: Vec<&str>) -> Note {
     rights.sort_by_key(|right| split_object_right(right).is_some());
     let mut bytes = 0;
     let fits = |right: &&&str| {
@@ -223,8 +224,8 @@ fn describe_new_rights(mut rights: Vec<&str>) -> String {
     let shown = rights.iter().take_while(fits).count().max(1).min(rights.len());
     let listed = truncate_str(&rights[..shown].join("; "), NEW_RIGHTS_BYTES).to_owned();
     match rights.len() - shown {
-        0 => listed,
-        rest => format!("{listed}; and {rest} more"),
+        0 => Note::Text(listed),
+        rest => note!(AndMoreRights, listed, rest),
     }
 }
 

@@ -163,7 +163,7 @@ impl Apply for ChangeDirectoryUser {
         let (digest_before, had_left) = (state.content_digest(), state.has_left(&user.name));
         let leaver = state.resolve_leaver(&user.name, Some(&user));
         let inherited = if is_renamed { state.departure_of(&before.name).cloned() } else { None };
-        if let Some(departure) = self.departure(&user, inherited, state.now(), actor) {
+        if let Some(departure) = self.departure(state, &user, inherited, actor) {
             state.record_departure(&leaver, &departure)?;
         } else if self.changes.active == ActiveChange::Activate || (is_renamed && user.active == Some(true)) {
             state.record_return(&leaver, |departure| may_lift(&user, departure));
@@ -277,9 +277,9 @@ impl ChangeDirectoryUser {
     /// over to the new name, unless it is the directory's own and this request activates the user.
     fn departure(
         &self,
+        state: &State,
         user: &DirectoryUser,
         inherited: Option<Departure>,
-        now: Time,
         actor: &str,
     ) -> Option<Departure> {
         let (owner, source) = (user.name.clone(), DepartureSource::Directory { user: user.id.clone() });
@@ -290,9 +290,14 @@ impl ChangeDirectoryUser {
             }
             Some(_) | None => self.is_leaving().then(|| Departure {
                 owner,
-                at: now,
+                at: state.now(),
                 by: actor.to_owned(),
-                reason: DIRECTORY_REASON.to_owned(),
+                // From feature level 6 on, only `source` says why.
+                reason: if state.level() < Level::SIXTH {
+                    DIRECTORY_REASON.to_owned()
+                } else {
+                    String::new()
+                },
                 source,
             }),
         }

@@ -23,6 +23,7 @@ use crate::{
     name::{CredentialName, GrantId, IdentityName, TargetName},
     note::{Note, note},
     outcome::{CommandEffect, CommandOutcome},
+    process::attempt::record_coded_gap,
     process::{
         Job,
         grant::{Grant, GrantStage},
@@ -86,15 +87,19 @@ impl Apply for RecordUsage {
         };
         let (identity, target) = (credential.identity.clone(), credential.target.clone());
         let access = AccessSource::Credential(name.clone());
-        let mut run = self.measured.clone().truncated();
+        let (mut run, mut gap) = self.measured.clone().truncated_with_gap();
         if run.usage.coverage != UsageCoverage::Unmeasured {
             // Without a current sum, the stored counters may be those of an earlier target.
             let has_sum = state.usage_sum(&identity, &access).is_some();
             let counters = if has_sum { state.usage_counters().get(name) } else { None };
             let before = counters.cloned().unwrap_or_default();
-            state.features.usage.usage_counters.put(name.clone(), before.subtract_from(&mut run.usage));
+            let after = before.subtract_from(&mut run.usage);
+            if before.used.iter().any(|(right, count)| after.used.get(right) < Some(count)) {
+                gap = record_coded_gap(&mut run.usage, note!(CountersReset)).or(gap);
+            }
+            state.features.usage.usage_counters.put(name.clone(), after);
         }
-        state.add_usage_run(&identity, access, (target, String::new()), &run);
+        state.add_usage_run(&identity, access, (target, String::new()), &run, gap);
         Ok(CommandEffect::Changed)
     }
 }
@@ -113,9 +118,6 @@ impl UsageCounters {
         };
         usage.refused = increases(&new.refused, &self.refused);
         usage.used = increases(&new.used, &self.used);
-        if self.used.iter().any(|(right, count)| new.used.get(right) < Some(count)) {
-            usage.record_gap("the target has reset its counters");
-        }
         new
     }
 }
@@ -170,7 +172,7 @@ impl State {
         {
             run.granted = permissions.rights();
         }
-        let run = run.truncated();
+        let (run, gap) = run.truncated_with_gap();
         // A login that was never revealed says nothing about what its task needs.
         if grant.revealed.is_some()
             && let Some(lease) = grant.lease
@@ -180,6 +182,7 @@ impl State {
                 AccessSource::Template(lease.template),
                 (grant.target, grant.role),
                 &run,
+                gap,
             );
         }
         let UsageMeasurement { granted, unlisted, usage } = run;
@@ -193,7 +196,7 @@ impl State {
         for key in claimed.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.features.usage.usage_sums.update(&key, |sum| {
                 sum.whole_runs = 0;
-                sum.end_streak(UNCONFIRMED_GAP.to_owned(), sum.at);
+                sum.end_streak(UNCONFIRMED_GAP.into(), sum.at);
             });
         }
     }
@@ -237,12 +240,14 @@ impl State {
         }
     }
 
+    /// `gap` is the code of the run's gap, unless that is a worker's text.
     fn add_usage_run(
         &mut self,
         identity: &IdentityName,
         access: AccessSource,
         (target, role): (TargetName, String),
         run: &UsageMeasurement,
+        gap: Option<Note>,
     ) {
         let now = self.now();
         let is_current = self.target_and_role_of(identity, &access) == Some((&target, role.as_str()));
@@ -258,7 +263,7 @@ impl State {
             self.audit_system_change(before, "identity.usage", object, text.frozen_text());
         }
         if is_current {
-            sum.record_run(run, volume, now);
+            sum.record_run(run, gap, volume, now, self.level());
             self.features.usage.usage_sums.put((identity.clone(), Some(access)), sum);
             self.prune_usage_sums(identity);
         }
@@ -280,7 +285,7 @@ impl UsageSum {
         let mut anomalies = Vec::new();
         if !usage.refused.is_empty() {
             let refused = usage.refused.iter().map(|(right, count)| format!("{right} ({count}×)"));
-            anomalies.push((Kind::UseRefused, note!(UseRefused, self.target, format_short_list(refused))));
+            anomalies.push((Kind::UseRefused, note!(UseRefused, self.target, short_list(refused))));
         }
         let has_full_baseline = self.whole_runs >= caps::BASELINE_RUNS;
         let (runs, unit) = match access {
@@ -292,8 +297,7 @@ impl UsageSum {
         let new: Vec<&AccessRight> =
             usage.used.iter().map(|(right, _)| right).filter(|right| !is_known(right)).collect();
         if has_full_baseline && !new.is_empty() {
-            let (new, usual) =
-                (format_short_list(new), format_short_list(self.rights.keys().filter(is_known)));
+            let (new, usual) = (short_list(new), short_list(self.rights.keys().filter(is_known)));
             anomalies.push((Kind::UseNew, note!(UseNew, new, runs, usual)));
         }
         let usual = self.peak.0;
@@ -310,12 +314,16 @@ impl UsageSum {
 
 /// Joins the first few items for use in a message.
 pub(crate) fn format_short_list(items: impl IntoIterator<Item = impl ToString>) -> String {
+    short_list(items).frozen_text()
+}
+
+fn short_list(items: impl IntoIterator<Item = impl ToString>) -> Note {
     const MAX_LISTED: usize = 3;
     let mut items = items.into_iter();
     let first: Vec<String> = items.by_ref().take(MAX_LISTED).map(|item| item.to_string()).collect();
     match items.count() {
-        _ if first.is_empty() => "nothing".to_owned(),
-        0 => first.join(", "),
-        more => format!("{} and {more} more", first.join(", ")),
+        _ if first.is_empty() => note!(Nothing),
+        0 => Note::Text(first.join(", ")),
+        more => note!(AndMore, first.join(", "), more),
     }
 }

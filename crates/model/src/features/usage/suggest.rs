@@ -57,6 +57,7 @@ impl State {
         let gaps =
             sums.iter().filter_map(|sum| sum.gap.as_ref().filter(|(_, at)| *at >= sum.lookback_start()));
         let mut notes = Vec::from_iter(gaps.max_by_key(|(_, at)| *at).map(|(gap, at)| {
+            let gap = gap.describe();
             format!("tasks up to {at} are left out, and may have needed more, because one was not wholly measured: {gap}")
         }));
         let (granted, to_keep) = match &current.may {
@@ -96,16 +97,16 @@ impl State {
         if is_enough && let Some(sum) = sum {
             return Ok(sum);
         }
-        let gap = sum.and_then(|sum| sum.gap.as_ref());
+        let gap = sum.and_then(|sum| sum.gap.as_ref()).map(|(gap, _)| gap.describe());
         if runs == 0
-            && let Some((gap, _)) = gap
+            && let Some(gap) = &gap
         {
             let message = format!(
                 "the last task of `{identity}` by `{template}` was not wholly measured, so any right may be in use: {gap}"
             );
             return refuse(Code::NoSuggestion, message);
         }
-        let gap = gap.map(|(gap, _)| format!(" since the last gap ({gap})")).unwrap_or_default();
+        let gap = gap.map(|gap| format!(" since the last gap ({gap})")).unwrap_or_default();
         let message = format!(
             "`{identity}` has {runs} wholly measured tasks by `{template}` over {age}{gap}, and it takes {needed} over {}: wait, or lower `--min-tasks` and `--min-age`",
             threshold.age

@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::{AccessRight, ObservedUsage, UnusedThreshold, UsageCoverage, UsageMeasurement};
 use crate::{
     caps,
+    level::Level,
     name::{CredentialName, IdentityName, TargetName, TemplateName},
+    note::{Note, note},
+    process::attempt::record_coded_gap,
     table::Row,
     time::{Span, Time},
 };
@@ -50,7 +53,7 @@ pub struct UsageSum {
     /// The source of the most recent counts.
     pub source: String,
     /// The most recent gap in the coverage, and when it occurred.
-    pub gap: Option<(String, Time)>,
+    pub gap: Option<(Note, Time)>,
     /// The highest number of uses in a recent run (per hour for a long-lived login), and when it occurred.
     pub peak: (u64, Time),
     /// The number of granted rights that `rights` omits.
@@ -152,13 +155,21 @@ impl UsageSum {
     }
 
     /// Adds one run, which had `volume` uses.
-    pub(super) fn record_run(&mut self, run: &UsageMeasurement, volume: u64, now: Time) {
+    pub(super) fn record_run(
+        &mut self,
+        run: &UsageMeasurement,
+        mut gap: Option<Note>,
+        volume: u64,
+        now: Time,
+        level: Level,
+    ) {
         let mut usage = run.usage.clone();
         self.update_granted(run, now);
         self.update_uses(&usage, now);
         (self.at, self.runs) = (now, self.runs.saturating_add(1));
         if !self.evict_rights() {
-            usage.record_gap(&format!("more than {} rights are in use", caps::MAX_ACCUMULATED_RIGHTS));
+            gap =
+                record_coded_gap(&mut usage, note!(TooManyRightsUsed, caps::MAX_ACCUMULATED_RIGHTS)).or(gap);
         }
         let is_peak_outdated = now.since(self.peak.1) > caps::BASELINE_RETENTION;
         if volume >= self.peak.0 || (volume > 0 && is_peak_outdated) {
@@ -169,7 +180,7 @@ impl UsageSum {
             self.streak = Some((runs.saturating_add(1), since));
             self.whole_runs = self.whole_runs.saturating_add(1);
         } else {
-            self.end_streak(usage.gap, now);
+            self.end_streak(gap.unwrap_or(Note::Text(usage.gap)).stored_at(level), now);
         }
         if !usage.source.is_empty() {
             self.source = usage.source;
@@ -177,7 +188,7 @@ impl UsageSum {
     }
 
     /// Records a gap. Measurements up to `now` no longer count towards considering a right unused.
-    pub(super) fn end_streak(&mut self, gap: String, now: Time) {
+    pub(super) fn end_streak(&mut self, gap: Note, now: Time) {
         (self.streak, self.gap) = (None, Some((gap, now)));
         self.rights.values_mut().for_each(|usage| usage.idle_runs = 0);
     }

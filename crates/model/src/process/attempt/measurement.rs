@@ -4,8 +4,12 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{apply::truncate_str, caps};
-use types::usage::{AccessRight, ObservedUsage, sum_by_right};
+use crate::{
+    apply::truncate_str,
+    caps,
+    note::{Note, note},
+};
+use types::usage::{AccessRight, ObservedUsage, UsageCoverage, sum_by_right};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageMeasurement {
@@ -15,11 +19,23 @@ pub struct UsageMeasurement {
     pub usage: ObservedUsage,
 }
 
+/// Records a gap with its frozen sentence, which signed receipts quote. Returns the note if it is the first gap.
+pub(crate) fn record_coded_gap(usage: &mut ObservedUsage, gap: Note) -> Option<Note> {
+    let is_first = usage.coverage == UsageCoverage::Whole;
+    usage.record_gap(&gap.frozen_text());
+    is_first.then_some(gap)
+}
+
 impl UsageMeasurement {
     /// Truncates the measurement to the size that is stored. Of the granted rights, the unused ones are dropped
     /// first. If used rights are dropped, the coverage becomes partial.
     #[must_use]
     pub fn truncated(self) -> Self {
+        self.truncated_with_gap().0
+    }
+
+    /// Also returns the gap that the truncation has caused, if the coverage was whole.
+    pub(crate) fn truncated_with_gap(self) -> (Self, Option<Note>) {
         let Self { granted, unlisted, usage } = self;
         let fits = |right: &AccessRight| right.object.len() <= caps::PLACE_BYTES;
         let truncate = |counts: Vec<(AccessRight, u64)>| -> Vec<_> {
@@ -34,10 +50,12 @@ impl UsageMeasurement {
             used: truncate(all_used),
             refused: truncate(sum_by_right(usage.refused)),
         };
-        if usage.used.len() < used_total {
-            usage
-                .record_gap(&format!("only {} of the {used_total} rights used are listed", usage.used.len()));
-        }
+        let used_listed = usage.used.len();
+        let gap = if used_listed < used_total {
+            record_coded_gap(&mut usage, note!(RightsUnlisted, used_listed, used_total))
+        } else {
+            None
+        };
         let granted_total = granted.len();
         let mut listed: Vec<AccessRight> = granted.into_iter().filter(fits).collect();
         if listed.len() > caps::MAX_MEASURED_RIGHTS {
@@ -45,7 +63,7 @@ impl UsageMeasurement {
             listed.truncate(caps::MAX_MEASURED_RIGHTS);
         }
         let unlisted = unlisted.saturating_add((granted_total - listed.len()) as u64);
-        Self { granted: listed.into_iter().collect(), unlisted, usage }
+        (Self { granted: listed.into_iter().collect(), unlisted, usage }, gap)
     }
 
     /// Merges the measurements of a credential's two users.

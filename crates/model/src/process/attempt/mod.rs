@@ -23,6 +23,7 @@ use crate::{
 pub use super::{BeginAttempt, FinishAttempt, Job, StepProgress};
 
 pub use measurement::UsageMeasurement;
+pub(crate) use measurement::record_coded_gap;
 pub use place::{PlaceObservation, PlaceStatus, VersionObservation};
 pub use prepared::RecordPrepared;
 pub use types::observation::{FailureClass, Liveness, OTHER_NAMES_PLACE};

@@ -188,7 +188,7 @@ impl State {
         let is_new_reason = schedule.active_deferral().is_none_or(|old| old.by != by);
         let object = format!("schedule/{}", schedule.name);
         let due = schedule.pending_early_run().unwrap_or(nominal);
-        let detail = format!("due {due}: deferred to {until} by {by}");
+        let detail = format!("due {due}: deferred to {until} by {}", by.as_note().frozen_text());
         schedule.deferral = Some(Deferral { nominal, until, by });
         self.write_schedule(schedule);
         if is_new_reason {

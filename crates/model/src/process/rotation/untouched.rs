@@ -95,7 +95,7 @@ impl State {
             return false;
         };
         let (mut rotation, until) = (rotation.clone(), opens_at.min(self.now().plus(RECHECK_AFTER)));
-        let note = note!(Deferred, until, reason, id);
+        let note = note!(Deferred, until, reason.as_note(), id);
         self.add_history_entry(&mut rotation, note);
         rotation.deferred_until = Some(until);
         rotation.progress.retry = rotation.progress.retry.reset();

@@ -8,6 +8,7 @@ use super::Schedule;
 use crate::{
     State,
     name::{CredentialName, FreezeName, TargetName},
+    note::{Note, note},
     resource::freeze::Freeze,
     time::{Span, Time},
     timing::{CachedTiming, TimingCache},
@@ -28,13 +29,20 @@ pub enum DeferredBy {
     Freeze(FreezeName),
 }
 
+impl DeferredBy {
+    #[must_use]
+    pub fn as_note(&self) -> Note {
+        match self {
+            Self::Window => note!(ItsWindow),
+            Self::Stagger => note!(ItsStagger),
+            Self::Freeze(name) => note!(FreezeNamed, name),
+        }
+    }
+}
+
 impl fmt::Display for DeferredBy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Window => f.write_str("its window"),
-            Self::Stagger => f.write_str("its stagger"),
-            Self::Freeze(name) => write!(f, "freeze `{name}`"),
-        }
+        f.write_str(&self.as_note().describe())
     }
 }
 

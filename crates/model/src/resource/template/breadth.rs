@@ -7,6 +7,7 @@ use crate::{
     apply::refuse,
     level::Level,
     name::IdentityName,
+    note::note,
     process::grant::Grant,
     refusal::{Code, Refusal},
     resource::{
@@ -68,10 +69,7 @@ impl State {
         // `Some(Some(_))` is a `may` that is too broad, and `None` is a role. A lease that needs the exception expires with it.
         match (template.may.as_ref().map(|permissions| permissions.too_broad_reason(naming)), expiry) {
             (Some(Some(reason)), None) => {
-                let message = format!(
-                    "the exception of template `{}` has ended, and its `may` {reason}: narrow it, or declare another `exception`",
-                    template.name
-                );
+                let message = note!(ExceptionEnded, template.name, reason);
                 refuse(Code::NotLeased, message)
             }
             (Some(Some(_)), Some(expiry)) => Ok(expiry),

@@ -23,17 +23,17 @@ impl LeaseTemplate {
         }
         let (name, gates) = (&self.name, self.describe_gates());
         let message = match gate {
-            Some(gate) => format!("template `{name}` does not name `{gate}` in `gates`"),
+            Some(gate) => note!(GateNotListed, name, gate),
             None => {
-                format!("template `{name}` lends only through {gates}: connect there with your own proof")
+                note!(GateRequired, name, gates)
             }
         };
         refuse(Code::NotLeased, message)
     }
 
     /// Formats the template's gates for a message.
-    pub(super) fn describe_gates(&self) -> String {
-        self.gates.iter().map(|gate| format!("gate `{gate}`")).collect::<Vec<_>>().join(" or ")
+    pub(super) fn describe_gates(&self) -> Note {
+        Note::alternatives(self.gates.iter().map(|gate| note!(GateNamed, gate)))
     }
 
     /// Refuses consumers that are not gates, and a second template that would let an identity bypass the gates.

@@ -94,7 +94,7 @@ fn access_usage_to_wire(
         return v1::AccessUsage { gap: gap.to_owned(), ..base };
     };
     let gap = match &sum.gap {
-        Some((gap, at)) if *at >= from => gap.clone(),
+        Some((gap, at)) if *at >= from => gap.describe(),
         Some(_) | None if sum.at < from => "nothing was measured within the window".to_owned(),
         Some(_) | None => String::new(),
     };

@@ -21,6 +21,7 @@ use crate::{
     features::leaks::fingerprint::{FingerprintMatch, LeakSubject},
     level::Level,
     name::{LeakId, RevocationId, RotationId},
+    note::Note,
     resource::credential::LeakAction,
     table::Row,
     time::Time,
@@ -46,7 +47,7 @@ pub struct Leak {
     /// The event that announced the replacement.
     pub replacement_revision: Option<u64>,
     /// Why the revocation was refused. It is tried again when a report requests it.
-    pub refusal: Option<String>,
+    pub refusal: Option<Note>,
     pub leaked_at: Option<Time>,
     pub reported_at: Time,
     /// The deadline of `replace-first`.

@@ -122,7 +122,10 @@ impl State {
                 self.update_leak(leak.id, |leak| leak.revocation = Some(id))
             }
             Ok(_) => {}
-            Err(refusal) => self.update_leak(leak.id, |leak| leak.refusal = Some(refusal.message)),
+            Err(refusal) => {
+                let refusal = refusal.as_note().stored_at(self.level());
+                self.update_leak(leak.id, |leak| leak.refusal = Some(refusal));
+            }
         }
     }
 

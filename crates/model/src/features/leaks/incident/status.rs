@@ -214,6 +214,7 @@ impl State {
         let responding = |text: &str| (LeakState::Responding, format!("{text}{deadline}"));
         let revoke = format!("`revolve leak revoke --incident {}`", leak.id);
         if works && let Some(refusal) = &leak.refusal {
+            let refusal = refusal.describe();
             return open(&format!("not revoked, because {refusal}: replace it, then run {revoke}"));
         }
         if works && leak.action == LeakAction::Alert {

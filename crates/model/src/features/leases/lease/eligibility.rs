@@ -8,6 +8,7 @@ use crate::{
     feed::event::RevocationSubject,
     level::Level,
     name::{GrantId, IdentityName, TargetName},
+    note::note,
     process::grant::Grant,
     refusal::{Code, Refusal},
     resource::{identity::Identity, template::LeaseTemplate},
@@ -30,10 +31,7 @@ impl State {
         self.check_unlocked(identity)?;
         let template = self.find_lease_template(identity, target, role)?;
         if !template.is_in_window(self.cron_rules(), now) {
-            return refuse(
-                Code::OffSchedule,
-                format!("template `{}` has no leases at this time", template.name),
-            );
+            return refuse(Code::OffSchedule, note!(TemplateClosed, template.name));
         }
         let until = until.min(self.latest_lease_expiry(template, identity_row)?);
         let max_ttl = template.max_ttl_for(identity_row, now);
@@ -109,10 +107,10 @@ impl State {
         };
         templates().find(|template| template.identities.contains(identity)).ok_or_else(|| {
             let message = match templates().next() {
-                Some(other) => format!("template `{}` is not for identity `{identity}`", other.name),
-                None => format!("no template leases role `{role}` at target `{target}`"),
+                Some(other) => note!(TemplateForOthers, other.name, identity),
+                None => note!(NoTemplateForRole, role, target),
             };
-            Refusal::new(Code::NotLeased, message)
+            Refusal::from_note(Code::NotLeased, message)
         })
     }
 
@@ -162,8 +160,7 @@ impl State {
         if is_full(count_since(minute_ago))
             && is_full(count_since(minute_ago.max(self.last_unlocked_at(identity))))
         {
-            let message =
-                format!("template `{}` allows {} leases in a minute", template.name, template.per_minute);
+            let message = note!(TemplateRateExceeded, template.name, template.per_minute);
             return refuse(Code::LeaseBurst, message);
         }
         Ok(())

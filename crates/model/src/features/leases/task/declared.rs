@@ -162,17 +162,15 @@ impl State {
             return refuse(Code::TokenDead, "the token has expired");
         };
         if declarer == identity {
-            return refuse(Code::OutsideTask, format!("identity `{declarer}` cannot write its own task"));
+            return refuse(Code::OutsideTask, note!(OwnTaskDeclared, declarer));
         }
         if !is_subtask && self.needs_declared_tasks(declarer) {
-            let message = format!("identity `{declarer}` works only in declared tasks, and declares none");
+            let message = note!(DeclaresNoTasks, declarer);
             return refuse(Code::OutsideTask, message);
         }
         self.check_declarer(declarer, identity)?;
         if self.proof_matches_both(requester, declarer, identity) {
-            let message = format!(
-                "the proof of `{declarer}` is also one of `{identity}`: tell them apart in `authentication`"
-            );
+            let message = note!(ProofMatchesBoth, declarer, identity);
             return refuse(Code::OutsideTask, message);
         }
         Ok(Some(declarer.clone()))
@@ -200,15 +198,15 @@ impl State {
             .declared_task_settings(identity)
             .is_some_and(|settings| settings.from.contains(declarer))
         {
-            "it is not in `tasksFrom`"
+            note!(NotInTasksFrom)
         } else if self.is_locked(declarer) {
-            "it is on hold"
+            note!(DeclarerOnHold)
         } else if self.needed_until(self.require_identity(declarer)?) <= self.now() {
-            "its review is overdue"
+            note!(DeclarerReviewOverdue)
         } else {
             return Ok(());
         };
-        let message = format!("identity `{declarer}` may not declare tasks for `{identity}`: {problem}");
+        let message = note!(DeclarerNotAllowed, declarer, identity, problem);
         refuse(Code::OutsideTask, message)
     }
 
@@ -222,9 +220,7 @@ impl State {
         let declared = self.declared_task(task).filter(|(task, _)| task.identity == *identity);
         if self.needs_declared_tasks(identity) {
             let Some((_, declaration)) = declared else {
-                let message = format!(
-                    "identity `{identity}` works only in declared tasks, and nobody has declared `{task}` for it"
-                );
+                let message = note!(DeclaredTaskRequired, identity, task);
                 return refuse(Code::OutsideTask, message);
             };
             declaration.by.as_ref().map_or(Ok(()), |declarer| self.check_declarer(declarer, identity))?;
@@ -252,10 +248,9 @@ impl State {
     pub(super) fn check_task_access(&self, requester: &Requester<'_>, task: &str) -> Result<(), Refusal> {
         let owner = self.declared_task(task).map(|(task, _)| &task.identity);
         match (requester.identity(), owner) {
-            (Some(requester_identity), Some(owner)) if requester_identity != owner => refuse(
-                Code::OutsideTask,
-                format!("nobody has declared `{task}` for identity `{requester_identity}`"),
-            ),
+            (Some(requester_identity), Some(owner)) if requester_identity != owner => {
+                refuse(Code::OutsideTask, note!(TaskNotDeclared, task, requester_identity))
+            }
             (Some(identity), _) | (None, Some(identity)) => {
                 self.check_declared_task(requester, identity, task)
             }
@@ -274,8 +269,8 @@ impl State {
         else {
             return Ok(());
         };
-        let actual = requester.claim(name).map_or_else(|| "none".to_owned(), |value| format!("`{value}`"));
-        let message = format!("task `{task}` is bound to `{name}` `{expected}`, and the proof has {actual}");
+        let actual = requester.claim(name).map_or_else(|| note!(NoClaim), |value| note!(ClaimValue, value));
+        let message = note!(ClaimDiffers, task, name, expected, actual);
         refuse(Code::OutsideTask, message)
     }
 
@@ -287,7 +282,7 @@ impl State {
         let Some(identity) = requester.identity() else { return };
         let is_declared = self.needs_declared_tasks(identity) || self.declared_task(task).is_some();
         if refusal.code == Code::OutsideTask || (is_declared && OUTSIDE_TASK_CODES.contains(&refusal.code)) {
-            let text = note!(OutsideTask, identity, refusal.message);
+            let text = note!(OutsideTask, identity, refusal.as_note());
             let owners = self.owners_of([identity]);
             self.record_finding(Kind::OutsideTask, format!("identity/{identity}"), text, owners);
         }
