@@ -292,7 +292,7 @@ async fn login_is_retired_on_undeclared_replicas() {
     eventually("the new password at the replica", TIMEOUT, async || at_replica().await == Probe::Live).await;
     let retirement = RetireRequest { login: &old, survivor: Some(&new) };
     provider.retire(&retirement).await.unwrap();
-    assert_eq!(provider.sever(&retirement).await.unwrap(), ClosedSessions { count: 1, missed: Vec::new() });
+    assert_eq!(provider.sever(&retirement).await.unwrap(), ClosedSessions::from(1));
     assert!(session.query("SELECT 1").await.is_err());
     eventually("every server to refuse the old login", TIMEOUT, async || {
         let probes = provider.probe_everywhere(&old).await;

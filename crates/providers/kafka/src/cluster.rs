@@ -93,11 +93,11 @@ impl ScramCluster for KafkaCluster {
     }
 
     /// Kafka has no request for this.
-    async fn log_out(&self, _: &str) -> Result<(), Fault> {
-        Ok(())
+    async fn log_out(&self, _: &str) -> Result<bool, Fault> {
+        Ok(false)
     }
 
-    async fn describe_open_connections(&self) -> Result<String, Fault> {
+    async fn describe_open_connections(&self) -> Result<Option<String>, Fault> {
         let admin = &self.connector.admin;
         let brokers = self.list_members(admin).await?;
         let mut lifetimes_ms = Vec::new();
@@ -105,20 +105,20 @@ impl ScramCluster for KafkaCluster {
             match session {
                 Ok(session) => lifetimes_ms.push(session.lifetime_ms),
                 Err(fault) => {
-                    return Ok(format!(
+                    return Ok(Some(format!(
                         "Kafka cannot close a user's connections, and it is unknown how long they keep their access at {fault}"
-                    ));
+                    )));
                 }
             }
         }
         let has_unlimited_lifetime = lifetimes_ms.contains(&0);
-        Ok(match lifetimes_ms.iter().max() {
+        Ok(Some(match lifetimes_ms.iter().max() {
             Some(longest_ms) if !has_unlimited_lifetime => format!(
                 "Kafka cannot close a user's connections; those at this listener lose their access within {} s",
                 longest_ms.div_ceil(1000)
             ),
             Some(_) | None => CONNECTIONS_STAY_OPEN.to_owned(),
-        })
+        }))
     }
 }
 

@@ -91,9 +91,10 @@ impl ScramCluster for MongoCluster {
 
     /// A connection is logged out once its user's `userId` has changed. Dropping and recreating the user has the same
     /// effect, but a crash between the two would lose its roles.
-    async fn log_out(&self, user: &str) -> Result<(), Fault> {
+    async fn log_out(&self, user: &str) -> Result<bool, Fault> {
         let mut session = self.open_admin().await?;
-        if AdminPrivileges::read(&mut session).await?.can_log_out()? {
+        let can_log_out = AdminPrivileges::read(&mut session).await?.can_log_out()?;
+        if can_log_out {
             let command = doc! {
                 "update": "system.users",
                 "updates": [{ "q": { "user": user, "db": &self.database }, "u": { "$set": { "userId": Uuid::new() } } }],
@@ -101,15 +102,12 @@ impl ScramCluster for MongoCluster {
             };
             session.run(ADMIN_DATABASE, command).await?;
         }
-        Ok(())
+        Ok(can_log_out)
     }
 
-    async fn describe_open_connections(&self) -> Result<String, Fault> {
-        let description = match AdminPrivileges::read(&mut self.open_admin().await?).await?.can_log_out()? {
-            true => preflight::LOGS_OUT,
-            false => CANNOT_LOG_OUT,
-        };
-        Ok(description.to_owned())
+    async fn describe_open_connections(&self) -> Result<Option<String>, Fault> {
+        let can_log_out = AdminPrivileges::read(&mut self.open_admin().await?).await?.can_log_out()?;
+        Ok((!can_log_out).then(|| CANNOT_LOG_OUT.to_owned()))
     }
 }
 

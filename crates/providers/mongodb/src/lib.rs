@@ -84,6 +84,7 @@ impl TargetKind for MongoDb {
     }
 
     fn keeps_connections_open(&self, note: &str) -> bool {
+        // Fallback for released workers. A current one reports hidden sessions only if it cannot log them out.
         note != preflight::LOGS_OUT
     }
 

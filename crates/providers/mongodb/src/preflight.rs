@@ -10,7 +10,7 @@ use crate::{
     session::{ADMIN_DATABASE, MECHANISM, MongoSession, is_set, malformed, read_documents, read_strings},
 };
 
-/// This text must not change: workers report only the text, and released nodes compare it with their own copy.
+/// What a released worker reports as hidden sessions although it can log them out.
 pub const LOGS_OUT: &str = "MongoDB cannot count connections; they are logged out at their next command, unless the \
                             same user has the new password";
 pub const CANNOT_LOG_OUT: &str = "open connections keep their access after a password is retired: to log them out, \

@@ -381,7 +381,7 @@ impl MySqlProvider {
         let is_primary_up = missed.iter().all(|(place, _)| *place != self.primary().to_string());
         match writer_result {
             Err(fault) if is_primary_up || missed.len() == declared.len() => Err(fault),
-            Ok(_) | Err(_) => Ok(ClosedSessions { count, missed }),
+            Ok(_) | Err(_) => Ok(ClosedSessions { count, missed, ..ClosedSessions::default() }),
         }
     }
 

@@ -148,7 +148,7 @@ impl Provider for RabbitMqProvider {
         let count =
             connections::close(&self.api, &request.login.principal, keeps_newer_password(request)).await?;
         let missed = self.down_nodes().await?.into_iter().map(|node| (node, NODE_DOWN.to_owned())).collect();
-        Ok(ClosedSessions { count, missed })
+        Ok(ClosedSessions { count, missed, ..ClosedSessions::default() })
     }
 
     fn topology(&self) -> Option<&dyn Topology> {
@@ -238,7 +238,11 @@ impl Topology for RabbitMqProvider {
     ) -> Result<ClosedSessions, Fault> {
         let down = self.down_nodes().await?.into_iter().filter(|node| places.contains(node));
         let missed: Vec<_> = down.map(|node| (node, NODE_DOWN.to_owned())).collect();
-        if missed.is_empty() { self.sever(request).await } else { Ok(ClosedSessions { count: 0, missed }) }
+        if missed.is_empty() {
+            self.sever(request).await
+        } else {
+            Ok(ClosedSessions { missed, ..ClosedSessions::default() })
+        }
     }
 }
 
@@ -394,7 +398,14 @@ mod tests {
         let gone = listing(r#"{"items": []}"#).await;
         let open = listing(r#"{"items": [{"name": "a -> b"}]}"#).await;
         let (gone, open) = tokio::join!(sever(gone), sever(open));
-        assert_eq!(gone, Ok(ClosedSessions { count: 1, missed: vec![("b".into(), NODE_DOWN.into())] }));
+        assert_eq!(
+            gone,
+            Ok(ClosedSessions {
+                count: 1,
+                missed: vec![("b".into(), NODE_DOWN.into())],
+                is_uncounted: false
+            })
+        );
         assert!(open.is_err(), "an open connection is waited for");
     }
 

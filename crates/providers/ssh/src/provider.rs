@@ -338,7 +338,7 @@ pub(crate) fn with_failed_hosts(
 
 pub(crate) fn missed_hosts(results: HostResults<()>) -> ClosedSessions {
     let missed = results.into_iter().filter_map(|(host, result)| Some((host, result.err()?.to_string())));
-    ClosedSessions { count: 0, missed: missed.collect() }
+    ClosedSessions { missed: missed.collect(), ..ClosedSessions::default() }
 }
 
 /// A value is live only if every host accepts it, so that an interrupted install is repeated.

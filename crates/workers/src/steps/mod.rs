@@ -266,6 +266,9 @@ fn done(note: impl Into<String>) -> StepOutcome {
 
 fn describe_closed_sessions(closed: &ClosedSessions) -> String {
     let mut text = match closed.count {
+        0 if closed.is_uncounted => {
+            "connections cannot be counted, and are logged out at their next command".to_owned()
+        }
         1 => "1 session closed".to_owned(),
         count => format!("{count} sessions closed"),
     };

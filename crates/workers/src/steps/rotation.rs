@@ -333,6 +333,7 @@ async fn sever(
             None => provider.sever(&request).await?,
         };
         total.count += closed.count;
+        total.is_uncounted |= closed.is_uncounted;
         total.missed.extend(closed.missed);
     }
     let hidden = match open_sessions::describe(task, provider).await {

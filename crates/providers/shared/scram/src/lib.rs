@@ -45,11 +45,11 @@ pub trait ScramCluster: Send + Sync {
     /// Whether the user has any password but the one from `disable`.
     async fn is_enabled(&self, user: &str) -> Result<bool, Fault>;
 
-    /// Logs out the user's connections at all members, if the cluster allows that.
-    async fn log_out(&self, user: &str) -> Result<(), Fault>;
+    /// Logs out the user's connections at all members, and returns whether the cluster allows that.
+    async fn log_out(&self, user: &str) -> Result<bool, Fault>;
 
-    /// Describes what happens to the open connections of a retired login.
-    async fn describe_open_connections(&self) -> Result<String, Fault>;
+    /// Describes what happens to the open connections of a retired login. `None` if they can be logged out.
+    async fn describe_open_connections(&self) -> Result<Option<String>, Fault>;
 }
 
 pub struct ClusterMember {

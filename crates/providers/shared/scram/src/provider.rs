@@ -106,10 +106,9 @@ impl Provider for ScramProvider {
         protect_admin(request, |name| name == self.admin().principal)?;
         let name = &request.login.principal;
         // Drivers do not log in again on a connection that was logged out, so those of the survivor must be spared.
-        if request.survivor.is_none_or(|survivor| survivor.principal != *name) {
-            self.0.log_out(name).await?;
-        }
-        Ok(ClosedSessions::default())
+        let has_other_user = request.survivor.is_none_or(|survivor| survivor.principal != *name);
+        let is_uncounted = has_other_user && self.0.log_out(name).await?;
+        Ok(ClosedSessions { is_uncounted, ..ClosedSessions::default() })
     }
 
     fn accounts(&self) -> &dyn AccountControl {
@@ -183,7 +182,7 @@ impl Inspector for ScramProvider {
     }
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
-        self.0.describe_open_connections().await.map(Some)
+        self.0.describe_open_connections().await
     }
 }
 

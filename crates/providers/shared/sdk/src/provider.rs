@@ -149,6 +149,9 @@ pub struct ClosedSessions {
     pub count: u64,
     /// The places that did not respond, each with the reason. Sessions may still be open there.
     pub missed: Vec<(String, String)>,
+    /// Whether the target logs the sessions out at their next command, and cannot count them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_uncounted: bool,
 }
 
 impl ClosedSessions {
@@ -174,7 +177,7 @@ impl FromIterator<(String, Result<u64, Fault>)> for ClosedSessions {
 
 impl From<u64> for ClosedSessions {
     fn from(count: u64) -> Self {
-        Self { count, missed: Vec::new() }
+        Self { count, ..Self::default() }
     }
 }
 
