@@ -304,6 +304,7 @@ note_codes! {
     ClaimDiffers "task `{task}` is bound to `{name}` `{expected}`, and the proof has {actual}",
     RoleNotOffered "target `{target}` does not hand out the role `{role}`",
     LastAdminToken "`{token}` is the last admin token that does not expire",
+    SecretNotRevocable "cannot revoke {subject}: {cause}",
     NothingHonoured "{subject} has no version that is still honoured",
     WouldLockRevolveOut "revoking credential `{name}` would lock Revolve out of its target: replace it with \
         `revolve schedule trigger`, then end the old one with `revolve revocation create version \

@@ -3,6 +3,7 @@ use std::collections::BTreeSet;
 use sha2::{Digest as _, Sha256};
 
 use super::{wording::WORDING, *};
+use crate::refusal::{Code, Refusal};
 
 #[test]
 fn a_reworded_sentence_names_the_same_arguments() {
@@ -44,4 +45,14 @@ fn a_code_is_stored_from_level_6_on_and_its_frozen_sentence_before() {
         assert_eq!(stored::required_level(&stored), required);
         assert!(stored.describe().starts_with(opening));
     }
+}
+
+#[test]
+fn a_quoted_refusal_is_a_code_from_level_6_on() {
+    let gates = Note::alternatives(["a", "b"].map(|gate| note!(GateNamed, gate)));
+    let refusal = Refusal::from_note(Code::NotLeased, note!(GateRequired, "t", gates));
+    let sentence = "template `t` lends only through gate `a` or gate `b`: connect there with your own proof";
+    assert_eq!(refusal.message, sentence);
+    assert_eq!(refusal.as_note().stored_at(Level::FIFTH), Note::from(sentence));
+    assert_eq!(refusal.as_note().stored_at(Level::SIXTH).code(), Some(NoteCode::GateRequired));
 }

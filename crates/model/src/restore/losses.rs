@@ -92,10 +92,7 @@ impl State {
         };
         let lost = self.findings().values().rfind(|it| it.kind == Kind::SecretLost && is_covered(&it.object));
         match lost {
-            Some(finding) => refuse(
-                Code::NothingToRevoke,
-                format!("cannot revoke {subject}: {}", finding.text.frozen_text()),
-            ),
+            Some(finding) => refuse(Code::NothingToRevoke, note!(SecretNotRevocable, subject, finding.text)),
             None => Ok(()),
         }
     }
