@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn a_cluster_with_a_full_disk_is_not_healthy() {
         for disk_full in [false, true] {
-            let response = v1::GetClusterResponse { leader: Some(1), disk_full, ..Default::default() };
+            let response = v1::GetClusterResponse { leader: 1, disk_full, ..Default::default() };
             assert_eq!(Cluster::from(&response).is_healthy(), !disk_full);
         }
     }
