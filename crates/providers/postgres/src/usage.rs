@@ -53,7 +53,7 @@ impl PostgresProvider {
 /// `since` is sent as an age, because the server's clock may differ.
 ///
 /// Any client can use Revolve's application name. A session with that name is therefore left out only if its role can be
-/// an admin user, or if its last statement is that of a test login, or one that a pooler runs around it.
+/// an admin user, or if its last statement is hidden, is that of a test login, or is one that a pooler runs around it.
 async fn sample_clients(
     client: &AdminSession,
     username: &str,
@@ -64,7 +64,8 @@ async fn sample_clients(
             coalesce(nullif(application_name, ''), nullif(backend_type, 'client backend'), 'an unnamed client'), \
             host(client_addr) \
         FROM pg_stat_activity WHERE usename = $1 \
-            AND NOT (application_name = $2 AND (coalesce(query, '') ~* '^(SELECT 1|SET .*|DISCARD ALL)?$' \
+            AND NOT (application_name = $2 AND (backend_start IS NULL \
+                OR coalesce(query, '') ~* '^(SELECT 1|SET .*|DISCARD ALL)?$' \
                 OR usesysid IN (SELECT oid FROM pg_roles WHERE rolsuper OR rolcreaterole OR rolname = session_user))) \
             AND (backend_start IS NULL OR backend_type IN ('client backend', 'walsender') \
             AND (greatest(backend_start, state_change) > clock_timestamp() - $3::bigint * interval '1 millisecond' \
