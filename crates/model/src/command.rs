@@ -2,7 +2,7 @@
 
 pub use crate::actor::{actor_with_token, split_actor};
 use crate::{
-    Actor, State, access::scope::ChangeScope, access::token::Role, access::token::Token, apply::Apply,
+    Actor, State, access::scope::ChangeScope, access::token::Role, access::token::Token, apply::Apply, hooks,
     level::Level, outcome::CommandOutcome, stored, time::Time,
 };
 
@@ -286,7 +286,7 @@ impl State {
         self.grants().get(&end.id).is_some_and(|grant| {
             grant.lease.is_none()
                 && grant.envelope.is_none()
-                && self.is_same_person(&grant.requester, &token.principal)
+                && hooks::is_same_person(self, &grant.requester, &token.principal)
         })
     }
 }

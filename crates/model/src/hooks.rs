@@ -279,6 +279,10 @@ pub(crate) fn is_used_by_person(state: &State, token: &str) -> bool {
     state.is_held_by_person(token)
 }
 
+pub(crate) fn is_same_person(state: &State, one: &str, other: &str) -> bool {
+    state.is_same_person(one, other)
+}
+
 pub(crate) fn owner_left_at(state: &State, owner: &str) -> Option<Time> {
     state.departures().get(&owner.to_lowercase()).map(|departure| departure.at)
 }
