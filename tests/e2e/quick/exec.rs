@@ -176,6 +176,51 @@ async fn a_revocation_kills_a_worker_of_a_job_that_ignores_sigterm() {
 }
 
 #[tokio::test]
+async fn an_abort_restores_the_files_that_another_process_has_overwritten() {
+    let stage = DemoStage::with_credential(Setup::default()).await;
+    let token = stage.consumer_token("orders").await;
+    let shared = tempfile::tempdir().unwrap();
+    let run = |instance: &str, script: &str| {
+        let mut command = exec_command(&["--consumer", "orders", "--instance", instance, "--files"]);
+        command.arg(shared.path()).args(["--grace", "10ms", "--", "sh", "-c", script]);
+        command.env("REVOLVE_TOKEN", token.expose_secret());
+        spawn(&stage, command)
+    };
+    let password = || fs::read_to_string(shared.path().join(CREDENTIAL).join("password")).unwrap_or_default();
+    let [(_directory, _application), (_other_directory, mut lost)] =
+        ["a", "b"].map(|it| run(it, UNTIL_RELEASED));
+    eventually("both replicas to serve", WITHIN, async || {
+        let shown = stage.cluster.cli(["consumer", "get", "orders"]).stdout;
+        String::from_utf8_lossy(&shown).matches("serving, holds").count() == 2
+    })
+    .await;
+    // Without its replica, the application gets no turn and stays on the old version.
+    lost.signal(Signal::SIGKILL);
+    lost.wait(WITHIN).await;
+    let (old, id) = (stage.secret().await.password, stage.trigger().await);
+    stage.wait_for_rotation_stage(&id, "drain").await;
+    let (_job_directory, mut job) = run("cron", "true");
+    assert!(job.wait(WITHIN).await.success(), "{}", job.tail());
+    assert_eq!(password(), stage.secret().await.password);
+
+    let request = revolve_client::v1::AbortRotationRequest { id, reason: "test".into() };
+    stage.client.abort_rotation(request).await.unwrap();
+    eventually("the old password", WITHIN, async || password() == old).await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_daemon_that_outlives_its_command_is_reported() {
+    let stage = DemoStage::with_credential(Setup::default()).await;
+    let daemon = r#"setsid sh -c "$0" >/dev/null 2>&1 & until [ -e busy ]; do sleep 0.02; done"#;
+    for (script, is_reported) in [(daemon, true), ("true", false)] {
+        let (_directory, mut exec) = spawn(&stage, exec_command(&["--", "sh", "-c", script, UNTIL_RELEASED]));
+        assert!(exec.wait(WITHIN).await.success(), "{}", exec.tail());
+        assert_eq!(exec.stderr().contains("left a daemon running"), is_reported, "{}", exec.tail());
+    }
+}
+
+#[tokio::test]
 async fn child_receives_rendered_templates_and_the_systemd_socket() {
     let stage = DemoStage::with_credential(Setup::default()).await;
     let mut command = exec_command(&["--env", "LOGIN=v{{version}} {{orders-db.password|json}}"]);

@@ -87,3 +87,24 @@ async fn revocation_removes_template_files() {
     drop(sink);
     assert_eq!(program.await.unwrap(), [path]);
 }
+
+#[tokio::test]
+async fn shared_files_remain_until_the_last_process_exits() {
+    for leaves_first in [0, 1] {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("run");
+        let (mut sinks, mut paths) = (Vec::new(), Vec::new());
+        for _ in 0..2 {
+            let files = FieldFiles::create(&dir, &["orders-db".into()]).unwrap();
+            paths = vec![files.field_path("orders-db", "password"), files.computed_path("URL")];
+            let (mut sink, _program) = start(Some(files));
+            sink.install(&version(1, "one")).await.unwrap();
+            sinks.push(sink);
+        }
+        drop(sinks.remove(leaves_first));
+        let texts = Vec::from_iter(paths.iter().map(|path| std::fs::read_to_string(path).unwrap()));
+        assert_eq!(texts, ["one".to_owned(), url("one")]);
+        drop(sinks);
+        assert_eq!(std::fs::read_dir(&dir).into_iter().flatten().count(), 0);
+    }
+}
