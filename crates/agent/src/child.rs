@@ -266,6 +266,12 @@ impl<'a> ChildSupervisor<'a> {
         if let Some(processes) = &mut self.processes {
             // A command that succeeds may have been meant to start a daemon.
             processes.spares_daemons = status.success() && self.shutdown_signal.is_none();
+            if processes.spares_daemons && processes.has_daemon() {
+                tracing::warn!(
+                    "the program has exited and left a daemon running, which will not get new values or be stopped \
+                     at a revocation; run a server in the foreground, or use `revolve agent`"
+                );
+            }
         }
         let has_failed = !status.success() && self.shutdown_signal.is_none();
         if !has_failed {

@@ -65,6 +65,11 @@ impl ProgramProcesses {
         !self.list().is_empty()
     }
 
+    /// Whether one of them has detached into a session of its own.
+    pub fn has_daemon(&self) -> bool {
+        list_descendants(&self.unrelated).iter().any(|process| getsid(None) != Ok(process.session))
+    }
+
     fn group_as_negative_id(&self) -> Option<Pid> {
         self.own_group.map(|group| Pid::from_raw(-group.as_raw()))
     }

@@ -36,6 +36,9 @@ pub trait ValueSink {
     /// Withdraws a revoked value that has no successor. Idempotent.
     async fn withdraw(&mut self, credential: &str) -> Result<(), SinkError>;
 
+    /// Called if an event leaves the installed value as it is. Another process may have overwritten it in shared files.
+    fn restore_files(&mut self, _credential: &str) {}
+
     /// Whether a change briefly interrupts the application.
     fn is_disruptive(&self, credential: &str) -> bool;
 

@@ -369,6 +369,14 @@ impl ValueSink for ProgramSink {
         self.withdraw_value(credential).await
     }
 
+    fn restore_files(&mut self, credential: &str) {
+        let (Some(files), Some(value)) = (&self.delivery.files, self.values.get(credential)) else { return };
+        let written = files.write(value).map_err(SinkError::from);
+        if let Err(error) = written.and_then(|()| self.write_computed_files(None)) {
+            tracing::warn!(credential, %error, "failed to restore the files");
+        }
+    }
+
     fn is_disruptive(&self, _: &str) -> bool {
         self.is_running && self.delivery.on_rotation == OnRotation::Restart
     }

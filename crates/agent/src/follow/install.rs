@@ -75,6 +75,7 @@ impl<H: ValueSink> FeedFollower<H> {
         for (name, pending) in work.iter_mut() {
             let was_refused = std::mem::take(&mut pending.awaits_restart);
             match self.held_value(name, pending).decide() {
+                InstallDecision::Keep if pending.has_new_event => self.sink.restore_files(name),
                 InstallDecision::Keep => {}
                 InstallDecision::AskFirst if was_refused || !self.must_compare(name, pending) => {
                     outdated.push(name.clone())
