@@ -1,12 +1,16 @@
 //! Node admission, removal and join tokens.
 
-use super::{Machine, name};
+use super::{
+    Machine, name,
+    workers::{backup, restored},
+};
 use crate::{
     caps,
     command::{
-        AdmitNode, AnnounceNode, ChangeCluster, ClusterChange, CreateJoinToken, Invitation, RemoveNode,
-        RevokeJoinToken,
+        AdmitNode, AnnounceNode, ChangeCluster, ClusterChange, CreateJoinToken, Invitation, RaiseLevel,
+        RemoveNode, RevokeJoinToken,
     },
+    level::Level,
     name::NodeId,
     outcome::CommandEffect,
     refusal::Code,
@@ -54,6 +58,21 @@ fn a_join_token_lets_one_node_in() {
     machine.wait(Span::hours(1));
     machine.refused(Code::JoinToken, admit("c", 2));
     assert_eq!(machine.state.memberships().len(), 1);
+}
+
+#[test]
+fn a_restore_revives_no_join_token_that_was_revoked_or_used() {
+    let mut machine = Machine::new();
+    machine.ok(RaiseLevel { to: Level::NEWEST });
+    machine.ok(token("revoked"));
+    machine.ok(token("used"));
+    let before = backup(&mut machine);
+    machine.ok(RevokeJoinToken { name: name("revoked"), reason: "leaked".into() });
+    machine.ok(admit("used", 1));
+    let state = restored(before, &mut machine);
+    for text in ["revoked", "used"] {
+        assert!(!state.join_tokens().get(&name(text)).unwrap().is_live(state.now()), "{text}");
+    }
 }
 
 #[test]
