@@ -4,7 +4,7 @@ use super::{
     Machine,
     key_expiry::finding_texts,
     machine::{adopt, consumer, credential, identity, overlapping, revoke, schedule, target},
-    name,
+    name, workers,
 };
 use crate::{
     State,
@@ -398,6 +398,20 @@ fn a_restore_keeps_the_old_key_until_its_tokens_expire() {
     assert_waits_exactly(&mut machine, resumed, LIFETIME);
     assert_eq!(ring(&machine), [2]);
     machine.state = original;
+}
+
+/// To the state, a trust bundle is a key ring without a policy.
+#[test]
+fn a_restore_does_not_put_a_revoked_root_back_into_its_bundle() {
+    let mut machine = without_consumers(KeyRingPolicy::default());
+    let backup = workers::backup(&mut machine);
+    assert_eq!(ring(&machine), [1]);
+    machine.ok(revoke(RevocationSubject::Credential(name("orders-db")), ReasonCode::KeyCompromise));
+    let state = workers::restored(backup, &mut machine);
+    let bundle = state.credentials().get(&name("orders-db")).unwrap();
+    assert!(state.key_ring(bundle).is_empty());
+    let revoked = Vec::from_iter(state.revoked_keys().map(|version| version.number));
+    assert_eq!(revoked, [1], "its key cannot become the next root");
 }
 
 #[test]
