@@ -200,3 +200,13 @@ fn the_secret_id_of_an_approle_is_listed_but_its_role_id_is_not() {
     let keys = Vec::from_iter(logins.into_iter().flat_map(|login| login.password_keys));
     assert_eq!(keys, ["VAULT_SECRET_ID"]);
 }
+
+#[test]
+fn the_port_of_the_application_does_not_split_a_login() {
+    for (url, port) in [("postgres://app:p@db:5432/shop", Some(5432)), ("postgres://app:p@db/shop", None)] {
+        let secret = json!({ "USERNAME": "app", "PASSWORD": "p", "PORT": "8080", "DATABASE_URL": url });
+        let logins = find_logins(&SecretDocument::parse(&secret.to_string()));
+        assert_eq!(logins.len(), 1, "{url}");
+        assert_eq!((logins[0].address.port, logins[0].password_keys.len()), (port, 2), "{url}");
+    }
+}
