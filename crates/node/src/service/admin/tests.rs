@@ -369,6 +369,39 @@ async fn a_requester_cannot_approve_their_own_grant() {
 }
 
 #[tokio::test]
+async fn a_grant_warns_if_its_target_cannot_expire_the_login() {
+    for (provider, expected_warnings) in [("postgres", 0), ("redis", 1)] {
+        let node = TestNode::start();
+        let put = model::command::PutTarget {
+            name: "db".parse().unwrap(),
+            provider: provider.into(),
+            params: Default::default(),
+            admin: None,
+            secrets: Default::default(),
+            break_glass_roles: vec!["readers".into()],
+            network: None,
+            profile: None,
+            without_approver: None,
+            requires_review: None,
+        };
+        node.cluster.apply("test", put.into()).unwrap();
+        let request = v1::RequestGrantRequest {
+            target: "db".into(),
+            role: "readers".into(),
+            duration_ms: 60_000,
+            ticket: "INC-1".into(),
+            reason: "outage".into(),
+            ..Default::default()
+        };
+        let id = node.admin().request_grant(node.request("approver", request)).await.unwrap().into_inner().id;
+        let response = node.admin().get_grant(node.request("approver", v1::GetGrantRequest { id })).await;
+        let warnings = response.unwrap().into_inner().grant.unwrap().warnings;
+        let count = warnings.iter().filter(|warning| warning.contains("cannot expire logins")).count();
+        assert_eq!(count, expected_warnings, "{provider}: {warnings:?}");
+    }
+}
+
+#[tokio::test]
 async fn tokens_are_shown_once_and_stop_working_when_revoked_or_expired() {
     let node = TestNode::start();
     let issue = v1::IssueTokenRequest {
