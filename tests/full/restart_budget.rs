@@ -68,6 +68,13 @@ fn small_fleets_survive_any_fault() {
 }
 
 #[test]
+fn a_failing_check_moves_no_replica_to_a_version_that_has_failed() {
+    for instances in [2, 3] {
+        assert_eq!(explore(vec![World::halted(instances, 1)], None), None);
+    }
+}
+
+#[test]
 fn planted_bugs_are_caught() {
     for (bug, faults) in [
         (Mutation::LateReportAccepted, 1),
@@ -91,5 +98,6 @@ mod suite_rollouts {
             assert_eq!(explore(vec![World::new(instances, faults)], None), None);
         }
         assert_eq!(explore(World::with_vacancy(1), None), None);
+        assert_eq!(explore(vec![World::halted(2, 2)], None), None);
     }
 }

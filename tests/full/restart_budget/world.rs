@@ -21,7 +21,7 @@ pub struct World {
     /// How many web replicas the service should have.
     size: usize,
     declared: usize,
-    /// It advances only when an instance is added, which is all that the order of joining needs.
+    /// It advances only when an instance is added, or after the failure in [`World::halted`]. No other order matters.
     now: Time,
     faults_left: u8,
     pub has_broken_budget: bool,
@@ -40,6 +40,7 @@ struct Versions {
 struct Replica {
     program: u32,
     application: Application,
+    check: HealthCheck,
     held: [Option<u8>; 2],
     is_connected: bool,
     /// What it has read from the feed.
@@ -61,6 +62,15 @@ enum Application {
     Dead,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum HealthCheck {
+    Passes,
+    /// It fails for a reason that passes by itself, and that no restart would fix.
+    Fails,
+    /// The application cannot use version 2 of the first credential, even after a restart.
+    FailsOnNewVersion,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     NoticeDisconnect(usize),
@@ -68,6 +78,7 @@ pub enum Action {
     ReadFeed(usize),
     RunAgent(usize),
     FinishStart(usize),
+    PassCheck(usize),
     DeliverLateReport(usize),
     Expire(usize),
     Retire(usize),
@@ -82,6 +93,7 @@ pub enum Fault {
     ShutDown(usize),
     Disconnect(usize),
     FailToStart(usize),
+    FailCheck(usize),
     /// The report is lost, late or repeated, and its response is lost.
     DelayReport(usize),
     Add(u32),
@@ -107,6 +119,7 @@ impl Replica {
         Self {
             program,
             application: Application::Dead,
+            check: HealthCheck::Passes,
             held: [None; 2],
             is_connected: false,
             view: Default::default(),
@@ -131,7 +144,9 @@ impl Replica {
 
     fn report(&self) -> StateReport {
         let values = self.values();
+        let fails_check = self.check == HealthCheck::Fails || self.rejects_its_value();
         let state = match state_of(&values) {
+            proto::InstanceState::Serving if fails_check => InstanceState::Down,
             proto::InstanceState::Starting => InstanceState::Starting,
             proto::InstanceState::Serving => InstanceState::Serving,
             proto::InstanceState::Down => InstanceState::Down,
@@ -148,8 +163,13 @@ impl Replica {
         }
     }
 
+    fn rejects_its_value(&self) -> bool {
+        self.check == HealthCheck::FailsOnNewVersion && self.held[0] == Some(2)
+    }
+
     fn serves_with(&self, credentials: [Versions; 2]) -> bool {
         self.application == Application::Serving
+            && !self.rejects_its_value()
             && credentials[0].accepts(self.held[0])
             && credentials[1].accepts(self.held[1])
     }
@@ -174,6 +194,22 @@ impl World {
     /// Web replicas of a consumer that does not declare their number.
     pub fn new(size: usize, faults: u8) -> Self {
         Self::serving(&vec![WEB; size], 0, faults).rotated()
+    }
+
+    /// The first replica has restarted and failed on the new version, and the others wait.
+    pub fn halted(size: usize, faults: u8) -> Self {
+        let mut world = Self::new(size, faults);
+        world.replicas[0].check = HealthCheck::FailsOnNewVersion;
+        for index in (0..size).rev() {
+            world.perform(Action::ReadFeed(index));
+            world.perform(Action::RunAgent(index));
+        }
+        world.perform(Action::FinishStart(0));
+        world.perform(Action::RunAgent(0));
+        let first = world.replicas[0];
+        assert_eq!((first.held[0], first.status.map(|it| it.state)), (Some(2), Some(InstanceState::Down)));
+        world.now = Time(1);
+        world
     }
 
     /// Two declared web replicas and a worker. One replica has crashed or shut down, just now or long ago.
@@ -225,6 +261,7 @@ impl World {
             add(!it.is_connected, Action::Connect(index));
             add(it.is_connected && it.view != self.credentials, Action::ReadFeed(index));
             add(it.application == Application::Starting, Action::FinishStart(index));
+            add(it.check != HealthCheck::Passes, Action::PassCheck(index));
             add(it.late_report.is_some(), Action::DeliverLateReport(index));
             add(it.is_connected, Action::RunAgent(index));
         }
@@ -246,6 +283,8 @@ impl World {
             add(it.is_connected, Fault::ShutDown(index));
             add(it.is_connected, Fault::Disconnect(index));
             add(it.application == Application::Starting, Fault::FailToStart(index));
+            let is_healthy = it.application == Application::Serving && it.check == HealthCheck::Passes;
+            add(is_healthy, Fault::FailCheck(index));
             add(it.is_connected && it.late_report.is_none(), Fault::DelayReport(index));
         }
         for program in [WEB, WORKER] {
@@ -266,6 +305,7 @@ impl World {
             let recorded = it.status.map(|status| (status.state as u8, status.is_waiting));
             (
                 it.application as u8,
+                it.check as u8,
                 it.held,
                 it.is_connected,
                 it.view,
@@ -302,6 +342,7 @@ impl World {
             Action::ReadFeed(index) => self.replicas[index].view = self.credentials,
             Action::RunAgent(index) => self.run_agent(index),
             Action::FinishStart(index) => self.replicas[index].application = Application::Serving,
+            Action::PassCheck(index) => self.replicas[index].check = HealthCheck::Passes,
             Action::DeliverLateReport(index) => {
                 let (report, held) = self.replicas[index].late_report.take().unwrap();
                 self.deliver(index, report, held);
@@ -338,9 +379,10 @@ impl World {
         let rotated = |current, old| Versions { current, is_current_on_hold: false, old: Some(old) };
         match fault {
             Fault::Crash(index) | Fault::ShutDown(index) => {
-                let Replica { program, status, late_report, has_acknowledged, .. } = self.replicas[index];
+                let Replica { program, check, status, late_report, has_acknowledged, .. } =
+                    self.replicas[index];
                 self.replicas[index] =
-                    Replica { status, late_report, has_acknowledged, ..Replica::absent(program) };
+                    Replica { check, status, late_report, has_acknowledged, ..Replica::absent(program) };
                 if fault == Fault::ShutDown(index) {
                     self.size = 2.max(self.size - 1);
                     self.update(index, InstanceFleet::leave);
@@ -348,6 +390,7 @@ impl World {
             }
             Fault::Disconnect(index) => self.replicas[index].is_connected = false,
             Fault::FailToStart(index) => self.replicas[index].application = Application::Stopped,
+            Fault::FailCheck(index) => self.replicas[index].check = HealthCheck::Fails,
             Fault::DelayReport(index) => {
                 self.replicas[index].late_report =
                     Some((self.replicas[index].report(), self.replicas[index].held))
@@ -408,8 +451,10 @@ impl World {
         for (credential, versions) in self.credentials.into_iter().enumerate() {
             let (held, progress) = (&mut replica.held[credential], values[credential].progress);
             let is_current = *held == versions.readable() && replica.view[credential] == versions;
-            replica.has_acknowledged[credential] |=
-                versions.old.is_some() && is_current && progress == ValueProgress::InUse;
+            replica.has_acknowledged[credential] |= versions.old.is_some()
+                && is_current
+                && progress == ValueProgress::InUse
+                && !before.rejects_its_value();
             if installs[credential] && (versions.readable().is_some() || progress == ValueProgress::Unusable)
             {
                 *held = versions.readable();
@@ -423,13 +468,20 @@ impl World {
     }
 
     fn check_restart(&mut self, restarted: &Replica) {
+        let was_serving = restarted.serves_with(self.credentials) && restarted.serves_with(restarted.view);
+        // A replica that fails its check may restart out of turn, but not onto a version that has failed elsewhere.
+        if restarted.check == HealthCheck::Fails {
+            let gets_new_version = restarted.held[0] == Some(1) && self.credentials[0].readable() == Some(2);
+            let has_failed = self.replicas.iter().any(|it| it.check == HealthCheck::FailsOnNewVersion);
+            self.has_broken_budget |= was_serving && gets_new_version && has_failed;
+            return;
+        }
         // No rule can allow for a crash that the cluster has not noticed yet.
         let counts = |it: &&Replica| {
             it.serves_with(self.credentials)
                 || it.application == Application::Dead && it.has_unnoticed_disconnect()
         };
         let others = self.replicas.iter().filter(|it| it.program == WEB).filter(counts).count();
-        let was_serving = restarted.serves_with(self.credentials) && restarted.serves_with(restarted.view);
         self.has_broken_budget |= restarted.program == WEB && was_serving && others < self.size - 1;
     }
 

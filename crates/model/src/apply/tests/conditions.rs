@@ -222,7 +222,7 @@ fn quarantined_rotations_refused_logins_and_outdated_stores_are_findings() {
     let [found] = &findings_of(&machine, Kind::LoginRefused)[..] else { panic!("one") };
     assert_eq!(found.key(), "login-refused credential/orders-db");
     assert!(found.text.ends_with("no such user."), "{found:?}");
-    assert_eq!(found.next_step, "revolve rotate orders-db");
+    assert_eq!(found.next_step, "revolve rotation get rot-1", "`rotate` would be refused");
 
     let (credential, wrong) = (name("orders-db"), "store `vault`: the token has ended".to_owned());
     let stores = vec![StoreCheckResult {
