@@ -17,7 +17,7 @@ use crate::{
     feed::{
         budget::{
             InstanceConnection,
-            InstanceState::{self, Crashed, Finished, Serving, Starting},
+            InstanceState::{self, Crashed, Down, Finished, Serving, Starting},
             InstanceStatus, StateReport, ValueCondition,
         },
         event::{ReasonCode, RevocationSubject},
@@ -25,7 +25,9 @@ use crate::{
     level::Level,
     name::{RevocationId, RotationId},
     process::attempt::{Job, PlaceObservation, PlaceStatus, Step, StepOutcome, VersionObservation},
+    process::rotation::RotationStage,
     refusal::Code,
+    resource::schedule::OverlapEndAction,
     time::Span,
 };
 
@@ -96,6 +98,18 @@ impl Rollout {
     fn may_restart(&mut self, instance: &str) -> bool {
         self.report(instance, Serving, 1, true);
         self.status(instance).may_restart()
+    }
+
+    fn may_restart_while_down(&mut self, instance: &str, version: u32) -> bool {
+        self.machine.wait(Span(1));
+        self.report(instance, Down, version, true);
+        self.status(instance).may_restart()
+    }
+
+    fn roll_back(&mut self) {
+        self.machine.ok(AbortRotation { id: self.id, reason: "test".into() });
+        self.machine.run(self.id);
+        self.machine.deliver("edge");
     }
 
     fn confirm(&mut self, instances: &[&str], is_open: bool) {
@@ -295,6 +309,90 @@ fn an_expiring_value_overrides_a_halt_but_not_a_restart_in_progress() {
         fleet.instances[index].may_restart()
     });
     assert_eq!(granted, [true, false]);
+}
+
+#[test]
+fn an_instance_that_is_down_keeps_its_value_if_another_may_have_failed_on_the_new_one() {
+    let failures: [fn(&mut Rollout); 2] = [
+        |it| it.report("a", Down, 2, false),
+        // It is in a crash loop.
+        |it| [Down, Starting].into_iter().for_each(|state| it.report("a", state, 2, false)),
+    ];
+    for fail in DEPARTURES.into_iter().chain(failures) {
+        let mut rollout = Rollout::rotating(2, &["a", "b"]);
+        assert!(rollout.may_restart("a"));
+        fail(&mut rollout);
+        assert!(!rollout.may_restart_while_down("b", 1));
+    }
+}
+
+#[test]
+fn instances_that_are_all_down_get_a_new_value_in_turn() {
+    let mut rollout = Rollout::serving(Machine::alternating(), 3, &["a", "b", "c"]);
+    rollout.report("c", Crashed, 1, false);
+    rollout.publish(&[]);
+    rollout.confirm(&["a", "b"], true);
+    let turns = ["a", "b", "a", "b"].map(|it| rollout.may_restart_while_down(it, 1));
+    assert_eq!(turns, [false, false, true, false]);
+    rollout.report("a", Serving, 2, false);
+    assert!(rollout.may_restart_while_down("b", 1));
+}
+
+#[test]
+fn an_instance_that_is_down_leaves_an_aborted_version_although_another_has_crashed() {
+    let mut rollout = Rollout::rotating(2, &["a", "b"]);
+    rollout.report("b", Serving, 2, false);
+    rollout.report("a", Crashed, 2, false);
+    rollout.roll_back();
+    assert!(rollout.may_restart_while_down("b", 2));
+}
+
+#[test]
+fn an_abort_names_the_crashed_instance_that_it_waits_for() {
+    let mut rollout = Rollout::rotating(2, &["a", "b"]);
+    rollout.report("a", Crashed, 2, false);
+    rollout.roll_back();
+    rollout.report("b", Serving, 1, false);
+    rollout.enforce("b");
+    assert!(!rollout.is_acknowledged());
+    assert!(rollout.halted()[0].contains("Instance `a` of consumer `edge` has stopped"));
+    rollout.machine.ok(forget());
+    assert!(rollout.halted().is_empty());
+}
+
+#[test]
+fn a_halt_warns_against_restarts_and_says_when_nothing_serves() {
+    let mut rollout = Rollout::rotating(2, &["a", "b"]);
+    rollout.report("a", Down, 2, false);
+    rollout.fail("a");
+    for (state, version) in [(Serving, 1), (Starting, 2)] {
+        rollout.report("b", state, version, false);
+        let text = rollout.halted().remove(0);
+        assert!(text.contains("do not restart one that still works"), "{text}");
+        assert_eq!(text.contains("No instance is known to serve."), state != Serving, "{text}");
+    }
+}
+
+#[test]
+fn a_halted_rollout_of_an_optional_consumer_keeps_the_old_login_past_the_deadline() {
+    let mut machine = Machine::alternating();
+    let mut retiring = schedule("nightly", "orders-db");
+    retiring.policy.on_overlap_end = OverlapEndAction::Retire;
+    machine.ok(retiring);
+    let mut rollout = Rollout::serving(machine, 2, &["a", "b"]);
+    rollout.machine.ok(PutConsumer { instances: 2, ..consumer("edge", false) });
+    rollout.publish(&["a", "b"]);
+    rollout.report("a", Down, 2, false);
+    assert!(!rollout.may_restart("b"));
+    for _ in 0..61 {
+        rollout.machine.wait(Span::minutes(1));
+        rollout.confirm(&["a", "b"], true);
+    }
+    assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Drain);
+    rollout.report("a", Serving, 2, false);
+    assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Drain, "`b` has yet to get its turn");
+    rollout.report("b", Serving, 2, false);
+    assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Retire);
 }
 
 #[test]
