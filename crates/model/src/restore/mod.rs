@@ -184,6 +184,10 @@ impl Apply for RecordRestore {
         state.restore.restoration.put(0, restoration);
         state.clear_health();
         state.clear_login_checks();
+        if state.level() >= Level::SIXTH {
+            // The ledger does not record which of them were revoked or used after the backup.
+            state.revoke_live_join_tokens();
+        }
         state.flush_and_rebuild_derived();
         hooks::announce(state, CoreEvent::Restored { has_loss: self.accepted_loss.is_some() });
         Ok(CommandEffect::Changed)

@@ -198,6 +198,15 @@ impl Apply for RevokeJoinToken {
 }
 
 impl State {
+    pub(crate) fn revoke_live_join_tokens(&mut self) {
+        let now = self.now();
+        let live = self.join_tokens().values().filter(|token| token.is_live(now));
+        let names: Vec<JoinTokenName> = live.map(|token| token.name.clone()).collect();
+        for name in names {
+            self.cluster.join_tokens.update(&name, |token| token.revoked = Some(now));
+        }
+    }
+
     /// At the limit, drops the oldest used, revoked or expired token.
     fn make_room_for_join_token(&mut self) -> Result<(), Refusal> {
         if self.join_tokens().len() < caps::MAX_JOIN_TOKENS {
