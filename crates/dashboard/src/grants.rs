@@ -26,7 +26,7 @@ use model::{
     process::grant::{Grant, GrantEnd, GrantStage},
     time::{Span, Time},
 };
-use node::auth::permission::Action;
+use node::{auth::permission::Action, service::expiry_warning::grant_warnings};
 
 use self::context::TargetTenants;
 use crate::{
@@ -87,7 +87,7 @@ pub(super) async fn detail_page(request: PageRequest, Path(id): Path<String>) ->
         &request,
         stage,
         &html! {
-            (render_facts(&request, grant))
+            (render_facts(&request, &state, grant))
             (background)
             (render_actions(&request, &state, grant, blocker))
             (history)
@@ -242,8 +242,8 @@ fn status_badge(grant: &Grant) -> Markup {
 }
 
 /// Renders what is known about a grant, in the order of its life. In `wire`, a time of 0 means that it is not set.
-fn render_facts(request: &PageRequest, grant: &Grant) -> Markup {
-    let wire = v1::Grant::from_row(grant);
+fn render_facts(request: &PageRequest, state: &State, grant: &Grant) -> Markup {
+    let wire = v1::Grant { warnings: grant_warnings(state, grant), ..v1::Grant::from_row(grant) };
     html! {
         dl id="facts" {
             dt { "State" } dd { (status_badge(grant)) }

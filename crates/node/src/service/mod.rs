@@ -5,6 +5,7 @@ pub mod admin;
 pub mod call;
 pub mod context;
 pub mod exchange;
+pub mod expiry_warning;
 pub mod feed;
 pub(crate) mod feed_batches;
 pub(crate) mod health;

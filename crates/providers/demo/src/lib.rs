@@ -62,7 +62,7 @@ impl TargetKind for Demo {
     }
 
     fn capabilities(&self, _: &Target) -> Capabilities {
-        Capabilities { origin: ValueOrigin::Generated, distinguishes_sessions: true, expires_users: false }
+        Capabilities { origin: ValueOrigin::Generated, distinguishes_sessions: true, expires_users: true }
     }
 
     fn address(&self, target: &Target) -> Result<TargetAddress, ParamError> {

@@ -17,6 +17,7 @@ use crate::{
     service::{
         admin::{page, secret::connection_params},
         call::ApiCall,
+        expiry_warning::grant_warnings,
     },
 };
 use document::{FromRequest, FromRow};
@@ -97,7 +98,7 @@ pub(crate) async fn get_grant(
 ) -> Result<v1::GetGrantResponse, CallError> {
     let id = parse_grant_id(call, &request.id)?;
     let state = call.current_state().await?;
-    Ok(v1::GetGrantResponse { grant: Some(v1::Grant::from_row(find_grant(&state, id)?)) })
+    Ok(v1::GetGrantResponse { grant: Some(to_wire(&state, find_grant(&state, id)?)) })
 }
 
 pub(crate) async fn list_grants(
@@ -113,7 +114,7 @@ pub(crate) async fn list_grants(
         request.limit,
         &request.page_token,
         is_listed,
-        |grant| v1::Grant::from_row(grant),
+        |grant| to_wire(&state, grant),
     )?;
     Ok(v1::ListGrantsResponse { grants: page.rows, next_page_token: page.next_token })
 }
@@ -121,6 +122,10 @@ pub(crate) async fn list_grants(
 pub(crate) fn parse_grant_id(call: &ApiCall, text: &str) -> Result<GrantId, CallError> {
     call.record_object("grant", text);
     Ok(document::parse("id", text)?)
+}
+
+fn to_wire(state: &State, grant: &Grant) -> v1::Grant {
+    v1::Grant { warnings: grant_warnings(state, grant), ..v1::Grant::from_row(grant) }
 }
 
 fn find_grant(state: &State, id: GrantId) -> Result<&Grant, CallError> {

@@ -24,6 +24,7 @@ use crate::{
     service::{
         admin::{page, secret::connection_params},
         call::ApiCall,
+        expiry_warning::grant_warnings,
     },
 };
 
@@ -102,11 +103,7 @@ pub(crate) async fn issue_and_reveal_lease(
         expires_ms: grant.expires.map_or(0, |at| at.0),
         connection: connection_params(&state, &grant.target),
         target: grant.target.to_string(),
-        warnings: grant
-            .history
-            .as_ref()
-            .map(|history| Note::describe_all(&history.warnings))
-            .unwrap_or_default(),
+        warnings: grant_warnings(&state, &grant),
         role: grant.role,
     })
 }

@@ -12,7 +12,7 @@ use futures::{
 };
 use model::{
     State,
-    command::{Command, PutCredential, PutLeaseTemplate, PutSchedule, PutTarget},
+    command::{Command, PutCredential, PutSchedule, PutTarget},
     level::Level,
     outcome::CommandEffect,
     process::{attempt::Liveness, grant::Grant},
@@ -34,7 +34,7 @@ use workers::task::{LoginProbeRequest, TargetCheck};
 use super::{ApplySimulation, PlannedChange, notes::ChangeNotes, pending_changes};
 use crate::{
     error::CallError,
-    service::{admin::status, call::ApiCall},
+    service::{admin::status, call::ApiCall, expiry_warning::no_expiry_warning},
     task::{self, access, shared_access::shared_admin_issues},
 };
 
@@ -282,7 +282,7 @@ pub(super) async fn check_targets(
             notes.extend(after.sharing_warning(put));
         }
         if let Command::PutLeaseTemplate(put) = command {
-            notes.extend(no_expiry_warning(after, put));
+            notes.extend(no_expiry_warning(after, &put.target, "lease"));
         }
         if let Command::PutTarget(put) = command {
             let system = ManagedSystem::Target(put.name.clone());
@@ -437,18 +437,6 @@ fn old_address_warning(state: &State, after: &State, put: &PutTarget) -> Option<
     (versions + grants > 0).then(|| {
         format!(
             "{versions} logins and {grants} break-glass users were created at the old address: {consequence}"
-        )
-    })
-}
-
-/// Warns if the target cannot expire logins itself, so that only Revolve ends a lease.
-fn no_expiry_warning(state: &State, put: &PutLeaseTemplate) -> Option<String> {
-    let target = state.targets().get(&put.target)?;
-    let can_expire_logins = find_target_kind(&target.provider).ok()?.capabilities(target).expires_users;
-    (!can_expire_logins).then(|| {
-        format!(
-            "`{}` cannot expire logins: a lease works until Revolve ends it, even past its expiry while no node is running",
-            target.name
         )
     })
 }
