@@ -100,7 +100,8 @@ async fn missing_privileges_and_connections_that_stay_open_are_reported() {
     provider.install(&InstallRequest::initial(&new)).await.unwrap();
     provider.verify(&new).await.unwrap();
     let mut session = App(server.port).open(&new).await.unwrap();
-    provider.sever(&RetireRequest { login: &old, survivor: Some(&new) }).await.unwrap();
+    let closed = provider.sever(&RetireRequest { login: &old, survivor: Some(&new) }).await.unwrap();
+    assert!(closed.is_spared && !closed.is_uncounted, "{closed:?}");
     assert!(session.is_alive().await, "a single user's new connections are spared");
 
     let limited = connect_with(&subject, &[("admin_user", "limited")]);
@@ -110,7 +111,8 @@ async fn missing_privileges_and_connections_that_stay_open_are_reported() {
     assert!(session.is_alive().await);
     assert!(limited.inspector().hidden_sessions().await.unwrap().unwrap().contains("keep their access"));
 
-    provider.sever(&revocation).await.unwrap();
+    let closed = provider.sever(&revocation).await.unwrap();
+    assert!(closed.is_uncounted && !closed.is_spared, "{closed:?}");
     provider.install(&InstallRequest::initial(&old)).await.unwrap();
     assert!(!session.is_alive().await, "an idle connection gains nothing from the user's next password");
 

@@ -403,7 +403,7 @@ mod tests {
             Ok(ClosedSessions {
                 count: 1,
                 missed: vec![("b".into(), NODE_DOWN.into())],
-                is_uncounted: false
+                ..ClosedSessions::default()
             })
         );
         assert!(open.is_err(), "an open connection is waited for");

@@ -272,6 +272,9 @@ fn describe_closed_sessions(closed: &ClosedSessions) -> String {
         1 => "1 session closed".to_owned(),
         count => format!("{count} sessions closed"),
     };
+    if closed.is_spared {
+        text.push_str("; open connections are not closed, because the same user has the new password");
+    }
     for (place, reason) in &closed.missed {
         text.push_str(&format!("; not at {place}: {reason}"));
     }
@@ -287,4 +290,19 @@ fn join_notes(notes: Vec<String>) -> String {
 
 fn no_such_step(step: Step, subject: &str) -> Fault {
     Fault::permanent(format!("a {subject} has no step `{}`", step.as_str()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ClosedSessions, describe_closed_sessions};
+
+    #[test]
+    fn a_note_names_the_sessions_that_were_spared_or_not_counted() {
+        for (is_uncounted, is_spared) in [(false, false), (false, true), (true, false), (true, true)] {
+            let note =
+                describe_closed_sessions(&ClosedSessions { is_uncounted, is_spared, ..Default::default() });
+            assert_eq!(note.contains("cannot be counted"), is_uncounted, "{note}");
+            assert_eq!(note.contains("are not closed"), is_spared, "{note}");
+        }
+    }
 }

@@ -334,6 +334,7 @@ async fn sever(
         };
         total.count += closed.count;
         total.is_uncounted |= closed.is_uncounted;
+        total.is_spared |= closed.is_spared;
         total.missed.extend(closed.missed);
     }
     let hidden = match open_sessions::describe(task, provider).await {

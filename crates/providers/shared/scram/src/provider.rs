@@ -106,9 +106,9 @@ impl Provider for ScramProvider {
         protect_admin(request, |name| name == self.admin().principal)?;
         let name = &request.login.principal;
         // Drivers do not log in again on a connection that was logged out, so those of the survivor must be spared.
-        let has_other_user = request.survivor.is_none_or(|survivor| survivor.principal != *name);
-        let is_uncounted = has_other_user && self.0.log_out(name).await?;
-        Ok(ClosedSessions { is_uncounted, ..ClosedSessions::default() })
+        let is_spared = request.survivor.is_some_and(|survivor| survivor.principal == *name);
+        let is_uncounted = !is_spared && self.0.log_out(name).await?;
+        Ok(ClosedSessions { is_uncounted, is_spared, ..ClosedSessions::default() })
     }
 
     fn accounts(&self) -> &dyn AccountControl {

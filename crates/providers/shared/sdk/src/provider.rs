@@ -152,6 +152,9 @@ pub struct ClosedSessions {
     /// Whether the target logs the sessions out at their next command, and cannot count them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_uncounted: bool,
+    /// Whether the user's sessions were left open, because they cannot be told from those of its new password.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_spared: bool,
 }
 
 impl ClosedSessions {
