@@ -32,9 +32,8 @@ impl BindingPass<'_> {
 
         // A rotation does not change the name of a single user.
         let source_of = |key: &String| self.binding.spec.keys.get(key).unwrap_or(key).clone();
-        let mut rotated_keys = keys.clone();
-        rotated_keys.retain(|key| credential.strategy != "single-user" || source_of(key) != "username");
-        let rotated_users = users.clone().of_keys(&rotated_keys);
+        let is_fixed = |key: &String| credential.strategy == "single-user" && source_of(key) == "username";
+        let rotated_users = users_of_rotated_keys(&users, &keys, is_fixed);
 
         let mut problems = Vec::from_iter(secret.external_obstacle());
         if secret.is_external && !secret.is_right() {
@@ -67,6 +66,18 @@ impl BindingPass<'_> {
             obstacles: problems,
         })
     }
+}
+
+/// Empty `keys` stand for all keys of the Secret.
+fn users_of_rotated_keys(
+    users: &SecretUsers,
+    keys: &[String],
+    is_fixed: impl Fn(&String) -> bool,
+) -> SecretUsers {
+    let mut rotated_keys = keys.to_vec();
+    rotated_keys.retain(|key| !is_fixed(key));
+    let has_only_fixed_keys = rotated_keys.is_empty() && !keys.is_empty();
+    if has_only_fixed_keys { SecretUsers::default() } else { users.clone().of_keys(&rotated_keys) }
 }
 
 fn revision_after_write(secret: &BoundSecret<'_>) -> SecretRevision {
@@ -118,4 +129,21 @@ fn preview_workloads(
     workloads.sort_by_key(|workload| workload.at_rotation == WorkloadAction::None);
     workloads.truncate(MAX_LISTED_WORKLOADS);
     workloads
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{PodSummary, SecretUsers, users_of_rotated_keys};
+    use crate::binding::references::SecretReference;
+
+    #[test]
+    fn a_rotation_affects_no_pod_if_only_a_fixed_user_name_is_bound() {
+        let pod = PodSummary { references: vec![SecretReference::default()], ..PodSummary::default() };
+        let users = SecretUsers { pods: vec![pod], ..SecretUsers::default() };
+        for (keys, expected_pods) in [(vec!["username"], 0), (vec!["username", "password"], 1), (vec![], 1)] {
+            let keys: Vec<String> = keys.into_iter().map(str::to_owned).collect();
+            let rotated = users_of_rotated_keys(&users, &keys, |key| key == "username");
+            assert_eq!(rotated.pods.len(), expected_pods, "{keys:?}");
+        }
+    }
 }
