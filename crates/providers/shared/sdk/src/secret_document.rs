@@ -189,7 +189,10 @@ impl<'a> SecretDocument<'a> {
         let url = siblings(&URL_ENDINGS).find_map(|(index, value)| Some((index, value.connection.as_ref()?)));
         let mut address =
             text(&HOST_ENDINGS).map(parse_host).or(url.map(|(_, url)| url.address())).unwrap_or_default();
-        address.port = address.port.or_else(|| text(&["port"])?.parse().ok());
+        // A plain `PORT` without a host is usually the one on which the application listens.
+        if address.host.is_some() || stem != Some("") {
+            address.port = address.port.or_else(|| text(&["port"])?.parse().ok());
+        }
         let is_database_stem = stem.is_some_and(|stem| strip_ending(stem, &DATABASE_ENDINGS).is_some());
         let database =
             text(&DATABASE_ENDINGS).or_else(|| if is_database_stem { text(&["name"]) } else { None });
