@@ -40,6 +40,18 @@ impl StorePlacement {
         placement.claims.readers = Some(readers);
         placement
     }
+
+    /// Describes how writing `bundle` over `stored` would break these readers, or why it would be refused.
+    pub(crate) fn describe_conflict(
+        &self,
+        readers: ReaderLogin,
+        stored: &StoredSecret,
+        bundle: &Bundle,
+    ) -> Option<String> {
+        let bundle = bundle.with_keys(&self.keys).ok()?;
+        let fault = self.protecting(readers).claims.check(&self.path, stored, &bundle).err()?;
+        Some(fault.message)
+    }
 }
 
 type HasSecret = dyn Fn(&str, &str) -> bool + Send + Sync;

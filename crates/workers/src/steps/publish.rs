@@ -32,10 +32,19 @@ pub(super) async fn publish(
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let bundle = bundle(task, rotation, candidate(rotation)?)?;
-    let mut first_fault = None;
+    let (mut first_fault, mut warnings) = (None, Vec::new());
     for placement in &rotation.placements {
         let published = async {
             let store = tools.store(placement).await?;
+            // An urgent rotation has ignored the refusal in `prepare_store`, so its note must name what it overwrites.
+            if is_urgent(rotation)
+                && let Ok(Some(stored)) = store.read(&placement.path).await
+                && let Some(conflict) =
+                    placement.describe_conflict(reader_login(task, rotation, tools), &stored, &bundle)
+            {
+                let label = SecretPlacement::label(&placement.store.name, &placement.path);
+                warnings.push(format!("; the readers of {label} may fail: {conflict}"));
+            }
             // Staged again: a store may have been added, or the target have moved, since the install.
             store.stage(&placement.path, &bundle).await?;
             crash_point!("publish.staged");
@@ -67,6 +76,7 @@ pub(super) async fn publish(
                 &format!("; the code behind `{}` gets it only with its next deployment", store.name);
         }
     }
+    store_note.extend(warnings);
     if proxy::reads_store(task, rotation)
         && let Some(proxy_note) = proxy::verify(task, rotation, provider).await?
     {
@@ -82,9 +92,12 @@ pub(super) async fn open_protected_store(
     placement: &StorePlacement,
     tools: &dyn StepTools,
 ) -> Result<Box<dyn Store>, Fault> {
+    tools.store(&placement.protecting(reader_login(task, rotation, tools))).await
+}
+
+fn reader_login(task: &StepTask, rotation: &RotationContext, tools: &dyn StepTools) -> ReaderLogin {
     let current = rotation.current.as_ref().map(|version| &version.login);
-    let readers = ReaderLogin::new(tools.key_rules(&task.target).has_id_as_username, current);
-    tools.store(&placement.protecting(readers)).await
+    ReaderLogin::new(tools.key_rules(&task.target).has_id_as_username, current)
 }
 
 /// Calls a store before the target changes. One that fails or rejects the value holds up a rotation, and is retried.

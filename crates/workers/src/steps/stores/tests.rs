@@ -256,6 +256,9 @@ async fn a_write_that_would_break_readers_is_refused_only_before_the_target_chan
         let mut protected = placement.protecting(ReaderLogin::KeyId(id.map(str::to_owned)));
         let message = check(&protected).unwrap_err().message;
         assert!(message.contains(&format!("{key}: {source}")), "{message}");
+        let readers = ReaderLogin::KeyId(id.map(str::to_owned));
+        let conflict = placement.describe_conflict(readers, &stored, &published.bundle(&placement).unwrap());
+        assert_eq!(conflict, Some(message), "an urgent rotation reports it instead");
         protected.keys.insert(key.into(), source.into());
         check(&protected).unwrap();
     }
