@@ -105,6 +105,19 @@ async fn candidate_is_rolled_back_before_and_after_promotion() {
 }
 
 #[tokio::test]
+async fn rolling_back_the_first_write_stores_the_previous_login() {
+    let fixture = StoreFixture::new().await;
+    let store = fixture.store().await;
+    let (one, two) = (fixture.bundle(1), fixture.bundle(2));
+    store.stage(PATH, &two).await.unwrap();
+    store.promote(PATH, &two).await.unwrap();
+    for _ in 0..2 {
+        store.restore(PATH, &two, Some(&one)).await.unwrap();
+        assert!(one.has_same_login(&store.read(PATH).await.unwrap().unwrap().data.unwrap()));
+    }
+}
+
+#[tokio::test]
 async fn a_repeated_rollback_is_repaired_and_the_repair_can_be_aborted() {
     let fixture = StoreFixture::new().await;
     let store = fixture.store().await;

@@ -54,6 +54,30 @@ async fn an_access_key_cannot_be_rotated_in_place() {
 }
 
 #[tokio::test]
+async fn a_key_that_a_target_or_store_is_declared_with_is_reported() {
+    const KEY: &str = "0123456789abcdefghij0123456789abcdefghij";
+    let (estate, moto) = (Estate::start().await, Moto::start().await);
+    let connection = format!(
+        "params: {{region: us-east-1, endpoint_url: '{}'}}, \
+         access: {{access_key_id: {{env: SECRET}}, secret_access_key: {{env: SECRET}}}}",
+        moto.endpoint()
+    );
+    estate.declare("Target", "iam", &format!("provider: aws-iam, {connection}"), KEY);
+    estate.declare("Store", "estate", &format!("kind: aws-secrets-manager, {connection}"), KEY);
+    estate.declare("Target", "console", "provider: manual", "");
+    let identity = "owner: team, purpose: deploys, workload: deployer, environment: production";
+    estate.declare("Identity", "deployer", identity, "");
+    let credential = "identity: deployer, target: console, strategy: overlapping, usernames: [deploy], \
+                      adoptPassword: {env: SECRET}";
+    estate.declare("Credential", "deploy", credential, KEY);
+    for system in ["target/iam", "store/estate"] {
+        estate
+            .node
+            .assert_refused("revolve credential check deploy", &format!("`{system}` is declared with"));
+    }
+}
+
+#[tokio::test]
 async fn text_secrets_keep_their_shape_and_others_are_reported() {
     let estate = Estate::start().await;
     let (moto, postgres) = tokio::join!(add_secrets_manager(&estate), estate.add_postgres(&["shop", "mail"]));

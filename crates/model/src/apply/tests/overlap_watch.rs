@@ -1,10 +1,12 @@
 //! The overlap protects applications that no consumer speaks for.
 
-use super::machine::{Machine, alternating, consumer, credential, failed, name, revoke, schedule};
+use super::machine::{
+    Machine, alternating, consumer, credential, failed, name, overlapping, revoke, schedule,
+};
 use crate::{
     caps,
     command::{
-        AbortRotation, PutCredential, PutStore, RaiseLevel, RecordLoginChecks, RetryRotation,
+        AbortRotation, PutCredential, PutSchedule, PutStore, RaiseLevel, RecordLoginChecks, RetryRotation,
         StoreCheckResult, TriggerSchedule,
     },
     feed::event::{ReasonCode, RevocationSubject},
@@ -21,18 +23,28 @@ use crate::{
         schedule::OverlapEndAction,
     },
     time::Span,
+    timing::Timing,
 };
 
 const OVERLAP: Span = Span::hours(1);
 
 fn in_overlap(level: Level, action: OverlapEndAction, has_consumer: bool) -> (Machine, RotationId) {
+    in_overlap_of(OVERLAP, level, action, has_consumer)
+}
+
+fn in_overlap_of(
+    overlap: Span,
+    level: Level,
+    action: OverlapEndAction,
+    has_consumer: bool,
+) -> (Machine, RotationId) {
     let mut machine = Machine::alternating();
     machine.ok(RaiseLevel { to: level });
     machine.ok(PutStore { name: name("kv"), kind: "vault".into(), params: [].into(), access: None });
     let stores = vec![SecretPlacement { store: name("kv"), path: "orders".into(), keys: [].into() }];
     machine.ok(PutCredential { stores, ..credential("orders-db", alternating()) });
     let mut nightly = schedule("nightly", "orders-db");
-    (nightly.policy.on_overlap_end, nightly.policy.overlap_max) = (action, OVERLAP);
+    (nightly.policy.on_overlap_end, nightly.policy.overlap_max) = (action, overlap);
     machine.ok(nightly);
     if has_consumer {
         machine.ok(consumer("edge", true));
@@ -145,22 +157,89 @@ fn a_failing_check_keeps_the_old_version_although_every_consumer_has_acknowledge
 
 #[test]
 fn the_next_rotation_takes_over_only_an_idle_version_and_checks_it_again() {
-    let (mut machine, id) = in_overlap(Level::NEWEST, OverlapEndAction::Retire, false);
-    watch_for(&mut machine, id, Span::minutes(1), &in_use());
+    let overlap = Span::hours(3);
+    let (mut machine, id) = in_overlap_of(overlap, Level::NEWEST, OverlapEndAction::Retire, false);
+    watch_for(&mut machine, id, Span::minutes(61), &in_use());
     machine.refused(Code::RotationInFlight, TriggerSchedule { name: name("nightly") });
-    watch_for(&mut machine, id, Span::minutes(6), &idle());
+    watch_for(&mut machine, id, Span::minutes(7), &idle());
     let next = machine.trigger();
     let rotation = machine.rotation(next);
     assert!(machine.state.must_confirm_idle(&rotation) && machine.state.must_confirm_stores(&rotation));
     assert!(machine.state.must_confirm_survivor(&rotation));
     machine.attempt(Job::Rotation(next), Step::Retire, repaired());
-    assert_eq!(machine.rotation(next).progress.retry.not_before, machine.now.plus(OVERLAP));
+    assert_eq!(machine.rotation(next).progress.retry.not_before, machine.now.plus(overlap));
 
     machine.state.waive_reader_guard(next);
     let rotation = machine.rotation(next);
     assert!(!machine.state.must_confirm_idle(&rotation) && !machine.state.must_confirm_stores(&rotation));
     assert!(!machine.state.must_confirm_survivor(&rotation));
     assert!(rotation.progress.retry.not_before <= machine.now);
+}
+
+#[test]
+fn the_next_rotation_leaves_the_readers_of_a_store_time_to_refresh_their_cache() {
+    let trigger = || TriggerSchedule { name: name("nightly") };
+    for is_aborted in [false, true] {
+        let (mut machine, id) = in_overlap_of(Span::hours(3), Level::NEWEST, OverlapEndAction::Hold, false);
+        if is_aborted {
+            machine.ok(AbortRotation { id, reason: "a test".into() });
+            machine.perform(id, &[Step::Rollback]);
+        }
+        // A run of the schedule becomes due meanwhile.
+        let timing = Timing::Every { period: Span::minutes(45), phase: Span(0) };
+        machine.ok(PutSchedule { timing, ..schedule("nightly", "orders-db") });
+        machine.refused(Code::RotationInFlight, trigger());
+        watch_for(&mut machine, id, Span::minutes(59), &idle());
+        assert_eq!(machine.stage(id), RotationStage::Drain);
+        machine.refused(Code::RotationInFlight, trigger());
+        machine.wait(Span::minutes(1));
+        machine.trigger();
+    }
+    let (mut machine, _) = in_overlap(Level::FIFTH, OverlapEndAction::Hold, false);
+    machine.trigger();
+}
+
+#[test]
+fn a_use_that_the_next_rotation_finds_is_reported_as_a_use_and_not_as_a_failure() {
+    let (mut machine, id) = in_overlap_of(Span::hours(3), Level::NEWEST, OverlapEndAction::Hold, false);
+    watch_for(&mut machine, id, Span::hours(1), &idle());
+    let next = machine.trigger();
+    for _ in 0..10 {
+        machine.attempt(Job::Rotation(next), Step::Retire, in_use());
+        machine.wait_for_retry(next);
+    }
+    assert!(findings(&machine, Kind::OldLoginUsed).contains("shop-web"));
+    assert_eq!(findings(&machine, Kind::EndOutstanding), "");
+    assert_eq!(findings(&machine, Kind::RotationFailing), "");
+    assert!(machine.version_state(1).is_live());
+    machine.run(next);
+    assert_eq!((machine.stage(next), machine.credential().current), (RotationStage::Drain, Some(3)));
+    assert_eq!(findings(&machine, Kind::OldLoginUsed), "");
+}
+
+#[test]
+fn an_abort_keeps_a_published_version_while_an_undeclared_application_uses_it() {
+    for strategy in [alternating(), overlapping()] {
+        for is_required in [None, Some(false), Some(true)] {
+            let mut machine = Machine::with_credential(strategy.clone());
+            machine.ok(RaiseLevel { to: Level::NEWEST });
+            if let Some(is_required) = is_required {
+                machine.ok(consumer("edge", is_required));
+            }
+            let id = machine.trigger();
+            machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify, Step::Publish]);
+            machine.ok(AbortRotation { id, reason: "a test".into() });
+            machine.perform(id, &[Step::Rollback]);
+            watch_for(&mut machine, id, Span::minutes(2), &in_use());
+            assert!(machine.version_state(2).is_live(), "{strategy:?}, {is_required:?}");
+            assert!(findings(&machine, Kind::OldLoginUsed).contains("shop-web"));
+            watch_for(&mut machine, id, Span::minutes(10), &idle());
+            assert_eq!(machine.stage(id) == RotationStage::Retire, is_required == Some(true));
+            watch_for(&mut machine, id, OVERLAP, &idle());
+            assert_eq!(machine.run(id), [Step::Retire, Step::Sever, Step::ProveRefused]);
+            assert_eq!((machine.stage(id), machine.credential().current), (RotationStage::Aborted, Some(1)));
+        }
+    }
 }
 
 #[test]

@@ -77,11 +77,14 @@ fn no_instance_switches_to_a_version_that_is_being_aborted_and_they_switch_back_
 }
 
 #[test]
-fn a_version_that_no_consumer_has_taken_ends_at_once() {
-    let mut rollout = Rollout::start(1, &[]);
-    abort(&mut rollout);
-    assert_eq!(rollout.machine.run(rollout.id), [Step::Rollback]);
-    assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Aborted);
+fn a_version_that_no_consumer_has_taken_ends_once_the_target_shows_it_idle() {
+    let watched = [Step::Rollback, Step::Watch, Step::Retire, Step::Sever, Step::ProveRefused];
+    for (level, steps) in [(Level::FIFTH, &watched[..1]), (Level::NEWEST, &watched[..])] {
+        let mut rollout = Rollout::start_with(Machine::alternating(), level, 1, &[]);
+        abort(&mut rollout);
+        assert_eq!(rollout.machine.run(rollout.id), steps);
+        assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Aborted);
+    }
 }
 
 /// A credential with a store, whose rotation was aborted after the publication.
