@@ -162,3 +162,20 @@ async fn a_key_that_a_restore_has_lost_keeps_working_while_it_is_replaced() {
     let reserved = StepOutcome::Reserved { principal: "erp".into(), foreign_keys: vec!["key-9".into()] };
     assert_eq!(fixture.perform(Step::Prepare, None, &[]).await, reserved);
 }
+
+#[tokio::test]
+async fn a_key_that_someone_creates_during_a_rotation_is_named_and_kept() {
+    let reserved = Login::new("erp", Material::default());
+    for (step, is_urgent, keys) in [
+        (Step::Install, false, vec!["key-9"]),
+        (Step::Install, true, vec!["key-1", "key-9"]),
+        (Step::Rollback, false, vec!["key-9"]),
+    ] {
+        let mut fixture = Fixture::new();
+        (fixture.proof.keeps_evidence, fixture.proof.expects_replacement) = (true, is_urgent);
+        fs::write(fixture.program_file("keys").join("key-9"), "by hand").unwrap();
+        let outcome = fixture.perform(step, Some(&reserved), &[]).await;
+        assert_eq!(fixture.keys(), keys, "{outcome}");
+        assert!(is_urgent || outcome.to_string().contains("`key-9`"), "{outcome}");
+    }
+}

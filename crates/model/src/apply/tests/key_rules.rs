@@ -2,17 +2,17 @@
 
 use super::{key_expiry::finding_texts, machine::*};
 use crate::{
-    command::{AbortRotation, Command, FinishAttempt, PutCredential, PutTarget, RaiseLevel},
+    command::{AbortRotation, Command, FinishAttempt, PutCredential, PutStore, PutTarget, RaiseLevel},
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
     name::RotationId,
     process::{
-        attempt::{Job, PlaceholderKey, Step, StepOutcome, UnfinishedStep},
+        attempt::{FailureClass, Job, PlaceholderKey, Step, StepFailure, StepOutcome, UnfinishedStep},
         rotation::RotationStage,
     },
     refusal::Code,
-    resource::target::ProviderProfile,
+    resource::{credential::SecretPlacement, target::ProviderProfile},
     time::Span,
 };
 
@@ -152,4 +152,26 @@ fn projects_of_one_service_may_have_accounts_of_the_same_name() {
     machine.refused(Code::TakenByAnother, at("again"));
     machine.ok(PutTarget { params: [("scope".into(), "read".into())].into(), profile, ..target("one") });
     assert_eq!(machine.state.former_servers_of(&name("one"), START).count(), 0);
+}
+
+#[test]
+fn a_failed_publication_is_critical_if_it_locks_readers_out() {
+    for (strategy, is_locked_out) in [(single(), true), (alternating(), false)] {
+        let mut machine = Machine::with_credential(strategy.clone());
+        machine.ok(RaiseLevel { to: Level::SIXTH });
+        machine.ok(PutStore { name: name("kv"), kind: "vault".into(), params: [].into(), access: None });
+        let stores = vec![SecretPlacement { store: name("kv"), path: "orders".into(), keys: [].into() }];
+        machine.ok(PutCredential { stores, ..credential("orders-db", strategy) });
+        let id = machine.trigger();
+        machine.perform(id, &[Step::Prepare, Step::Install, Step::Verify]);
+        let failure =
+            StepFailure { class: FailureClass::WrongCredential, message: "denied".into(), is_at_store: true };
+        machine.attempt(
+            Job::Rotation(id),
+            Step::Publish,
+            StepOutcome::Failed { failure, retry_after: Span(0) },
+        );
+        let text = finding_texts(&machine, &[Kind::StoreOutdated]);
+        assert_eq!(text.contains("locked out"), is_locked_out, "{text}");
+    }
 }

@@ -108,12 +108,12 @@ async fn a_check_refuses_the_same_secrets_as_a_write() {
     assert_eq!(store_responding_once(primary).await.check("orders", &bundle).await, Ok(()));
 }
 
-#[tokio::test]
-async fn a_secret_with_the_new_login_in_only_some_keys_is_completed() {
+/// Returns a store whose endpoint passes the lowercased head and the body of each request to `respond`.
+async fn store_responding(
+    respond: impl Fn(&str, serde_json::Value) -> (u16, &'static str) + Send + 'static,
+) -> SecretsManager {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let store = store_at(format!("http://{}", listener.local_addr().unwrap())).await;
-    let (sender, written) = std::sync::mpsc::channel::<serde_json::Value>();
-    // The secret has only the version `theirs`.
     tokio::spawn(async move {
         loop {
             let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
@@ -122,23 +122,50 @@ async fn a_secret_with_the_new_login_in_only_some_keys_is_completed() {
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
             let mut request = vec![0_u8; length.parse().unwrap()];
             stream.read_exact(&mut request).await.unwrap();
-            let request: serde_json::Value = serde_json::from_slice(&request).unwrap();
-            let (status, body) = if head.contains("putsecretvalue") {
-                sender.send(request["SecretString"].clone()).unwrap();
-                (200, "{}")
-            } else if !head.contains("getsecretvalue") {
-                (200, r#"{"VersionIdsToStages": {"theirs": ["AWSCURRENT"]}}"#)
-            } else if request["VersionId"] == "theirs" {
-                (200, r#"{"SecretString": "{\"A_PASSWORD\":\"new\",\"B_PASSWORD\":\"old\"}"}"#)
-            } else {
-                (400, r#"{"__type": "ResourceNotFoundException"}"#)
-            };
+            let (status, body) = respond(&head, serde_json::from_slice(&request).unwrap());
             let size = body.len();
             let response =
                 format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {size}\r\n\r\n{body}");
             stream.get_mut().write_all(response.as_bytes()).await.unwrap();
         }
     });
+    store
+}
+
+#[tokio::test]
+async fn a_denied_promotion_is_found_before_the_target_changes() {
+    let store = store_responding(|head, _| {
+        if head.contains("updatesecretversionstage") {
+            (400, r#"{"__type": "AccessDeniedException"}"#)
+        } else {
+            (200, "{}")
+        }
+    })
+    .await;
+    let bundle = bundle(1, "db", "p");
+    for result in [store.check("orders", &bundle).await, store.stage("orders", &bundle).await] {
+        let fault = result.unwrap_err();
+        assert!(fault.message.contains("`secretsmanager:UpdateSecretVersionStage`"), "{fault}");
+    }
+}
+
+#[tokio::test]
+async fn a_secret_with_the_new_login_in_only_some_keys_is_completed() {
+    let (sender, written) = std::sync::mpsc::channel::<serde_json::Value>();
+    // The secret has only the version `theirs`.
+    let store = store_responding(move |head, request| {
+        if head.contains("putsecretvalue") {
+            sender.send(request["SecretString"].clone()).unwrap();
+            (200, "{}")
+        } else if !head.contains("getsecretvalue") {
+            (200, r#"{"VersionIdsToStages": {"theirs": ["AWSCURRENT"]}}"#)
+        } else if request["VersionId"] == "theirs" {
+            (200, r#"{"SecretString": "{\"A_PASSWORD\":\"new\",\"B_PASSWORD\":\"old\"}"}"#)
+        } else {
+            (400, r#"{"__type": "ResourceNotFoundException"}"#)
+        }
+    })
+    .await;
     let templates = ["A_PASSWORD", "B_PASSWORD"].map(|key| (key.to_owned(), "in-place".to_owned()));
     let bundle = Bundle { templates: templates.into(), ..bundle(2, "db", "new") };
 
