@@ -35,16 +35,54 @@ async fn another_writer_never_locks_readers_out() {
     check_other_writer(&estate, &add_secrets_manager(&estate).await, &["retire", "publish"]).await;
 }
 
-#[tokio::test]
-async fn an_access_key_cannot_be_rotated_in_place() {
-    let estate = Estate::start().await;
-    let moto = add_secrets_manager(&estate).await;
+fn add_iam(estate: &Estate, moto: &Moto) {
     let target = format!(
         "provider: aws-iam, params: {{region: us-east-1, endpoint_url: '{}'}}, \
          access: {{access_key_id: {{env: SECRET}}, secret_access_key: {{env: SECRET}}}}",
         moto.endpoint()
     );
     estate.declare("Target", "iam", &target, "testing");
+}
+
+#[tokio::test]
+async fn an_access_key_is_adopted_with_its_id() {
+    let estate = Estate::start().await;
+    let moto = add_secrets_manager(&estate).await;
+    add_iam(&estate, &moto);
+    moto.iam("create_user", json!({ "UserName": "deploy" })).await.unwrap();
+    let key =
+        moto.iam("create_access_key", json!({ "UserName": "deploy" })).await.unwrap()["AccessKey"].take();
+    let secret =
+        json!({ "AWS_ACCESS_KEY_ID": key["AccessKeyId"], "AWS_SECRET_ACCESS_KEY": key["SecretAccessKey"] });
+    moto.call("create_secret", json!({ "Name": "deploy", "SecretString": secret.to_string() }))
+        .await
+        .unwrap();
+
+    let selection = "--secret 'deploy#AWS_SECRET_ACCESS_KEY' --target iam --account deploy";
+    assert_eq!(estate.report(&format!("{ADOPT} {selection}"), 0).count("adopted"), 1);
+    let declared = estate.node.run("revolve credential get deploy -o json");
+    assert!(declared.contains("AWS_ACCESS_KEY_ID") && !declared.contains("in-place"), "{declared}");
+}
+
+#[tokio::test]
+async fn a_scan_raises_a_finding_for_a_copy_that_no_rotation_writes() {
+    let estate = Estate::start().await;
+    let (moto, postgres) = tokio::join!(add_secrets_manager(&estate), estate.add_postgres(&["shop"]));
+    let secret = |name: &str| json!({ "Name": name, "SecretString": secret_with_keys(postgres.port(), "shop").to_string() });
+    moto.call("create_secret", secret("prod/shop")).await.unwrap();
+    estate.report(&format!("{ADOPT} --secret prod/shop"), 0);
+    moto.call("create_secret", secret("worker/shop")).await.unwrap();
+
+    estate.report("store scan estate", 0).expect("worker/shop", "blocked", "does not write");
+    let findings = estate.node.run("revolve finding list -o json || [ $? = 2 ]");
+    assert!(findings.contains("store-outdated") && findings.contains("worker/shop"), "{findings}");
+}
+
+#[tokio::test]
+async fn an_access_key_cannot_be_rotated_in_place() {
+    let estate = Estate::start().await;
+    let moto = add_secrets_manager(&estate).await;
+    add_iam(&estate, &moto);
     let identity = "owner: team, purpose: deploys, workload: deployer, environment: production";
     estate.declare("Identity", "deployer", identity, "");
     let credential = "identity: deployer, target: iam, strategy: overlapping, usernames: [deploy], \
