@@ -114,6 +114,8 @@ pub(crate) struct StateFacts<'a> {
     is_on_hold: bool,
     /// Whether the next step waits for an attempt that was cancelled and may still be running.
     awaits_cancelled_attempt: bool,
+    /// Whether the rotation has taken over an overlap whose old version is still in use.
+    awaits_old_users: bool,
     /// Set if the rotation has stopped during its overlap: the consumers that have not acknowledged.
     stopped_in_overlap: Option<Vec<String>>,
     /// Those of them that have never connected.
@@ -137,6 +139,7 @@ impl<'a> StateFacts<'a> {
             awaits_cancelled_attempt: rotation.stage.step().is_some()
                 && rotation.progress.retry.cancelled_fence.is_some()
                 && rotation.progress.retry.not_before > state.now(),
+            awaits_old_users: state.is_retirement_waiting_for_users(rotation),
             stopped_in_overlap: is_stopped_in_overlap
                 .then(|| late.iter().map(|consumer| consumer.name.to_string()).collect()),
             never_connected: absent.map(|consumer| consumer.name.to_string()).collect(),
@@ -175,7 +178,7 @@ pub(crate) fn decide_waits(rotation: &v1::Rotation, facts: &StateFacts<'_>) -> V
         waits.extend(key_ring_waits(rotation));
     }
     let is_in_overlap = rotation.stage == RotationStage::Drain.as_str() || facts.stopped_in_overlap.is_some();
-    if is_in_overlap && !rotation.used_by.is_empty() {
+    if facts.awaits_old_users || (is_in_overlap && !rotation.used_by.is_empty()) {
         waits.push(old_login_wait(rotation));
     }
     if let Some(problem) = facts.archive_problem {

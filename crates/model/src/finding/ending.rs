@@ -152,7 +152,8 @@ impl<'a> FindingSearch<'a> {
     }
 
     pub(super) fn old_login_used(self, rotation: &Rotation) -> Option<Finding> {
-        let is_used = rotation.stage == RotationStage::Drain && !rotation.used_by.is_empty();
+        let is_used = (rotation.stage == RotationStage::Drain && !rotation.used_by.is_empty())
+            || self.state.is_retirement_waiting_for_users(rotation);
         let advice = self.state.first_use_advice(rotation);
         if !is_used && advice.is_none() {
             return None;
@@ -209,7 +210,14 @@ impl<'a> FindingSearch<'a> {
 
     /// A sentence about what happens to an old login that stays in use.
     fn describe_overlap_end(self, rotation: &Rotation) -> String {
-        let Some(deadline) = rotation.drain_until else {
+        // A rotation that has taken over an overlap counts from its own start, and only `retire` ends its wait.
+        let deadline = if rotation.stage == RotationStage::Retire {
+            let is_limited = rotation.policy.on_overlap_end == OverlapEndAction::Retire;
+            is_limited.then_some(rotation.started.plus(rotation.policy.overlap_max))
+        } else {
+            rotation.drain_until
+        };
+        let Some(deadline) = deadline else {
             return "Revolve keeps the old login working.".to_owned();
         };
         let when = if deadline <= self.now { "soon".to_owned() } else { self.describe_time(deadline) };

@@ -119,7 +119,7 @@ pub(super) fn store_access_with(
     }))
 }
 
-/// Performs a step. If it rotates Revolve's own access, `Install` fails when that would lock Revolve out anywhere, and
+/// Performs a step. `Install` fails if the rotation would lock Revolve out anywhere. If it rotates Revolve's own access,
 /// `Verify` fails when the new version cannot do all that the old one does.
 pub async fn perform_with_valid_access(
     state: &State,
@@ -131,22 +131,23 @@ pub async fn perform_with_valid_access(
     let StepSubject::Rotation(rotation) = &task.subject else {
         return perform_step(state, secrets, task, tools, timeout).await;
     };
-    let own = state.credentials().get(&rotation.credential).filter(|row| row.settings.access_for.is_some());
-    let own = match own {
-        // If no current value is left, Revolve is locked out already, and the checks below would only prolong that.
-        Some(own) if rotation.current.is_some() => own,
+    let credential = match state.credentials().get(&rotation.credential) {
+        // If no current value is left, its users are locked out already, and the checks below would only prolong that.
+        Some(credential) if rotation.current.is_some() => credential,
         _ => return perform_step(state, secrets, task, tools, timeout).await,
     };
     let failed = |fault: Fault, retry_after| {
         Ok(StepOutcome::Failed { failure: StepFailure::new(fault.class, fault.message), retry_after })
     };
     if task.step == Step::Install
-        && let Err(fault) = fail_if_blocking(&shared_admin_issues(state, secrets, own))
+        && let Err(fault) = fail_if_blocking(&shared_admin_issues(state, secrets, credential))
     {
         return failed(fault, Span::minutes(1));
     }
     let candidate = rotation.candidate.as_ref().map(|version| version.number);
-    let must_test_access = task.step == Step::Verify && own.strategy.has_overlap();
+    let must_test_access = task.step == Step::Verify
+        && credential.settings.access_for.is_some()
+        && credential.strategy.has_overlap();
     let started = tokio::time::Instant::now();
     let outcome = perform_step(state, secrets, task, tools, timeout).await?;
     let is_verified = matches!(outcome, StepOutcome::Done { .. } | StepOutcome::Observed { .. })
@@ -156,7 +157,7 @@ pub async fn perform_with_valid_access(
         _ => return Ok(outcome),
     };
     let remaining = timeout.saturating_sub(started.elapsed());
-    match next_access::find_problem(state, secrets, own, number, tools, remaining).await? {
+    match next_access::find_problem(state, secrets, credential, number, tools, remaining).await? {
         Some(fault) => failed(fault, Span::seconds(2)),
         None => Ok(outcome),
     }

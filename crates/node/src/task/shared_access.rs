@@ -18,6 +18,9 @@ use super::{
     open_version,
 };
 
+/// Shorter values are not compared, or the owner of a credential could test guesses at Revolve's own secrets.
+const MIN_COMPARED_BYTES: usize = 32;
+
 /// Finds the credential that rotates a target's administrative login. It may be declared for another target at the same
 /// server. Both must then be declared with the same secret, which proves that this target is entitled to the login.
 pub fn admin_credential<'a>(
@@ -82,7 +85,9 @@ fn find_sharing(
     secrets: &dyn SecretCipher,
     credential: &Credential,
 ) -> Result<Vec<PreflightIssue>, TaskError> {
-    let Some(link) = &credential.settings.access_for else { return Ok(Vec::new()) };
+    let Some(link) = &credential.settings.access_for else {
+        return find_systems_declared_with(state, secrets, credential);
+    };
     let (leader, declared) = match &link.system {
         ManagedSystem::Target(name) => {
             let leader = state.targets().get(name);
@@ -145,6 +150,54 @@ fn find_sharing(
         }
     }
     Ok(issues)
+}
+
+/// Reports the targets and stores that sign in with the current key of a credential that has no `accessFor`. They keep
+/// their declared secret, so its rotation would lock Revolve out.
+fn find_systems_declared_with(
+    state: &State,
+    secrets: &dyn SecretCipher,
+    credential: &Credential,
+) -> Result<Vec<PreflightIssue>, TaskError> {
+    let is_issued = state.targets().get(&credential.target).is_some_and(|target| {
+        kind_of(target).is_ok_and(|kind| kind.capabilities(target).origin == ValueOrigin::Issued)
+    });
+    let current = match credential.current {
+        Some(number) if is_issued => open_version(state, secrets, &credential.name, number)?,
+        Some(_) | None => None,
+    };
+    let Some(key) = current.map(|version| version.login.material) else { return Ok(Vec::new()) };
+    let parts = Vec::from_iter(
+        key.iter().map(|(name, _)| key.get(name)).filter(|part| part.len() >= MIN_COMPARED_BYTES),
+    );
+    let has_key = |access: Option<Material>| {
+        let access = access.unwrap_or_default();
+        !parts.is_empty()
+            && parts.iter().all(|part| access.iter().any(|(name, _)| is_same_secret(access.get(name), part)))
+    };
+    let mut systems = Vec::new();
+    for target in state.targets().values() {
+        if has_key(declared_access(state, secrets, target)?)
+            && admin_credential(state, secrets, target)?.is_none()
+        {
+            systems.push(ManagedSystem::Target(target.name.clone()));
+        }
+    }
+    for store in state.stores().values() {
+        let system = ManagedSystem::Store(store.name.clone());
+        if state.access_credential(&system).is_none()
+            && has_key(parse_store_access(store, declared_store_access(state, secrets, store)?)?)
+        {
+            systems.push(system);
+        }
+    }
+    let describe = |system: &ManagedSystem| {
+        PreflightIssue::blocking(format!(
+            "`{system}` is declared with this credential's key, so a rotation would lock Revolve out there: give it a key \
+             of its own, or see `revolve help own-logins`"
+        ))
+    };
+    Ok(systems.iter().map(describe).collect())
 }
 
 /// Whether `secret` is a live version of the credential. If it is not, no rotation of the credential ends it.

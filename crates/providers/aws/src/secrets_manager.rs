@@ -409,6 +409,10 @@ impl Store for SecretsManager {
             let rollback_to = own_version.as_deref().or(previous);
             if let Some(rollback_to) = rollback_to.filter(|rollback_to| *rollback_to != token) {
                 self.move_label(path, CURRENT, Some(&token), Some(rollback_to)).await?;
+            } else if let Some(current) = current {
+                // The candidate was the secret's first value, so there is no version to move the label to.
+                let data = Some(self.read_version(path, &token).await?);
+                self.replace(path, &StoredSecret { data, revision: token.clone() }, current).await?;
             }
         }
         // Read again, because moving `AWSCURRENT` also moves `AWSPREVIOUS`.

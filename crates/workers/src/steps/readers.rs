@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use model::process::attempt::{StepOutcome, UnfinishedStep};
+use model::{
+    process::attempt::{StepOutcome, UnfinishedStep},
+    time::Span,
+};
 use provider_sdk::{Fault, Provider};
 
 use super::{
@@ -19,6 +22,8 @@ use crate::{
 
 /// A store that does not respond must not use up the step's time, or the failure would not name it.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause before a retirement checks again for users of the old login. Each check is written to the log.
+const PAUSE_WHILE_USED: Span = Span::seconds(30);
 
 /// Fails if ending the old values would lock an application out. Returns an outcome that has to be recorded first.
 pub(super) async fn check_before_retiring(
@@ -40,7 +45,7 @@ pub(super) async fn check_before_retiring(
     if rotation.proof.must_confirm_idle
         && let StepOutcome::InUse { by, .. } = find_old_use(task, rotation, tools, provider).await?
     {
-        return Err(Fault::retryable(format!("the old login is kept while a client uses it ({by})")));
+        return Ok(Some(StepOutcome::InUse { by, retry_after: PAUSE_WHILE_USED, new_use: None }));
     }
     Ok(None)
 }

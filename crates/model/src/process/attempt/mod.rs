@@ -314,7 +314,7 @@ impl StepOutcome {
             Self::Observed { .. } => {
                 !matches!(step, Step::Prepare | Step::Probe | Step::Publish | Step::Remove)
             }
-            Self::InUse { .. } => matches!(step, Step::Watch),
+            Self::InUse { .. } => matches!(step, Step::Watch | Step::Retire),
             Self::Unfinished(unfinished) => unfinished.is_valid_for(step),
             Self::Failed { .. } | Self::Unknown { .. } => true,
         }

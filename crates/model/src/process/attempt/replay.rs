@@ -51,7 +51,10 @@ impl State {
     pub(super) fn is_outcome_invalid_below_level_6(&self, step: Step, outcome: &StepOutcome) -> bool {
         self.level() < Level::SIXTH
             && step == Step::Retire
-            && matches!(outcome, StepOutcome::Unfinished(UnfinishedStep::Waiting { .. }))
+            && matches!(
+                outcome,
+                StepOutcome::Unfinished(UnfinishedStep::Waiting { .. }) | StepOutcome::InUse { .. }
+            )
     }
 }
 

@@ -38,6 +38,10 @@ impl State {
         if rotation.is_seen_in_use() && rotation.progress.retry.count > 0 {
             rotation.watch.resumed_at = Some(self.now());
         }
+        // A retirement waits only for the users that its latest attempt has found.
+        if rotation.stage == RotationStage::Retire && self.level() >= Level::SIXTH {
+            rotation.used_by.clear();
+        }
         if let StepOutcome::Unfinished(UnfinishedStep::StoreRepaired { repairs }) = outcome {
             self.restart_overlap_after_repair(rotation, repairs);
         } else if let StepOutcome::Unfinished(UnfinishedStep::StoreChanged { change }) = outcome {
@@ -202,7 +206,8 @@ impl State {
     }
 
     fn record_old_version_used(&mut self, rotation: &mut Rotation) {
-        if self.level() < Level::FOURTH {
+        // `last_used` starts a quiet period, but each check before a retirement covers a whole one by itself.
+        if self.level() < Level::FOURTH || rotation.stage == RotationStage::Retire {
             return;
         }
         let now = self.now();
@@ -373,6 +378,7 @@ impl State {
                 RotationEvent::Unfinished
             }
             StepOutcome::Observed { .. } => RotationEvent::Done,
+            StepOutcome::InUse { .. } if rotation.stage == RotationStage::Retire => RotationEvent::Unfinished,
             StepOutcome::InUse { .. } => RotationEvent::InUse,
             StepOutcome::Unfinished(UnfinishedStep::Irreversible) => RotationEvent::Irreversible,
             StepOutcome::Unfinished(UnfinishedStep::Overwritten) => RotationEvent::Overwritten,

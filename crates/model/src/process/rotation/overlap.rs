@@ -10,6 +10,7 @@
 //! - `retire` becomes `hold` if the rollout has halted, or if the first use of the new version is still awaited.
 //! - `abort` becomes `hold` if the rotation was already aborted, or if the old version cannot be served.
 //! - From level 6 on, the modules `watch` and `stores` protect applications that are not registered as consumers.
+//!   An abort protects them in the same way, and the next rotation first lets the readers of a store refresh their caches.
 
 use crate::{
     State, caps,
@@ -23,8 +24,11 @@ use crate::{
     },
     resource::schedule::{OverlapEndAction, RotationPolicy},
     state::Timer,
-    time::Span,
+    time::{Span, Time},
 };
+
+/// How long AWS's caching clients and the External Secrets Operator keep a secret by default.
+const READER_CACHE_TIME: Span = Span::hours(1);
 
 impl State {
     pub(crate) fn overlap_min_of(&self, credential: &CredentialName) -> Span {
@@ -296,6 +300,20 @@ impl State {
         self.write_rotation(rotation);
         self.prune_finished_rotations(credential);
         Some(retiring)
+    }
+
+    /// The credential's rotation and a time, if readers of its stores may have the old version cached until then. Such a
+    /// reader may connect too briefly to be seen at the target, so a check there cannot justify ending the overlap early.
+    pub(super) fn overlap_needed_for_caches(&self, credential: &CredentialName) -> Option<(&Rotation, Time)> {
+        let rotation = self.open_rotation_of(credential)?;
+        let deadline = rotation.drain_until?;
+        let start = Time(deadline.0.saturating_sub(rotation.policy.overlap_max.0));
+        let until = start.plus(READER_CACHE_TIME).min(deadline);
+        let is_needed = until > self.now()
+            && self.must_confirm_stores(rotation)
+            && self.can_take_over_overlap(rotation)
+            && self.rotation_kept_for_lost_value(credential).is_none();
+        is_needed.then_some((rotation, until))
     }
 
     /// The rotation that prevents another rotation of `credential` from starting.

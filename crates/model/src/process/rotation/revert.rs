@@ -56,10 +56,22 @@ impl State {
         let may_have_switched = || {
             !credential.stores.is_empty()
                 || self.has_served_certificate(&credential.name)
-                || (rotation.published_revision.is_some() && self.has_unseen_users(credential, |_| false))
+                || (rotation.published_revision.is_some()
+                    && (self.may_have_undeclared_readers(credential)
+                        || self.has_unseen_users(credential, |_| false)))
                 || !self.consumers_that_may_have_switched(rotation).is_empty()
         };
         do_both_work && may_have_switched()
+    }
+
+    /// Whether an application that is no consumer may have read a published version from Revolve itself. At a manual
+    /// target, the person who rolls back decides when that version ends.
+    fn may_have_undeclared_readers(&self, credential: &Credential) -> bool {
+        if self.level() < Level::SIXTH {
+            return false;
+        }
+        credential.settings.access_for.is_none()
+            && self.targets().get(&credential.target).is_some_and(|target| !target.is_manual())
     }
 
     /// Whether a consumer's replicas can switch back one at a time although the credential has only one user. That is
@@ -83,8 +95,8 @@ impl State {
         })
     }
 
-    /// Whether a gate or a reader of a store may be using a version without having acknowledged it. If there are required
-    /// consumers, they are taken to be the store's readers. Consumers that pass `is_accounted_for` are ignored.
+    /// Whether a gate or another reader may be using a version without having acknowledged it. If there are required
+    /// consumers, they are taken to be the only readers. Consumers that pass `is_accounted_for` are ignored.
     fn has_unseen_users(
         &self,
         credential: &Credential,
@@ -99,7 +111,8 @@ impl State {
                 consumer.subscription.covers_credential(&credential.name, &credential.target)
             })
         };
-        let has_unrepresented_readers = has_stores && !consumers().any(|consumer| consumer.required);
+        let has_unrepresented_readers = (has_stores || self.may_have_undeclared_readers(credential))
+            && !consumers().any(|consumer| consumer.required);
         let may_use_unseen =
             |consumer: &Consumer| consumer.settings.gate || (consumer.required && has_stores);
         has_unrepresented_readers || consumers().any(|it| may_use_unseen(it) && !is_accounted_for(it))

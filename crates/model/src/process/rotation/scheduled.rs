@@ -47,6 +47,15 @@ impl Apply for TriggerSchedule {
                 format!("credential `{}` is being rotated by {rotation}", credential.name),
             );
         }
+        if let Some((rotation, until)) = state.overlap_needed_for_caches(&credential.name) {
+            let (name, id, old) = (&credential.name, rotation.id, rotation.retiring.first().unwrap_or(&0));
+            let message = format!(
+                "credential `{name}` is being rotated by {id}, and readers of its stores may have version {old} cached \
+                 until {until}: rotate after that, or first end that version with \
+                 `revolve revoke {name}@{old} --reason-code superseded`"
+            );
+            return refuse(Code::RotationInFlight, message);
+        }
         if let Some(identity) = state.locked_identity_of(&credential.name) {
             let message = format!("identity `{identity}` is locked: it gets no new login");
             return refuse(Code::IdentityLocked, message);
@@ -164,7 +173,12 @@ impl State {
     }
 
     fn skip_reason(&self, credential: &CredentialName) -> Option<String> {
-        match self.blocking_rotation(credential) {
+        // The time between two runs of a schedule is its owner's choice, however short it is.
+        let unscheduled = || {
+            let (rotation, _) = self.overlap_needed_for_caches(credential)?;
+            (!matches!(rotation.cause, RotationCause::Due { .. })).then_some(rotation.id)
+        };
+        match self.blocking_rotation(credential).or_else(unscheduled) {
             Some(rotation) => Some(format!("{rotation} is under way")),
             None if self.is_withdrawn(credential) => Some("it was revoked without a replacement".to_owned()),
             None if self.does_hold_skip_run(credential) => Some("it is on hold".to_owned()),

@@ -91,6 +91,12 @@ impl State {
             && !is_overdue
     }
 
+    /// Whether the check that [`Self::must_confirm_idle`] asks for has found the old version in use.
+    #[must_use]
+    pub fn is_retirement_waiting_for_users(&self, rotation: &Rotation) -> bool {
+        !rotation.used_by.is_empty() && self.must_confirm_idle(rotation)
+    }
+
     /// Whether the step has to confirm that the target accepts the current version before the old one may end.
     #[must_use]
     pub fn must_confirm_survivor(&self, rotation: &Rotation) -> bool {
