@@ -87,6 +87,7 @@ fn render_halt(instance: &HaltingInstance<'_>) -> Markup {
             HaltCause::Gone(_) => "has stopped or lost its connection.",
             HaltCause::Disconnected => "has lost its connection, and may still use the old secret.",
             HaltCause::Missing => "runs fewer instances than it declares.",
+            HaltCause::Unseen => "has no check, and has not been seen to use the new secret.",
         }
     }
 }

@@ -104,6 +104,8 @@ pub struct StateReport {
 /// does not apply to those that have ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ValueCondition {
+    /// It works, and the target has yet to show that its successor works for the replicas that have switched.
+    SuccessorUnseen,
     Working,
     AboutToExpire,
     Ended,
@@ -254,6 +256,9 @@ impl InstanceFleet {
         let (own, now) = (&self.instances[index], self.now);
         if values == ValueCondition::Ended {
             return true;
+        }
+        if values == ValueCondition::SuccessorUnseen {
+            return false;
         }
         // This instance is down or soon will be, so it waits only for those that are restarting, not for failed ones.
         if values == ValueCondition::AboutToExpire || own.state == InstanceState::Down {

@@ -52,6 +52,8 @@ pub enum HaltCause<'a> {
     Disconnected,
     /// The consumer declares it, but it is not running.
     Missing,
+    /// It has switched without a check, and the target has shown no session with the new version.
+    Unseen,
 }
 
 impl State {
@@ -92,6 +94,11 @@ impl State {
             let unavailable = self.unavailable_instances(consumer, &awaited, rotation.last_entry_at(), now);
             halting
                 .extend(unavailable.into_iter().filter(|it| failures().all(|(failed, _)| failed != it.name)));
+            if halting.iter().all(|it| it.consumer.name != consumer.name)
+                && let Some((name, since)) = self.overdue_replica(rotation, &consumer.name, now)
+            {
+                halting.push(HaltingInstance { consumer, name, since, cause: HaltCause::Unseen });
+            }
         }
         halting
     }

@@ -186,10 +186,15 @@ fn describe_halt(halting: HaltingInstance<'_>, alternative: &str) -> String {
         HaltCause::Gone(problem) => ("has stopped", problem),
         HaltCause::Disconnected => ("has lost its connection, and may still use the old login", ""),
         HaltCause::Missing => ("has fewer running instances than it declares", ""),
+        HaltCause::Unseen => {
+            ("has restarted without a check, and the target shows no session with the new login", "")
+        }
     };
     let problem = to_sentence(format!("{} {cause}", describe_instance(halting.consumer, halting.name)));
     let fix = if halting.cause == HaltCause::Missing {
         "start the missing instances"
+    } else if halting.cause == HaltCause::Unseen {
+        "send it a request that needs the login, or restart the other replicas yourself if you know that it works"
     } else {
         "get it running again or start a replacement"
     };

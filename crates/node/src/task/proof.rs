@@ -43,7 +43,9 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
             .iter()
             .filter_map(version)
             .any(|old| old.is_about_to_expire(state.now())),
-        is_switch_in_doubt: state.is_switch_in_doubt(rotation) || state.is_searching(rotation),
+        is_switch_in_doubt: state.is_switch_in_doubt(rotation)
+            || state.is_searching(rotation)
+            || rotation.watch.replica_search.is_running(),
         stores: None,
         store_change: rotation.readers.store_change.clone(),
         must_confirm_idle,

@@ -153,7 +153,14 @@ impl ReportInstanceState {
     #[must_use]
     pub fn condition(&self, state: &State) -> ValueCondition {
         let conditions = self.versions.iter().map(|(name, number)| state.condition_of(name, *number));
-        conditions.max().unwrap_or(ValueCondition::Working)
+        let worst = conditions.max().unwrap_or(ValueCondition::Working);
+        if worst == ValueCondition::Working
+            && self.report.wants_restart
+            && state.awaits_replica_session((&self.consumer, self.instance.as_str()), &self.versions)
+        {
+            return ValueCondition::SuccessorUnseen;
+        }
+        worst
     }
 
     fn copy_details_to(&self, row: &mut RunningInstance) {

@@ -226,7 +226,11 @@ impl State {
         // Each check of an acknowledged overlap enters `drain` again, which must not restart the overlap.
         let continues_overlap = stage == RotationStage::Drain && rotation.is_acknowledged;
         if !continues_overlap {
-            rotation.watch = OverlapWatch::default();
+            let replica_search = std::mem::take(&mut rotation.watch).replica_search;
+            // The end of the overlap is no reason to restart the replicas that still work.
+            if stage == RotationStage::Quarantined {
+                rotation.watch.replica_search = replica_search;
+            }
         }
         if stage == RotationStage::Drain && !continues_overlap && rotation.ring.is_none() {
             let has_deadline = !self.has_served_certificate(&credential);

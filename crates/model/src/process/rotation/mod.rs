@@ -26,6 +26,7 @@ pub(super) mod pending_retirement;
 mod places;
 mod reorder;
 mod replay;
+mod replica_session;
 mod revert;
 mod scheduled;
 mod stores;
@@ -57,6 +58,7 @@ pub use commands::*;
 pub use delivery_check::DeliveryCheck;
 pub use key_ring::{ReportReencryption, RingProgress};
 pub use manual::ConfirmStep;
+pub use replica_session::ReplicaSearch;
 pub use scheduled::TriggerSchedule;
 pub use stores::ReaderGuard;
 pub use transitions::{IllegalTransitionError, RotationEvent, transition};
@@ -200,7 +202,8 @@ impl JobProcess for Rotation {
     }
 
     fn step(&self) -> Option<Step> {
-        let is_waiting = self.job_wait_until.is_some()
+        // Replicas restart while a job delays the end of the overlap, so the search for their sessions has to run too.
+        let is_waiting = (self.job_wait_until.is_some() && !self.watch.replica_search.is_running())
             || self.deferred_until.is_some()
             || self.delivery_wait_since().is_some()
             || self.is_in_ring_wait();

@@ -118,6 +118,7 @@ impl State {
     /// Ends the drain when all required consumers have acknowledged or the overlap has expired, unless a consumer job
     /// still needs it.
     fn check_overlap(&mut self, id: RotationId) {
+        self.start_replica_search(id);
         let is_suspended = self.suspend_overlap_if_held(id);
         // Each of these calls may update the rotation, and returns whether the overlap has to go on.
         if self.update_job_wait(id)

@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Rotation, RotationCause, RotationStage};
+use super::{ReplicaSearch, Rotation, RotationCause, RotationStage};
 use crate::{
     State,
     apply::truncate_str,
@@ -39,6 +39,7 @@ pub struct OverlapWatch {
     pub search_until: Option<Time>,
     /// The check that was running when the last consumer acknowledged. It may have seen that consumer on the old version.
     pub early_fence: Option<u64>,
+    pub replica_search: ReplicaSearch,
 }
 
 impl Rotation {
@@ -130,9 +131,7 @@ impl State {
         }
         let mut rotation = old.clone();
         if !old.watch.is_active && !old.is_acknowledged && !self.is_timed_overlap(old) {
-            // Consumers get the time to switch before their sessions are reported.
-            let delay = old.policy.ack_within.min(Span(old.policy.overlap_max.0 / 2));
-            rotation.progress.retry.not_before = now.plus(delay);
+            rotation.progress.retry.not_before = now.plus(self.first_check_delay(old));
         }
         if is_sighting_outdated {
             rotation.used_by.clear();
@@ -144,6 +143,14 @@ impl State {
         rotation.watch.passed_deadline = if goes_on { rotation.drain_until } else { None };
         self.write_rotation(rotation);
         goes_on
+    }
+
+    /// Consumers get the time to switch before their sessions are reported.
+    pub(super) fn first_check_delay(&self, rotation: &Rotation) -> Span {
+        if rotation.is_acknowledged || self.is_timed_overlap(rotation) || self.is_searching(rotation) {
+            return Span(0);
+        }
+        rotation.policy.ack_within.min(Span(rotation.policy.overlap_max.0 / 2))
     }
 
     fn must_continue_past_deadline(&self, rotation: &Rotation) -> bool {
@@ -174,11 +181,13 @@ impl State {
             }
         } else {
             self.record_early_use_check(&mut rotation, outcome);
-            if !rotation.is_acknowledged {
+            let search_pause = self.advance_replica_search(&mut rotation, outcome);
+            // The replicas that wait for the search are expected to use the old version.
+            if !rotation.is_acknowledged && search_pause.is_none() {
                 self.record_old_use(&mut rotation, outcome);
             }
             rotation.watch.checked_at = Some(now);
-            let pause = self.early_check_pause(&rotation, outcome);
+            let pause = search_pause.unwrap_or_else(|| self.early_check_pause(&rotation, outcome));
             rotation.progress.retry = rotation.progress.retry.reset_with_delay(now, pause);
         }
         self.write_rotation(rotation);
