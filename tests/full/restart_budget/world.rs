@@ -487,7 +487,13 @@ impl World {
 
     fn deliver(&mut self, index: usize, report: StateReport, held: [Option<u8>; 2]) {
         let has_ended = (0..2).any(|it| held[it].is_some() && !self.credentials[it].accepts(held[it]));
-        let values = if has_ended { ValueCondition::Ended } else { ValueCondition::Working };
+        let values = if has_ended {
+            ValueCondition::Ended
+        } else if held[0] > Some(self.credentials[0].current) {
+            ValueCondition::Aborted
+        } else {
+            ValueCondition::Working
+        };
         self.update(index, |fleet, row| fleet.report(row, report, values));
     }
 

@@ -3,6 +3,7 @@
 //! - An instance serves only after it has reported so, and only while its connection lives. It has to report so again
 //!   after each new connection, and whenever one of its credentials changes.
 //! - A serving instance may restart only if none of the others has failed or is gone, and enough of them serve.
+//! - An instance that is down may restart out of turn, unless another one may have failed on the new value.
 //! - During a rollout, an instance that is gone stays in the fleet until it returns, is replaced or is forgotten.
 //! - A report applies only to the status that its sender has seen, so a late or repeated one changes nothing.
 
@@ -107,6 +108,8 @@ pub enum ValueCondition {
     /// It works, and the target has yet to show that its successor works for the replicas that have switched.
     SuccessorUnseen,
     Working,
+    /// It works, but its rotation was aborted, so the restart leads back to a value that has worked before.
+    Aborted,
     AboutToExpire,
     Ended,
 }
@@ -166,6 +169,19 @@ impl InstanceStatus {
         if self.state == InstanceState::Serving {
             self.enter(InstanceState::Unknown, now);
         }
+    }
+
+    /// Whether it was allowed to restart, and can still be expected back.
+    fn is_restarting(&self, now: Time) -> bool {
+        self.state == InstanceState::Restarting && !self.halts_rollout(now)
+    }
+
+    /// Whether it may have failed on a new value that `next`, which is down, asks for. An instance that waits for a
+    /// restart has an old value itself. If it went down first, however, it may have the new value of another credential.
+    fn may_have_failed_before(&self, next: &Self, now: Time) -> bool {
+        let went_down_first = self.state == InstanceState::Down && self.since < next.since;
+        let is_unavailable = !self.serves(now) && !self.is_restarting(now);
+        self.saw_rollout && is_unavailable && (!self.is_waiting || went_down_first)
     }
 
     fn runs_another_program_than(&self, program: u32) -> bool {
@@ -260,11 +276,13 @@ impl InstanceFleet {
         if values == ValueCondition::SuccessorUnseen {
             return false;
         }
-        // This instance is down or soon will be, so it waits only for those that are restarting, not for failed ones.
+        // This instance is down or soon will be, so it does not need the others to serve.
         if values == ValueCondition::AboutToExpire || own.state == InstanceState::Down {
-            let is_restarting =
-                |it: &InstanceStatus| it.state == InstanceState::Restarting && !it.halts_rollout(now);
-            return fits_budget(self.others(index), |it| !is_restarting(it));
+            // A check also fails under load or while the target is unreachable. The instance then recovers by itself,
+            // but only if it still has its working value.
+            let must_keep_value = values == ValueCondition::Working
+                && self.others(index).any(|other| other.may_have_failed_before(own, now));
+            return !must_keep_value && fits_budget(self.others(index), |it| !it.is_restarting(now));
         }
         // A starting instance may already serve, and is more likely to if it started earlier. So an instance that does
         // not serve itself counts those that started before it as available.

@@ -8,7 +8,7 @@ mod reused_names;
 use super::{
     budget::{FleetRole, InstanceConnection, InstanceFleet, InstanceState, InstanceStatus, ValueCondition},
     event::{Event, EventSubject},
-    instance::{InstanceKey, RunningInstance},
+    instance::{AwaitedInstances, InstanceKey, RunningInstance},
 };
 use crate::{
     State, caps,
@@ -90,7 +90,14 @@ impl State {
                 since: failure.at,
                 cause: HaltCause::Failed(&failure.detail),
             }));
-            let awaited = self.awaited_instances(consumer, revision).running;
+            let AwaitedInstances { running: mut awaited, missing } =
+                self.awaited_instances(consumer, revision);
+            // An abort clears the failures on the aborted version, but still waits for the instances that crashed on it.
+            if rotation.is_reverted() && missing > 0 {
+                let rows = self.instances_of(&consumer.name);
+                let crashed = rows.filter(|(_, row)| row.status.state == InstanceState::Crashed);
+                awaited.extend(crashed.map(|(name, _)| name));
+            }
             let unavailable = self.unavailable_instances(consumer, &awaited, rotation.last_entry_at(), now);
             halting
                 .extend(unavailable.into_iter().filter(|it| failures().all(|(failed, _)| failed != it.name)));
@@ -152,6 +159,20 @@ impl State {
             && rotation.stage == RotationStage::Drain
             && !is_waived
             && held.any(|version| rotation.retiring.contains(version))
+    }
+
+    /// Whether a halted rollout keeps instances of an optional consumer on the version that the rotation would retire.
+    /// If that has extended the overlap, it stays true until they have had their turns.
+    pub(crate) fn keeps_optional_instances_waiting(&self, rotation: &Rotation) -> bool {
+        let now = self.now();
+        let is_halted = |consumer: &Consumer| {
+            rotation.published_revision.is_some_and(|revision| consumer.has_failed_instance(revision))
+                || !self.unavailable_instances(consumer, &[], now, now).is_empty()
+                || (rotation.is_past_deadline() && self.fleet_of(consumer, now).has_waiting_instance())
+        };
+        self.consumers()
+            .values()
+            .any(|it| !it.required && self.holds_retiring_version(it, rotation) && is_halted(it))
     }
 
     /// Whether the rotation waits for consumers while the old version works.
@@ -325,6 +346,8 @@ impl State {
             ValueCondition::Ended
         } else if !version.state.is_live() || (is_replaced && version.is_about_to_expire(self.now())) {
             ValueCondition::AboutToExpire
+        } else if credential.current.is_some_and(|current| current < number) {
+            ValueCondition::Aborted
         } else {
             ValueCondition::Working
         }
@@ -371,13 +394,14 @@ fn halt_cause<'a>(
     now: Time,
 ) -> Option<HaltCause<'a>> {
     let is_restarting = status.state == InstanceState::Restarting;
+    let has_crashed = status.state == InstanceState::Crashed;
     if !status.halts_rollout(now) {
         let is_silent = matches!(status.state, InstanceState::Unknown | InstanceState::Starting)
             && status.role != FleetRole::Dismissed
             && now.since(status.since) > caps::TURN_TIMEOUT;
         (is_silent && is_restart_pending).then_some(HaltCause::Down(""))
-    } else if status.is_gone(now) && (is_restart_pending || is_restarting) {
-        Some(HaltCause::Gone(if status.state == InstanceState::Crashed { problem } else { "" }))
+    } else if status.is_gone(now) && (is_restart_pending || is_restarting || has_crashed) {
+        Some(HaltCause::Gone(if has_crashed { problem } else { "" }))
     } else if status.is_gone(now) {
         status.saw_rollout.then_some(HaltCause::Disconnected)
     } else if is_restarting {

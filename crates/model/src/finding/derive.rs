@@ -293,12 +293,16 @@ impl<'a> FindingSearch<'a> {
             } else {
                 ""
             };
+            let (fix, next_step) = match self.state.rotation_blocking_request(name) {
+                Some(id) => ("finish or abort the open rotation", format!("revolve rotation get {id}")),
+                None => ("rotate the credential to get a new one", format!("revolve rotate {name}")),
+            };
             let text = format!(
                 "The current login of `{name}` no longer works{doubt}. Find out what changed it at \
-                 the target, and rotate the credential to get a new one.{}",
+                 the target, and {fix}.{}",
                 quote("The test login found", &sanitize_line(&check.note))
             );
-            let (object, next_step) = (format!("credential/{name}"), format!("revolve rotate {name}"));
+            let object = format!("credential/{name}");
             Some(Finding::new(Kind::LoginRefused, object, check.at, text, next_step).with_owners([owner]))
         })
     }

@@ -41,8 +41,13 @@ impl FindingSearch<'_> {
                 format!("revolve rotation abort {id} --reason REASON"),
             ),
         };
+        let fleet = self.state.fleet_of(halting.consumer, self.now);
+        let is_outage =
+            self.state.has_restart_budget() && !fleet.instances.iter().any(|it| it.serves(self.now));
+        let outage =
+            if is_outage && fleet.instances.len() > 1 { " No instance is known to serve." } else { "" };
         let text = format!(
-            "The rollout of `{credential}` has halted, and Revolve has not disabled the old login. {}",
+            "The rollout of `{credential}` has halted, and Revolve has not disabled the old login.{outage} {}",
             describe_halt(halting, alternative)
         );
         let owners = [self.selected_owner_of(credential)?, halting.consumer.owner.clone()];
@@ -198,8 +203,13 @@ fn describe_halt(halting: HaltingInstance<'_>, alternative: &str) -> String {
     } else {
         "get it running again or start a replacement"
     };
+    let warning = if matches!(halting.cause, HaltCause::Failed(_) | HaltCause::Overdue | HaltCause::Down(_)) {
+        " Any instance that starts gets the new version, so do not restart one that still works."
+    } else {
+        ""
+    };
     format!(
-        "{problem} To resume the rollout, {fix}.{alternative}{}",
+        "{problem} To resume the rollout, {fix}.{alternative}{warning}{}",
         quote("The instance reported", &sanitize_line(report))
     )
 }

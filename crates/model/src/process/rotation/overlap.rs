@@ -84,6 +84,7 @@ impl State {
         }
         let is_halted = || {
             self.halting_instances(rotation, self.now()).iter().any(|it| it.cause != HaltCause::Disconnected)
+                || self.keeps_optional_instances_waiting(rotation)
         };
         match rotation.policy.on_overlap_end {
             OverlapEndAction::Retire if is_halted() || self.awaits_first_use(rotation) => {
@@ -325,6 +326,7 @@ impl State {
         }
         let rotation = self.open_rotation_of(credential)?;
         let may_have_old_version_users = rotation.is_seen_in_use()
+            || self.keeps_optional_instances_waiting(rotation)
             || rotation.readers.store_change.is_some()
             || rotation.readers.store_repairs > 0;
         if may_have_old_version_users { Some(rotation.id) } else { self.unfinished_rotation(credential) }

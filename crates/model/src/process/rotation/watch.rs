@@ -161,6 +161,12 @@ impl State {
         match self.overlap_end_of(rotation) {
             OverlapEndAction::Retire => false,
             OverlapEndAction::Hold if is_used => self.is_timed_overlap(rotation),
+            // The target may not show an instance that connects only briefly.
+            OverlapEndAction::Hold
+                if self.is_timed_overlap(rotation) && self.keeps_optional_instances_waiting(rotation) =>
+            {
+                true
+            }
             OverlapEndAction::Hold | OverlapEndAction::Abort if self.is_timed_overlap(rotation) => {
                 rotation.watch.checked_at < rotation.drain_until
             }
