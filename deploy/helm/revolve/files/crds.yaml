@@ -2158,8 +2158,8 @@ spec:
                 type: object
               perMinute:
                 description: >-
-                  Maximum leases per minute; an identity that requests more is locked. Unlimited
-                  by default
+                  Maximum leases per minute for each identity; one that requests more is locked.
+                  Unlimited by default
                 minimum: 0.0
                 type: integer
               role:
