@@ -51,6 +51,43 @@ async fn copies_are_rotated_together_or_block_the_adoption() {
 }
 
 #[tokio::test]
+async fn a_second_user_that_appears_after_the_adoption_is_not_taken_over() {
+    let estate = Estate::start().await;
+    let (vault, postgres) = tokio::join!(estate.add_vault(), estate.add_postgres(&["shop"]));
+    vault.put("shop", secret_with_keys(postgres.port(), "shop")).await;
+    estate.report(&format!("{ADOPT} --secret shop"), 0);
+    let (node, admin) = (&estate.node, postgres.admin().await);
+    admin.batch_execute("CREATE ROLE shop_b LOGIN PASSWORD 'another-team' ADMIN revolve").await.unwrap();
+    for command in ["revolve credential check shop", "revolve rotate shop"] {
+        node.assert_refused(command, "since the adoption");
+    }
+    postgres.try_login("shop_b", "another-team").await.unwrap();
+
+    admin.batch_execute("ALTER ROLE shop_b NOLOGIN").await.unwrap();
+    node.run("revolve rotation retry rot-1");
+    eventually("the new login", WITHIN, async || vault.get("shop").await["DB_USER"] == "shop_b").await;
+    node.run_until_success("revolve credential check shop").await;
+}
+
+#[tokio::test]
+async fn a_restored_server_gets_a_new_login_for_the_user_that_readers_do_not_have() {
+    let estate = Estate::start().await;
+    let (vault, postgres) = tokio::join!(estate.add_vault(), estate.add_postgres(&["shop"]));
+    let (node, old) = (&estate.node, secret_with_keys(postgres.port(), "shop"));
+    vault.put("shop", old.clone()).await;
+    estate.report(&format!("{ADOPT} --secret shop --overlap 1s"), 0);
+    node.run("revolve rotate shop");
+    node.run_until_success("revolve rotation list | grep 'rot-1 .*completed'").await;
+
+    let restore = format!("DROP ROLE shop_b; ALTER ROLE shop LOGIN PASSWORD '{PASSWORD}-shop'");
+    postgres.admin().await.batch_execute(&restore).await.unwrap();
+    vault.put("shop", old).await;
+    node.assert_refused("revolve credential check shop", "does not log in");
+    wait_until_disabled(&postgres, "shop", WITHIN).await;
+    assert_eq!(log_in(&vault.get("shop").await).await.unwrap(), "shop_b");
+}
+
+#[tokio::test]
 async fn an_adopted_secret_keeps_its_shape_through_edits_rotations_and_an_undo() {
     let estate = Estate::start().await;
     let (vault, postgres) = tokio::join!(estate.add_vault(), estate.add_postgres(&["shop"]));

@@ -295,28 +295,28 @@ async fn a_managed_second_user_is_created_and_repaired() {
 }
 
 #[tokio::test]
-async fn the_old_login_stays_until_a_refused_new_one_is_repaired() {
+async fn a_new_login_that_someone_has_ended_is_not_put_back_and_the_old_one_stays() {
     let (mut stage, run, first) = ProviderFixture::with_owner(Postgres::start().await).await;
     stage.set_param("manage_second_user", true);
-    // The server has neither this version nor its user, as after a restore.
-    let second = stage.prepare_version(&run, Some(&first), 2).await;
+    let second = stage.publish_version(&run, Some(&first), 2).await;
     let (current, survivor) = (Some(second.clone()), Some(second.clone()));
-    let mut retirement = RotationContext { retiring: vec![first.clone()], current, survivor, ..run };
+    let mut retirement = RotationContext { retiring: vec![first.clone()], current, survivor, ..run.clone() };
     retirement.proof.survivor_doubt = Some(SurvivorDoubt::Untested);
-    stage.perform(Step::Retire, &retirement).await;
-    stage.run_as(&second, MIGRATE).await;
-
-    stage.sql("postgres", "ALTER ROLE owner_b NOLOGIN PASSWORD NULL").await;
-    for step in [Step::Watch, Step::Retire] {
-        let outcome = stage.perform(step, &retirement).await;
-        assert!(outcome.to_string().contains("`owner_b` is disabled"), "{outcome}");
+    for change in ["ALTER ROLE owner_b PASSWORD 'by-hand'", "ALTER ROLE owner_b NOLOGIN", "DROP ROLE owner_b"]
+    {
+        stage.sql("postgres", change).await;
+        for step in [Step::Watch, Step::Retire] {
+            let outcome = stage.perform(step, &retirement).await;
+            assert!(stage.postgres.try_login("owner_b", second.login.password()).await.is_err(), "{change}");
+            assert!(outcome.to_string().contains("revolve revoke"), "{change}: {outcome}");
+        }
+        stage.run_as(&first, "SELECT 1").await;
     }
-    stage.run_as(&first, "SELECT 1").await;
 
-    stage.sql("postgres", "ALTER ROLE owner_b LOGIN PASSWORD 'another'").await;
-    stage.perform(Step::Watch, &retirement).await;
-    stage.run_as(&second, "SELECT 1").await;
+    let third = stage.publish_version(&run, Some(&first), 3).await;
+    (retirement.current, retirement.survivor) = (Some(third.clone()), Some(third.clone()));
     expect_success(&stage.perform(Step::Retire, &retirement).await);
+    stage.run_as(&third, MIGRATE).await;
     assert!(stage.postgres.try_login("owner", first.login.password()).await.is_err());
 }
 

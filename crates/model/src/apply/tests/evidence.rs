@@ -2,14 +2,17 @@
 
 use super::{
     findings::finding_objects,
-    machine::{Machine, alternating, consumer, credential, name, overlapping, revoke, schedule},
+    machine::{
+        Machine, alternating, consumer, credential, failed, name, overlapping, prepared_for, revoke, schedule,
+    },
     places::finding_texts,
     workers::{backup, restored},
 };
 use crate::{
     caps,
     command::{
-        AbortRotation, AcknowledgeEvents, ConsumerAck, PutSchedule, RaiseLevel, Receipt, ReleaseCredential,
+        AbortRotation, AcknowledgeEvents, ConsumerAck, LoginCheckResult, PutCredential, PutSchedule,
+        PutStore, RaiseLevel, Receipt, RecordLoginChecks, ReleaseCredential, StoreCheckResult,
     },
     evidence::{AckBasis, PlaceTest, RecordRevivedLogins, RefusalControl, UseCheckResult},
     feed::event::{ReasonCode, RevocationSubject},
@@ -18,11 +21,13 @@ use crate::{
     name::RotationId,
     outcome::CommandEffect,
     process::{
-        attempt::{Job, PlaceObservation, PlaceStatus, Step, StepOutcome, VersionObservation},
+        attempt::{
+            FailureClass, Job, Liveness, PlaceObservation, PlaceStatus, Step, StepOutcome, VersionObservation,
+        },
         rotation::RotationStage,
     },
     resource::{
-        credential::VersionState,
+        credential::{SecretPlacement, VersionState},
         schedule::{OverlapEndAction, ScheduleSettings},
     },
     time::Span,
@@ -287,6 +292,109 @@ fn a_user_that_is_enabled_again_loses_its_proof_and_is_ended_again() {
     let again = machine.credential().rotation.unwrap();
     assert_eq!(machine.run(again), [Step::Retire, Step::Sever, Step::ProveRefused]);
     assert_eq!((machine.version_state(1), machine.credential().current), (VersionState::Destroyed, Some(2)));
+}
+
+fn check_of_second_version(found: Liveness) -> RecordLoginChecks {
+    let result = LoginCheckResult {
+        credential: name("orders-db"),
+        version: 2,
+        found,
+        note: String::new(),
+        rights: None,
+        times: Default::default(),
+    };
+    RecordLoginChecks { login_checks: vec![result], stores: Vec::new() }
+}
+
+/// A credential with a store, whose first user has just been reported as enabled again.
+fn revived_with_store(was_revoked: bool, current: Liveness) -> Machine {
+    let mut machine = at_newest_level(Machine::alternating());
+    let id = machine.trigger();
+    machine.run(id);
+    if was_revoked {
+        machine.ok(revoke(RevocationSubject::Version(name("orders-db"), 1), ReasonCode::KeyCompromise));
+        machine.run(id);
+    }
+    machine.wait(Span::hours(1));
+    machine.run(id);
+    machine.ok(PutStore { name: name("kv"), kind: "vault".into(), params: [].into(), access: None });
+    let stores = vec![SecretPlacement { store: name("kv"), path: "orders".into(), keys: [].into() }];
+    machine.ok(PutCredential { stores, ..credential("orders-db", alternating()) });
+    machine.ok_by("system", check_of_second_version(current));
+    let report = report_revival(&machine);
+    assert_eq!(machine.ok_by("system", report), CommandEffect::Changed);
+    machine
+}
+
+#[test]
+fn a_superseded_user_that_is_the_only_working_one_is_ended_after_its_replacement() {
+    for (was_revoked, current) in [(false, Liveness::Live), (true, Liveness::Live), (true, Liveness::Refused)]
+    {
+        assert!(
+            revived_with_store(was_revoked, current).version(1).is_revived(),
+            "{was_revoked} {current:?}"
+        );
+    }
+    let mut machine = revived_with_store(false, Liveness::Refused);
+    assert_eq!(machine.credential().rotation, None);
+    assert_eq!(finding_objects(&machine, Kind::EndOutstanding), ["credential/orders-db/orders_a/enabled"]);
+    let report = report_revival(&machine);
+    assert_eq!(machine.ok_by("system", report.clone()), CommandEffect::Unchanged);
+
+    let replacement = machine.trigger();
+    machine.attempt(Job::Rotation(replacement), Step::Prepare, prepared_for("orders_b"));
+    machine.run(replacement);
+    assert_eq!(machine.ok_by("system", report.clone()), CommandEffect::Unchanged);
+    machine.wait(Span::hours(1));
+    machine.run(replacement);
+    assert_eq!((machine.stage(replacement), machine.credential().current), (RotationStage::Settled, Some(3)));
+
+    machine.ok_by("system", report);
+    let again = machine.credential().rotation.unwrap();
+    assert_eq!(machine.run(again), [Step::Retire, Step::Sever, Step::ProveRefused]);
+}
+
+#[test]
+fn a_stopped_rotation_does_not_claim_that_a_refused_login_works() {
+    let mut machine = rotated_once();
+    machine.ok_by("system", check_of_second_version(Liveness::Refused));
+    let id = machine.trigger();
+    machine.perform(id, &[Step::Prepare]);
+    machine.attempt(Job::Rotation(id), Step::Install, failed(FailureClass::Permanent, Span(0)));
+    let texts = finding_texts(&machine, Kind::RotationQuarantined);
+    assert!(texts[0].contains("its login no longer works"), "{texts:?}");
+}
+
+fn due_checks(machine: &Machine, after: Span) -> usize {
+    machine.state.versions_due_for_login_check(None, machine.now.plus(after)).count()
+}
+
+#[test]
+fn a_refused_login_is_tested_again_during_the_overlap() {
+    let mut machine = at_newest_level(Machine::alternating());
+    let id = machine.trigger();
+    machine.run(id);
+    for (found, due) in [(Liveness::Refused, 1), (Liveness::Live, 0)] {
+        machine.ok_by("system", check_of_second_version(found));
+        assert_eq!((due_checks(&machine, Span(0)), due_checks(&machine, Span::days(1))), (0, due));
+    }
+}
+
+#[test]
+fn a_store_problem_that_a_person_has_found_is_due_for_repair_at_once() {
+    let mut machine = rotated_once();
+    let stores = vec![StoreCheckResult {
+        credential: name("orders-db"),
+        version: 2,
+        problems: "consumers read another login".into(),
+        repairs: String::new(),
+        first_servers: Vec::new(),
+    }];
+    let check = RecordLoginChecks { stores, ..check_of_second_version(Liveness::Live) };
+    machine.ok(check.clone());
+    assert_eq!(due_checks(&machine, Span(0)), 1);
+    machine.ok_by("system", check);
+    assert_eq!(due_checks(&machine, Span(0)), 0);
 }
 
 #[test]
