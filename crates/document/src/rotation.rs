@@ -222,18 +222,23 @@ pub fn has_unseen_clients(rotation: &v1::Rotation) -> bool {
     rotation.has_unseen_clients || rotation.history.iter().any(says_so)
 }
 
-fn to_wire_without_waits(
-    state: &State,
-    rotation: &rotation::Rotation,
-    archive_problem: Option<&str>,
-) -> v1::Rotation {
-    let (cause, schedule, due_ms) = match &rotation.cause {
+/// The kind of a cause, its schedule, and the time at which it was due.
+fn cause_to_wire(cause: &RotationCause) -> (&'static str, String, u64) {
+    match cause {
         RotationCause::Due { schedule, at } => (CauseKind::Due.as_str(), schedule.to_string(), at.0),
         RotationCause::Departure => (CauseKind::Departure.as_str(), String::new(), 0),
         RotationCause::Triggered { schedule } => (CauseKind::Triggered.as_str(), schedule.to_string(), 0),
         RotationCause::Leak => (CauseKind::Leak.as_str(), String::new(), 0),
         RotationCause::Revoked => (CauseKind::Revoked.as_str(), String::new(), 0),
-    };
+    }
+}
+
+fn to_wire_without_waits(
+    state: &State,
+    rotation: &rotation::Rotation,
+    archive_problem: Option<&str>,
+) -> v1::Rotation {
+    let (cause, schedule, due_ms) = cause_to_wire(&rotation.cause);
     let last_failure = rotation.progress.retry.last_failure.as_ref();
     v1::Rotation {
         id: rotation.id.to_string(),

@@ -262,7 +262,7 @@ impl MySqlProvider {
             let probes = renamed.into_iter().filter_map(|(name, account)| {
                 let place = format!("{name}@{}", account.host);
                 if login.principal.starts_with(TEMPORARY_PREFIX) {
-                    return Some((place, probe_from_hashes(&account, login.password(), false)?));
+                    return probe_from_hashes(&account, login.password(), false).map(|probe| (place, probe));
                 }
                 // It may be an unrelated user, so Revolve does not lock it.
                 let reason = format!("{place} has the same password, and may be the renamed user");

@@ -132,13 +132,13 @@ pub fn strip_place_prefix<'a>(message: &'a str, place: &str) -> &'a str {
     message.strip_prefix(place).and_then(|rest| rest.strip_prefix(": ")).unwrap_or(message)
 }
 
-/// The status that a message quotes. Every provider writes it as in `HTTP 403`.
+/// The status that a stored failure quotes, as in `HTTP 403`. This is a fallback for stored data, which has no field for it.
 #[must_use]
 pub fn quoted_http_status(message: &str) -> Option<&str> {
     short_number_after("HTTP ", message)
 }
 
-/// The line of a recipe that a message quotes. Recipes write a position as in `acme.yaml:41`.
+/// The line of a recipe that a stored failure quotes, as in `acme.yaml:41`. Like [`quoted_http_status`], a fallback.
 #[must_use]
 pub fn quoted_recipe_line(message: &str) -> Option<&str> {
     short_number_after(".yaml:", message)
