@@ -87,8 +87,9 @@ impl State {
         let is_due = |rotation: &&Rotation| {
             rotation.stage == RotationStage::Drain
                 && rotation.watch.replica_search == ReplicaSearch::NotStarted
-                && self.can_watch(rotation)
                 && self.has_replica_behind_unseen_one(rotation)
+                && self.can_watch(rotation)
+                && self.hold_on_new_version(rotation).is_none()
         };
         let Some(mut rotation) = self.rotations().get(&id).filter(is_due).cloned() else { return };
         rotation.watch.is_active = true;
