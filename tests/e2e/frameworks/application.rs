@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::fs;
 use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -79,6 +80,9 @@ impl Host {
         let directory = self.path(name);
         let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("e2e/frameworks").join(lowercase(framework));
         run(Command::new("cp").arg("-R").arg(sources).arg(&directory));
+        let check = directory.join("check");
+        fs::write(&check, self.snippets("check")[0].replace("/health", "/")).unwrap();
+        fs::set_permissions(&check, fs::Permissions::from_mode(0o755)).unwrap();
         let needs_no_code =
             delivery == Delivery::Exec && matches!(framework, Framework::Rails | Framework::Spring);
         for snippet in if needs_no_code { Vec::new() } else { self.snippets(name) } {
