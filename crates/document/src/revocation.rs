@@ -577,6 +577,7 @@ mod tests {
                 version: 1,
                 sealed: vec![1_u8; 8].try_into().unwrap(),
                 rights: None,
+                unclaimed_user: None,
                 times: Default::default(),
             }),
             unrotated: None,

@@ -353,6 +353,7 @@ pub fn adopt_credential(cluster: &FakeCluster, keys: &Keyring, username: &str, v
             version: 1,
             sealed,
             rights: None,
+            unclaimed_user: None,
             times: Default::default(),
         }),
         unrotated: None,

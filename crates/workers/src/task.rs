@@ -156,6 +156,10 @@ pub struct ProofContext {
     pub has_discarded_candidate: bool,
     /// Set if the step has to test the version that stays in use.
     pub survivor_doubt: Option<SurvivorDoubt>,
+    /// The last test login with the current version failed.
+    pub is_current_refused: bool,
+    /// See [`model::State::unclaimed_user`].
+    pub unclaimed_user: Option<String>,
 }
 
 /// Why the version that stays in use may not work.
@@ -175,6 +179,7 @@ impl ProofContext {
             seen_in_use: None,
             revived: None,
             listed_as: None,
+            unclaimed_user: None,
             rights: None,
         };
         self.versions.get(&version).unwrap_or(&NONE)

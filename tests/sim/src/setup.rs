@@ -192,6 +192,7 @@ fn adopted(number: u64) -> Option<AdoptedSecret> {
         version: 1,
         sealed,
         rights: None,
+        unclaimed_user: None,
         times: Default::default(),
     })
 }

@@ -29,6 +29,7 @@ use crate::{
     level::Level,
     process::attempt::{PlaceObservation, PlaceStatus},
     resource::credential::{Version, VersionState},
+    stored,
     time::{Span, Time},
 };
 
@@ -77,6 +78,9 @@ pub struct VersionEvidence {
     pub listed_as: Option<String>,
     /// The rights that were last read at the target. At most one version of a credential holds them.
     pub rights: Option<KeyRights>,
+    /// See [`crate::command::AdoptedSecret::unclaimed_user`].
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub unclaimed_user: Option<String>,
 }
 
 impl Version {

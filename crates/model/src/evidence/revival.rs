@@ -11,6 +11,7 @@ use crate::{
     apply::{Apply, check},
     caps,
     finding::Kind,
+    hooks,
     level::Level,
     name::CredentialName,
     note::note,
@@ -147,15 +148,57 @@ impl State {
         self.ended_logins_of(credential).contains(login)
             // Revolve has already reported that it cannot disable this user.
             && !is_reported(&format!("credential/{}/{}", login.credential, login.principal))
-            // While a rotation is open, a report only records the finding, so one report is enough.
-            && (credential.rotation.is_none() || !is_reported(&revival_object(login)))
+            // While the ending has to wait, a report only records the finding, so one report is enough.
+            && (self.may_end_now(credential, login) || !is_reported(&revival_object(login)))
+    }
+
+    /// The revived user that applications may be using until the refused current version is replaced.
+    pub(crate) fn revived_user_in_use<'a>(&self, credential: &'a Credential) -> Option<&'a str> {
+        let user = self.fallback_user(credential)?;
+        let newest =
+            self.versions_of(&credential.name).rev().find(|version| version.listed_name() == user)?;
+        let known = newest.evidence.as_ref()?;
+        (newest.is_destroyed() && known.revived.is_some() && known.retired.is_none()).then_some(user)
+    }
+
+    /// The other of two users, if the target refuses the current one. After a restore of the target, people roll the stores
+    /// back to that user. It does not count if any of its values was revoked or exposed, because that one may be back.
+    fn fallback_user<'a>(&self, credential: &'a Credential) -> Option<&'a str> {
+        if self.level() < Level::SIXTH {
+            return None;
+        }
+        if credential.stores.is_empty() || !self.is_current_refused(credential) {
+            return None;
+        }
+        let name = &credential.name;
+        let current = self.versions().get(&(name.clone(), credential.current?))?;
+        let user = match credential.strategy.usernames()[..] {
+            [first, second] if first == current.principal => second,
+            [first, second] if second == current.principal => first,
+            _ => return None,
+        };
+        let was_unsafe = |version: &Version| {
+            let mut revisions = self.revocations().values().flat_map(|revocation| &revocation.revisions);
+            let mut rotations =
+                self.index.ended_rotations_of(name).filter_map(|id| self.rotations().get(&id));
+            revisions.any(|at| Some(*at) == version.revoked_revision)
+                || rotations.any(|it| it.replaces_exposed_value() && it.retiring.contains(&version.number))
+        };
+        let has_unsafe_value = self.versions_of(name).filter(|it| it.principal == user).any(was_unsafe);
+        (!has_unsafe_value && !hooks::is_exposed(self, credential)).then_some(user)
+    }
+
+    /// An open rotation may be about to use the login, and applications may have no other that works.
+    fn may_end_now(&self, credential: &Credential, login: &EndedLogin) -> bool {
+        credential.rotation.is_none() && self.fallback_user(credential) != Some(login.principal.as_str())
     }
 
     /// Withdraws the proofs of the login's versions, because any of their values may be the one that came back. The login is
-    /// ended at once, unless an open rotation may be about to use it. It is then reported again after that rotation.
+    /// ended at once if it may be. Otherwise it is reported again after the rotation that it has to wait for.
     fn end_again(&mut self, login: &EndedLogin) {
         let Some(credential) = self.credentials().get(&login.credential).cloned() else { return };
         let (name, principal, now) = (&credential.name, &login.principal, self.now());
+        let ends_now = self.may_end_now(&credential, login);
         let text = note!(LoginRevived, principal, credential.target, name);
         let identity = Some(&credential.identity);
         self.record_finding_at(
@@ -182,12 +225,12 @@ impl State {
                 (version.refused, version.places) = (None, vec![enabled.clone()]);
                 let evidence = version.evidence_mut();
                 (evidence.revived, evidence.retired) = (Some(now), None);
-                if credential.rotation.is_none() {
+                if ends_now {
                     version.state = VersionState::Revoked;
                 }
             });
         }
-        if credential.rotation.is_none() {
+        if ends_now {
             let policy = self.rotation_policy_of(name);
             let id = self.start_rotation(name, RotationCause::Revoked, RotationOrder::RevokeOnly, policy);
             let Some(rotation) = self.rotations().get(&id).cloned() else { return };

@@ -193,12 +193,14 @@ impl<'a> FindingSearch<'a> {
                 rotation.history.last().map(|last| sanitize_line(&last.note.describe())).unwrap_or_default()
             }
         };
-        let current = self.state.credentials().get(credential).and_then(|credential| credential.current);
+        let row = self.state.credentials().get(credential);
+        let current = row.and_then(|row| row.current);
         let expires = current
             .and_then(|number| self.state.versions().get(&(credential.clone(), number))?.times.expires);
         let login = match current.is_some() {
             true if expires.is_some_and(|expires| expires <= self.now) => "its value has expired",
             true if self.may_have_lost_only_value(rotation) => "its login may no longer work",
+            true if row.is_some_and(|row| self.state.is_current_refused(row)) => "its login no longer works",
             true => "its login still works",
             false => "it has no login",
         };

@@ -170,6 +170,9 @@ pub struct AdoptedSecret {
     pub times: KeyTimes,
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_5")]
     pub rights: Option<KeyRights>,
+    /// The second user, if the adoption has found that it cannot log in, and has left it to the first rotation to set it up.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub unclaimed_user: Option<String>,
 }
 
 impl Apply for PutCredential {
@@ -422,7 +425,11 @@ impl State {
 }
 
 fn adopted_version(command: &PutCredential, adopt: &AdoptedSecret, now: Time) -> Version {
-    let rights = adopt.rights.clone().filter(KeyRights::is_storable);
+    let evidence = VersionEvidence {
+        rights: adopt.rights.clone().filter(KeyRights::is_storable),
+        unclaimed_user: adopt.unclaimed_user.clone(),
+        ..VersionEvidence::default()
+    };
     Version {
         credential: command.name.clone(),
         number: adopt.version,
@@ -436,7 +443,6 @@ fn adopted_version(command: &PutCredential, adopt: &AdoptedSecret, now: Time) ->
         revoked_revision: None,
         places: Vec::new(),
         times: adopt.times,
-        evidence: rights
-            .map(|rights| Box::new(VersionEvidence { rights: Some(rights), ..VersionEvidence::default() })),
+        evidence: (evidence != VersionEvidence::default()).then(|| Box::new(evidence)),
     }
 }

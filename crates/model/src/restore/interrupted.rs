@@ -69,7 +69,8 @@ impl State {
         let name = &rotation.credential;
         let user_of = |number: u32| Some(self.versions().get(&(name.clone(), number))?.principal.as_str());
         if let Some(from) = rotation.from {
-            return user_of(from);
+            let revived = self.credentials().get(name).and_then(|row| self.revived_user_in_use(row));
+            return revived.or_else(|| user_of(from));
         }
         if self.level() < Level::SIXTH {
             return None;

@@ -12,7 +12,7 @@ use crate::{
     level::Level,
     name::CredentialName,
     outcome::{CommandEffect, CommandOutcome},
-    process::attempt::Liveness,
+    process::{attempt::Liveness, rotation::RotationStage},
     refusal::Code,
     resource::credential::{Credential, FirstServers, KeyTimes, Version, VersionState},
     stored,
@@ -144,7 +144,7 @@ impl Apply for RecordLoginChecks {
         detail
     }
 
-    fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
+    fn apply(&self, state: &mut State, actor: &Actor) -> CommandOutcome {
         check::max_count("looks", self.login_checks.len(), caps::MAX_LOGIN_CHECKS)?;
         check::max_count("stores", self.stores.len(), caps::MAX_LOGIN_CHECKS)?;
         state.refuse_periodic_checks_below_level_2()?;
@@ -180,10 +180,11 @@ impl Apply for RecordLoginChecks {
             // A refusal proves nothing while a rotation is overwriting the value.
             let is_inconclusive = found == Liveness::Unknown || (found != Liveness::Live && is_overwritten);
             let is_awaited = was_awaited && is_inconclusive;
-            state
-                .restore
-                .login_checks
-                .put(key, LoginCheck { credential, version, at: now, found, note, stores, is_awaited });
+            let is_repair_due =
+                state.level() >= Level::SIXTH && actor.principal != "system" && !stores.is_empty();
+            let row =
+                LoginCheck { credential, version, at: now, found, note, stores, is_awaited, is_repair_due };
+            state.restore.login_checks.put(key, row);
             if let Some(row) = withheld.filter(|row| !is_awaited && state.is_current_refused(row)) {
                 state.record_lost_replacement(&row);
             }
@@ -242,17 +243,24 @@ impl State {
             let was_rolled_back = check.found != Liveness::Unknown && is_at_rest;
             return check.at.plus(caps::LOGIN_RECHECK_DELAY) <= now || was_rolled_back;
         }
-        if !is_testable || self.credentials().get(&version.credential).is_none_or(is_rotating) {
+        let Some(credential) = self.credentials().get(&version.credential) else { return false };
+        if !is_testable {
             return false;
+        }
+        if let Some(rotation) = credential.rotation.and_then(|id| self.rotations().get(&id)) {
+            // An overlap can last for days, and a refusal that has been put right must not be reported until its end.
+            return rotation.stage == RotationStage::Drain
+                && self.is_current_refused(credential)
+                && last_check.is_some_and(|it| it.at.plus(caps::REFUSED_LOGIN_CHECK_INTERVAL) <= now);
         }
         let last_tested = last_check.map(|it| it.at).max(version.verified);
         // An urgent rotation did not wait for the stores, so they may still hand out the old value.
         if self.ended_without_store_check(&version.credential) > last_tested {
             return true;
         }
-        let must_read_servers_from_store =
-            self.credentials().get(&version.credential).is_some_and(|it| self.lacks_first_servers(it));
+        let must_read_servers_from_store = self.lacks_first_servers(credential);
         let due = match last_check {
+            Some(result) if result.is_repair_due && result.found == Liveness::Live => None,
             _ if must_read_servers_from_store => {
                 last_check.map(|it| it.at.plus(caps::REFUSED_LOGIN_CHECK_INTERVAL))
             }

@@ -182,6 +182,7 @@ impl State {
             note: String::new(),
             stores: String::new(),
             is_awaited: true,
+            is_repair_due: false,
         })
     }
 
@@ -227,7 +228,9 @@ impl State {
         self.login_checks().get(&(credential.name.clone(), credential.current?))
     }
 
-    pub(super) fn is_current_refused(&self, credential: &Credential) -> bool {
+    /// Whether the last test login with the current version failed.
+    #[must_use]
+    pub fn is_current_refused(&self, credential: &Credential) -> bool {
         self.current_login_check(credential)
             .is_some_and(|it| matches!(it.found, Liveness::Refused | Liveness::Absent))
     }

@@ -240,7 +240,14 @@ impl State {
             let (from, to) = (associated::version(name, version.number), associated::version(name, number));
             let sealed = (params.reseal)(self, ResealRequest { source, sealed, from, to })?;
             let (username, times) = (version.principal.clone(), version.times);
-            Ok::<_, String>(AdoptedSecret { username, version: number, sealed, times, rights: None })
+            Ok::<_, String>(AdoptedSecret {
+                username,
+                version: number,
+                sealed,
+                times,
+                rights: None,
+                unclaimed_user: None,
+            })
         });
         // Keep the settings that make this Revolve's own login, or a key that stored data depends on.
         let mut settings = old.settings.clone();

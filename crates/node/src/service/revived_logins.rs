@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::{
     context::ServiceContext,
-    rewound_target::{follow_signs, version_to_test},
+    rewound_target::{follow_signs, test_before_ending, version_to_test},
 };
 use crate::{cooperative::run_blocking, features::misuse::target_survey::SurveyError, task};
 
@@ -215,6 +215,7 @@ async fn report(
 ) -> Result<bool, SurveyError> {
     logins.retain(|login| state.is_revival_news(login));
     for part in logins.chunks(MAX_LOGINS_PER_COMMAND) {
+        Box::pin(test_before_ending(context, state, part)).await?;
         context
             .consensus
             .propose("system".into(), RecordRevivedLogins { logins: part.to_vec() }.into())

@@ -20,6 +20,7 @@ use futures::future::join_all;
 use model::{
     State,
     command::{LoginCheckResult, RecordLoginChecks, StoreCheckResult, TriggerSchedule},
+    evidence::EndedLogin,
     name::{CredentialName, TargetName},
     process::attempt::{FailureClass, Liveness},
     resource::{
@@ -111,6 +112,26 @@ pub(super) async fn follow_signs(
     if listing.is_ok() {
         watch.replace_lost_logins(context).await;
     }
+}
+
+/// Tests the current logins that a revived user may be standing in for, because a refusal postpones its ending.
+pub(super) async fn test_before_ending(
+    context: &ServiceContext,
+    state: &State,
+    revived: &[EndedLogin],
+) -> Result<(), SurveyError> {
+    for login in revived {
+        let Some(credential) = state.credentials().get(&login.credential) else { continue };
+        if !credential.stores.is_empty()
+            && credential.strategy.usernames().len() > 1
+            && !state.is_current_refused(credential)
+            && let Some(version) = version_to_test(state, credential)
+        {
+            let result = test_login(context, state, (credential.name.clone(), version.number)).await;
+            record_changes(context, vec![result]).await?;
+        }
+    }
+    Ok(())
 }
 
 /// The credential's current version, unless a rotation may be overwriting it or it is Revolve's own login.

@@ -55,6 +55,8 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         replacement_doubt: state.replacement_doubt(&credential.name),
         has_discarded_candidate: rotation.has_restored_candidate && rotation.to.is_none(),
         survivor_doubt: survivor_doubt(state, credential, rotation),
+        is_current_refused: state.is_current_refused(credential),
+        unclaimed_user: state.unclaimed_user(credential).map(str::to_owned),
         counts_idle_sessions: must_confirm_idle
             || (rotation.watch.is_active && state.is_timed_overlap(rotation)),
         started_ago: state.now().since(rotation.started),

@@ -64,6 +64,7 @@ use rand::{
 };
 pub use revived::find_revived;
 pub use rights::{declared_change, read_rights};
+pub use rotation::describe_foreign_user;
 pub use stores::{RepairMode, StoreCheckReport, check_stores};
 pub use usage::measure_usage;
 

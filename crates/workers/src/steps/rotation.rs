@@ -158,7 +158,13 @@ async fn install(
 
 /// A problem of the second user does not hold up the replacement of a revoked value for the first.
 async fn preflight(rotation: &RotationContext, login: &Login, provider: &dyn Provider) -> Result<(), Fault> {
-    let requirements = Requirements { candidate: Some(login), ..preflight_requirements(rotation) };
+    check_user_is_ours(rotation, login, provider).await?;
+    let mut requirements = Requirements { candidate: Some(login), ..preflight_requirements(rotation) };
+    // A refused user is not in use, so the provider may recreate it if a restore has lost it.
+    if rotation.proof.is_current_refused && rotation.strategy.usernames().len() > 1 && !rotation.is_own_login
+    {
+        requirements.current = None;
+    }
     let is_first_of_two = matches!(rotation.strategy.usernames()[..], [first, _] if first == login.principal);
     match provider.preflight(requirements).await {
         Err(fault)
@@ -171,6 +177,35 @@ async fn preflight(rotation: &RotationContext, login: &Login, provider: &dyn Pro
         }
         result => result,
     }
+}
+
+/// Repeats the adoption's check of the second user, which may have been made a whole rotation period ago.
+async fn check_user_is_ours(
+    rotation: &RotationContext,
+    login: &Login,
+    provider: &dyn Provider,
+) -> Result<(), Fault> {
+    let user = &login.principal;
+    if rotation.proof.unclaimed_user.as_ref() != Some(user)
+        || !provider.inspector().list_logins().await?.contains(user)
+    {
+        return Ok(());
+    }
+    // An earlier attempt may have installed the candidate.
+    match provider.probe(login).await {
+        Probe::Live | Probe::Admitted(_) => Ok(()),
+        Probe::Unknown(fault) => Err(fault),
+        Probe::Refused(_) | Probe::Untestable(_) => Err(Fault::rejected(describe_foreign_user(user))),
+    }
+}
+
+/// Says why a rotation does not take over a second user that has appeared since the adoption.
+#[must_use]
+pub fn describe_foreign_user(user: &str) -> String {
+    format!(
+        "`{user}` was created or enabled since the adoption, and may belong to another application: rename it, or \
+         disable it to let Revolve take it over"
+    )
 }
 
 async fn probe(
@@ -324,7 +359,7 @@ async fn sever(
             continue;
         }
         let request = retire_request(rotation, version);
-        if disables_admin(task, &request) {
+        if disables_admin(task, &request) || was_lost_by_target(rotation, version) {
             continue;
         }
         let closed = match rotation.pending_places(version.number) {
@@ -344,6 +379,14 @@ async fn sever(
     };
     let proxy_clients = proxy::describe_unseen_clients(task).await;
     Ok(places::sever_outcome(task, rotation, &total, hidden, proxy_clients))
+}
+
+/// Whether the candidate has taken the place of a refused version at the same one of two users. That user's sessions then
+/// belong to the candidate.
+fn was_lost_by_target(rotation: &RotationContext, version: &OpenedVersion) -> bool {
+    rotation.strategy.usernames().len() > 1
+        && rotation.current.as_ref().is_some_and(|current| current.number == version.number)
+        && rotation.candidate.as_ref().is_some_and(|new| new.login.principal == version.login.principal)
 }
 
 /// Returns the requirements that a rotation checks before it changes anything.

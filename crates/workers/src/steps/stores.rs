@@ -341,8 +341,8 @@ async fn write_if_safe(
     let (description, version) = (drift.description, published.version.number);
     if repair_mode == RepairMode::Never {
         return Ok(StoreStatus::Problem(missing_issue(format!(
-            "consumers read {description} there; version {version} is written at the next daily check, or within \
-             15 minutes of `revolve credential check`, once no rotation is in progress"
+            "consumers read {description} there; version {version} is written at the next daily check, or about \
+             a minute after `revolve credential check`, once no rotation is in progress"
         ))));
     }
     write.await?;

@@ -1,27 +1,23 @@
 //! Keeps the old login while the target refuses the new one, as it does after a restore during the overlap.
 //!
-//! At a database with alternating users, the published password is set again. A disabled user is never enabled, because
-//! a person may have disabled it on purpose.
+//! The refused value is never set again: a person may have changed, disabled or dropped its user because it has leaked.
 
 use std::collections::BTreeSet;
 
 use model::{
-    process::attempt::{FailureClass, StepFailure, StepOutcome, UnfinishedStep},
+    process::attempt::{FailureClass, StepFailure, StepOutcome},
     time::Span,
 };
-use provider_sdk::{Fault, InstallRequest, Login, Probe, Provider, Requirements};
+use provider_sdk::{Login, Probe, Provider};
 
-use super::{
-    StepTools,
-    rotation::{install_request, preflight_requirements},
-};
+use super::StepTools;
 use crate::task::{RotationContext, StepTask, SurvivorDoubt};
 
 /// The first and the longest pause between tests. Directories and services lock an account after a few failed logins.
 const DATABASE_PAUSES: (Span, Span) = (Span::seconds(5), Span::minutes(1));
 const OTHER_PAUSES: (Span, Span) = (Span::seconds(30), Span::minutes(30));
 
-/// Returns a failure if the old login has to stay, and an unfinished step if the new one was repaired.
+/// Returns a failure if the old login has to stay.
 pub(super) async fn confirm(
     task: &StepTask,
     rotation: &RotationContext,
@@ -35,9 +31,11 @@ pub(super) async fn confirm(
         return None;
     }
     let (is_database, users) = (tools.lists_sessions(&task.target), BTreeSet::from([user.clone()]));
-    let enabled = if is_database { provider.inspector().enabled_users(&users).await } else { Ok(None) };
     // A database that cannot list its users is left to the periodic check.
-    if is_database && doubt == SurvivorDoubt::Untested && matches!(enabled, Ok(None)) {
+    if is_database
+        && doubt == SurvivorDoubt::Untested
+        && matches!(provider.inspector().enabled_users(&users).await, Ok(None))
+    {
         return None;
     }
     let reason = find_refusal(&new.login, provider).await?;
@@ -45,22 +43,10 @@ pub(super) async fn confirm(
     if find_refusal(old, provider).await.is_some() {
         return None;
     }
-    let advice = match enabled {
-        Ok(Some(enabled)) if old.principal != *user => {
-            match reinstall(rotation, (old, &new.login), &enabled, provider).await {
-                Ok(()) => {
-                    tracing::warn!(credential = %rotation.credential, "restored a login that its target had lost");
-                    let note = format!("`{user}` was refused, so its password was set again");
-                    let retry_after = Span::seconds(1);
-                    return Some(StepOutcome::Unfinished(UnfinishedStep::Waiting { note, retry_after }));
-                }
-                Err(fault) => fault.message,
-            }
-        }
-        Ok(_) => format!("to replace it, run `revolve revoke {}@{}`", rotation.credential, new.number),
-        Err(fault) => fault.message,
-    };
-    let message = format!("the old login is kept, because the new one is refused: {advice} ({reason})");
+    let message = format!(
+        "the old login is kept, because the new one is refused: to replace it, run `revolve revoke {}@{}` ({reason})",
+        rotation.credential, new.number
+    );
     let (first, longest) = if is_database { DATABASE_PAUSES } else { OTHER_PAUSES };
     Some(StepOutcome::Failed {
         failure: StepFailure::new(FailureClass::RejectedByTarget, message),
@@ -80,27 +66,4 @@ async fn find_refusal(login: &Login, provider: &dyn Provider) -> Option<String> 
         }
     }
     refusal
-}
-
-async fn reinstall(
-    rotation: &RotationContext,
-    (old, new): (&Login, &Login),
-    enabled: &BTreeSet<String>,
-    provider: &dyn Provider,
-) -> Result<(), Fault> {
-    let user = &new.principal;
-    let users = BTreeSet::from([user.clone()]);
-    // `list_rights` leaves out users that do not exist, which distinguishes a disabled user from a missing one.
-    if !enabled.contains(user) && provider.inspector().list_rights(&users).await?.contains_key(user) {
-        return Err(Fault::rejected(format!(
-            "`{user}` is disabled; enable it at the target with any random password, and Revolve sets the right one"
-        )));
-    }
-    // With the old login as the one in use, the preflight recreates a managed second user.
-    let current = Some(old);
-    provider
-        .preflight(Requirements { current, candidate: Some(new), ..preflight_requirements(rotation) })
-        .await?;
-    provider.install(&InstallRequest { current, is_urgent: false, ..install_request(rotation, new) }).await?;
-    provider.verify(new).await.map(drop)
 }

@@ -18,10 +18,8 @@ pub(super) async fn watch(
     tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
-    // Only a failure ends the step here. Returning after a repair would count as having found no use of the old version.
     if tools.lists_sessions(&task.target)
-        && let Some(failed @ StepOutcome::Failed { .. }) =
-            Box::pin(survivor::confirm(task, rotation, tools, provider)).await
+        && let Some(failed) = Box::pin(survivor::confirm(task, rotation, tools, provider)).await
     {
         return Ok(failed);
     }

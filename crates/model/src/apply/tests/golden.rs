@@ -277,6 +277,7 @@ fn put_rows_directly(machine: &mut Machine) {
         note: "no such user".into(),
         stores: String::new(),
         is_awaited: false,
+        is_repair_due: false,
     };
     let job = crate::process::consumer_job::ConsumerJob {
         credential: name("orders-db"),

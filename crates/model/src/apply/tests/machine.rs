@@ -345,6 +345,7 @@ pub(super) fn adopt(strategy: &Strategy) -> AdoptedSecret {
         version: 1,
         sealed: sealed(1),
         rights: None,
+        unclaimed_user: None,
         times: Default::default(),
     }
 }

@@ -45,6 +45,17 @@ impl State {
         users_by_credential.filter(|(_, users)| !users.is_empty()).collect()
     }
 
+    /// The second user, if it could not log in at the adoption and has had no version since. A password that it has now is
+    /// not the credential's.
+    #[must_use]
+    pub fn unclaimed_user<'a>(&self, credential: &'a Credential) -> Option<&'a str> {
+        let user = *credential.strategy.usernames().get(1)?;
+        let newest_first = self.versions_of(&credential.name).rev();
+        let since_last_use = newest_first.take_while(|it| it.principal != user || it.verified.is_none());
+        let mut evidence = since_last_use.filter_map(|version| version.evidence.as_ref());
+        evidence.any(|known| known.unclaimed_user.as_deref() == Some(user)).then_some(user)
+    }
+
     fn inherited_users(&self, credential: &Credential) -> Vec<String> {
         // Keys and certificates have no user with an earlier password.
         let profile =
@@ -72,7 +83,12 @@ impl State {
             versions.next().as_ref().is_some_and(is_relevant)
                 || versions.any(|version| version.state.is_live())
         };
-        users.into_iter().filter(|user| !is_known(user)).map(str::to_owned).collect()
+        let unclaimed = self.unclaimed_user(credential);
+        users
+            .into_iter()
+            .filter(|user| !is_known(user) && unclaimed != Some(*user))
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Whether the last version was revoked with the whole credential, which also disabled the inherited users.

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use api::v1;
 use model::{
     State,
-    command::{Command, RecordSources},
+    command::{Command, PutCredential, RecordSources},
     level::Level,
     outcome::CommandEffect,
     time::{Span, Time},
@@ -41,12 +41,26 @@ use crate::{error::CallError, service::call::ApiCall};
 const MAX_CONCURRENT_PROPOSALS: usize = 256;
 
 pub(super) async fn apply(call: &ApiCall, request: v1::ApplyRequest) -> Result<v1::ApplyResponse, CallError> {
+    apply_adoption(call, request, None).await
+}
+
+/// Applies the resources, and records `unclaimed_user` with the value that they adopt.
+pub(super) async fn apply_adoption(
+    call: &ApiCall,
+    request: v1::ApplyRequest,
+    unclaimed_user: Option<String>,
+) -> Result<v1::ApplyResponse, CallError> {
     let v1::ApplyRequest { resources, dry_run, brief, compare_only, accept_loss } = request;
     if compare_only {
         return compare(call, resources, dry_run, brief).await;
     }
     let needs_current = dry_run || !call.is_admin();
     let (planned_on, mut planned) = plan_request(call, resources, needs_current).await?;
+    for (_, command) in &mut planned {
+        if let Command::PutCredential(PutCredential { adopt: Some(adopt), .. }) = command {
+            adopt.unclaimed_user.clone_from(&unclaimed_user);
+        }
+    }
     if !needs_current && let Some(expected) = validate_identities(call, &planned_on, &planned) {
         // A brief response does not need the state, which is dropped here, before the wait for the commit.
         let before = (!brief).then_some(planned_on);

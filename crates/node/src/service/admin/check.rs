@@ -127,8 +127,8 @@ fn add_lockout_advice(issues: &mut [PreflightIssue], credential: Option<&Credent
     }
 }
 
-/// Runs the leader's periodic checks now, for the whole target or for one credential. Returns notices about checks that
-/// failed, and about the expiry of Revolve's own access.
+/// Runs the leader's periodic checks now, for the whole target or for one credential. Reports the checks that failed,
+/// a foreign second user, and the expiry of Revolve's own access.
 async fn survey(
     call: &ApiCall,
     state: &State,
@@ -144,8 +144,9 @@ async fn survey(
             }
         }
     };
-    let (accounts, ended, expiry, ()) = tokio::join!(
+    let (accounts, foreign, ended, expiry, ()) = tokio::join!(
         accounts,
+        find_foreign_user(call, state, credential),
         check_ended_logins(&call.context, target, scope, TIMEOUT),
         check_access_expiry(&call.context, state, target, Vec::from_iter(credential), TIMEOUT),
         health::retest_failing(&call.context, state, target, credential, TIMEOUT)
@@ -163,7 +164,32 @@ async fn survey(
         .unwrap_or_else(|error| vec![format!("the expiry of Revolve's own access is not known: {error}")]);
     // The check of a credential names each of its users instead.
     let former = credential.is_none().then(|| describe_unwatched_credentials(&call.context, state, target));
-    unwatched.into_iter().chain(former.flatten()).chain(expiry).map(PreflightIssue::notice).collect()
+    let notices = unwatched.into_iter().chain(former.flatten()).chain(expiry).map(PreflightIssue::notice);
+    foreign.into_iter().chain(notices).collect()
+}
+
+/// Reports a second user that can log in although no rotation has set it up.
+async fn find_foreign_user(
+    call: &ApiCall,
+    state: &State,
+    credential: Option<&Credential>,
+) -> Option<PreflightIssue> {
+    let credential = credential?;
+    let user = state.unclaimed_user(credential)?;
+    // An open rotation may have just enabled the user, and makes this check itself.
+    if credential.rotation.is_some() {
+        return None;
+    }
+    let check = task::build_check(state, &*call.context.keys, &credential.target, None).ok()?;
+    match workers::list_logins(check, Arc::clone(&call.context.tools), TIMEOUT).await {
+        Ok(logins) if logins.iter().any(|name| name == user) => {
+            Some(PreflightIssue::blocking(workers::steps::describe_foreign_user(user)))
+        }
+        Ok(_) => None,
+        Err(fault) => {
+            Some(PreflightIssue::notice(format!("it is not known whether `{user}` is in use: {fault}")))
+        }
+    }
 }
 
 /// Checks each lease template of a target for permissions that the target cannot grant, and for roles that are too broad
@@ -282,7 +308,7 @@ async fn record_login_check(
     let Some((liveness, note)) = login_result(report, previous.map(|last| last.found)) else { return Ok(()) };
     let store_problems = if state.level() < Level::THIRD { String::new() } else { store_problems };
     let is_unchanged = match previous {
-        Some(last) => last.found == liveness && last.stores.is_empty() == store_problems.is_empty(),
+        Some(last) => last.found == liveness && last.stores.is_empty() && store_problems.is_empty(),
         None => liveness == Liveness::Live && store_problems.is_empty(),
     };
     // The rights are recorded so that the replacement of a revoked value can be compared with them. Errors are ignored

@@ -83,6 +83,7 @@ fn node_with(limits: ServiceLimits) -> TestNode {
                 version: 1,
                 sealed,
                 rights: None,
+                unclaimed_user: None,
                 times: Default::default(),
             }),
             unrotated: None,

@@ -443,6 +443,7 @@ impl ResourceParser<'_> {
             version,
             sealed,
             rights: None,
+            unclaimed_user: None,
             times: Default::default(),
         }))
     }

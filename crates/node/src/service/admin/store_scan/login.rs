@@ -136,13 +136,33 @@ async fn try_adopt(
         return Err(problem(reason));
     }
     opened.login.password().clone_into(&mut credential.adopt_password);
-    apply::apply(&scan.call, v1::ApplyRequest { resources, brief: true, ..Default::default() }).await?;
+    let unclaimed_user = find_unclaimed_user(scan, &opened, credential.usernames.get(1).cloned()).await?;
+    let request = v1::ApplyRequest { resources, brief: true, ..Default::default() };
+    apply::apply_adoption(&scan.call, request, unclaimed_user).await?;
     // The preflight check of `apply` ends with a deliberately wrong password, so log in again to reset the server's count
     // of failed logins.
     if !matches!(opened.find_refusal(scan, max_failures).await, Ok(None)) {
         tracing::warn!(target = %wanted.target, "failed to log in again after an adoption");
     }
     Ok(())
+}
+
+/// Returns the second user if it cannot log in. One that can, or that the target cannot list, has passed the scan only
+/// with `--reuse-second-users`.
+async fn find_unclaimed_user(
+    scan: &StoreScan,
+    opened: &OpenedLogin,
+    second: Option<String>,
+) -> Result<Option<String>, Fault> {
+    let Some(second) = second else { return Ok(None) };
+    if scan.call.local_state().level() < Level::SIXTH {
+        return Ok(None);
+    }
+    match workers::list_logins(opened.check.clone(), Arc::clone(&scan.call.context.tools), TIMEOUT).await {
+        Ok(logins) => Ok((!logins.contains(&second)).then_some(second)),
+        Err(fault) if fault.class.is_transient() => Err(fault),
+        Err(_) => Ok(None),
+    }
 }
 
 impl OpenedLogin {
