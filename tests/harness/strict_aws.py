@@ -187,6 +187,9 @@ def replica_state(secret):
 @wrap(secrets.SecretsManagerBackend, "update_secret_version_stage")
 def move_label(original, backend, secret_id, version_stage, remove_from_version_id, move_to_version_id):
     secret = backend.secrets[secret_id]
+    if remove_from_version_id and remove_from_version_id not in secret.versions:
+        # The request is rejected, and has no effect.
+        return original(backend, secret_id, version_stage, remove_from_version_id, move_to_version_id)
     if secret.replicas and replica_state(secret)[0] == "InProgress":
         # Users report that a second move during a replication makes it stick.
         Path("replica-fails").touch()

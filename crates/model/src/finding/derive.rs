@@ -92,7 +92,9 @@ impl<'a> FindingSearch<'a> {
                 Box::new(self.open_rotations().filter_map(move |rotation| self.replacement_missing(rotation)))
             }
             Kind::DeliveryFailing => Box::new(self.deliveries_failing().chain(self.deliveries_unconfirmed())),
-            Kind::StoreOutdated => Box::new(self.stores_outdated().chain(self.stores_changed())),
+            Kind::StoreOutdated => {
+                Box::new(self.stores_outdated().chain(self.stores_changed()).chain(self.readers_locked_out()))
+            }
             Kind::EnvironmentsMixed => Box::new(self.environments_mixed()),
             Kind::SingleAdmin => Box::new(self.single_admin().into_iter()),
             Kind::CertificateOutdated => Box::new(self.certificates_outdated()),

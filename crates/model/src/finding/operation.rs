@@ -255,6 +255,30 @@ impl<'a> FindingSearch<'a> {
         })
     }
 
+    /// Without an overlap, the old value has ended by the time that a store fails to take the new one.
+    pub(super) fn readers_locked_out(self) -> impl Iterator<Item = Finding> + 'a {
+        self.open_rotations().filter_map(move |rotation| {
+            let (id, name) = (rotation.id, &rotation.credential);
+            let failure = rotation.progress.retry.last_failure.as_ref()?;
+            let is_locked_out = rotation.stage == RotationStage::Publish
+                && failure.is_at_store
+                && rotation.from.is_some()
+                && !self.state.keeps_old_value(self.state.credentials().get(name)?);
+            if !is_locked_out {
+                return None;
+            }
+            let text = format!(
+                "The old value of `{name}` no longer works, and a store has not taken the new one, so its \
+                 readers are locked out. Fix the store, or abort the rotation.{}",
+                quote("The last error was", &sanitize_line(&failure.message.describe()))
+            );
+            let (object, next_step) = (format!("rotation/{id}/store"), format!("revolve rotation get {id}"));
+            let since = first_attempt_in(rotation, &[rotation.stage]);
+            let finding = Finding::new(Kind::StoreOutdated, object, since, text, next_step);
+            Some(finding.with_owners([self.selected_owner_of(name)?]))
+        })
+    }
+
     pub(super) fn schedules_overdue(self) -> impl Iterator<Item = Finding> + 'a {
         let cutoff = Time(self.now.0.saturating_sub(caps::SCHEDULE_OVERDUE_AFTER.0));
         self.state.overdue_schedules(cutoff).filter_map(move |name| {

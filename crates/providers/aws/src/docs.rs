@@ -24,7 +24,7 @@ pub(crate) const SECRETS_MANAGER: KindDocs = KindDocs {
     ],
     notes: &[
         "Do not rotate more often than every 15 minutes, because AWS limits the versions of a secret.",
-        "AWS has no dry run, so `credential check` cannot test the permissions to write.",
+        "AWS has no dry run, so `credential check` cannot test `CreateSecret` and `PutSecretValue`.",
     ],
     tested: Some(Tested::mock("moto 5.2, not AWS itself")),
 };

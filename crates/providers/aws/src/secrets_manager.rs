@@ -15,7 +15,7 @@ use aws_sdk_secretsmanager::{
     Client, config, operation::describe_secret::DescribeSecretOutput, types::StatusType,
 };
 use provider_sdk::{
-    Fault, KindDocs, NodeSettings,
+    Fault, FaultCause, KindDocs, NodeSettings,
     bundle::Bundle,
     params::{AccessError, KindDescription, ParamError, Params},
     store::{SecretPathError, Store, StoreKind, StoreLister, StoredSecret, invalid_store_fault},
@@ -149,6 +149,9 @@ const CURRENT: &str = "AWSCURRENT";
 const PENDING: &str = "AWSPENDING";
 const PREVIOUS: &str = "AWSPREVIOUS";
 
+/// The id of a version that no secret has.
+const IMPOSSIBLE_VERSION: &str = "00000000-0000-0000-0000-000000000000";
+
 /// Error codes that are expected outcomes rather than failures.
 const NOT_FOUND: &str = "ResourceNotFoundException";
 const ALREADY_EXISTS: &str = "ResourceExistsException";
@@ -174,7 +177,9 @@ impl SecretsManager {
         match self.client.describe_secret().secret_id(path).send().await {
             Ok(described) => VersionLabels::read(described).map(Some),
             Err(error) if client::has_error_code(&error, NOT_FOUND) => Ok(None),
-            Err(error) => Err(client::classify_error(&error)),
+            Err(error) => {
+                Err(client::name_permission(client::classify_error(&error), "secretsmanager:DescribeSecret"))
+            }
         }
     }
 
@@ -223,13 +228,19 @@ impl SecretsManager {
         match created {
             Ok(_) => Ok(()),
             Err(error) if client::has_error_code(&error, ALREADY_EXISTS) => Ok(()),
-            Err(error) => Err(client::classify_error(&error)),
+            Err(error) => {
+                Err(client::name_permission(client::classify_error(&error), "secretsmanager:CreateSecret"))
+            }
         }
     }
 
     async fn read_version(&self, path: &str, version: &str) -> Result<SecretString, Fault> {
         let response = self.client.get_secret_value().secret_id(path).version_id(version).send().await;
-        let value = response.map_err(|error| client::classify_error(&error))?.secret_string;
+        let value = response
+            .map_err(|error| {
+                client::name_permission(client::classify_error(&error), "secretsmanager:GetSecretValue")
+            })?
+            .secret_string;
         value.map(SecretString::from).ok_or_else(|| Fault::rejected("a version of the secret is not text"))
     }
 
@@ -241,7 +252,18 @@ impl SecretsManager {
             Err(error) if client::has_error_code(&error, ALREADY_EXISTS) => {
                 Err(Fault::permanent("this version was written before, with another value"))
             }
-            Err(error) => Err(client::classify_error(&error)),
+            Err(error) => {
+                Err(client::name_permission(client::classify_error(&error), "secretsmanager:PutSecretValue"))
+            }
+        }
+    }
+
+    /// Fails if Revolve may not make a version current. AWS has no dry run, but it authorizes a request before it
+    /// rejects the version, so any response other than a denial passes.
+    async fn check_promotion(&self, path: &str) -> Result<(), Fault> {
+        match self.move_label(path, CURRENT, Some(IMPOSSIBLE_VERSION), None).await {
+            Err(fault) if fault.cause == Some(FaultCause::Forbidden) => Err(fault),
+            Ok(()) | Err(_) => Ok(()),
         }
     }
 
@@ -256,7 +278,9 @@ impl SecretsManager {
         let change = self.client.update_secret_version_stage().secret_id(path).version_stage(label);
         let change = change.set_remove_from_version_id(from.map(str::to_owned));
         let change = change.set_move_to_version_id(to.map(str::to_owned));
-        change.send().await.map(drop).map_err(|error| client::classify_error(&error))
+        change.send().await.map(drop).map_err(|error| {
+            client::name_permission(client::classify_error(&error), "secretsmanager:UpdateSecretVersionStage")
+        })
     }
 }
 
@@ -275,6 +299,7 @@ impl Store for SecretsManager {
                 self.describe_existing(path).await?
             }
         };
+        self.check_promotion(path).await?;
         if stages.has_version(&token) {
             // An earlier attempt wrote this version. Another writer's value under our token must never be promoted.
             return match bundle.has_same_login(&self.read_version(path, &token).await?) {
@@ -293,7 +318,8 @@ impl Store for SecretsManager {
     async fn check(&self, path: &str, sample: &Bundle) -> Result<(), Fault> {
         let stages = self.describe_writable(path).await?;
         let current = self.read_current(path, stages.as_ref()).await?;
-        sample.keeping_address_of(current.data.as_ref()).map(drop)
+        sample.keeping_address_of(current.data.as_ref())?;
+        if stages.is_some() { self.check_promotion(path).await } else { Ok(()) }
     }
 
     /// Reading the value would also fail for a secret that is scheduled for deletion.

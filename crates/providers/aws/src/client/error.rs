@@ -2,7 +2,7 @@
 
 use aws_auth::classify_error_code;
 use aws_sdk_secretsmanager::error::{DisplayErrorContext, ProvideErrorMetadata, SdkError};
-use provider_sdk::{Effect, Fault};
+use provider_sdk::{Effect, Fault, FaultCause};
 
 pub fn has_error_code<E: ProvideErrorMetadata>(error: &SdkError<E>, code: &str) -> bool {
     error.code() == Some(code)
@@ -29,6 +29,15 @@ where
             with_unknown_effect(Fault::retryable("failed to parse the response from AWS"))
         }
         SdkError::ServiceError(_) | _ => classify_service_error(error),
+    }
+}
+
+/// Adds the permission that a denied call needs, because the message of AWS does not always name it.
+pub fn name_permission(fault: Fault, permission: &str) -> Fault {
+    if fault.cause == Some(FaultCause::Forbidden) {
+        fault.with_advice(&format!("the call needs `{permission}`"))
+    } else {
+        fault
     }
 }
 

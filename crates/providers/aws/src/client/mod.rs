@@ -10,7 +10,7 @@ use aws_auth::AwsRole;
 use aws_config::{BehaviorVersion, Region, SdkConfig, retry::RetryConfig, timeout::TimeoutConfig};
 use aws_sdk_secretsmanager::config::{Credentials, SharedCredentialsProvider};
 pub use credentials::load_credentials;
-pub use error::{classify_error, has_error_code};
+pub use error::{classify_error, has_error_code, name_permission};
 use provider_sdk::{
     Fault, Material,
     http::{OutboundHttpClient, check_url},

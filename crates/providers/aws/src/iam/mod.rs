@@ -350,7 +350,7 @@ impl Provider for IamProvider {
             return self.disable_console_user(&request.login.principal).await;
         }
         let id = &request.login.principal;
-        let already_deleted = || format!("the access key `{id}` was gone already");
+        let not_found = || format!("IAM does not find the access key `{id}`, so nothing was deleted");
         let owner = match self.key_use(id).await {
             Ok(key_use) => key_use.and_then(|key_use| key_use.user_name),
             Err(fault) => {
@@ -362,12 +362,12 @@ impl Provider for IamProvider {
                 return Err(fault);
             }
         };
-        let Some(owner) = owner else { return Ok(already_deleted()) };
+        let Some(owner) = owner else { return Ok(not_found()) };
         let deleted =
             self.client().await.call("DeleteAccessKey", &[("UserName", &owner), ("AccessKeyId", id)]).await;
         Ok(match ignore_missing(deleted)? {
             Some(()) => format!("the access key `{id}` of `{owner}` is deleted"),
-            None => already_deleted(),
+            None => not_found(),
         })
     }
 

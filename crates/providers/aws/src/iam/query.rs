@@ -13,7 +13,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use tokio::sync::Mutex;
 
 use super::endpoint::IamEndpoint;
-use crate::client::{AwsCredentials, AwsSettings, load_credentials};
+use crate::client::{AwsCredentials, AwsSettings, load_credentials, name_permission};
 
 const API_VERSION: &str = "2010-05-08";
 /// IAM's error code for a user, key or other entity that does not exist.
@@ -103,7 +103,7 @@ impl IamClient {
             return Ok(response);
         }
         let (code, fault) = parse_xml_error(&response);
-        Err(IamError { code, fault })
+        Err(IamError { code, fault: name_permission(fault, &format!("iam:{action}")) })
     }
 
     async fn current_credentials(&self) -> Result<Credentials, Fault> {
