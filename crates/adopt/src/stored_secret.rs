@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use model::{caps, resource::target::Target};
 use provider_sdk::{
     Fault, Login, TargetAddress,
-    bundle::{Bundle, IN_PLACE},
+    bundle::{Bundle, IN_PLACE, parse_json_object},
     secret_document::SecretDocument,
     target::find_target_kind,
 };
@@ -79,6 +79,31 @@ pub fn placement_keys(
         ))),
         None => Ok(keys),
     }
+}
+
+/// Returns the `keys` of a placement that writes the id and the secret of `key`, both of which each rotation changes.
+/// `field` is the name of the secret in its value.
+pub fn key_pair_keys(
+    data: &SecretString,
+    key: &Login,
+    field: &str,
+) -> Result<BTreeMap<String, String>, Fault> {
+    let mut keys = BTreeMap::new();
+    let fields = parse_json_object(Some(data));
+    for (source, text) in [("username", key.principal.as_str()), (field, key.material.get(field))] {
+        let holders: Vec<_> = fields.iter().filter(|(_, value)| value.to_string().contains(text)).collect();
+        if holders.is_empty() || holders.iter().any(|(_, value)| value.as_str() != Some(text)) {
+            return Err(Fault::rejected(format!(
+                "a rotation replaces both the id `{}` and its secret: give each a top-level key of its own in a \
+                 JSON object",
+                key.principal
+            )));
+        }
+        // Revolve writes each field under its own name anyway.
+        let renamed = holders.into_iter().filter(|(name, _)| name.as_str() != source);
+        keys.extend(renamed.map(|(name, _)| (name.clone(), source.to_owned())));
+    }
+    Ok(keys)
 }
 
 impl SecretLogin {

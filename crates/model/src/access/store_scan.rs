@@ -8,20 +8,26 @@ use crate::{
     Actor, State,
     apply::{Apply, check, refuse},
     caps,
+    finding::Kind,
     level::Level,
     name::{CredentialName, StoreName},
+    note::note,
     outcome::{CommandEffect, CommandOutcome},
     refusal::Code,
     resource::target::Target,
+    stored,
     table::Row,
     time::Time,
 };
 
-/// Records in the audit log that a scan has read the secrets of a store. It changes nothing else.
+/// Records in the audit log that a scan has read the secrets of a store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordStoreScan {
     pub store: StoreName,
     pub summary: String,
+    /// Raises a finding, because `summary` names copies of this credential's login that no rotation writes.
+    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+    pub copied: Option<CredentialName>,
 }
 
 /// Records a stage of a test login. It counts as failed from its start, so a crash cannot hide a failure.
@@ -77,7 +83,20 @@ impl Apply for RecordStoreScan {
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("summary", &self.summary, Code::TextRequired)?;
         state.require_store(&self.store)?;
-        Ok(CommandEffect::Unchanged)
+        let Some(credential) = self.copied.as_ref().and_then(|name| state.credentials().get(name)).cloned()
+        else {
+            return Ok(CommandEffect::Unchanged);
+        };
+        let object = format!("credential/{}/copy/{}", credential.name, self.store);
+        let text = note!(CopyNotWritten, self.store, self.summary);
+        state.record_finding_at(
+            &credential.target,
+            Some(&credential.identity),
+            Kind::StoreOutdated,
+            &object,
+            text,
+        );
+        Ok(CommandEffect::Changed)
     }
 }
 

@@ -172,6 +172,8 @@ note_codes! {
     GrantLeftover "after {id} at `{target}`, {leftover}",
     InheritedUserLive "`{place}` may still log in at `{target}`, end it there: {note}",
     SecretRepaired "a secret of `{name}` was outdated, and has been repaired: {repairs}",
+    CopyNotWritten "A scan of store `{store}` {result}. No rotation writes there, so the readers of that copy lose \
+        their login. Add the secret to the credential's `stores`, or remove the copy.",
     EndedInUse "the overlap of `{name}` ended while the old login was in use ({users})",
     CredentialShared "credential `{credential}` is read by consumer `{previous_reader}` and by `{reader}`",
     TooManyReaders "consumer `{reader}` has `instances: {instances}`, and reads `{name}` from {count} addresses: \

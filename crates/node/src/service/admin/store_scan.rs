@@ -10,7 +10,10 @@ use api::v1;
 use aws_lc_rs::hmac;
 use document::kind::Kind;
 use futures::{StreamExt as _, stream};
-use model::{State, command::RecordStoreScan, refusal::Code, resource::credential::SecretPlacement};
+use model::{
+    State, command::RecordStoreScan, name::CredentialName, refusal::Code,
+    resource::credential::SecretPlacement,
+};
 use provider_sdk::{
     Fault, TargetAddress,
     secret_document::{PasswordSearch, SecretDocument},
@@ -180,7 +183,7 @@ impl StoreScan {
         call.record_object(Kind::Store.as_str(), store);
         let root =
             SecretPlacement { store: document::parse("store", store)?, path: String::new(), keys: [].into() };
-        call.propose(RecordStoreScan { store: root.store.clone(), summary }).await?;
+        call.propose(RecordStoreScan { store: root.store.clone(), summary, copied: None }).await?;
         let (state, keys) = (call.current_state().await?, &*call.context.keys);
         let placements = task::open_placements(&state, keys, &[root]);
         let placement = placements.map_err(|error| CallError::Keys(error.to_string()))?.pop();
@@ -197,9 +200,16 @@ impl StoreScan {
 
     async fn audit(&self, summary: String) -> Result<(), CallError> {
         self.call
-            .propose(RecordStoreScan { store: self.placement.store.name.clone(), summary })
+            .propose(RecordStoreScan { store: self.placement.store.name.clone(), summary, copied: None })
             .await
             .map(drop)
+    }
+
+    /// Raises a finding about secrets that have the user of `credential`, and that its rotations do not write.
+    async fn report_copies(&self, credential: &CredentialName, paths: &[&str]) -> Result<(), CallError> {
+        let summary = format!("found the user of `{credential}` in `{}`", audit_text(&paths.join("`, `")));
+        let (store, copied) = (self.placement.store.name.clone(), Some(credential.clone()));
+        self.call.propose(RecordStoreScan { store, summary, copied }).await.map(drop)
     }
 
     async fn read_page(&self, prefix: &str, cursor: &str) -> Result<SecretPage, CallError> {

@@ -159,7 +159,7 @@ fn operations() -> Vec<Command> {
         RecordSecretRead { credential: name("orders-db"), version: 2, reader: None, address: String::new() }
             .into(),
         repeated_reads().into(),
-        RecordStoreScan { store: name("files"), summary: reason() }.into(),
+        RecordStoreScan { store: name("files"), summary: reason(), copied: None }.into(),
         scan_login().into(),
         ChangeCluster { node: NodeId(2), change: ClusterChange::Rejoin, reason: reason() }.into(),
         restore(LedgerHead { sequence: 1, hash: [1; 32] }, &reason()).into(),

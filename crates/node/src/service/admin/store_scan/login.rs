@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use adopt::stored_secret::{SecretLogin, find_logins, placement_keys};
+use adopt::stored_secret::{SecretLogin, find_logins, key_pair_keys, placement_keys};
 use api::v1::{self, resource::Kind as Message};
 use model::{
     State,
@@ -15,10 +15,13 @@ use model::{
     command::RecordScanLogin,
     level::Level,
     process::attempt::FailureClass,
-    resource::{credential::ConsumerAddress, target::Target},
+    resource::{
+        credential::{ConsumerAddress, Strategy},
+        target::Target,
+    },
 };
 use provider_sdk::{
-    Effect, Fault, Login, Probe, TargetAddress,
+    Effect, Fault, Login, Material, Probe, TargetAddress,
     bundle::{IN_PLACE_AT, server_name},
     connection_string::parse_host,
     secret_document::SecretDocument,
@@ -64,11 +67,20 @@ impl From<CallError> for LoginError {
 /// A login with the current content of its secrets.
 pub(super) struct OpenedLogin {
     pub login: Login,
+    /// Set if the login is a key that works only together with its id.
+    pub key_pair: Option<KeyPair>,
     /// The check of the target, which connects to `database` if that is set.
     pub check: TargetCheck,
     /// Empty unless the secrets agree on a database other than the target's.
     pub database: String,
     pub copies: Vec<LoginCopy>,
+}
+
+pub(super) struct KeyPair {
+    /// The key as the target knows it, with its id as the principal.
+    pub login: Login,
+    /// The name of the secret in `login`.
+    field: &'static str,
 }
 
 /// One secret that contains the login.
@@ -194,7 +206,8 @@ impl OpenedLogin {
                 (check.target, database) = (target, address.database);
             }
         }
-        Ok(Self { login: Login::new(&wanted.username, password), check, database, copies })
+        let key_pair = find_key_pair(scan, &check, &wanted.username, &password).await?;
+        Ok(Self { login: Login::new(&wanted.username, password), key_pair, check, database, copies })
     }
 
     pub fn placements(&self, scan: &StoreScan) -> Result<Vec<v1::Placement>, LoginError> {
@@ -203,9 +216,12 @@ impl OpenedLogin {
             return Err(problem(super::IN_PLACE_NEEDS_UPGRADE));
         }
         let placements = self.copies.iter().map(|LoginCopy { path, data, logins }| {
-            let keys = placement_keys(data, logins, &self.check.target, &self.login);
+            let keys = match &self.key_pair {
+                Some(KeyPair { login, field }) => key_pair_keys(data, login, field),
+                None => placement_keys(data, logins, &self.check.target, &self.login),
+            };
             let mut keys = keys.map_err(|error| problem(format!("secret `{path}`: {error}")))?;
-            if level >= Level::SIXTH {
+            if level >= Level::SIXTH && self.key_pair.is_none() {
                 record_servers(&mut keys, data, &self.check.target);
             }
             Ok(v1::Placement { store: scan.placement.store.name.to_string(), path: path.clone(), keys })
@@ -230,7 +246,8 @@ impl OpenedLogin {
         }
         let record = |stage| call.propose(RecordScanLogin { account: account.clone(), value_id, stage });
         record(ScanLoginStage::Started { max_failures }).await?;
-        let request = LoginProbeRequest { target, access, login: self.login.clone() };
+        let login = self.key_pair.as_ref().map_or(&self.login, |key| &key.login).clone();
+        let request = LoginProbeRequest { target, access, login };
         let untested = |reason| Err(problem(format!("failed to test the password: {reason}")));
         let (stage, result) =
             match workers::steps::probe_login(request, Arc::clone(&call.context.tools), TIMEOUT).await {
@@ -252,6 +269,26 @@ impl OpenedLogin {
         record(stage).await?;
         result
     }
+}
+
+/// Looks up the id of the account's key, if the target needs it for a login.
+async fn find_key_pair(
+    scan: &StoreScan,
+    check: &TargetCheck,
+    account: &str,
+    secret: &SecretString,
+) -> Result<Option<KeyPair>, LoginError> {
+    let Some(variables) = kind_of(&check.target)?.key_variables() else { return Ok(None) };
+    let material = Material::new([(variables.field.to_owned(), secret.clone())]);
+    let request = LoginProbeRequest {
+        target: check.target.clone(),
+        access: check.access.clone(),
+        login: Login::new(account, material.clone()),
+    };
+    let (strategy, tools) =
+        (Strategy::Overlapping { username: account.to_owned() }, Arc::clone(&scan.call.context.tools));
+    let key = workers::steps::find_adopted_key(request, strategy, tools, TIMEOUT).await.map_err(problem)?;
+    Ok(Some(KeyPair { login: Login::new(key.id, material), field: variables.field }))
 }
 
 /// Adds to each key the server that it names, or else the target's, so that a later change is noticed.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use api::v1;
 use model::{
     State,
+    level::Level,
     name::CredentialName,
     resource::{credential::Strategy, target::Target},
 };
@@ -44,7 +45,11 @@ async fn fill_response(
         response.managed_by = credential.to_string();
         let is_stray =
             |path: &&String| state.credential_in_store(&scan.placement.store.name, path) != Some(credential);
-        response.problems.extend(wanted.paths.iter().filter(is_stray).map(|path| {
+        let copies: Vec<&str> = wanted.paths.iter().filter(is_stray).map(String::as_str).collect();
+        if !copies.is_empty() && state.level() >= Level::SIXTH {
+            scan.report_copies(credential, &copies).await?;
+        }
+        response.problems.extend(copies.iter().map(|path| {
             format!("credential `{credential}` rotates this user, but does not write `{path}`: add it to its `stores`")
         }));
         return Ok(());
@@ -104,6 +109,9 @@ async fn identify_login(
     opened: &OpenedLogin,
     strategy: &Strategy,
 ) -> Result<Login, LoginError> {
+    if let Some(key) = &opened.key_pair {
+        return Ok(key.login.clone());
+    }
     let TargetCheck { target, access, .. } = opened.check.clone();
     if target.is_manual() || kind_of(&target)?.capabilities(&target).origin != ValueOrigin::Issued {
         return Ok(opened.login.clone());
@@ -121,6 +129,7 @@ fn choose_strategy(opened: &OpenedLogin, requested: &str) -> Result<Strategy, Lo
     let kind = kind_of(target)?;
     let logins = || opened.copies.iter().flat_map(|copy| &copy.logins);
     if kind.capabilities(target).origin == ValueOrigin::Issued
+        && opened.key_pair.is_none()
         && logins().any(|login| login.username.is_some())
     {
         return Err(problem(
@@ -187,10 +196,11 @@ async fn check_writable(
         strategy.next_username(Some(&opened.login.principal)),
         Password::generate(&target.secrets),
     );
-    let sample = Bundle::new(&name, 1, target, &login).map_err(problem)?;
+    let login = opened.key_pair.as_ref().map_or(&login, |key| &key.login);
+    let sample = Bundle::new(&name, 1, target, login).map_err(problem)?;
     for (copy, v1::Placement { path, keys, .. }) in opened.copies.iter().zip(placements) {
         let with_path = |fault: Fault| fault.with_context(&format!("secret `{path}`"));
-        sample.with_keys(keys).map_err(problem)?.rewrite(Some(&copy.data)).map_err(with_path)?;
+        sample.with_keys(keys).map_err(problem)?.merge_into(Some(&copy.data)).map_err(with_path)?;
         let placement = workers::placement::StorePlacement { keys: keys.clone(), ..scan.placement.clone() };
         scan.call.context.tools.store(&placement).await?.check(path, &sample).await.map_err(with_path)?;
     }

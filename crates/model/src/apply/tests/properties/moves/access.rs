@@ -162,7 +162,14 @@ impl Move {
                 0 => ScanLoginStage::Started { max_failures: 2 },
                 1 => ScanLoginStage::Refused,
                 2 => ScanLoginStage::Cleared,
-                _ => return RecordStoreScan { store: chosen(&["files"], 0), summary: "read".into() }.into(),
+                _ => {
+                    return RecordStoreScan {
+                        store: chosen(&["files"], 0),
+                        summary: "read".into(),
+                        copied: None,
+                    }
+                    .into();
+                }
             };
             return RecordScanLogin { account: "app".into(), value_id: version.into(), stage }.into();
         }
