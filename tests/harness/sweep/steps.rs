@@ -303,6 +303,7 @@ impl<'a> SweptCredential<'a> {
             places: retiring.iter().map(|it| (it.number, self.severed.clone())).collect(),
             proof: ProofContext {
                 keeps_evidence: true,
+                may_have_lost_key: true,
                 now: now(),
                 versions: retiring.iter().map(|it| (it.number, evidence.clone())).collect(),
                 recorded_rights: self.rights.clone(),

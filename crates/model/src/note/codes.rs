@@ -38,6 +38,8 @@ note_codes! {
     Reserved "the target will issue a value for `{user}`",
     ReservedBesideOtherKeys "the target will issue a value for `{user}`; Revolve leaves its other keys alone: `{keys}`",
     Issued "issued by the target: `{user}`",
+    IssuedAfterDeleting "issued by the target: `{user}`; deleted `{keys}`, which appeared after a request with an \
+        unknown outcome",
     Done "done: {result}",
     DoneSoFar "so far: {result}",
     Failed "failed ({class}): {error}",

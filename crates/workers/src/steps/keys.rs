@@ -4,11 +4,11 @@ use model::{
     caps,
     process::attempt::{FailureClass, PlaceholderKey, StepOutcome},
     sealed::associated,
-    time::Span,
+    time::{Span, Time},
 };
 use provider_sdk::{
-    Fault, IssueRequest, IssueSeverity, IssuedKey, KeyRights, KeyRules, Login, LoginActivity, Material,
-    PreflightIssue, Probe, Provider, Requirements, RetireRequest, preflight::fail_if_blocking,
+    Fault, IssueRequest, IssueSeverity, IssuedKey, KeyInfo, KeyRights, KeyRules, Login, LoginActivity,
+    Material, PreflightIssue, Probe, Provider, Requirements, RetireRequest, preflight::fail_if_blocking,
 };
 
 use super::{
@@ -24,8 +24,7 @@ use crate::{
 pub(super) const NEEDS_ADOPTION: &str = "only a working token can issue its successor, and Revolve has none: create a token at \
     the target and adopt it (see `revolve help api-keys`)";
 
-/// Chooses the account for the next key, and checks that Revolve has a record of each of its keys. An unrecorded key that
-/// appears later must then come from an attempt whose response was lost.
+/// Chooses the account for the next key, and checks that Revolve has a record of each of its keys.
 pub(super) async fn reserve(
     rotation: &RotationContext,
     rules: KeyRules,
@@ -38,20 +37,23 @@ pub(super) async fn reserve(
     let listed = list_key_ids(account, rules, provider).await?;
     let foreign_keys =
         Vec::from_iter(listed.iter().filter(|id| !rotation.recorded_principals.contains(id)).cloned());
-    // Revolve has no key to serve, so other keys must not hold up the replacement if there is room for it.
-    let proof = &rotation.proof;
-    let is_urgent = rotation.current.is_none()
-        && (proof.expects_replacement || proof.is_current_lost)
-        && proof.keeps_evidence;
-    let has_room = listed.len() < rules.max_keys.unwrap_or(caps::MAX_LIST_ENTRIES);
+    let is_tolerated = tolerates_foreign_keys(rotation, rules, listed.len());
     let issue = describe_unrecorded(listed, &rotation.recorded_principals, account, rules, provider);
-    let tolerates_foreign_keys = is_urgent && has_room;
-    if !tolerates_foreign_keys && let Err(fault) = fail_if_blocking(issue.as_slice()) {
+    if !is_tolerated && let Err(fault) = fail_if_blocking(issue.as_slice()) {
         let change =
             format!("remove a deleted key from its list, which still has `{}`", foreign_keys.join("`, `"));
         return wait_for_delay(rotation, rules.refused_after, &change).ok_or(fault);
     }
     Ok(StepOutcome::Reserved { principal: account.to_owned(), foreign_keys })
+}
+
+/// If Revolve has no key to serve, other keys must not hold up the replacement, provided that there is room for it.
+fn tolerates_foreign_keys(rotation: &RotationContext, rules: KeyRules, key_count: usize) -> bool {
+    let proof = &rotation.proof;
+    let is_urgent = rotation.current.is_none()
+        && (proof.expects_replacement || proof.is_current_lost)
+        && proof.keeps_evidence;
+    is_urgent && key_count < rules.max_keys.unwrap_or(caps::MAX_LIST_ENTRIES)
 }
 
 /// Reports the values of `account` that Revolve has not issued. They block a rotation.
@@ -90,15 +92,84 @@ fn describe_unrecorded(
 }
 
 /// Lists the keys that can be left behind. A value that the next one overwrites is not among them.
+pub(super) async fn list_keys(
+    account: &str,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<Vec<KeyInfo>, Fault> {
+    if rules.replaces_in_place && !rules.rotates_itself {
+        return Ok(Vec::new());
+    }
+    provider.issuer().list_keys(account).await
+}
+
 pub(super) async fn list_key_ids(
     account: &str,
     rules: KeyRules,
     provider: &dyn Provider,
 ) -> Result<Vec<String>, Fault> {
-    if rules.replaces_in_place && !rules.rotates_itself {
-        return Ok(Vec::new());
+    Ok(list_keys(account, rules, provider).await?.into_iter().map(|key| key.id).collect())
+}
+
+/// The ids of an account's keys while a candidate is being issued.
+#[derive(Default)]
+struct AccountKeys {
+    recorded: Vec<String>,
+    /// Issued by this rotation, without a secret that Revolve still has.
+    lost: Vec<String>,
+    /// Created by someone else since the candidate was prepared.
+    foreign: Vec<String>,
+}
+
+/// An unrecorded key counts as lost only soon after a request with an unknown outcome, and only if it has never been
+/// used. Nobody has the secret of a lost key.
+async fn classify_keys(
+    rotation: &RotationContext,
+    account: &str,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<AccountKeys, Fault> {
+    let mut keys = AccountKeys::default();
+    for key in list_keys(account, rules, provider).await? {
+        let is_discarded = rotation.candidate.as_ref().is_some_and(|it| it.login.principal == key.id);
+        if rotation.recorded_principals.contains(&key.id) {
+            keys.recorded.push(key.id);
+        } else if is_discarded || (rotation.proof.may_have_lost_key && !has_been_used(&key, provider).await?)
+        {
+            keys.lost.push(key.id);
+        } else {
+            keys.foreign.push(key.id);
+        }
     }
-    Ok(provider.issuer().list_keys(account).await?.into_iter().map(|key| key.id).collect())
+    Ok(keys)
+}
+
+async fn has_been_used(key: &KeyInfo, provider: &dyn Provider) -> Result<bool, Fault> {
+    if key.last_used.is_some() {
+        return Ok(true);
+    }
+    let login = Login::new(&key.id, Material::default());
+    Ok(matches!(provider.inspector().logins_since(&login, Time(0)).await?, LoginActivity::Active(_)))
+}
+
+fn describe_deleted(ids: &[String]) -> Option<String> {
+    (!ids.is_empty()).then(|| {
+        format!("deleted `{}`, which appeared after a request with an unknown outcome", ids.join("`, `"))
+    })
+}
+
+/// Deletes the keys that an aborted rotation has lost. Returns notes on those, and on the keys of others.
+pub(super) async fn retire_lost_keys(
+    rotation: &RotationContext,
+    account: &str,
+    rules: KeyRules,
+    provider: &dyn Provider,
+) -> Result<Vec<String>, Fault> {
+    let AccountKeys { lost, foreign, .. } = classify_keys(rotation, account, rules, provider).await?;
+    retire_by_id(&lost, provider).await?;
+    let kept = (!foreign.is_empty())
+        .then(|| format!("kept `{}`, of which Revolve has no record", foreign.join("`, `")));
+    Ok(describe_deleted(&lost).into_iter().chain(kept).collect())
 }
 
 pub(super) async fn retire_unrecorded_keys(
@@ -135,7 +206,6 @@ pub(super) async fn issue(
         check_current_can_issue(rotation, provider).await.map_err(without_effect)?;
     }
     let inherited = check_inherited_rights(task, rotation, provider).await.map_err(without_effect)?;
-    let last_key = make_room(rotation, account, rules, provider).await.map_err(without_effect)?;
     let sample = bundle(task, rotation, reserved)?;
     for placement in &rotation.placements {
         let checked = async {
@@ -144,14 +214,21 @@ pub(super) async fn issue(
         };
         publish::prepare_store(task, rotation, placement, checked).await?;
     }
+    let (mut deleted_keys, last_key) =
+        make_room(rotation, account, rules, provider).await.map_err(without_effect)?;
     let key = format!("{}-{}", rotation.credential, reserved.number);
     let request = IssueRequest { inherited: inherited.as_ref(), ..issue_request(rotation, account, &key) };
-    let IssuedKey { login, expires } = provider.issuer().issue_key(&request).await?;
+    let issued = provider.issuer().issue_key(&request).await;
+    let IssuedKey { login, expires } = issued.map_err(|fault| match describe_deleted(&deleted_keys) {
+        Some(note) => fault.with_advice(&note),
+        None => fault,
+    })?;
     crash_point!("install.issued");
     // If this fails, the new key stays unrecorded, as after a lost response.
     retire_by_id(last_key.as_slice(), provider).await.map_err(Fault::response_lost)?;
     let sealed = task.seal(&login.material, &associated::version(&rotation.credential, reserved.number))?;
-    Ok(StepOutcome::Issued { principal: login.principal, sealed, expires })
+    deleted_keys.extend(last_key.filter(|id| !rotation.recorded_principals.contains(id)));
+    Ok(StepOutcome::Issued { principal: login.principal, sealed, expires, deleted_keys })
 }
 
 /// Runs the preflight check, and returns the rights that the next key inherits. If the target rejects them and
@@ -216,19 +293,24 @@ pub(super) fn describe_lost_token(login: &Login) -> String {
     )
 }
 
-/// Deletes the keys whose secrets were lost or discarded. Returns one that can only be deleted once there is another.
+/// Deletes the placeholder and the keys whose secrets were lost. Returns the lost keys that it has deleted, and a key that
+/// can only be deleted once there is another.
 async fn make_room(
     rotation: &RotationContext,
     account: &str,
     rules: KeyRules,
     provider: &dyn Provider,
-) -> Result<Option<String>, Fault> {
-    let is_in_use = |id: &String| {
-        rotation.recorded_principals.contains(id)
-            && !matches!(&rotation.placeholder, Some(PlaceholderKey::Issued { id: placeholder }) if placeholder == id)
-    };
-    let (in_use, mut unused): (Vec<_>, Vec<_>) =
-        list_key_ids(account, rules, provider).await?.into_iter().partition(is_in_use);
+) -> Result<(Vec<String>, Option<String>), Fault> {
+    let is_placeholder = |id: &String| matches!(&rotation.placeholder, Some(PlaceholderKey::Issued { id: placeholder }) if placeholder == id);
+    let AccountKeys { recorded, lost, foreign } = classify_keys(rotation, account, rules, provider).await?;
+    let (mut unused, mut in_use): (Vec<_>, Vec<_>) = recorded.into_iter().partition(is_placeholder);
+    unused.extend(lost);
+    in_use.extend(foreign);
+    if !tolerates_foreign_keys(rotation, rules, in_use.len()) {
+        let issue =
+            describe_unrecorded(in_use.clone(), &rotation.recorded_principals, account, rules, provider);
+        fail_if_blocking(issue.as_slice())?;
+    }
     if let Some(max) = rules.max_keys.filter(|max| in_use.len() >= *max && !rules.replaces_in_place) {
         return Err(Fault::rejected(format!(
             "`{account}` has `{}`, and the target allows only {max} keys: revoke an old version first",
@@ -237,7 +319,8 @@ async fn make_room(
     }
     let last_key = unused.pop_if(|_| rules.keeps_last && in_use.is_empty());
     retire_by_id(&unused, provider).await?;
-    Ok(last_key)
+    unused.retain(|id| !is_placeholder(id));
+    Ok((unused, last_key))
 }
 
 /// Whether issuing the candidate ends the version in use.

@@ -4,7 +4,7 @@ use model::process::attempt::{PlaceholderKey, Step, StepOutcome, UnfinishedStep}
 use provider_sdk::{Fault, KeyRules, Provider};
 
 use super::{
-    keys::{issue_request, list_key_ids, retire_by_id},
+    keys::{issue_request, list_keys, retire_by_id},
     rotation::next_user,
 };
 use crate::task::{RotationContext, StepTask};
@@ -24,10 +24,10 @@ pub(super) async fn issue_if_needed(
         return Ok(None);
     }
     let account = next_user(rotation);
-    let (ending, remaining): (Vec<_>, Vec<_>) = list_key_ids(account, rules, provider)
-        .await?
-        .into_iter()
-        .partition(|id| is_ended_by(task.step, rotation, id));
+    let listed = list_keys(account, rules, provider).await?;
+    let (ending, remaining): (Vec<_>, Vec<_>) =
+        listed.iter().map(|key| key.id.clone()).partition(|id| is_ended_by(task.step, rotation, id));
+    let is_unused = |id: &str| listed.iter().any(|key| key.id == id && key.last_used.is_none());
     let is_intended = rotation.placeholder == Some(PlaceholderKey::Intended);
     let placeholder = match (&ending[..], &remaining[..]) {
         ([_, ..], []) if !is_intended => PlaceholderKey::Intended,
@@ -39,7 +39,7 @@ pub(super) async fn issue_if_needed(
             PlaceholderKey::Issued { id: issued.login.principal }
         }
         // An earlier attempt has issued the placeholder, but its response was lost.
-        (_, [lost]) if is_intended && !rotation.recorded_principals.contains(lost) => {
+        (_, [lost]) if is_intended && !rotation.recorded_principals.contains(lost) && is_unused(lost) => {
             PlaceholderKey::Issued { id: lost.clone() }
         }
         _ => return Ok(None),
@@ -51,7 +51,8 @@ fn is_ended_by(step: Step, rotation: &RotationContext, id: &String) -> bool {
     let (versions, ends_unrecorded) = if step == Step::Rollback {
         (
             rotation.candidate.as_slice(),
-            rotation.candidate.iter().any(|version| version.login.material.is_empty()),
+            rotation.proof.may_have_lost_key
+                && rotation.candidate.iter().any(|version| version.login.material.is_empty()),
         )
     } else {
         (&rotation.retiring[..], !rotation.inherited.is_empty())

@@ -8,7 +8,7 @@ use provider_sdk::{Fault, KeyRules, Login, Probe, Provider, RetireRequest, Value
 
 use super::{
     StepTools, describe_closed_sessions, done, join_notes,
-    keys::{describe_lost_token, list_key_ids, overwrites_current, retire_unrecorded_keys},
+    keys::{describe_lost_token, list_key_ids, overwrites_current, retire_lost_keys},
     lost_value, open_sessions, placeholder,
     places::missed_sessions,
     proof,
@@ -62,9 +62,13 @@ pub(super) async fn rollback(
     }
     crash_point!("rollback.target");
     if !has_value {
-        retire_unrecorded_keys(rotation, &candidate.login.principal, rules, provider).await?;
-        let waiting = wait_for_delay(rotation, rules.usable_after, "list a key that it may have issued");
-        return Ok(waiting.unwrap_or_else(|| done("the target had not issued a value")));
+        let notes = retire_lost_keys(rotation, &candidate.login.principal, rules, provider).await?;
+        let with_notes = |text: &str| join_notes([vec![text.to_owned()], notes.clone()].concat());
+        let waiting =
+            wait_for_delay(rotation, rules.usable_after, &with_notes("list a key that it may have issued"));
+        return Ok(
+            waiting.unwrap_or_else(|| done(with_notes("Revolve had received no value from the target")))
+        );
     }
     let mut notes = restore_stores(task, rotation, tools, candidate).await?;
     if rotation.is_reverting
@@ -238,8 +242,8 @@ async fn restore_target(
             drop(provider.install(&install_request(rotation, current)).await?)
         }
         ValueOrigin::Issued if is_ended && rules.rotates_itself && !has_value => {
-            retire_unrecorded_keys(rotation, &candidate.principal, rules, provider).await?;
-            return Ok(Some(done(describe_lost_token(current))));
+            let notes = retire_lost_keys(rotation, &candidate.principal, rules, provider).await?;
+            return Ok(Some(done(join_notes([vec![describe_lost_token(current)], notes].concat()))));
         }
         ValueOrigin::Issued if is_ended => {
             return Ok(Some(StepOutcome::Unfinished(UnfinishedStep::Irreversible)));

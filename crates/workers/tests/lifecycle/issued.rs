@@ -110,7 +110,7 @@ impl Fixture {
 
 #[tokio::test]
 async fn a_value_whose_response_was_lost_is_removed_before_another_is_issued() {
-    let fixture = Fixture::new();
+    let mut fixture = Fixture::new();
     let reserved = fixture.perform(Step::Prepare, None, &[]).await;
     assert_eq!(reserved, StepOutcome::Reserved { principal: "erp".into(), foreign_keys: Vec::new() });
     let placeholder = Login::new("erp", Material::default());
@@ -124,8 +124,10 @@ async fn a_value_whose_response_was_lost_is_removed_before_another_is_issued() {
     };
     assert_eq!(probed.candidate, Liveness::Absent, "an unrecorded value cannot be used");
 
+    fixture.proof.may_have_lost_key = true;
     let issued = fixture.perform(Step::Install, Some(&placeholder), &[]).await;
-    let StepOutcome::Issued { principal, sealed, .. } = issued else { panic!("{issued:?}") };
+    let StepOutcome::Issued { principal, sealed, deleted_keys, .. } = issued else { panic!("{issued:?}") };
+    assert_eq!(deleted_keys, ["key-1"]);
     assert_eq!(fixture.keys(), [principal.as_str()], "the lost value was removed");
     let associated_data = associated::version(&"erp-key".parse().unwrap(), 2);
     let login =

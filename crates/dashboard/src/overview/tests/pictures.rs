@@ -121,7 +121,12 @@ impl Fleet {
         self.finish_step(
             id,
             Step::Install,
-            StepOutcome::Issued { principal: format!("{name}-key"), sealed, expires },
+            StepOutcome::Issued {
+                principal: format!("{name}-key"),
+                sealed,
+                expires,
+                deleted_keys: Vec::new(),
+            },
         );
         for step in [Step::Verify, Step::Publish] {
             self.finish_step(id, step, StepOutcome::Done { note: "done".into() });

@@ -62,7 +62,12 @@ fn publish(machine: &mut Machine, id: RotationId, expires: Option<Time>) {
     machine.attempt(
         job,
         Step::Install,
-        StepOutcome::Issued { principal: "key-2".into(), sealed: sealed(2), expires },
+        StepOutcome::Issued {
+            principal: "key-2".into(),
+            sealed: sealed(2),
+            expires,
+            deleted_keys: Vec::new(),
+        },
     );
     machine.perform(id, &[Step::Verify, Step::Publish]);
 }

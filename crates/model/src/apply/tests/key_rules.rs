@@ -8,7 +8,9 @@ use crate::{
     level::Level,
     name::RotationId,
     process::{
-        attempt::{FailureClass, Job, PlaceholderKey, Step, StepFailure, StepOutcome, UnfinishedStep},
+        attempt::{
+            FailureClass, Job, Liveness, PlaceholderKey, Step, StepFailure, StepOutcome, UnfinishedStep,
+        },
         rotation::RotationStage,
     },
     refusal::Code,
@@ -36,6 +38,7 @@ fn issued() -> StepOutcome {
         principal: "key-2".into(),
         sealed: sealed(2),
         expires: Some(START.plus(Span::days(7))),
+        deleted_keys: Vec::new(),
     }
 }
 
@@ -174,4 +177,23 @@ fn a_failed_publication_is_critical_if_it_locks_readers_out() {
         let text = finding_texts(&machine, &[Kind::StoreOutdated]);
         assert_eq!(text.contains("locked out"), is_locked_out, "{text}");
     }
+}
+
+#[test]
+fn a_key_can_be_lost_only_by_a_recent_request_with_an_unknown_outcome() {
+    let mut machine = machine();
+    let id = machine.trigger();
+    let (job, may_have_lost_key) =
+        (Job::Rotation(id), |machine: &Machine| machine.state.may_have_lost_key(&machine.rotation(id)));
+    machine.perform(id, &[Step::Prepare]);
+    machine.attempt(job, Step::Install, failed(FailureClass::Unreachable, Span(0)));
+    assert!(!may_have_lost_key(&machine));
+
+    machine.attempt(job, Step::Install, unknown());
+    machine.attempt(job, Step::Probe, probed(Liveness::Absent));
+    assert!(may_have_lost_key(&machine));
+
+    machine.wait(Span::hours(2));
+    machine.attempt(job, Step::Install, failed(FailureClass::Unreachable, Span(0)));
+    assert!(!may_have_lost_key(&machine));
 }

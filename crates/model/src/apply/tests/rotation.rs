@@ -397,7 +397,12 @@ fn a_value_issued_by_the_target_is_recorded_at_install() {
     };
     assert_eq!((candidate(&machine).state, candidate(&machine).sealed), (VersionState::Prepared, None));
     let fence = machine.begin(job, Step::Install);
-    let issued = StepOutcome::Issued { principal: "key-7".into(), sealed: sealed.clone(), expires: None };
+    let issued = StepOutcome::Issued {
+        principal: "key-7".into(),
+        sealed: sealed.clone(),
+        expires: None,
+        deleted_keys: Vec::new(),
+    };
     assert_eq!(
         Command::from(FinishAttempt { job, fence, outcome: issued.clone(), begin_next_on: None }).level(),
         Level::SECOND

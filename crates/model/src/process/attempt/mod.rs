@@ -249,6 +249,9 @@ pub enum StepOutcome {
         sealed: Ciphertext,
         #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
         expires: Option<Time>,
+        /// The keys that were deleted because earlier attempts seem to have lost them.
+        #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_6")]
+        deleted_keys: Vec<String>,
     },
     /// The step took effect at the places that responded.
     #[serde(rename = "Seen")]
@@ -346,7 +349,12 @@ impl StepOutcome {
             Self::Reserved { principal, foreign_keys } => {
                 note!(ReservedBesideOtherKeys, principal, foreign_keys.join("`, `"))
             }
-            Self::Issued { principal, .. } => note!(Issued, principal),
+            Self::Issued { principal, deleted_keys, .. } if deleted_keys.is_empty() => {
+                note!(Issued, principal)
+            }
+            Self::Issued { principal, deleted_keys, .. } => {
+                note!(IssuedAfterDeleting, principal, deleted_keys.join("`, `"))
+            }
             Self::Observed { note, .. } if self.repeat_after().is_some() => note!(DoneSoFar, note),
             Self::Done { note } | Self::Observed { note, .. } => note!(Done, note),
             // A store's refusal is also classed as unreachable, to be retried without a limit, so the note omits the class.

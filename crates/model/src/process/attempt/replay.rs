@@ -11,7 +11,10 @@ impl StepOutcome {
     pub fn downgrade_to(self, level: Level) -> Self {
         match self {
             Self::Issued { principal, sealed, .. } if level < Level::FOURTH => {
-                Self::Issued { principal, sealed, expires: None }
+                Self::Issued { principal, sealed, expires: None, deleted_keys: Vec::new() }
+            }
+            Self::Issued { principal, sealed, expires, .. } if level < Level::SIXTH => {
+                Self::Issued { principal, sealed, expires, deleted_keys: Vec::new() }
             }
             Self::Unfinished(unfinished) if level < Level::FOURTH => unfinished.to_failure(),
             Self::Observed { note, places, .. } if level < Level::FIFTH => {

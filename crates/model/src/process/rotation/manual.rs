@@ -70,6 +70,7 @@ impl Apply for ConfirmStep {
                     principal: self.principal.clone(),
                     sealed: sealed.clone(),
                     expires: None,
+                    deleted_keys: Vec::new(),
                 }
             }
             (Step::Install, None) => {

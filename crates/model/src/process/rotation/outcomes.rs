@@ -148,7 +148,7 @@ impl State {
                 rotation.foreign_keys.clone_from(foreign_keys);
                 self.add_candidate(rotation, principal, None);
             }
-            StepOutcome::Issued { principal, sealed, expires } => {
+            StepOutcome::Issued { principal, sealed, expires, .. } => {
                 self.record_issue_time(rotation);
                 if self.credentials().get(&rotation.credential).is_some_and(|row| row.placeholder.is_some()) {
                     self.set_placeholder(&rotation.credential, None);

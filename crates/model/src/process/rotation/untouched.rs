@@ -18,6 +18,9 @@ use crate::{
 /// A deferred rotation is checked at least this often, even if its window never opens.
 const RECHECK_AFTER: Span = Span::days(30);
 
+/// How long after a request with an unknown outcome a new key at the target may be taken for its result.
+const LOST_KEY_WINDOW: Span = Span::hours(1);
+
 /// Whether a rotation has changed its target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TargetChange {
@@ -41,6 +44,19 @@ impl TargetChange {
 }
 
 impl State {
+    /// Whether the target may recently have issued a key that the rotation never received. An install with an unknown
+    /// outcome leads to the stage `uncertain`, unless an abort has cancelled it.
+    #[must_use]
+    pub fn may_have_lost_key(&self, rotation: &Rotation) -> bool {
+        let is_aborted =
+            rotation.stage == RotationStage::Rollback && rotation.target_change != TargetChange::NotYet;
+        let mut recent =
+            rotation.history.iter().filter(|entry| self.now().since(entry.at) <= LOST_KEY_WINDOW);
+        recent.any(|entry| {
+            entry.stage == RotationStage::Uncertain || (is_aborted && entry.stage == RotationStage::Install)
+        })
+    }
+
     /// Manual targets are not tracked, because a person may change one at any time without notifying Revolve.
     pub(super) fn initial_target_change(&self, credential: &CredentialName) -> TargetChange {
         if self.level() < Level::FOURTH {

@@ -428,6 +428,7 @@ impl<'a> TrialRotation<'a> {
             places: BTreeMap::new(),
             proof: ProofContext {
                 keeps_evidence: true,
+                may_have_lost_key: true,
                 now: now(),
                 versions: self.evidence.clone(),
                 recorded_rights: self.rights.clone(),
