@@ -103,7 +103,7 @@ codes! {
     InvalidTiming = "invalid_timing", "test it with `revolve schedule preview`";
     RotationInFlight = "rotation_in_flight", "run `revolve rotation get` to see what it is waiting for; if it has stopped, fix the cause and use `revolve rotation retry`, or cancel it with `revolve rotation abort`";
     /// Another credential already uses that user name or store path.
-    TakenByAnother = "taken_by_another", "give each credential its own user and its own path in the store";
+    TakenByAnother = "taken_by_another", "give each credential its own user, and its own secret in a format that Revolve can write";
     Conflict = "conflict", "read the current state and try again";
     RotationEnded = "rotation_ended", "start another with `revolve schedule trigger`";
     PastAbort = "past_abort", "let it finish, or revoke the version that must not be used";

@@ -275,6 +275,8 @@ pub struct Publication {
     pub ring: Option<KeyRing>,
     /// How long readers have to pick up a new version, if the credential has a schedule.
     pub overlap_max: Option<Span>,
+    /// When the schedule starts the next rotation.
+    pub next_rotation: Option<Time>,
     pub stores: Vec<StorePlacement>,
 }
 

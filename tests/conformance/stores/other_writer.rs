@@ -155,6 +155,7 @@ fn context(config: StoreConfig, path: &str, target: &Target) -> RotationContext 
         former_logins: vec![version(1).login],
         ring: None,
         overlap_max: None,
+        next_rotation: None,
         stores: vec![placement.clone()],
     };
     RotationContext {

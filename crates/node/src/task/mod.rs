@@ -480,6 +480,7 @@ pub fn build_publication(
             .then(|| key_ring::open_ring(state, secrets, credential))
             .transpose()?,
         overlap_max: state.schedule_of(name).map(|schedule| schedule.policy.overlap_max),
+        next_rotation: state.schedule_of(name).and_then(|schedule| schedule.next),
         stores: open_stores_of(state, secrets, credential)?,
     })
 }

@@ -301,7 +301,8 @@ async fn make_room(
     rules: KeyRules,
     provider: &dyn Provider,
 ) -> Result<(Vec<String>, Option<String>), Fault> {
-    let is_placeholder = |id: &String| matches!(&rotation.placeholder, Some(PlaceholderKey::Issued { id: placeholder }) if placeholder == id);
+    let is_placeholder =
+        |key: &String| matches!(&rotation.placeholder, Some(PlaceholderKey::Issued { id }) if id == key);
     let AccountKeys { recorded, lost, foreign } = classify_keys(rotation, account, rules, provider).await?;
     let (mut unused, mut in_use): (Vec<_>, Vec<_>) = recorded.into_iter().partition(is_placeholder);
     unused.extend(lost);

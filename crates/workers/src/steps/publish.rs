@@ -48,7 +48,12 @@ pub(super) async fn publish(
             // Staged again: a store may have been added, or the target have moved, since the install.
             store.stage(&placement.path, &bundle).await?;
             crash_point!("publish.staged");
-            store.promote(&placement.path, &bundle).await
+            store.promote(&placement.path, &bundle).await?;
+            // The daily check reports this too, so a failure to read it does not fail the publication.
+            if let Ok(Some(time)) = store.deletion_time(&placement.path).await {
+                warnings.push(format!("; store `{}` deletes the value at {time}", placement.store.name));
+            }
+            Ok::<_, Fault>(())
         };
         if let Err(fault) = call_store(task, rotation, placement, published).await {
             if !is_urgent(rotation) {

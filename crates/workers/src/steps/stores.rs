@@ -6,7 +6,7 @@ mod drift;
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use model::{process::attempt::FailureClass, resource::credential::FirstServers};
+use model::{process::attempt::FailureClass, resource::credential::FirstServers, time::Time};
 use provider_sdk::{
     Fault, IssueSeverity, Login, Material, PreflightIssue, UsernameChange,
     bundle::{Bundle, parse_json_object},
@@ -84,12 +84,13 @@ pub async fn check_stores(
                 check_store(&published, placement, &*tools, repair_mode, &mut remarks),
             )
             .await;
-            let StoreRemarks { notices, refusal, first_servers } = remarks;
+            let StoreRemarks { notices, refusal, first_servers, deletion } = remarks;
             report.first_servers.extend(first_servers);
             let location = format!("store `{}`, secret `{}`", placement.store.name, placement.path);
             report
                 .issues
                 .extend(refusal.map(|message| PreflightIssue::refused(format!("{location}: {message}"))));
+            report.issues.extend(deletion.map(|time| deletion_issue(&published, &location, time)));
             match status.flatten() {
                 Ok(StoreStatus::InSync) => {}
                 Ok(StoreStatus::Repaired(description)) => {
@@ -131,6 +132,17 @@ struct StoreRemarks {
     /// A problem that stops the next rotation, but not a repair.
     refusal: Option<String>,
     first_servers: Option<FirstServers>,
+    /// When the store is going to delete the value.
+    deletion: Option<Time>,
+}
+
+fn deletion_issue(published: &Publication, location: &str, time: Time) -> PreflightIssue {
+    let message = format!("{location}: the store deletes this value at {time}");
+    if published.next_rotation.is_some_and(|next| next < time) {
+        PreflightIssue::notice(format!("{message}, so the next rotation must not be late"))
+    } else {
+        missing_issue(format!("{message}, before any rotation replaces it: rotate sooner, or turn that off"))
+    }
 }
 
 async fn check_store(
@@ -138,7 +150,7 @@ async fn check_store(
     placement: &StorePlacement,
     tools: &dyn StepTools,
     repair_mode: RepairMode,
-    StoreRemarks { notices, refusal, first_servers }: &mut StoreRemarks,
+    StoreRemarks { notices, refusal, first_servers, deletion }: &mut StoreRemarks,
 ) -> Result<StoreStatus, Fault> {
     let (store, path) = (tools.store(placement).await?, placement.path.as_str());
     let bundle = published.bundle(placement)?;
@@ -170,9 +182,7 @@ async fn check_store(
         }
         *refusal = Some(fault.message);
     }
-    if let Some(time) = store.deletion_time(path).await? {
-        notices.push(format!("the store deletes this value at {time}: rotate sooner, or turn that off"));
-    }
+    *deletion = store.deletion_time(path).await?;
     if let Some(overlap) = published.overlap_max
         && let Some(lease) = store.cache_time(path).await?
         && lease > overlap

@@ -55,6 +55,10 @@ impl Store for MemoryStore {
         unreachable!("a check never restores a secret")
     }
 
+    async fn deletion_time(&self, _: &str) -> Result<Option<Time>, Fault> {
+        Ok(self.get("deleted_at").as_u64().map(Time))
+    }
+
     async fn cache_time(&self, _: &str) -> Result<Option<Span>, Fault> {
         Ok(Some(Span::days(32)))
     }
@@ -138,6 +142,7 @@ async fn published() -> (provider_demo::DemoService, Publication) {
     let published = Publication {
         ring: None,
         overlap_max: None,
+        next_rotation: None,
         credential: "orders-db".parse().unwrap(),
         target,
         access: Some(admin.material),
@@ -396,5 +401,17 @@ async fn the_secrets_of_stores_and_key_rings_are_redacted() {
     };
     for secret in ["store-token", "ring-token", "ring-key-one", "second-one"] {
         assert!(!redact_secrets(secret, &rotation.secrets()).contains(secret), "{secret}");
+    }
+}
+
+#[tokio::test]
+async fn a_deletion_before_the_next_rotation_is_a_problem() {
+    let (_service, mut published) = published().await;
+    let memory = MemoryStore::default();
+    memory.put(json!({ "username": "app", "password": "second-one", "deleted_at": 2_000 }));
+    for (next_rotation, is_problem) in [(Some(Time(1_000)), false), (Some(Time(3_000)), true), (None, true)] {
+        published.next_rotation = next_rotation;
+        let summary = run_check(&published, &memory, RepairMode::Never).await.summary();
+        assert_eq!(summary.contains("deletes this value"), is_problem, "{summary}");
     }
 }

@@ -26,7 +26,12 @@ impl Bundle {
         if !self.login.material.is_empty() && self.login.password().is_empty() {
             return Err(Fault::rejected(format!("`{IN_PLACE}` needs a credential that has a `password`")));
         }
-        let document = SecretDocument::parse(stored.map_or("{}", |text| text.expose_secret()));
+        let stored = stored.ok_or_else(|| {
+            Fault::rejected(
+                "the secret does not exist or was deleted: restore it, or remove it from the credential",
+            )
+        })?;
+        let document = SecretDocument::parse(stored.expose_secret());
         document.rewrite(&self.login_keys(), &self.address.engine, &self.login).map_err(Fault::rejected)
     }
 
