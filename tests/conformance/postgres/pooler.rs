@@ -80,11 +80,15 @@ mod suite_topologies {
         let terminate =
             "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = 'orders_a'";
         server.admin().await.batch_execute(terminate).await.unwrap();
-        let activity = provider.inspector().logins_since(&old, Time::MAX).await.unwrap();
-        assert!(
-            matches!(&activity, LoginActivity::Active(clients) if clients.contains("pooler")),
-            "{activity:?}"
-        );
+        for activity in [
+            provider.inspector().logins_since(&old, Time::MAX).await.unwrap(),
+            provider.inspector().find_first_use(&old, Time::MAX).await.unwrap(),
+        ] {
+            assert!(
+                matches!(&activity, LoginActivity::Active(clients) if clients.contains("pooler")),
+                "{activity:?}"
+            );
+        }
 
         // The roles keep their passwords and their sessions at the server, so only the console can end a connection.
         let places = [address.to_string()];

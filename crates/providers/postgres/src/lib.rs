@@ -479,7 +479,14 @@ impl Inspector for PostgresProvider {
     }
 
     async fn find_first_use(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
-        self.sample_activity(login, since, SamplingGoal::FirstUse).await
+        let activity = self.sample_activity(login, since, SamplingGoal::FirstUse).await?;
+        // A pooler's idle clients count as users of the old login, so a rollout would wait in vain if they did not count here.
+        if activity == LoginActivity::Idle
+            && let Ok(Some(clients)) = self.find_pooled_clients(&login.principal).await
+        {
+            return Ok(LoginActivity::Active(clients));
+        }
+        Ok(activity)
     }
 
     async fn access_expiry(&self) -> Result<Option<Time>, Fault> {
