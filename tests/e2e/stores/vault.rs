@@ -70,6 +70,28 @@ async fn a_second_user_that_appears_after_the_adoption_is_not_taken_over() {
 }
 
 #[tokio::test]
+async fn a_revocation_spares_the_foreign_user_that_has_stopped_the_rotation() {
+    let estate = Estate::start().await;
+    let (vault, postgres) = tokio::join!(estate.add_vault(), estate.add_postgres(&["shop"]));
+    vault.put("shop", secret_with_keys(postgres.port(), "shop")).await;
+    estate.report(&format!("{ADOPT} --secret shop"), 0);
+    let (node, admin) = (&estate.node, postgres.admin().await);
+    admin.batch_execute("CREATE ROLE shop_b LOGIN PASSWORD 'another-team' ADMIN revolve").await.unwrap();
+    node.assert_refused("revolve rotate shop", "since the adoption");
+
+    node.run(
+        "revolve revocation create credential shop --reason-code privilege-withdrawn --reason test --yes",
+    );
+    wait_until_disabled(&postgres, "shop", WITHIN).await;
+    for _ in 0..2 {
+        node.run_until_success("[ -z \"$(revolve rotation list --open -o name)\" ]").await;
+        // The check ends users that are enabled again.
+        node.run("revolve target check pg || true");
+    }
+    postgres.try_login("shop_b", "another-team").await.unwrap();
+}
+
+#[tokio::test]
 async fn a_restored_server_gets_a_new_login_for_the_user_that_readers_do_not_have() {
     let estate = Estate::start().await;
     let (vault, postgres) = tokio::join!(estate.add_vault(), estate.add_postgres(&["shop"]));

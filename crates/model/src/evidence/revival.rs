@@ -122,6 +122,8 @@ impl State {
         let needed = newest_first().filter(|version| version.state != VersionState::Destroyed);
         // Report each name once, with its newest version, and never a name that a version still needs.
         let mut seen: BTreeSet<_> = needed.map(Version::listed_name).collect();
+        // A second user that never had a working version may belong to another application.
+        seen.extend(self.unclaimed_user(credential));
         let ended = newest_first().filter(was_ended).filter(|version| seen.insert(version.listed_name()));
         ended.map(EndedLogin::from).collect()
     }

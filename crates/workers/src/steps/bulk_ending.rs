@@ -117,7 +117,8 @@ fn whole_users<'a>(task: &'a StepTask, tools: &dyn StepTools) -> Vec<&'a Login> 
             let needs_own_attempt = rotation.retiring.iter().any(|version| {
                 let is_repeated = rotation.pending_places(version.number).is_some();
                 let needs_last_test = || proof::needs_last_test(task, rotation, tools, version.number);
-                is_repeated || (task.step == Step::Retire && needs_last_test())
+                let may_be_foreign = rotation.proof.unclaimed_user.as_ref() == Some(&version.login.principal);
+                is_repeated || may_be_foreign || (task.step == Step::Retire && needs_last_test())
             });
             if keeps_a_value || has_other_users || needs_own_attempt {
                 return Vec::new();

@@ -199,6 +199,15 @@ async fn check_user_is_ours(
     }
 }
 
+/// Whether ending a candidate that was never installed would lock out another application. In doubt it is ended, so that
+/// no revocation waits for this check.
+async fn is_foreign_user(rotation: &RotationContext, login: &Login, provider: &dyn Provider) -> bool {
+    let user = &login.principal;
+    rotation.proof.unclaimed_user.as_ref() == Some(user)
+        && provider.inspector().list_logins().await.is_ok_and(|users| users.contains(user))
+        && provider.probe_everywhere(login).await.iter().all(|(_, probe)| matches!(probe, Probe::Refused(_)))
+}
+
 /// Says why a rotation does not take over a second user that has appeared since the adoption.
 #[must_use]
 pub fn describe_foreign_user(user: &str) -> String {
@@ -303,6 +312,11 @@ async fn retire(
 ) -> Result<String, Fault> {
     let mut notes = Vec::new();
     for version in &rotation.retiring {
+        if Box::pin(is_foreign_user(rotation, &version.login, provider)).await {
+            let name = &version.login.principal;
+            notes.push(format!("`{name}` may belong to another application; it is unchanged"));
+            continue;
+        }
         if origin == ValueOrigin::Generated {
             notes.extend(restore_overwritten(rotation, version, provider).await?);
         }
@@ -359,7 +373,10 @@ async fn sever(
             continue;
         }
         let request = retire_request(rotation, version);
-        if disables_admin(task, &request) || was_lost_by_target(rotation, version) {
+        if disables_admin(task, &request)
+            || was_lost_by_target(rotation, version)
+            || Box::pin(is_foreign_user(rotation, &version.login, provider)).await
+        {
             continue;
         }
         let closed = match rotation.pending_places(version.number) {
