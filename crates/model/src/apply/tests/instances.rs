@@ -345,8 +345,12 @@ fn an_abort_waits_for_an_optional_consumer_that_runs() {
     rollout.machine.ok(AbortRotation { id: rollout.id, reason: "not today".into() });
     assert_eq!(rollout.machine.run(rollout.id), [Step::Rollback]);
     assert!(rollout.machine.version_state(2).is_live());
+    assert_eq!(rollout.machine.rotation(rollout.id).reverting, Some([name("edge")].into()));
     rollout.machine.deliver("edge");
     rollout.enforce("a");
+    // Without a required consumer, other applications get the full overlap to switch back.
+    assert_eq!(rollout.machine.run(rollout.id), []);
+    rollout.machine.wait(Span::hours(1));
     rollout.machine.run(rollout.id);
     assert_eq!(rollout.machine.stage(rollout.id), RotationStage::Aborted);
 }
