@@ -237,6 +237,19 @@ async fn a_key_that_a_person_created_is_neither_adopted_nor_taken_for_the_placeh
 }
 
 #[tokio::test]
+async fn an_abort_deletes_no_used_key_to_make_room_for_a_placeholder() {
+    let service = keeps_last();
+    let suite = service.suite();
+    let mut trial = TrialRotation::new(&suite);
+    let candidate = trial.prepare().await.unwrap();
+    service.add_key("by-hand-1");
+    service.add_key("by-hand-2");
+    service.state().last_used = Some(Time(1));
+    trial.run_to_completion(Step::Rollback, trial.rotation(Some(&candidate), &[])).await.unwrap();
+    assert_eq!(service.ids(), ["by-hand-1", "by-hand-2"]);
+}
+
+#[tokio::test]
 async fn an_abort_after_a_lost_response_continues_unless_the_token_is_lost() {
     for (rotates_itself, expected) in [(false, "the rotation continues"), (true, "successor is lost")] {
         let service = in_place(rotates_itself);
