@@ -53,6 +53,8 @@ pub(super) async fn confirm_restore(
     // The original must stop even if this cluster is not going to continue the backup.
     let is_from_archive = state.restoration().get(&0).is_some_and(|restore| restore.is_from_archive);
     let node = call.context.node.as_ref().filter(|node| node.has_backup || is_from_archive);
+    // The state records the backup only a moment after the confirmation.
+    let has_backup = node.is_some_and(|node| node.has_backup) || state.backup_progress().is_some();
     let roots = call.context.keys.root_keys(&state);
     match (node.and_then(|node| node.archive.as_deref()), simulated) {
         (Some(archive), Ok(_)) => match take_over(call, archive, &state, force).await {
@@ -68,7 +70,9 @@ pub(super) async fn confirm_restore(
         // The restore is already confirmed, but without a takeover: the archive was unavailable, or an earlier release
         // confirmed it.
         (Some(archive), Err(refusal))
-            if refusal.code == Code::NotObserving && needs_takeover(archive, &state, &roots).await? =>
+            if refusal.code == Code::NotObserving
+                && has_backup
+                && has_other_writer(archive, &state, &roots).await? =>
         {
             take_over(call, archive, &state, force).await.map_err(takeover_refusal)?;
             call.propose(RecordBackupProgress { step: BackupStep::Started }).await?;
@@ -93,11 +97,12 @@ async fn take_over(
     archive.take_over(state, roots, call.now()).await
 }
 
-/// Whether this cluster has a continuous backup, but another copy of the cluster is the archive's writer.
-async fn needs_takeover(archive: &Archive, state: &State, roots: &[Arc<RootKey>]) -> Result<bool, CallError> {
-    if state.backup_progress().is_none() {
-        return Ok(false);
-    }
+/// Whether another copy of the cluster is the archive's writer.
+async fn has_other_writer(
+    archive: &Archive,
+    state: &State,
+    roots: &[Arc<RootKey>],
+) -> Result<bool, CallError> {
     match archive.read_position(state, roots).await {
         Err(HistoryError::OtherWriter) => Ok(true),
         position => position.map(|_| false).map_err(takeover_refusal),
