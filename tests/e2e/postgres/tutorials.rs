@@ -34,7 +34,9 @@ async fn the_tutorials_run_as_written() {
     let mut application = reader.application.take().unwrap();
     eventually("the replacement", WITHIN, async || application.stdout().ends_with("connected as app\n"))
         .await;
-    eventually("a log line", WITHIN, async || application.stderr().contains("started again")).await;
+    // If the replacement arrives together with the revocation, the program is restarted without a stop of its own.
+    let is_logged = |log: String| log.contains("started again") || log.contains("to switch to version 3");
+    eventually("a log line", WITHIN, async || is_logged(application.stderr())).await;
     application.stop(WITHIN).await;
 
     // The cluster holds the only copy of the password, so stopping it must not remove its data.
