@@ -1,7 +1,7 @@
 //! When the leader's wall clock jumps by minutes or years, the jump is ignored and leadership moves to a node with a correct
 //! clock. Every scheduled run takes effect exactly once and on time, and grants expire when they should.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use harness::{eventually, false_clock};
 use revolve_client::v1;
@@ -109,4 +109,24 @@ async fn assert_each_run_happens_once(stage: &Stage) {
 /// Returns the real time, from this process's clock.
 fn real_now_ms() -> u64 {
     u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap()
+}
+
+#[tokio::test]
+async fn no_temporary_access_begins_while_the_time_of_the_state_is_ahead_of_the_clock() {
+    let cluster = harness::Setup { false_clocks: true, ..harness::Setup::default() };
+    let mut stage = Stage::start_empty(Setup { cluster, ..Setup::default() }).await;
+    stage.declare(&alternating_users(), no_overlap()).await;
+    let people = People::create(&stage).await;
+    let mut id = String::new();
+    for ahead in [Duration::from_secs(3_600), Duration::ZERO] {
+        stage.cluster.stop_node(1, WITHIN).await;
+        stage.cluster.set_clocks_ahead(ahead);
+        stage.cluster.start_node(1);
+        stage.cluster.ready(1).await;
+        id = people.request(SHORT_GRANT_MS).await;
+    }
+    let error = people.bob.approve_grant(v1::ApproveGrantRequest { id }).await.unwrap_err();
+    assert!(error.to_string().contains("stands still"), "{error}");
+    let findings = stage.status().await.findings;
+    assert!(findings.iter().any(|finding| finding.text.contains("stands still")), "{findings:?}");
 }

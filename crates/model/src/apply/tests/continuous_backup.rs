@@ -360,3 +360,14 @@ fn an_undo_does_not_lift_a_requirement_of_reviews() {
         assert_eq!(summary.kept.len(), usize::from(is_required && !was_required), "{summary:?}");
     }
 }
+
+#[test]
+fn each_restore_starts_a_newer_timeline_although_the_clock_has_not_advanced() {
+    let mut machine = at_level_6(alternating());
+    for _ in 0..3 {
+        let before = backup(&mut machine);
+        let previous = before.timeline_id();
+        machine.state = restored(before, &mut machine);
+        assert!(machine.state.timeline_id() > previous);
+    }
+}
