@@ -30,7 +30,7 @@ const JOB: Job = Job::Grant(ID);
 const ACTIVATION: [Step; 2] = [Step::Prepare, Step::Install];
 const TEARDOWN: [Step; 4] = [Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove];
 
-fn request() -> RequestGrant {
+pub(super) fn request() -> RequestGrant {
     RequestGrant {
         target: name("db"),
         role: "reader".into(),

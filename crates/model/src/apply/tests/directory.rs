@@ -12,7 +12,7 @@ use crate::{
     RestoreParams,
     access::token::{Role, TokenTerms},
     caps,
-    command::{ChangeDirectoryUser, Command, IssueToken, RaiseLevel, RecordDeparture},
+    command::{ApproveGrant, ChangeDirectoryUser, Command, IssueToken, RaiseLevel, RecordDeparture},
     features::people::{
         departure::{DIRECTORY_REASON, DepartureSource},
         directory::{ActiveChange, DirectoryUser, EarlierName, UserChanges, UserOperation},
@@ -20,6 +20,7 @@ use crate::{
     finding::Kind,
     ledger::{FeedRecord, LedgerChainError},
     level::Level,
+    name::GrantId,
     refusal::Code,
     table::{Row as _, encode},
     time::{Span, Time},
@@ -79,6 +80,22 @@ fn issue(machine: &mut Machine, text: &str, principal: &str) {
 fn live_tokens(machine: &Machine) -> Vec<&str> {
     let live = machine.state.tokens().values().filter(|token| token.revoked.is_none());
     live.map(|token| token.name.as_str()).collect()
+}
+
+#[test]
+fn a_rename_in_the_directory_does_not_let_anybody_approve_their_own_request() {
+    let names = ["old@corp", "New@corp", "alias@corp"];
+    for (requester, approver) in names.into_iter().flat_map(|one| names.map(|other| (one, other))) {
+        let mut machine = machine_at(Level::SIXTH);
+        machine.ok(create("1", "old@corp"));
+        machine.ok(create("2", "bob@corp"));
+        machine.ok(rename("1", "old@corp", "new@corp"));
+        sign_in(&mut machine, account("1", "new@corp"));
+        sign_in(&mut machine, account("1", "alias@corp"));
+        machine.ok_by(requester, super::breakglass::request());
+        machine.refused_by(approver, Code::OwnGrant, ApproveGrant { id: GrantId(1) });
+        machine.ok_by("bob@corp", ApproveGrant { id: GrantId(1) });
+    }
 }
 
 #[test]

@@ -2,12 +2,16 @@
 
 use super::*;
 use crate::{
+    apply::tests::machine::credential,
     note::{Note, note},
     process::{
         attempt::UnfinishedStep,
         grant::{AccessBaseline, AccessChange, AccessComparison, GrantObservation, ValueTest},
     },
-    resource::credential::VersionState,
+    resource::{
+        credential::{Strategy, VersionState},
+        teams::{SetTeams, TeamAccess},
+    },
 };
 
 fn observe(machine: &mut Machine, step: Step, observation: GrantObservation) {
@@ -83,4 +87,61 @@ fn only_access_for_an_unmanaged_login_and_a_kept_user_are_leftovers() {
         [note!(UnmanagedAccessChanged, "other", "undo it"), note!(UserNotRemoved, "bg_1_x", "drop it")]
     );
     assert_eq!(findings(&machine, Kind::GrantLeftover).len(), 2);
+}
+
+fn access_for(login: &str) -> AccessComparison {
+    let (description, advice) = ("new access".to_owned(), "undo it".to_owned());
+    let changes = vec![AccessChange { description, advice, beneficiaries: vec![login.to_owned()] }];
+    AccessComparison { changes, ..Default::default() }
+}
+
+#[test]
+fn access_for_a_managed_login_of_another_team_is_a_leftover() {
+    // The role of the grant is `reader`, and `orders_a` belongs to `payments`.
+    let cases = [
+        (vec![], 0),
+        (vec![("payments", "other")], 0),
+        (vec![("payments", "reader"), ("billing", "other")], 0),
+        (vec![("payments", "*"), ("billing", "read*")], 0),
+        (vec![("payments", "other"), ("billing", "reader")], 1),
+        (vec![("payments", "other"), ("billing", "other")], 1),
+    ];
+    for (teams, expected) in cases {
+        let mut machine = ending(Machine::alternating(), AccessBaseline::default());
+        let team = |&(owner, role): &(&str, &str)| TeamAccess {
+            break_glass_roles: vec![role.to_owned()],
+            ..TeamAccess::of_owner(owner)
+        };
+        machine.ok(SetTeams { resource: "target/db".into(), teams: teams.iter().map(team).collect() });
+        observe(&mut machine, Step::Sever, GrantObservation::Compared(access_for("orders_a")));
+        assert_eq!(findings(&machine, Kind::GrantLeftover).len(), expected, "{teams:?}");
+    }
+}
+
+#[test]
+fn a_password_that_may_have_been_set_on_an_idle_user_is_a_leftover() {
+    for (login, expected) in [("orders_a", 0), ("orders_b", 1)] {
+        for comparison in vec![access_for(login)] {
+            let baseline = AccessBaseline { logins: [login.to_owned()].into(), ..Default::default() };
+            let mut machine = ending(Machine::alternating(), baseline);
+            observe(&mut machine, Step::Sever, GrantObservation::Compared(comparison));
+            assert_eq!(findings(&machine, Kind::GrantLeftover).len(), expected, "{login}");
+        }
+    }
+}
+
+#[test]
+fn a_temporary_user_cannot_become_the_user_of_a_credential() {
+    let mut machine = Machine::with_target();
+    machine.ok(RaiseLevel { to: Level::SIXTH });
+    for user in ["revolve_bg_1_x", "REVOLVE_BG_1_X", "revolve_bg_1_x@%", "cn=revolve_bg_1_x,dc=corp"] {
+        for strategy in [
+            Strategy::SingleUser { username: user.into() },
+            Strategy::Overlapping { username: user.into() },
+            Strategy::AlternatingUsers { usernames: [user.into(), "keep".into()] },
+            Strategy::AlternatingUsers { usernames: ["keep".into(), user.into()] },
+        ] {
+            machine.refused(Code::TakenByAnother, credential("keep", strategy));
+        }
+    }
 }
