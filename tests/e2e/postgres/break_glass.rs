@@ -147,6 +147,43 @@ async fn grant_without_an_approver_needs_an_admins_policy_and_alerts_an_unrelate
     assert!(!findings().contains("breakglass-unapproved"));
 }
 
+#[tokio::test]
+async fn ended_grant_that_a_restored_server_brings_back_is_removed_and_other_users_stay() {
+    let limits = vec![("watch_every_ms".to_owned(), 1_000)];
+    let cluster = harness::Setup { limits, ..harness::Setup::default() };
+    let stage = start_fixture(Setup { cluster, ..Setup::default() }).await;
+    let people = People::create(&stage).await;
+    let (id, ended) = people.activate_grant(600_000).await;
+    people.alice.end_grant(v1::EndGrantRequest { id: id.clone(), reason: "done".into() }).await.unwrap();
+    wait_for_grant_end(&stage, &people.bob, &id).await;
+    people.bob.review_grant(v1::ReviewGrantRequest { id, note: "fine".into() }).await.unwrap();
+    let (_, live) = people.activate_grant(600_000).await;
+
+    // A cluster's mark starts the last part of a name. It is short, so another cluster may have the same one.
+    let same_mark = format!("revolve_bg_77_{}", ended.username.rsplit_once('_').unwrap().1);
+    let other_mark = "revolve_bg_1_zzzzzz";
+    let users = [other_mark, &same_mark, &ended.username];
+    let create = users.map(|user| format!("CREATE ROLE {user} LOGIN PASSWORD 'restored' IN ROLE {GROUP};"));
+    stage.postgres.admin().await.batch_execute(&create.concat()).await.unwrap();
+
+    eventually("the revived user to be gone", WITHIN, async || {
+        !stage.postgres.roles().await.contains(&ended.username)
+    })
+    .await;
+    let list = ["finding", "list", "--kind", "end-outstanding", "-o", "json"];
+    let findings = || String::from_utf8(stage.cluster.cli(list).stdout).unwrap();
+    eventually("both findings", WITHIN, async || {
+        let findings = findings();
+        findings.contains(&ended.username) && findings.contains(&same_mark)
+    })
+    .await;
+    assert!(!findings().contains(other_mark) && !findings().contains(&live.username));
+    assert!(live.works(&stage.postgres).await);
+    for user in [other_mark, &same_mark] {
+        stage.postgres.try_login(user, "restored").await.unwrap();
+    }
+}
+
 fn request() -> proto::RequestGrantRequest {
     proto::RequestGrantRequest {
         target: TARGET.into(),

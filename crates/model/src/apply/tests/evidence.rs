@@ -2,6 +2,7 @@
 
 use super::{
     findings::finding_objects,
+    incident,
     machine::{
         Machine, alternating, consumer, credential, failed, name, overlapping, prepared_for, revoke, schedule,
     },
@@ -15,6 +16,10 @@ use crate::{
         PutStore, RaiseLevel, Receipt, RecordLoginChecks, ReleaseCredential, StoreCheckResult,
     },
     evidence::{AckBasis, PlaceTest, RecordRevivedLogins, RefusalControl, UseCheckResult},
+    features::leaks::{
+        fingerprint::LeakSubject,
+        incident::{LeakState, SecretStatus},
+    },
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
     level::Level,
@@ -304,6 +309,29 @@ fn check_of_second_version(found: Liveness) -> RecordLoginChecks {
         times: Default::default(),
     };
     RecordLoginChecks { login_checks: vec![result], stores: Vec::new() }
+}
+
+#[test]
+fn an_ended_value_does_not_count_as_refused_while_its_target_refuses_the_current_one() {
+    for is_reported_first in [false, true] {
+        let mut machine = rotated_once();
+        let report = incident::report(LeakSubject::Version(name("orders-db"), 1), None);
+        if is_reported_first {
+            machine.ok(report.clone());
+        }
+        for (current, status, state) in [
+            (Liveness::Refused, SecretStatus::Unknown, LeakState::Open),
+            (Liveness::Live, SecretStatus::Refused, LeakState::Closed),
+        ] {
+            machine.wait(Span::minutes(1));
+            machine.ok_by("system", check_of_second_version(current));
+            assert_eq!(machine.state.matched_secret(&report.found, None).status, status);
+            machine.ok(report.clone());
+            let progress = machine.state.leak_progress(machine.state.incidents().values().next().unwrap());
+            assert_eq!((progress.secret.status, progress.state), (status, state));
+            assert_eq!(progress.detail.contains("`revolve rotate orders-db`"), state == LeakState::Open);
+        }
+    }
 }
 
 /// A credential with a store, whose first user has just been reported as enabled again.
