@@ -12,6 +12,9 @@ use crate::{
     time::Span,
 };
 
+/// The prefix of temporary users' names. A user without it is never removed.
+pub const TEMPORARY_PREFIX: &str = "revolve_bg_";
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
     pub name: TargetName,

@@ -74,7 +74,7 @@ pub(crate) fn matches_filter(list: &[String], text: &str) -> bool {
     list.is_empty() || list.iter().any(|entry| entry.to_lowercase() == text.to_lowercase())
 }
 
-fn matches_any(patterns: &[String], name: &str) -> bool {
+pub(crate) fn matches_any(patterns: &[String], name: &str) -> bool {
     patterns.iter().any(|pattern| pattern == EVERYTHING || matches_pattern(pattern, name))
 }
 

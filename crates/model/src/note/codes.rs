@@ -149,6 +149,9 @@ note_codes! {
     PasswordChanged "the password of `{user}` was changed. Revolve has revoked `{name}@{number}`, which closes that user's \
         sessions and replaces its password. Restart the applications that read it only once",
     PasswordMayBeChanged "the password of `{user}` may have been changed, because `{name}@{number}` is refused: revoke that version",
+    IdlePasswordMayBeSet "the holder may have set a password for `{user}`, the idle user of `{name}`, and Revolve has no \
+        value to test. Unless an application uses that user, disable it at the target and close its sessions. \
+        Otherwise rotate `{name}`, which replaces that password",
     ManagedAccessChanged "{change}; this concerns only logins that Revolve manages",
     UnmanagedAccessChanged "{change}: {advice}",
     MoreNotListed "{count} more are not listed: check the target's log",

@@ -12,6 +12,7 @@ mod withdrawal;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use types::target::TEMPORARY_PREFIX;
 
 use crate::{
     Actor, State,
@@ -291,6 +292,7 @@ impl State {
         }
         let deadline = command.settings.leak_deadline;
         check::span_in_range("leakDeadline", deadline, Span(0), caps::LEAK_DEADLINE_MAX)?;
+        self.check_no_temporary_user(command)?;
         self.check_no_conflicting_credential(command)?;
         self.check_access_for(command)?;
         self.check_key_settings(command)?;
@@ -316,6 +318,24 @@ impl State {
             Some(exception) => exception.check("shared", Code::SharedExceptionRequired, self)?,
         }
         Ok(workloads.to_vec())
+    }
+
+    /// A credential would keep the access of a grant or lease beyond its end. Some targets ignore case, and some accept
+    /// a qualified name.
+    fn check_no_temporary_user(&self, command: &PutCredential) -> Result<(), Refusal> {
+        let is_stored =
+            self.credentials().get(&command.name).is_some_and(|it| it.strategy == command.strategy);
+        if self.level() < Level::SIXTH || is_stored {
+            return Ok(());
+        }
+        let users = command.strategy.usernames();
+        users.iter().find(|user| user.to_lowercase().contains(TEMPORARY_PREFIX)).map_or(Ok(()), |user| {
+            let message = format!(
+                "user `{user}` cannot belong to a credential, because names with `{TEMPORARY_PREFIX}` are \
+                 reserved for the temporary users of grants and leases"
+            );
+            refuse(Code::TakenByAnother, message)
+        })
     }
 
     /// No other credential may use the same user at the same target, or the same secret name in a store.

@@ -165,6 +165,7 @@ async fn test_passwords(
         let values =
             Vec::from_iter(context.values.iter().filter(|(_, version)| version.login.principal == *login));
         if values.is_empty() && report.hides_passwords {
+            comparison.hidden_passwords.extend(report.logins.get(login).cloned());
             comparison.not_compared.push(format!(
                 "the password of `{login}`, which the role can change and Revolve cannot read"
             ));

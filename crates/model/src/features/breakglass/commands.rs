@@ -221,10 +221,7 @@ impl Apply for RevealGrant {
             return refuse(Code::WrongStage, format!("{} has no login before its start at {at}", grant.id));
         }
         if !grant.is_live(state.now()) {
-            return refuse(
-                Code::WrongStage,
-                format!("{} is `{}`, not active", grant.id, grant.stage.as_str()),
-            );
+            return refuse(Code::WrongStage, format!("{}, not active", state.describe_grant_stage(&grant)));
         }
         grant.revealed = Some(state.now());
         state.write_grant(grant);

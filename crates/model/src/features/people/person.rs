@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::directory::is_same_name;
+use super::directory::{DirectoryUser, is_same_name};
 use crate::{
     State,
     access::token::ProviderAccount,
@@ -86,11 +86,17 @@ impl State {
     }
 
     /// Like [`Self::is_same_person`], but also true for two holders of one address: the account may have been
-    /// recreated.
+    /// recreated. From feature level 6 on, it is also true for all names that one directory user has had.
     pub(crate) fn may_be_same_person(&self, one: &str, other: &str) -> bool {
+        let (names, other_names) = (self.names_of(one), self.names_of(other));
         let covers =
-            |name, candidate| self.names_of(name).iter().any(|name| self.is_same_person(name, candidate));
-        covers(one, other) || covers(other, one)
+            |names: &[String], candidate: &str| names.iter().any(|name| self.is_same_person(name, candidate));
+        let has_had_both = |user: &DirectoryUser| {
+            [&names, &other_names].iter().all(|names| names.iter().any(|name| user.has_had_name(name)))
+        };
+        covers(&names, other)
+            || covers(&other_names, one)
+            || (self.level() >= Level::SIXTH && self.directory_users().values().any(has_had_both))
     }
 
     /// Returns `name`, followed by all other names of the people who have it as their name or address.

@@ -87,7 +87,13 @@ impl State {
 
     pub(crate) fn end_grant_early(&mut self, mut grant: Grant, end: GrantEnd) -> CommandOutcome {
         if grant.ended.is_some() {
-            return refuse(Code::WrongStage, format!("{} is ending already", grant.id));
+            let is_over = matches!(grant.stage, GrantStage::AwaitingReview | GrantStage::Reviewed);
+            let status = if is_over && self.level() >= Level::SIXTH {
+                "has already ended"
+            } else {
+                "is ending already"
+            };
+            return refuse(Code::WrongStage, format!("{} {status}", grant.id));
         }
         self.transition_grant(&mut grant, GrantEvent::Ended)?;
         grant.progress.cancel_attempt();
@@ -102,7 +108,18 @@ impl State {
                 grant.stage = stage;
                 Ok(())
             }
-            Err(_) => refuse(Code::WrongStage, format!("{} is `{}`", grant.id, grant.stage.as_str())),
+            Err(_) => refuse(Code::WrongStage, self.describe_grant_stage(grant)),
+        }
+    }
+
+    /// For refusals. From feature level 6 on, the steps at the target are not called by their internal names.
+    pub(crate) fn describe_grant_stage(&self, grant: &Grant) -> String {
+        if self.level() < Level::SIXTH || grant.stage.step().is_none() {
+            format!("{} is `{}`", grant.id, grant.stage.as_str())
+        } else if grant.ended.is_some() {
+            format!("{} is ending", grant.id)
+        } else {
+            format!("{} is approved and waiting for its login", grant.id)
         }
     }
 

@@ -4,8 +4,8 @@
 //!   nothing has none.
 //! - Once the user's sessions are closed, a worker compares the target with that baseline.
 //! - A managed password that worked at the start and no longer does is revoked, which closes its sessions and replaces it.
-//! - Whatever gives access to a login that Revolve does not manage is a leftover, and so is a user that cannot be removed.
-//!   Each leftover is a critical finding.
+//! - Whatever gives access to a login that Revolve does not manage for the grant's team is a leftover. So are a password
+//!   that may have been set on a credential's idle user, and a user that cannot be removed. Each is a critical finding.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{Grant, GrantEnd, GrantEvent, GrantStage};
 use crate::{
     State,
+    access::scope::matches_any,
     apply::SYSTEM_ACTOR_NAME,
     caps,
     feed::event::{CreateRevocation, ReasonCode, RevocationSubject},
@@ -24,7 +25,10 @@ use crate::{
     note::{Note, note},
     outcome::{CommandEffect, CommandOutcome},
     process::attempt::Step,
-    resource::credential::{Version, VersionState},
+    resource::{
+        credential::{Version, VersionState},
+        teams::is_same_name,
+    },
     time::Time,
 };
 
@@ -60,6 +64,8 @@ pub struct AccessComparison {
     pub changes: Vec<AccessChange>,
     pub not_compared: Vec<String>,
     pub tests: Vec<ValueTest>,
+    /// The enabled logins whose passwords the role can change, and which could be neither read nor tested.
+    pub hidden_passwords: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,6 +158,51 @@ impl State {
         targets.find_map(|name| self.index.credential_with_user(name, login))
     }
 
+    /// Whether Revolve manages this login for the team whose role the grant has. A role that no team has may reach the data
+    /// of any of them.
+    fn is_managed_for_team(&self, grant: &Grant, login: &str) -> bool {
+        let credential = self.managing_credential(grant, login).and_then(|name| self.credentials().get(name));
+        let Some(identity) = credential.and_then(|it| self.identities().get(&it.identity)) else {
+            return false;
+        };
+        let teams = self.teams_at_target(&grant.target);
+        let lessee = grant.lease.as_ref().and_then(|lease| self.identities().get(&lease.identity));
+        if let Some(lessee) = lessee {
+            return teams.is_empty() || is_same_name(&lessee.owner, &identity.owner);
+        }
+        let holders =
+            Vec::from_iter(teams.iter().filter(|team| matches_any(&team.break_glass_roles, &grant.role)));
+        if holders.is_empty() {
+            teams.iter().all(|team| team.includes(identity))
+        } else {
+            holders.iter().any(|team| team.includes(identity))
+        }
+    }
+
+    /// The users of credentials that have no value to test, and whose passwords may have been changed. They are not
+    /// disabled on that suspicion, because an application may still use a password from before the adoption.
+    fn exposed_idle_users(
+        &self,
+        grant: &Grant,
+        baseline: &AccessBaseline,
+        comparison: &AccessComparison,
+    ) -> Vec<Note> {
+        let versions = self.managed_versions(grant, &baseline.logins);
+        let mut notes = Vec::new();
+        for login in &baseline.logins {
+            let is_idle = versions.iter().all(|version| version.principal != *login);
+            let may_be_changed = comparison.hidden_passwords.contains(login)
+                || comparison.changes.iter().any(|change| change.beneficiaries == [login.as_str()]);
+            if is_idle
+                && may_be_changed
+                && let Some(name) = self.managing_credential(grant, login)
+            {
+                notes.push(note!(IdlePasswordMayBeSet, login, name));
+            }
+        }
+        notes
+    }
+
     pub(super) fn record_grant_observation(
         &mut self,
         mut grant: Grant,
@@ -196,10 +247,11 @@ impl State {
                 note!(PasswordMayBeChanged, user, name, number)
             });
         }
+        leftovers.extend(self.exposed_idle_users(grant, &baseline, comparison));
         for AccessChange { description, advice, beneficiaries } in &comparison.changes {
             if beneficiaries.is_empty() {
                 changes.push(Note::Text(description.clone()));
-            } else if beneficiaries.iter().all(|login| self.managing_credential(grant, login).is_some()) {
+            } else if beneficiaries.iter().all(|login| self.is_managed_for_team(grant, login)) {
                 changes.push(note!(ManagedAccessChanged, description));
             } else {
                 leftovers.push(note!(UnmanagedAccessChanged, description, advice));

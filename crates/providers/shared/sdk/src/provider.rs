@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
+pub use types::target::TEMPORARY_PREFIX;
 use types::{
     observation::{FailureClass, Liveness},
     permissions::LeasePermissions,
@@ -20,9 +21,6 @@ use crate::{Fault, Login, Password, PreflightIssue, Requirements, preflight::fai
 
 /// Consecutive logins, each on a new connection, that must succeed before a version counts as verified.
 const VERIFY_LOGIN_COUNT: u32 = 2;
-
-/// The prefix of temporary users' names. A user without it is never removed.
-pub const TEMPORARY_PREFIX: &str = "revolve_bg_";
 
 /// Starts the message of [`Probe::lagging`]. Nodes and workers of release 0.4 recognize the lag by it.
 const LAGGING_PREFIX: &str = "the change has not been replicated there yet";

@@ -121,7 +121,8 @@ fn access_for_a_managed_login_of_another_team_is_a_leftover() {
 #[test]
 fn a_password_that_may_have_been_set_on_an_idle_user_is_a_leftover() {
     for (login, expected) in [("orders_a", 0), ("orders_b", 1)] {
-        for comparison in vec![access_for(login)] {
+        let hidden = AccessComparison { hidden_passwords: [login.to_owned()].into(), ..Default::default() };
+        for comparison in [access_for(login), hidden] {
             let baseline = AccessBaseline { logins: [login.to_owned()].into(), ..Default::default() };
             let mut machine = ending(Machine::alternating(), baseline);
             observe(&mut machine, Step::Sever, GrantObservation::Compared(comparison));
