@@ -292,6 +292,23 @@ async fn an_archive_of_an_earlier_release_is_taken_over_only_by_a_copy_that_has_
 }
 
 #[tokio::test]
+async fn the_head_of_a_successor_shows_a_takeover_whose_own_file_has_expired() {
+    for expired in [&["superseded"][..], &["superseded", "head"]] {
+        let timeline = Timeline::new(4, "test");
+        timeline.store(&[(2, 2), (2, 4)]).await;
+        timeline.write_head(4).await.unwrap();
+        let (archive, roots, restored) = (&timeline.archive, timeline.roots(), timeline.restored(4, hour(5)));
+        archive.take_over(&restored, &roots, hour(6)).await.unwrap();
+        for extension in expired {
+            fs::remove_file(timeline.writers_file(&format!("0000000000000.{extension}"))).unwrap();
+        }
+        let position = archive.read_position(timeline.state(4), &roots).await;
+        assert!(matches!(position, Err(HistoryError::Superseded { .. })), "{expired:?}: {position:?}");
+        archive.read_position(&restored, &roots).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn another_file_of_the_cluster_cannot_stand_in_for_a_takeover() {
     let timeline = Timeline::new(4, "test");
     timeline.write_head(4).await.unwrap();

@@ -32,6 +32,7 @@ async fn a_rehearsal_can_be_inspected_and_touches_nothing() {
     rehearsal.run("revolve credential get shop");
     rehearsal.assert_refused("revolve credential check shop", "rehearsal");
     rehearsal.assert_refused(&format!("{CONFIRM} --force"), "rehearsal");
+    rehearsal.assert_refused("revolve cluster snapshot save copy.backup --reason nightly", "rehearsal");
     assert_eq!(site.node.run(files), before);
 }
 
@@ -73,4 +74,56 @@ async fn a_restore_that_was_forced_without_the_archive_takes_it_over_later() {
     copy.run(&format!("{CONFIRM} --force"));
     copy.run_until_success(UP_TO_DATE).await;
     copy.assert_refused(CONFIRM, "nothing waits to be confirmed");
+}
+
+/// Issues the token `name`, and revokes it.
+fn revoke_new_token(node: &SingleNode, name: &str) {
+    node.run(&format!(
+        "revolve token issue {name} --role admin --out {name}.token
+         revolve token revoke {name} --reason stolen --yes"
+    ));
+}
+
+#[tokio::test]
+async fn the_files_of_a_copy_do_not_undo_what_the_original_has_archived_since() {
+    for (flags, has_own_backup) in [("--rehearsal", false), ("", false), ("", true)] {
+        let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+        let (backup, ledger) = (site.node.path("saved.backup"), site.node.path("copy.ledger"));
+        let save = format!("revolve cluster snapshot save {} --reason nightly", backup.display());
+        if !has_own_backup {
+            site.node.run(&save);
+        }
+        let (_server, copy) = restore_beside(&site, flags).await;
+        if has_own_backup {
+            copy.run(&save);
+        }
+        // The copy's ledger becomes longer than the original's.
+        for number in 0..8 {
+            revoke_new_token(&copy, &format!("copy-{number}"));
+        }
+        copy.run(&format!("revolve ledger export {}", ledger.display()));
+        revoke_new_token(&site.node, "stolen");
+        site.stop().await;
+        site.discard_disk();
+        site.node.assert_refused(&format!("{RESTORE} saved.backup --ledger copy.ledger"), "has diverged");
+    }
+}
+
+#[tokio::test]
+async fn a_former_node_stays_stopped_and_names_its_revocations_whichever_writer_files_have_expired() {
+    for expired in ["none", "*.superseded", "0000000000000.*", "*"] {
+        let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
+        let (server, copy) = restore_beside(&site, "").await;
+        site.node.run("mv archive unmounted");
+        revoke_new_token(&site.node, "stolen");
+        site.server.take().unwrap().kill();
+        site.node.run("mv unmounted archive");
+        copy.run(&format!("{CONFIRM} --force"));
+        copy.run_until_success(UP_TO_DATE).await;
+        assert!(server.stop(WITHIN).await.success());
+        site.node.run(&format!("rm -f archive/*/writers/{expired}"));
+        for reason in ["a restored cluster has replaced this one", "token/stolen"] {
+            site.node.assert_refused(REFUSED_START, reason);
+        }
+    }
 }

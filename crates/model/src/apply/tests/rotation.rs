@@ -271,6 +271,31 @@ fn draining(on_overlap_end: OverlapEndAction) -> (Machine, RotationId) {
 }
 
 #[test]
+fn an_overlap_begins_again_when_a_restore_that_has_withheld_the_new_value_is_confirmed() {
+    for policy in [OverlapEndAction::Retire, OverlapEndAction::Hold, OverlapEndAction::Abort] {
+        let (mut machine, id) = draining(policy);
+        machine.ok(crate::command::RaiseLevel { to: Level::SIXTH });
+        let (head, backup_at) = (machine.state.ledger_head(), machine.now);
+        machine.ok(crate::restore::RecordRestore {
+            backup_at,
+            backup: head,
+            ledger: head,
+            accepted_loss: None,
+            is_from_archive: true,
+            is_rehearsal: false,
+        });
+        machine.wait(Span::hours(2));
+        machine.ok(crate::restore::ConfirmRestore { reason: "checked".into() });
+        machine.tick();
+        let deadline = machine.now.plus(Span::hours(1));
+        assert_eq!(
+            (machine.stage(id), machine.rotation(id).drain_until),
+            (RotationStage::Drain, Some(deadline))
+        );
+    }
+}
+
+#[test]
 fn without_receipts_the_policy_decides_at_the_end_of_the_overlap() {
     for (policy, stage) in [
         (OverlapEndAction::Retire, RotationStage::Retire),
