@@ -34,6 +34,8 @@ pub struct Incident {
     pub by_superuser: &'static str,
     /// Whether the statements themselves make the application fail while the grant is active.
     pub disturbs_application: bool,
+    /// Whether a long report reads `orders` while the grant ends.
+    pub ends_during_report: bool,
     /// What the application must be able to run afterwards.
     pub application_runs: &'static str,
     /// A user for which the person has chosen the password `chosen`, which must be refused afterwards.
@@ -80,7 +82,32 @@ impl Application {
     async fn run(&self, statements: &str) -> Result<(), String> {
         let login = fs::read_to_string(&self.login_file).map_err(|error| error.to_string())?;
         let (user, password) = login.trim().split_once(' ').unwrap();
-        self.database.run_as(user, password, statements).await
+        let limit = match self.database {
+            Database::Postgres(_) => "SET lock_timeout = '3s'",
+            Database::MySql(_) => "SET lock_wait_timeout = 3",
+        };
+        self.database.run_as(user, password, &format!("{limit}; {statements}")).await
+    }
+
+    /// Calls `action` during a transaction that has read `orders`, and that lasts longer than the application waits for a lock.
+    async fn report_during(&self, action: impl FnOnce()) {
+        const READ: &str = "START TRANSACTION; SELECT count(*) FROM orders";
+        let login = fs::read_to_string(&self.login_file).unwrap();
+        let (user, password) = login.trim().split_once(' ').unwrap();
+        match &self.database {
+            Database::Postgres(server) => {
+                let client = server.client(user, password, "shop").await.unwrap();
+                client.batch_execute(READ).await.unwrap();
+                action();
+                client.batch_execute("SELECT pg_sleep(10); COMMIT").await.unwrap();
+            }
+            Database::MySql(server) => {
+                let mut client = server.open(user, password).await.unwrap();
+                client.query(&format!("USE shop; {READ}")).await.unwrap();
+                action();
+                client.query("SELECT SLEEP(10); COMMIT").await.unwrap();
+            }
+        }
     }
 }
 
@@ -155,7 +182,12 @@ async fn try_incident(adopter: &Adopter, target: &str, application: &Application
     }
     assert_eq!(database.run_as(user, password, &with_user(incident.statements)).await, Ok(()), "{name}");
 
-    node.run(&format!("revolve breakglass end {id} --reason done --yes"));
+    let end = || drop(node.run(&format!("revolve breakglass end {id} --reason done --yes")));
+    if incident.ends_during_report {
+        application.report_during(end).await;
+    } else {
+        end();
+    }
     let has_ended =
         format!("revolve breakglass get {id} -o json >grant; cat grant; grep -q awaiting-review grant");
     let review = node.run_until_success(&has_ended).await;

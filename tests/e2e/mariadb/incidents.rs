@@ -182,6 +182,22 @@ fn mariadb_incidents() -> Vec<Incident> {
             leftovers: &["DROP EVENT `shop`.`tidy`"],
             ..Incident::default()
         },
+        Incident {
+            name: "add a trigger to a table that a report reads",
+            statements: "CREATE TRIGGER noted BEFORE DELETE ON orders FOR EACH ROW SET @deleted = OLD.id",
+            ends_during_report: true,
+            review: &["`repair` is now the definer of trigger shop.noted"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "leave stale views beside a trigger",
+            statements: "CREATE TABLE tmp (id INT); CREATE VIEW draft AS SELECT * FROM tmp; CREATE VIEW scratch AS SELECT * FROM tmp; \
+                DROP TABLE tmp; CREATE TRIGGER kept BEFORE INSERT ON orders FOR EACH ROW SET NEW.total = NEW.total",
+            disturbs_application: true,
+            leftovers: &["view shop.draft, view shop.scratch"],
+            cleanup: &["DROP VIEW draft, scratch; DROP USER {user}"],
+            ..Incident::default()
+        },
     ]
 }
 

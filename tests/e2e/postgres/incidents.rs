@@ -146,6 +146,57 @@ fn list_incidents() -> Vec<Incident> {
             ..Incident::default()
         },
         Incident {
+            name: "change a setting of the database",
+            statements: "ALTER DATABASE shop SET work_mem = '6MB'",
+            review: &["the settings of database `shop` were changed: work_mem"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "write a policy for the own user behind a view",
+            statements: "CREATE TABLE audit (id int); ALTER TABLE audit ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; \
+                CREATE POLICY own ON audit TO CURRENT_USER USING (true); \
+                CREATE VIEW audited AS SELECT * FROM audit; GRANT INSERT ON audited TO app",
+            application_runs: "INSERT INTO audited VALUES (1)",
+            review: &["policy own on table public.audit now applies to `repair`"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "disable row security",
+            statements: "ALTER TABLE audit DISABLE ROW LEVEL SECURITY",
+            review: &["row security of table public.audit in database `shop` is now disabled"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "write a policy for a table that a report reads",
+            statements: "CREATE POLICY mine ON orders TO CURRENT_USER USING (true)",
+            ends_during_report: true,
+            review: &["policy mine on table public.orders now applies to `repair`"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "get a policy from a superuser",
+            statements: "SELECT 1",
+            by_superuser: "CREATE TABLE private (); CREATE POLICY lent ON private TO {user} USING (true)",
+            review: &["policy lent on table public.private was dropped"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "map the own user to another server",
+            statements: "CREATE USER MAPPING FOR CURRENT_USER SERVER billing",
+            by_superuser: "CREATE FOREIGN DATA WRAPPER remote; CREATE SERVER billing FOREIGN DATA WRAPPER remote; \
+                GRANT USAGE ON FOREIGN SERVER billing TO repair",
+            review: &["its user mapping for server billing was dropped"],
+            ..Incident::default()
+        },
+        Incident {
+            name: "use such a mapping behind a view",
+            statements: "CREATE USER MAPPING FOR CURRENT_USER SERVER billing; CREATE FOREIGN TABLE bills (id int) SERVER billing; \
+                CREATE VIEW invoices AS SELECT * FROM bills",
+            leftovers: &["CREATE USER MAPPING FOR repair SERVER billing"],
+            cleanup: &["DROP OWNED BY {user}; DROP ROLE {user}"],
+            ..Incident::default()
+        },
+        Incident {
             name: "let a colleague read",
             statements: "GRANT SELECT ON orders TO clerk",
             leftovers: &["`clerk` has new or changed privileges in database `shop` on table public.orders"],
