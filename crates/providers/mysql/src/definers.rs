@@ -4,6 +4,7 @@ use std::fmt;
 
 use mysql_async::Row;
 use provider_sdk::Fault;
+use types::observation::FailureClass;
 
 use crate::{errors, privileges::read_fault, quoting::quote_identifier, session::MySqlSession};
 
@@ -72,9 +73,42 @@ pub fn summarize(objects: &[DefinedObject]) -> String {
     text::truncate::join_truncated(objects, MAX_LISTED)
 }
 
+/// Hands over every object that can be, so that a broken or locked one does not keep the others from working. The fault
+/// names those that remain, and is transient if any of them may succeed later.
+pub async fn hand_over_all(
+    session: &mut MySqlSession,
+    objects: &[DefinedObject],
+    user: &str,
+    role: &str,
+) -> Result<(), Fault> {
+    let mut failures: Vec<(&DefinedObject, Fault)> = Vec::new();
+    for object in objects {
+        // The table's users queue behind a wait for its lock. One second is the server's shortest wait, and an attempt
+        // spends it in vain only once.
+        let has_waited = failures.iter().any(|(_, fault)| fault.class.is_transient());
+        let limit = format!("SET SESSION lock_wait_timeout = {}", u8::from(!has_waited));
+        session.execute(&limit).await.map_err(read_fault)?;
+        let result = hand_over(session, object, user, role).await;
+        match result.map_err(|fault| fault.with_context(&object.to_string())) {
+            Ok(()) => {}
+            Err(fault) if fault.class == FailureClass::Unreachable => return Err(fault),
+            Err(fault) => failures.push((object, fault)),
+        }
+    }
+    let remaining = text::truncate::join_truncated(failures.iter().map(|(object, _)| object), MAX_LISTED);
+    let faults = failures.into_iter().map(|(_, fault)| fault);
+    let Some(fault) = faults.min_by_key(|fault| !fault.class.is_transient()) else { return Ok(()) };
+    let message = format!(
+        "{remaining} could not be handed over to `{role}`, and will not work. Recreate each with another definer or drop it, \
+         and then run: DROP USER {user} ({})",
+        fault.message
+    );
+    Err(Fault { message, ..fault })
+}
+
 /// Recreates a MariaDB object with `role`, which must be active, as its definer instead of the quoted account `user`.
 /// The object keeps its collation, SQL mode and time zone, and a trigger keeps its position.
-pub async fn hand_over(
+async fn hand_over(
     session: &mut MySqlSession,
     object: &DefinedObject,
     user: &str,

@@ -327,20 +327,14 @@ impl UserManager<'_> {
                 );
             }
             let objects = definers::list(&mut self.session, &[format!("{name}@{}", self.host)]).await?;
-            let statement = format!("DROP USER {user}");
             if !objects.is_empty() && dialect == Dialect::MySql {
                 return Err(Fault::permanent(format!(
-                    "{} would stop working without it. Recreate or drop them, and then run: {statement}",
+                    "{} would stop working without it. Recreate or drop them, and then run: DROP USER {user}",
                     definers::summarize(&objects)
                 )));
             }
-            for object in &objects {
-                definers::hand_over(&mut self.session, object, &user, role).await.map_err(|fault| {
-                    let advice = format!(
-                        "it does not work until it is recreated with another definer. Then run: {statement}"
-                    );
-                    fault.with_context(&object.to_string()).with_advice(&advice)
-                })?;
+            if !objects.is_empty() {
+                definers::hand_over_all(&mut self.session, &objects, &user, role).await?;
                 note = format!("`{role}` is now the definer of {}", definers::summarize(&objects));
             }
         }

@@ -154,7 +154,7 @@ async fn read_password_facts(client: &AdminSession, logins: &[String]) -> Result
     Ok(query(client, QUERY, &[&logins]).await?.iter().map(to_fact).collect())
 }
 
-/// Reads logins, memberships, settings of roles and prepared transactions. Leaves out other temporary users, because
+/// Reads logins, memberships, settings and prepared transactions. Leaves out other temporary users, because
 /// Revolve removes them anyway.
 async fn read_server_facts(client: &AdminSession, request: &AccessQuery) -> Result<Vec<AccessFact>, Fault> {
     let (prefix, anyone) = (escape_literal(TEMPORARY_PREFIX), escape_literal(ANYONE));
@@ -176,6 +176,10 @@ async fn read_server_facts(client: &AdminSession, request: &AccessQuery) -> Resu
         UNION ALL SELECT concat_ws(' ', 'settings', setdatabase, setrole, setconfig), \
             format('the settings of `%s` were changed: %s', name, (SELECT string_agg(split_part(it, '=', 1), ', ') FROM unnest(setconfig) AS it)), \
             '', '{{}}' FROM pg_db_role_setting JOIN reach ON reach.oid = setrole AND NOT is_temporary \
+        UNION ALL SELECT concat_ws(' ', 'settings', setdatabase, setrole, setconfig), \
+            format('the settings of database `%s` were changed: %s', datname, (SELECT string_agg(split_part(it, '=', 1), ', ') FROM unnest(setconfig) AS it)), \
+            '', '{{}}' FROM pg_db_role_setting JOIN pg_database AS db ON db.oid = setdatabase \
+            WHERE setrole = 0 AND datdba IN (SELECT oid FROM reach) \
         UNION ALL SELECT 'prepared ' || transaction, \
             format('a prepared transaction of `%s` keeps its locks', owner), \
             format('as a superuser in database `%s`, run `ROLLBACK PREPARED %L` or commit it', database, gid), \
@@ -228,6 +232,10 @@ async fn read_database_facts(client: &AdminSession, request: &AccessQuery) -> Re
                 CASE WHEN grantee = 0 THEN 'PUBLIC' ELSE grantee::regrole::text END, current_database(), \
                 ' on ' || array_to_string(objects, ', ')), \
             'revoke them unless they are wanted', logins FROM privilege JOIN holder USING (grantee) \
+        UNION ALL SELECT concat_ws(' ', 'row security', current_database(), oid, relrowsecurity, relforcerowsecurity), \
+            format('row security of %s in database `%s` is now %s', pg_describe_object(tableoid, oid, 0), current_database(), \
+                CASE WHEN NOT relrowsecurity THEN 'disabled' WHEN relforcerowsecurity THEN 'forced' ELSE 'enabled, except for the owner' END), \
+            '', '{{}}' FROM pg_class WHERE relowner IN (SELECT oid FROM reach) AND (relrowsecurity OR oid IN (SELECT polrelid FROM pg_policy)) \
         UNION ALL SELECT NULL, format('%s in database `%s` runs with the privileges of `%s`', pg_describe_object(class, oid, 0), \
                 current_database(), CASE WHEN is_temporary THEN $1::text ELSE owner::regrole::text END), \
             format('review it, and unless it is wanted, drop it or revoke `EXECUTE ON ROUTINE %s` from its callers', oid::regprocedure), \

@@ -212,7 +212,8 @@ impl PostgresProvider {
             execute(&client, &format!("GRANT {user} TO CURRENT_USER")).await?;
         }
         let has_new_owner = !has_own_permissions && role_exists(&client, new_owner).await?;
-        let mut all_objects = Vec::new();
+        let is_member = superuser || may_reassign;
+        let (mut all_objects, mut remarks) = (Vec::new(), Vec::new());
         for database in databases {
             let with_database = |fault: Fault| fault.with_context(&format!("database `{database}`"));
             let session = primary.connector.open_admin_session(&self.admin, Some(database)).await?;
@@ -224,6 +225,11 @@ impl PostgresProvider {
                 ))));
             }
             all_objects.extend(objects);
+            if has_new_owner {
+                let policies = hand_over_policies(&session, name, new_owner, is_member).await;
+                remarks.extend(policies.map_err(with_database)?);
+                remarks.extend(check_user_mappings(&session, name, new_owner).await.map_err(with_database)?);
+            }
             // Revolve grants privileges only to a role with its own permissions. A role without a label might be one.
             let revoke = if has_own_permissions || label.is_none() {
                 grants::revoke_statements(&session, name).await.map_err(with_database)?
@@ -236,9 +242,9 @@ impl PostgresProvider {
             let transactions = if has_new_owner {
                 let defaults =
                     default_privilege_statements(&session, name, new_owner).await.map_err(with_database)?;
-                let handover =
-                    handover_statements(&user, &quote_role(new_owner)?, &defaults, superuser || may_reassign);
-                vec![format!("{revoke}{handover}"), drop_owned]
+                let heir = quote_role(new_owner)?;
+                let reassign = format!("{defaults}REASSIGN OWNED BY {user} TO {heir}; ");
+                vec![format!("{revoke}{}", as_member_of(&heir, &reassign, is_member)), drop_owned]
             } else {
                 vec![format!("{revoke}{drop_owned}")]
             };
@@ -248,19 +254,82 @@ impl PostgresProvider {
             }
         }
         drop_role(&client, name).await?;
-        Ok(match (all_objects.is_empty(), has_new_owner) {
-            (true, _) => format!("`{name}` is removed; it owned nothing"),
-            (false, true) => {
-                format!(
-                    "`{name}` is removed; `{new_owner}` now owns its objects: {}",
-                    summarize_list(all_objects)
-                )
-            }
-            (false, false) => {
-                format!("`{name}` is removed with its objects: {}", summarize_list(all_objects))
-            }
-        })
+        remarks.insert(0, describe_removal(name, has_new_owner.then_some(new_owner), all_objects));
+        Ok(remarks.join("; "))
     }
+}
+
+fn describe_removal(name: &str, new_owner: Option<&str>, objects: Vec<String>) -> String {
+    if objects.is_empty() {
+        return format!("`{name}` is removed; it owned nothing");
+    }
+    let objects = summarize_list(objects);
+    match new_owner {
+        Some(new_owner) => format!("`{name}` is removed; `{new_owner}` now owns its objects: {objects}"),
+        None => format!("`{name}` is removed with its objects: {objects}"),
+    }
+}
+
+/// Extends the policies that name the user to `new_owner`, because `REASSIGN OWNED` skips them, and says what becomes of
+/// each. A policy on a table that the role does not control was lent to the user alone, and ends with it.
+async fn hand_over_policies(
+    client: &AdminSession,
+    name: &str,
+    new_owner: &str,
+    is_member: bool,
+) -> Result<Vec<String>, Fault> {
+    const POLICIES: &str = "SELECT pg_describe_object(policy.tableoid, policy.oid, 0), \
+            CASE WHEN relowner = own.oid OR pg_has_role(own.oid, heir.oid, 'MEMBER') AND pg_has_role(heir.oid, relowner, 'USAGE') \
+                THEN format('ALTER POLICY %I ON %s TO %s; ', polname, polrelid::regclass, \
+                    (SELECT string_agg(DISTINCT it::regrole::text, ', ') FROM unnest(polroles || heir.oid) AS it)) END, \
+            polroles <@ ARRAY[own.oid] \
+        FROM pg_policy AS policy JOIN pg_class ON pg_class.oid = polrelid, pg_roles AS own, pg_roles AS heir \
+        WHERE own.rolname = $1 AND heir.rolname = $2 AND own.oid = ANY(polroles) ORDER BY 1";
+    let mut remarks = Vec::new();
+    for row in query(client, POLICIES, &[&name, &new_owner]).await? {
+        let (policy, statement, is_only_role): (String, Option<String>, bool) =
+            (row.get(0), row.get(1), row.get(2));
+        if let Some(statement) = statement {
+            // One transaction each, so that no table stays locked during the wait for another.
+            let statements = as_member_of(&quote_role(new_owner)?, &statement, is_member);
+            let result = grants::execute_with_retry(client, &statements).await;
+            result.map_err(|error| classify_change_error(&error).with_context(&policy))?;
+            remarks.push(format!("{policy} now applies to `{new_owner}`"));
+        } else if is_only_role {
+            remarks.push(format!("{policy} was dropped"));
+        }
+    }
+    Ok(remarks)
+}
+
+/// Describes the user mappings that end with the user. They are not handed over, because every member of the role could
+/// then read the password in them. Fails if a view or function that runs as the user may need one.
+async fn check_user_mappings(
+    client: &AdminSession,
+    name: &str,
+    new_owner: &str,
+) -> Result<Vec<String>, Fault> {
+    const MAPPINGS: &str = "SELECT quote_ident(srvname), quote_ident($2::text), \
+            NOT EXISTS (SELECT FROM pg_user_mappings AS other WHERE other.srvid = own.srvid \
+                AND (other.umuser = 0 OR other.usename = $2::text)) \
+            AND (EXISTS (SELECT FROM pg_class WHERE relowner = own.umuser AND relkind IN ('v', 'm')) \
+                OR EXISTS (SELECT FROM pg_proc WHERE proowner = own.umuser AND prosecdef)) \
+        FROM pg_user_mappings AS own WHERE usename = $1 ORDER BY 1";
+    let (mut remarks, mut missing) = (Vec::new(), Vec::new());
+    for row in query(client, MAPPINGS, &[&name, &new_owner]).await? {
+        let (server, role, is_needed): (String, String, bool) = (row.get(0), row.get(1), row.get(2));
+        remarks.push(format!("its user mapping for server {server} was dropped"));
+        if is_needed {
+            missing.push(format!("`CREATE USER MAPPING FOR {role} SERVER {server} OPTIONS (…)`"));
+        }
+    }
+    if missing.is_empty() {
+        return Ok(remarks);
+    }
+    Err(Fault::permanent(format!(
+        "its views or functions may stop working without its user mapping: first run {}",
+        summarize_list(missing)
+    )))
 }
 
 async fn drop_role(client: &AdminSession, name: &str) -> Result<(), Fault> {
@@ -268,14 +337,13 @@ async fn drop_role(client: &AdminSession, name: &str) -> Result<(), Fault> {
     dropped.map_err(|error| classify_change_error(&error))
 }
 
-/// Returns the statements that reassign the objects of `user`. That needs membership in `new_owner`, so an admin user who
-/// is not a member becomes one for this transaction only, which no other session sees.
-fn handover_statements(user: &str, new_owner: &str, defaults: &str, is_member: bool) -> String {
-    let reassign = format!("{defaults}REASSIGN OWNED BY {user} TO {new_owner}; ");
+/// Wraps statements that need membership in `role`. An admin user who is not a member becomes one for this transaction
+/// only, which no other session sees.
+fn as_member_of(role: &str, statements: &str, is_member: bool) -> String {
     if is_member {
-        reassign
+        statements.to_owned()
     } else {
-        format!("GRANT {new_owner} TO CURRENT_USER; {reassign}REVOKE {new_owner} FROM CURRENT_USER; ")
+        format!("GRANT {role} TO CURRENT_USER; {statements}REVOKE {role} FROM CURRENT_USER; ")
     }
 }
 
@@ -304,7 +372,7 @@ async fn list_owned_objects(client: &AdminSession, username: &str) -> Result<Vec
                 FROM pg_class, aclexplode(relacl) WHERE oid = objid AND classid = 'pg_class'::regclass \
                     AND grantee <> relowner), '') \
         FROM pg_shdepend WHERE refclassid = 'pg_authid'::regclass AND deptype = 'o' \
-            AND classid <> 'pg_default_acl'::regclass \
+            AND classid NOT IN ('pg_default_acl'::regclass, 'pg_user_mapping'::regclass) \
             AND refobjid = (SELECT oid FROM pg_roles WHERE rolname = $1) \
             AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) ORDER BY 1";
     let rows =
