@@ -204,6 +204,14 @@ fn list_incidents() -> Vec<Incident> {
             ..Incident::default()
         },
         Incident {
+            name: "let a role without members read",
+            statements: "GRANT SELECT ON orders TO repair_billing",
+            by_superuser: "CREATE ROLE repair_billing",
+            leftovers: &["`repair_billing` has new or changed privileges in database `shop`"],
+            cleanup: &["REVOKE ALL ON orders FROM repair_billing"],
+            ..Incident::default()
+        },
+        Incident {
             name: "open a copy to everyone",
             statements: "CREATE TABLE dump AS SELECT * FROM orders; GRANT SELECT ON dump TO PUBLIC",
             leftovers: &["`PUBLIC` has new or changed privileges in database `shop` on table public.dump"],
