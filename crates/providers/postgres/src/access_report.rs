@@ -190,7 +190,8 @@ async fn read_server_facts(client: &AdminSession, request: &AccessQuery) -> Resu
 }
 
 /// Reads who holds the privileges that the role can grant, except those that its default privileges give anyway. The
-/// final report also lists the objects that were written since the start.
+/// final report also lists the objects that were written since the start. A role without members counts as a
+/// beneficiary itself, because another grant or lease may hand it out.
 async fn read_database_facts(client: &AdminSession, request: &AccessQuery) -> Result<Vec<AccessFact>, Fault> {
     let (prefix, anyone) = (escape_literal(TEMPORARY_PREFIX), escape_literal(ANYONE));
     let text = format!(
@@ -225,6 +226,8 @@ async fn read_database_facts(client: &AdminSession, request: &AccessQuery) -> Re
         holder AS MATERIALIZED (SELECT grantee, \
                 (array_agg(DISTINCT pg_describe_object(class, oid, part)) FILTER (WHERE is_recent))[1:5] AS objects, \
                 CASE WHEN grantee = 0 THEN ARRAY[{anyone}] \
+                    WHEN $4 AND NOT EXISTS (SELECT FROM person WHERE pg_has_role(person.oid, grantee, 'MEMBER')) \
+                        THEN ARRAY(SELECT rolname::text FROM pg_roles WHERE pg_roles.oid = grantee AND NOT rolcanlogin) \
                     ELSE ARRAY(SELECT rolname FROM person WHERE pg_has_role(person.oid, grantee, 'MEMBER')) END AS logins \
             FROM privilege GROUP BY grantee) \
         SELECT concat_ws(' ', 'privilege', current_database(), grantee, class, oid, part, actions), \
