@@ -27,6 +27,13 @@ impl Time {
     pub const fn since(self, earlier: Self) -> Span {
         Span(self.0.saturating_sub(earlier.0))
     }
+
+    /// How far this timestamp is ahead of `clock`, if that is more than the skew between correct clocks explains.
+    #[must_use]
+    pub fn lead_over(self, clock: Self) -> Option<Span> {
+        let lead = self.since(clock);
+        (lead > Span::seconds(5)).then_some(lead)
+    }
 }
 
 impl Span {

@@ -45,7 +45,7 @@ pub fn describe_restore(report: &RestoreReport, data: &Path) -> RestoreSummary {
         temporary_users: report.summary.temporary_users.clone(),
         archive: report.archive.clone(),
         surviving_node: report.survivor.as_ref().map(|path| path.display().to_string()),
-        complete_until: Timestamp(report.complete_until.0),
+        complete_until: Timestamp(report.complete_until.unwrap_or_default().0),
         may_be_missing: describe_possible_losses(report),
         lost_declarations: report.summary.declarations.iter().cloned().collect(),
         lost_incidents: report.summary.leaks.iter().cloned().collect(),
@@ -59,16 +59,25 @@ pub fn describe_restore(report: &RestoreReport, data: &Path) -> RestoreSummary {
 /// Lists what the restored state may lack. The list is never empty, because changes may have followed the end of
 /// every source.
 fn describe_possible_losses(report: &RestoreReport) -> Vec<String> {
-    let complete = time_format::format_utc(report.complete_until);
-    let mut missing = match report.summary.last_entry_at.filter(|at| *at > report.complete_until) {
-        Some(at) => vec![
-            format!("New values, tokens, declarations, leak incidents and audit records since {complete}."),
+    let mut missing = match (report.complete_until, report.summary.last_entry_at) {
+        (None, _) => vec![
+            "Any change since a clock was wrong, including revocations. The backup has timestamps that are \
+             ahead of this host's clock, so they do not tell when it ends."
+                .to_owned(),
+        ],
+        (Some(until), Some(at)) if at > until => vec![
+            format!(
+                "New values, tokens, declarations, leak incidents and audit records since {}.",
+                time_format::format_utc(until)
+            ),
             format!(
                 "Any change since {}, where the ledger ends, including revocations.",
                 time_format::format_utc(at)
             ),
         ],
-        None => vec![format!("Any change since {complete}, including revocations.")],
+        (Some(until), _) => {
+            vec![format!("Any change since {}, including revocations.", time_format::format_utc(until))]
+        }
     };
     if !report.unchecked_pipelines.is_empty() {
         let names = report.unchecked_pipelines.join(", ");
@@ -141,7 +150,11 @@ impl TextView for RestoreSummary {
         for (label, source) in [("archive ", &self.archive), ("node    ", &self.surviving_node)] {
             text.extend(source.iter().map(|source| format!("{label}  {source}\n")));
         }
-        text.push_str(&format!("complete  until {}\n", time_format::format_utc(Time(self.complete_until.0))));
+        let until = match self.complete_until.0 {
+            0 => "an UNKNOWN moment".to_owned(),
+            until => time_format::format_utc(Time(until)),
+        };
+        text.push_str(&format!("complete  until {until}\n"));
         let depends_on_ledger = self.archive.is_none() && self.surviving_node.is_none();
         if depends_on_ledger || self.entries > 0 {
             let ledger = self.ledger.as_deref().unwrap_or("NONE: revocations since the backup may be lost");

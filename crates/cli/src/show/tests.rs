@@ -221,7 +221,7 @@ fn add_backups(rendered: &mut GoldenText) {
     let report = RestoreReport {
         node: model::name::NodeId(1),
         unused_sources: Vec::new(),
-        complete_until: backup_info.created_at,
+        complete_until: Some(backup_info.created_at),
         archive: None,
         survivor: None,
         undo: None,

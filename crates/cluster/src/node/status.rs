@@ -2,7 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::{level::Level, name::NodeId, table::StateDigest, time::Time};
+use model::{
+    level::Level,
+    name::NodeId,
+    table::StateDigest,
+    time::{Span, Time},
+};
 use openraft::ServerState;
 
 use crate::{
@@ -60,6 +65,8 @@ pub struct ClusterNodeStatus {
     pub disk_full: bool,
     /// How far the wall clock is ahead of the trusted time, in milliseconds, if it is not followed.
     pub clock_offset_ms: Option<i64>,
+    /// How far the state's time is ahead of the trusted time. It stands still until that has caught up.
+    pub state_lead: Option<Span>,
     /// Whether the members file can be written outside the data directory. The node needs it to find its cluster if the
     /// data directory is lost.
     pub members_file_writable: bool,
@@ -106,6 +113,7 @@ impl ClusterNodeStatus {
             free_bytes: context.space.free_bytes(),
             disk_full: context.space.is_low(),
             clock_offset_ms: context.clock.wall_offset_ms(),
+            state_lead: state.now().lead_over(context.clock.now()),
             members_file_writable: context.last_members.is_writable(),
             certificate_expires: context.tls.expires_at(),
             fatal_error: context.fatal.reason(),

@@ -242,7 +242,8 @@ impl State {
         let mut head = backup;
         let mut affected = AffectedRows::default();
         let mut summary = ReplaySummary::default();
-        let mut now = self.counters.now.max(options.at);
+        // The time of a restore identifies its timeline, so it must advance even if the clock is behind the state.
+        let mut now = self.counters.now.max(options.at).max(Time(self.timeline_id().saturating_add(1)));
         let mut tail = LastCommandEvents::default();
         for entry in entries {
             let entry = entry?;

@@ -3,7 +3,13 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use cluster::ClusterNodeStatus;
-use model::{State, level::Level, name::NodeId, table::StateDigest, time::Time};
+use model::{
+    State,
+    level::Level,
+    name::NodeId,
+    table::StateDigest,
+    time::{Span, Time},
+};
 
 use super::readiness;
 
@@ -27,6 +33,8 @@ pub struct ClusterView {
     /// The offset of this node's wall clock from the cluster's time in milliseconds, while the wall clock is being
     /// ignored.
     pub clock_offset_ms: Option<i64>,
+    /// How far the state's time is ahead of this node's clock. It stands still until the clock has caught up.
+    pub state_lead: Option<Span>,
     /// When the certificate of the peer port expires.
     pub certificate_expires: Time,
     /// Whether a change of the voters is in progress.
@@ -93,6 +101,7 @@ impl From<ClusterNodeStatus> for ClusterView {
             disk_full: status.disk_full,
             members: status.members.iter().map(member).collect(),
             clock_offset_ms: status.clock_offset_ms,
+            state_lead: status.state_lead,
             certificate_expires: status.certificate_expires,
             is_changing_voters: status.voters_changing,
         }

@@ -182,6 +182,7 @@ impl ApiCall {
     ) -> Result<CommandEffect, CallError> {
         let mut state = self.local_state();
         self.check_token_scope(&state, &command)?;
+        self.check_access_would_expire(&command)?;
         for _ in 0..MAX_POLICY_EVALUATIONS {
             // Policies must be evaluated against a state that the leader has confirmed as current.
             if !state.policies().is_empty() {
@@ -202,6 +203,22 @@ impl ApiCall {
             }
         }
         Err(CallError::refused(Code::PoliciesChanged, "the policies kept changing during this request"))
+    }
+
+    /// Refuses to begin or extend temporary access while the state's time stands still, because its expiry is counted
+    /// from that time.
+    fn check_access_would_expire(&self, command: &Command) -> Result<(), CallError> {
+        let sets_expiry =
+            matches!(command, Command::IssueLease(_) | Command::RenewLease(_) | Command::ApproveGrant(_))
+                || matches!(command, Command::RequestGrant(request) if request.without_approver);
+        if sets_expiry && let Some(lead) = self.context.consensus.view().state_lead {
+            let message = format!(
+                "temporary access would not expire on time, because the cluster's time is {lead} ahead of \
+                 the clock and stands still until that has caught up; see `revolve help RevolveClockOff`"
+            );
+            return Err(CallError::refused(Code::InvalidRequest, message));
+        }
+        Ok(())
     }
 
     fn check_idempotency_key(&self, state: &State) -> Result<(), CallError> {

@@ -201,8 +201,8 @@ fn register_storage(metrics: &mut GaugeRegistry, status: &ClusterNodeStatus) {
     metrics.set("storage_free_bytes", "Free space on this node's disk", status.free_bytes);
     let help = "Whether this node could find its cluster again if its disk were replaced";
     metrics.set("members_kept", help, status.members_file_writable.into());
-    let clock_offset =
-        Duration::from_millis(status.clock_offset_ms.unwrap_or_default().unsigned_abs()).as_secs_f64();
+    let offset_ms = status.clock_offset_ms.map(i64::unsigned_abs).or(status.state_lead.map(|lead| lead.0));
+    let clock_offset = Duration::from_millis(offset_ms.unwrap_or_default()).as_secs_f64();
     metrics.set_float(
         "clock_off_seconds",
         "Offset of the wall clock while this node does not follow it",

@@ -90,8 +90,9 @@ pub struct RestoreReport {
     /// Why sources that were given could not be used, or only in part.
     pub unused_sources: Vec<String>,
     pub backup_info: BackupInfo,
-    /// The state has every command from before this moment. Of later ones, a ledger supplies only some.
-    pub complete_until: Time,
+    /// The state has every command from before this moment. Of later ones, a ledger supplies only some. It is
+    /// unknown if the sources have timestamps in the future, which do not tell when a command was committed.
+    pub complete_until: Option<Time>,
     /// The archive, if the state came from the continuous backup.
     pub archive: Option<String>,
     /// The data directory that had more than the archive.
@@ -333,6 +334,7 @@ fn replay_ledger(
     let entries = newest.map(|newest| newest.entries_after(head.sequence)).transpose()?;
     let summary =
         state.restore(entries.into_iter().flatten().map(|entry| Ok::<_, RestoreError>(entry?)), &options)?;
+    let is_ahead = summary.last_entry_at.unwrap_or_default().max(complete_until).lead_over(plan.at).is_some();
     let is_unchecked = options.accepted_loss.is_some() || state.level() < Level::FIFTH;
     let pipelines =
         state.identities().values().filter(|identity| is_unchecked && identity.api_access.is_some());
@@ -340,7 +342,7 @@ fn replay_ledger(
         node: state.usable_node_id(plan.node),
         unused_sources: Vec::new(),
         backup_info,
-        complete_until,
+        complete_until: (!is_ahead).then_some(complete_until),
         archive: None,
         survivor: None,
         undo: None,

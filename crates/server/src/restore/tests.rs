@@ -116,6 +116,16 @@ impl RestoreFixture {
         consumers: &[ConsumerRecord],
         accept_loss: Option<&str>,
     ) -> Result<RestoreReport, RestoreError> {
+        self.restore_at(self.cluster.local().now(), ledgers, consumers, accept_loss)
+    }
+
+    fn restore_at(
+        &self,
+        at: Time,
+        ledgers: &[PathBuf],
+        consumers: &[ConsumerRecord],
+        accept_loss: Option<&str>,
+    ) -> Result<RestoreReport, RestoreError> {
         let data = tempfile::tempdir_in(self.dir.path()).unwrap().keep();
         restore(&RestorePlan {
             file: Some(self.backup.clone()),
@@ -128,7 +138,7 @@ impl RestoreFixture {
             seen_revision: 0,
             accept_loss: accept_loss.map(str::to_owned),
             actor: "operator".into(),
-            at: self.cluster.local().now(),
+            at,
             data,
             node: NodeId(1),
             address: "127.0.0.1:1".into(),
@@ -152,6 +162,16 @@ fn line_of(event: &Event) -> serde_json::Value {
 }
 
 fn unchanged(_: &mut serde_json::Value) {}
+
+#[test]
+fn a_restore_claims_no_completeness_for_a_moment_in_the_future() {
+    let fixture = RestoreFixture::with_credentials();
+    let (ledgers, now) = ([fixture.export("ledger")], fixture.cluster.local().now());
+    for (behind_ms, is_known) in [(0, true), (1_000, true), (3_600_000, false)] {
+        let report = fixture.restore_at(Time(now.0 - behind_ms), &ledgers, &[], None).unwrap();
+        assert_eq!(report.complete_until.is_some(), is_known, "{behind_ms}");
+    }
+}
 
 #[test]
 fn an_empty_ledger_continues_a_backup_from_before_the_first_entry() {

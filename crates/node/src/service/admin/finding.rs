@@ -9,7 +9,7 @@ use api::v1;
 use model::{
     State,
     command::{CloseFinding, CloseMatchingFindings},
-    finding::{Finding, FindingFilter, FindingPosition},
+    finding::{Finding, FindingFilter, FindingPosition, Kind},
     name::{FindingId, NodeId},
     resource::notification::ResourceSelector,
     time::{Span, Time},
@@ -68,16 +68,28 @@ pub(super) async fn close_finding(
 
 /// Returns the findings that match `filter`, in the order that every view uses.
 pub fn matching_findings(call: &ApiCall, state: &State, filter: &FindingFilter) -> Vec<Finding> {
-    let unreachable = unreachable_nodes(&call.context.consensus.view(), call.now());
+    let view = call.context.consensus.view();
+    let unreachable = unreachable_nodes(&view, call.now());
     // Several kinds of finding scan every credential, which in a large cluster takes longer than the heartbeat timeout.
     run_blocking(|| {
-        filter.select(state.findings_of_kinds(
-            filter.kinds(),
-            &ResourceSelector::default(),
-            call.now(),
-            &unreachable,
-        ))
+        let mut findings =
+            state.findings_of_kinds(filter.kinds(), &ResourceSelector::default(), call.now(), &unreachable);
+        findings.extend(view.state_lead.map(|lead| time_stands_still(state.now(), lead)));
+        filter.select(findings)
     })
+}
+
+/// The model cannot derive this finding, because it knows no time but its own.
+fn time_stands_still(at: Time, lead: Span) -> Finding {
+    let text = format!(
+        "The cluster's time is {lead} ahead of the clock, and stands still until {at}. Until then, overlaps \
+         and retries wait, tokens and active grants do not expire, and new leases and grants are refused."
+    );
+    let (since, next_step) = (Time(at.0.saturating_sub(lead.0)), "revolve help RevolveClockOff".to_owned());
+    Finding {
+        cause: "the cluster's time stands still".to_owned(),
+        ..Finding::new(Kind::ScheduleDelayed, "cluster".to_owned(), since, text, next_step)
+    }
 }
 
 /// Returns the nodes that the leader cannot reach, each with the time at which it fell silent.
