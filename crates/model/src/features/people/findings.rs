@@ -13,8 +13,10 @@ impl<'a> FindingSearch<'a> {
             let (departure, name) = (self.state.exposing_departure(credential)?, &credential.name);
             let (status, next_step) = match credential.rotation {
                 Some(id) => (
-                    format!("Rotation {id} is replacing it, so check that it finishes. If they have also read its \
-                         new value, another rotation follows."),
+                    format!(
+                        "Rotation {id} is replacing it, so check that it finishes. If they have also \
+                         read its new value, another rotation follows."
+                    ),
                     format!("revolve rotation get {id}"),
                 ),
                 None => (
