@@ -113,7 +113,7 @@ async fn the_files_of_a_copy_do_not_undo_what_the_original_has_archived_since() 
 async fn a_former_node_stays_stopped_and_names_its_revocations_whichever_writer_files_have_expired() {
     for expired in ["none", "*.superseded", "0000000000000.*", "*"] {
         let mut site = BackedUpNode::start("tokenLifetime: 1s").await;
-        let (server, copy) = restore_beside(&site, "").await;
+        let (mut server, copy) = restore_beside(&site, "").await;
         site.node.run("mv archive unmounted");
         revoke_new_token(&site.node, "stolen");
         site.server.take().unwrap().kill();
