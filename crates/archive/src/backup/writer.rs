@@ -66,6 +66,7 @@ impl Archive {
         self.check_mounted(state).await?;
         self.check_not_superseded(state, roots).await?;
         let head = self.read_head(&state.cluster_name(), state.timeline_id(), roots).await?;
+        self.check_no_successor(state, head.as_ref(), roots).await?;
         if head.is_none() {
             self.check_no_rival_was_confirmed(state, roots).await?;
             self.check_no_other_writer(state).await?;
@@ -188,6 +189,30 @@ impl Archive {
                  cluster if that is true, and otherwise delete the file"
             )))),
         }
+    }
+
+    /// Fails if a later restore has written its head file after this cluster's last upload. That shows the takeover even
+    /// if a lifecycle rule has deleted the `superseded` file, which is never rewritten.
+    async fn check_no_successor(
+        &self,
+        state: &State,
+        own: Option<&UploadHeader>,
+        roots: &[Arc<RootKey>],
+    ) -> Result<(), HistoryError> {
+        if state.is_observing() {
+            return Ok(());
+        }
+        let cluster = state.cluster_name();
+        let [writers, superseded] = self.list_writers(&cluster).await?;
+        for &timeline in writers.difference(&superseded).filter(|other| **other > state.timeline_id()) {
+            if let Some(UploadHeader { info, is_authentic: true }) =
+                self.read_head(&cluster, timeline, roots).await?
+                && own.is_none_or(|own| own.info.created_at < info.created_at)
+            {
+                return Err(HistoryError::Superseded { at: Time(timeline) });
+            }
+        }
+        Ok(())
     }
 
     /// Fails if another copy has taken the archive over since this cluster was restored. An unconfirmed restore has no files

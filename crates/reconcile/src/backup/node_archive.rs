@@ -58,7 +58,24 @@ impl NodeArchive {
     /// Stops the node if a restored cluster has taken the archive over.
     pub(super) async fn read_position(&self) -> Result<ArchivePosition, HistoryError> {
         let state = self.cluster.local_state();
-        self.stop_if_superseded(self.archive.read_position(&state, &self.keys.root_keys(&state)).await)
+        let position = match self.archive.read_position(&state, &self.keys.root_keys(&state)).await {
+            Err(HistoryError::OtherWriter) if !state.is_observing() => {
+                let successor = self.find_later_restore(&state).await;
+                Err(successor.map_or(HistoryError::OtherWriter, |at| HistoryError::Superseded { at }))
+            }
+            position => position,
+        };
+        self.stop_if_superseded(position)
+    }
+
+    /// The time of a later restore whose backups are in the archive. One of them is loaded, because file names are not
+    /// authenticated. An earlier writer does not count: this cluster must run in order to take the archive over from it.
+    async fn find_later_restore(&self, state: &State) -> Option<Time> {
+        let (archive, roots) = (Arc::clone(&self.archive), self.keys.root_keys(state));
+        let listing = BackupListing::read(archive, state.cluster_name(), roots).await.ok()?;
+        let timeline = Some(listing.timeline()).filter(|other| *other > state.timeline_id())?;
+        let is_authentic = spawn_blocking(move || listing.begin(Time::MAX).is_ok()).await.ok()?;
+        is_authentic.then_some(Time(timeline))
     }
 
     /// After a rollback of the cluster's disks, the archive has the only copy of later changes. The node must then stop,

@@ -7,9 +7,11 @@
 
 use std::{fs, io, path::PathBuf, time::Duration};
 
-use archive::HistoryError;
+use archive::{HistoryError, backup::Replay};
 use history::files;
+use model::{command::StampedCommand, ledger::LedgerFact};
 use tokio::time::{sleep, timeout};
+use workers::backup::BackupInfo;
 
 use super::NodeArchive;
 
@@ -64,14 +66,73 @@ impl NodeArchive {
     }
 
     pub(super) fn stop_node(&self, reason: &HistoryError) {
-        let reason = reason.to_string();
+        if self.fence.stop_reason().is_some() {
+            return;
+        }
+        // The advice to a superseded node is to erase its data, which may be the only record of a revocation.
+        let is_superseded = matches!(reason, HistoryError::Superseded { .. });
+        let reason = match is_superseded.then(|| self.unarchived_revocations()) {
+            Some(Ok(revocations)) if !revocations.is_empty() => format!(
+                "it has revocations that the archive may lack, so first repeat these at the restored cluster: {}; {reason}",
+                revocations.join(", ")
+            ),
+            Some(Err(error)) => format!(
+                "it may have revocations that the archive lacks, but failed to list them ({error}), so keep a copy of its \
+                 data directory; {reason}"
+            ),
+            Some(Ok(_)) | None => reason.to_string(),
+        };
         if let Err(error) = files::write_durably(&self.stop_file(), reason.as_bytes()) {
             tracing::error!(%error, "failed to record why this node must not run");
         }
         self.fence.close(reason);
     }
 
+    /// Reads the data directory as a restore does, because after a crash the state lacks the end of the log.
+    fn unarchived_revocations(&self) -> io::Result<Vec<String>> {
+        let node = cluster::read_surviving_node(&self.data_dir)?.ok_or(io::ErrorKind::NotFound)?;
+        let (stored, info) =
+            (node.state.ledger_head().sequence, BackupInfo::of(&node.state, node.applied, 0));
+        let mut replay = Replay::from_state(node.state, node.applied, info);
+        for (index, command) in &node.commands {
+            replay.apply(*index, &StampedCommand::decode(command).map_err(io::Error::other)?);
+        }
+        let archived = replay.state.backup_progress().map_or(0, |progress| progress.archived.ledger);
+        // A restored cluster that has archived nothing shares the ledger up to its restore.
+        let shared = replay.state.restoration().get(&0).map_or(0, |it| it.ledger.sequence).max(archived);
+        let mut entries = self.cluster.history().ledger.read_range(shared + 1..=stored)?;
+        entries.extend(replay.ledger.into_iter().filter(|entry| entry.sequence > shared.max(stored)));
+        let facts = entries.iter().filter_map(|entry| entry.statement().ok()).map(|statement| statement.fact);
+        Ok(facts
+            .filter(withdraws_access)
+            .map(|fact| format!("`{}` ({})", fact.subject(), fact.description()))
+            .collect())
+    }
+
     fn stop_file(&self) -> PathBuf {
         self.data_dir.join(STOP_FILE)
+    }
+}
+
+fn withdraws_access(fact: &LedgerFact) -> bool {
+    match fact {
+        LedgerFact::Revocation(revocation) => revocation.lifted.is_none(),
+        LedgerFact::Certificate(certificate) => certificate.revoked.is_some(),
+        LedgerFact::DirectoryUser(user) => user.deleted.is_some(),
+        LedgerFact::TokenRevoked(_)
+        | LedgerFact::NodeRevoked(_)
+        | LedgerFact::Removed { .. }
+        | LedgerFact::Departure(_)
+        | LedgerFact::Leaked(_) => true,
+        LedgerFact::Event(_)
+        | LedgerFact::Version(_)
+        | LedgerFact::Current { .. }
+        | LedgerFact::Grant(_)
+        | LedgerFact::Cursors(_)
+        | LedgerFact::Restored { .. }
+        | LedgerFact::Returned { .. }
+        | LedgerFact::TokenRefreshed(_)
+        | LedgerFact::Fingerprints { .. }
+        | LedgerFact::Declared(_) => false,
     }
 }
