@@ -120,6 +120,10 @@ pub(super) async fn save_snapshot(
     request: v1::SaveSnapshotRequest,
     sender: Arc<SnapshotSender>,
 ) -> Result<(), StreamEnd> {
+    if call.local_state().is_rehearsal() {
+        let message = "this cluster is a rehearsal, whose backup could be mistaken for the real cluster's";
+        return Err(CallError::refused(Code::InvalidRequest, message).into());
+    }
     let reason = request.reason;
     call.propose(RecordBackupStarted { reason: reason.clone() }).await?;
     let applied = call.context.consensus.view().applied;
