@@ -333,7 +333,7 @@ impl<H: ValueSink> FeedFollower<H> {
         pending.is_ring_current = matches!(outcome, InstallOutcome::InUse);
         let (stage, detail) = match outcome {
             InstallOutcome::RetryLater => {
-                pending.schedule_retry();
+                pending.schedule_refetch(self.sink.installed(name).is_some());
                 return Ok(());
             }
             InstallOutcome::RestartRefused => {

@@ -10,6 +10,8 @@ use super::value::CredentialValue;
 /// Bounds of the retry backoff.
 const RETRY_MIN: Duration = Duration::from_secs(2);
 pub const RETRY_MAX: Duration = Duration::from_secs(300);
+/// An application without a value is down, and no event says when a restored cluster stops withholding it.
+const RETRY_MAX_WITHOUT_VALUE: Duration = Duration::from_secs(4);
 /// Stands for the predecessor of the first version that the feed announces.
 const UNKNOWN_VERSION: u32 = 0;
 
@@ -162,6 +164,13 @@ impl PendingWork {
         self.failures += 1;
         self.retry_at = Some(Instant::now() + backoff(self.failures));
     }
+
+    pub fn schedule_refetch(&mut self, has_value: bool) {
+        self.schedule_retry();
+        if !has_value {
+            self.retry_at = self.retry_at.min(Some(Instant::now() + RETRY_MAX_WITHOUT_VALUE));
+        }
+    }
 }
 
 pub fn backoff(failures: u32) -> Duration {
@@ -250,6 +259,15 @@ mod tests {
                 (Some(3), is_invalid),
                 "{installed}"
             );
+        }
+    }
+
+    #[test]
+    fn only_an_application_that_has_a_value_waits_long_for_the_next_fetch() {
+        for has_value in [false, true] {
+            let mut pending = PendingWork { failures: 10, ..PendingWork::new() };
+            pending.schedule_refetch(has_value);
+            assert_eq!(pending.retry_at.unwrap() > Instant::now() + RETRY_MAX_WITHOUT_VALUE, has_value);
         }
     }
 
