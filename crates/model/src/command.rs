@@ -241,6 +241,7 @@ crate::hooks::commands_with_features! {
     720 "resource.update" IfUnchanged in engine;
     721 "resource.provenance" RecordProvenance in resource::provenance;
     722 "login.revived" RecordRevivedLogins in evidence;
+    875 "login.revived" RecordRevivedUser in evidence;
     723 "access.expiry" RecordAccessExpiry in resource::access_expiry;
     820 "access.health" RecordHealth in resource::health;
     724 "history.backup" RecordBackupProgress in restore;

@@ -2,7 +2,7 @@
 //!
 //! - A refusal counts only with a [`RefusalControl`]: a sign that the same test can also succeed.
 //! - Where a target needs time to spread a change, a test is repeated until its results are steady.
-//! - A user that can log in again after its proof is disabled again (`revival`).
+//! - A user that can log in again after its proof is disabled again (`revival`, `revived_users`).
 //! - An acknowledgement says what the consumer checked, and the target is searched for the new login (`switch`).
 //!
 //! Workers evaluate each test. This module stores their results, from feature level 5 on.
@@ -10,6 +10,7 @@
 mod exceptions;
 mod replay;
 mod revival;
+mod revived_users;
 mod rights;
 mod switch;
 
@@ -21,6 +22,7 @@ pub(crate) use self::exceptions::is_refused_except_sessions;
 pub use self::{
     exceptions::{OPEN_SESSIONS, RefusalExceptions, UNSEEN_CLIENTS},
     revival::{EndedLogin, RecordRevivedLogins},
+    revived_users::RecordRevivedUser,
     rights::KeyRights,
     switch::{AckBasis, SwitchEvidence, UseCheck, UseCheckResult, describe_login_use},
 };

@@ -165,6 +165,12 @@ note_codes! {
     LoginRevived "`{principal}` was enabled again at `{target}` after Revolve had ended it, so a former value of \
         `{name}` may have worked. Revolve ends it again. Find out what enabled it, such as a restore or a \
         database operator",
+    TemporaryUserRevived "User `{user}` of {id} was enabled again at `{target}` after its end, for example by a \
+        restore. Revolve disables and removes it. Check that it is gone with its sessions, and find out whether \
+        it was used. If it remains, the leader's log says why.",
+    TemporaryUserUnknown "User `{user}` can log in at `{target}` and is named like a temporary user of this \
+        cluster, but Revolve has no record of it. A restore may have brought it back. Unless another cluster \
+        uses it, remove it and close its sessions.",
     PublishedWithOtherRights "`{credential}@{version}` is published with other rights than expected, because there is no value to \
         return to: {difference}. Later values inherit from it, so declare the rights that it needs, and \
         rotate again",

@@ -32,7 +32,9 @@ pub(crate) async fn remove_lost_users(
         users.into_iter().partition(|user| has_cluster_mark(user, &state.cluster_name()));
     let mut unremoved = Vec::new();
     for user in &own {
-        match remove_lost_user(check()?, user.clone(), Arc::clone(&context.tools), TIMEOUT).await {
+        match remove_lost_user(check()?, user.clone(), String::new(), Arc::clone(&context.tools), TIMEOUT)
+            .await
+        {
             Ok(note) => {
                 tracing::warn!(%target, user, note, "removed a temporary user that a restore has lost")
             }

@@ -18,6 +18,7 @@ pub mod metrics;
 pub(crate) mod policy_evaluator;
 pub(crate) mod repeated_reads;
 pub(crate) mod revived_logins;
+pub(crate) mod revived_users;
 pub(crate) mod rewound_target;
 pub mod stream;
 pub mod worker;

@@ -1,5 +1,5 @@
-//! Finds and removes the temporary users that a restore has lost. Several clusters may use one server, so the name of a
-//! temporary user has a mark of its cluster.
+//! Finds and removes the temporary users that a restore has lost or revived. Several clusters may use one server, so the
+//! name of a temporary user has a mark of its cluster.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -40,10 +40,34 @@ pub async fn list_temporary_users(
     thread_pool::run(secrets, async move { respond_within(within, list).await? }).await?
 }
 
-/// Disables a user whose password and role are unknown, closes its sessions, and removes it.
+/// The temporary users that are enabled, except those in `needed`.
+pub async fn list_enabled_temporary_users(
+    check: TargetCheck,
+    needed: BTreeSet<String>,
+    tools: Arc<dyn StepTools>,
+    within: Duration,
+) -> Result<BTreeSet<String>, Fault> {
+    let secrets = check.secrets();
+    let list = async move {
+        let provider = tools.provider(&check.target, check.access.as_ref())?;
+        let mut users = BTreeSet::from_iter(provider.inspector().list_logins().await?);
+        users.retain(|user| user.starts_with(TEMPORARY_PREFIX) && !needed.contains(user));
+        if users.is_empty() {
+            return Ok(users);
+        }
+        // Some targets also list disabled users, such as one that could not be removed.
+        let enabled = provider.inspector().enabled_users(&users).await?;
+        Ok(enabled.unwrap_or(users))
+    };
+    thread_pool::run(secrets, async move { respond_within(within, list).await? }).await?
+}
+
+/// Disables a user whose password is unknown, closes its sessions, and removes it. `role` receives its objects, and is
+/// empty if it is unknown.
 pub async fn remove_lost_user(
     check: TargetCheck,
     user: String,
+    role: String,
     tools: Arc<dyn StepTools>,
     within: Duration,
 ) -> Result<String, Fault> {
@@ -58,7 +82,7 @@ pub async fn remove_lost_user(
         if !closed.missed.is_empty() {
             return Err(Fault::unreachable(describe_closed_sessions(&closed)));
         }
-        provider.temporary_users().remove_user(&stand_in.principal, "").await
+        provider.temporary_users().remove_user(&stand_in.principal, &role).await
     };
     thread_pool::run(secrets, async move { respond_within(within, remove).await? }).await?
 }

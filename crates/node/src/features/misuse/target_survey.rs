@@ -26,6 +26,7 @@ use crate::{
         },
         lost_users::remove_lost_users,
         revived_logins::{RevivalScope, check_ended_logins},
+        revived_users::remove_revived_users,
         rewound_target::test_logins_now,
     },
     task::{self, TaskError},
@@ -171,7 +172,11 @@ async fn check_database(context: &ServiceContext, name: &TargetName, survey_numb
     let ended = if is_login_refused(&survey) {
         Ok(())
     } else {
-        check_ended_and_log(context, name, survey_number).await
+        let logins = check_ended_and_log(context, name, survey_number).await;
+        let users = Box::pin(remove_revived_users(context, name)).await.inspect_err(|error| {
+            tracing::warn!(target = %name, error = error.to_string(), "failed to check that temporary users stay removed");
+        });
+        logins.and(users)
     };
     HealthResult::of_survey(&survey, &ended)
 }

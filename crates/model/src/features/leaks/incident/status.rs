@@ -98,6 +98,11 @@ impl LeakState {
     }
 }
 
+struct RefusalDoubt {
+    reason: String,
+    next_step: String,
+}
+
 impl State {
     /// Without `subscribers`, each call scans all consumers.
     #[must_use]
@@ -117,7 +122,7 @@ impl State {
             }
         };
         let (status, refused_at) = self.secret_status(found, self.now());
-        LeakedSecret {
+        let secret = LeakedSecret {
             kind,
             name,
             version,
@@ -132,7 +137,35 @@ impl State {
             },
             on_leak: self.leak_action(found, None),
             next_step: found.admin_secret().map(|secret| secret.next_step().describe()).unwrap_or_default(),
+        };
+        match self.doubt_about_refusal(found) {
+            Some(RefusalDoubt { reason, next_step }) => {
+                LeakedSecret { status: SecretStatus::Unknown, status_detail: reason, next_step, ..secret }
+            }
+            None => secret,
         }
+    }
+
+    /// Why a proof of refusal may be out of date. Revolve has erased the value and a report has only its digest, so the test
+    /// cannot be repeated. No decision of the state machine reads this, because the cause has a finding of its own.
+    fn doubt_about_refusal(&self, found: &FingerprintMatch) -> Option<RefusalDoubt> {
+        let (SecretStatus::Refused, refused_at) = self.secret_status(found, self.now()) else { return None };
+        if let Some(grant) = self.leaked_grant(found) {
+            let (target, user) = (&grant.target, grant.principal.as_deref()?);
+            return self.is_revived_user_reported(target, user).then(|| RefusalDoubt {
+                reason: format!("it was refused, but its user was then enabled again at `{target}`"),
+                next_step: format!("check that `{user}` is gone, and close its finding `end-outstanding`"),
+            });
+        }
+        let LeakSubject::Version(name, _) = &found.subject else { return None };
+        let is_current_refused_since =
+            self.refused_logins().any(|check| check.credential == *name && Some(check.at) > refused_at);
+        is_current_refused_since.then(|| RefusalDoubt {
+            reason: "it was refused, but now the current version is refused too, so a restore of the \
+                     target may have brought it back"
+                .to_owned(),
+            next_step: format!("run `revolve rotate {name}`"),
+        })
     }
 
     /// Describes what a lookup has just found. Only then is it known that Revolve still holds an admin secret.
@@ -157,7 +190,8 @@ impl State {
             let sealed = self.leaked_version(found).map(Row::sealed_secret);
             sealed.or(self.leaked_grant(found).map(Row::sealed_secret)).flatten().is_none()
                 && !matches!(found.subject, LeakSubject::Token { .. })
-                && self.status_at_issuer(found, self.now()).0 != SecretStatus::Refused
+                && (self.status_at_issuer(found, self.now()).0 != SecretStatus::Refused
+                    || self.doubt_about_refusal(found).is_some())
                 && !self.was_retired_manually(found)
                 && !self.leaked_credential(found).is_some_and(|row| self.has_key_ring(row))
         });
@@ -188,7 +222,10 @@ impl State {
                 };
                 (LeakState::Open, detail)
             }
-            None => (LeakState::Closed, String::new()),
+            None => match self.doubt_about_refusal(&leak.found) {
+                Some(doubt) => (LeakState::Open, format!("{}: {}", doubt.reason, doubt.next_step)),
+                None => (LeakState::Closed, String::new()),
+            },
         };
         LeakProgress { secret, state, detail, awaited_consumers: Vec::new(), is_refused_so_far: false }
     }
