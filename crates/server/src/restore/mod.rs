@@ -155,6 +155,10 @@ pub fn restore(plan: &RestorePlan<'_>) -> Result<RestoreReport, RestoreError> {
                 restore_rebuilt(plan, continue_archive(archived, survivors)?)?
             }
             archived => {
+                // Longer ledgers may still lack revocations of the archive, if they are from another copy of the cluster.
+                if let Some(archived) = &archived {
+                    newest_ledger(plan.ledgers, archived.replay.state.ledger_head())?;
+                }
                 let secrets = surviving_secrets(plan, &state, (archived, survivors), &mut unused);
                 restore_file(plan, (path, root), (info, state), secrets)?
             }
@@ -198,11 +202,16 @@ fn rebuild_without_file(
 fn newer_archive(plan: &RestorePlan<'_>, backup: &State, unused: &mut Vec<String>) -> Option<RebuiltState> {
     plan.access.archive.as_ref()?;
     let recency = |state: &State| (state.timeline_id(), state.ledger_head().sequence, state.now());
+    // An unconfirmed restore has a later timeline, but the original may have run on.
+    let unconfirmed = backup.restoration().get(&0).filter(|restore| restore.confirmed.is_none());
+    let has_run_on = |state: &State| {
+        unconfirmed.is_some_and(|restore| state.ledger_head().sequence > restore.ledger.sequence)
+    };
     let archived = plan.access.rebuild(Some(backup.cluster_name()), None);
     archived
         .map_err(|error| unused.push(error.to_string()))
         .ok()
-        .filter(|it| recency(&it.replay.state) > recency(backup))
+        .filter(|it| recency(&it.replay.state) > recency(backup) || has_run_on(&it.replay.state))
 }
 
 /// Collects the secrets that the backup file lacks. Nothing else is taken from the other sources, because the operator
