@@ -210,6 +210,7 @@ impl Apply for ConfirmRestore {
             return refuse(Code::NotObserving, "nothing waits to be confirmed: everything fires");
         }
         state.check_not_rehearsal()?;
+        state.restart_withheld_overlaps();
         let now = state.now();
         let confirmed = Some((now, actor.to_owned(), self.reason.clone()));
         state.restore.restoration.update(&0, |restore| restore.confirmed = confirmed);

@@ -124,6 +124,7 @@ impl State {
         // Each of these calls may update the rotation, and returns whether the overlap has to go on.
         if self.update_job_wait(id)
             || is_suspended
+            || self.rotations().get(&id).is_some_and(|rotation| self.awaits_withheld_value(rotation))
             || self.extend_overlap_for_gates(id)
             || self.update_watch(id)
         {
@@ -178,6 +179,32 @@ impl State {
         };
         self.enter_rotation_stage(rotation, next);
         self.audit_system_change(before, "rotation.drain", format!("rotation/{id}"), note.frozen_text());
+    }
+
+    /// Whether the overlap waits for consumers that cannot get the new value before a restore is confirmed.
+    fn awaits_withheld_value(&self, rotation: &Rotation) -> bool {
+        self.level() >= Level::SIXTH
+            && self.is_observing()
+            && rotation.stage == RotationStage::Drain
+            && rotation.ring.is_none()
+            && rotation.drain_until.is_some()
+            && !self.must_end_at_deadline(rotation)
+            && self.awaited_consumers(rotation).next().is_some()
+            && self
+                .credentials()
+                .get(&rotation.credential)
+                .is_some_and(|it| self.reason_to_withhold(it).is_some())
+    }
+
+    /// Gives those consumers the whole overlap again. Must be called just before a restore is confirmed.
+    pub(crate) fn restart_withheld_overlaps(&mut self) {
+        let open = self.credentials().values().filter_map(|it| self.rotations().get(&it.rotation?));
+        let withheld = Vec::from_iter(open.filter(|it| self.awaits_withheld_value(it)).cloned());
+        for mut rotation in withheld {
+            rotation.drain_until =
+                rotation.drain_until.max(Some(self.now().plus(rotation.policy.overlap_max)));
+            self.write_rotation(rotation);
+        }
     }
 
     fn waits_for_overlap_deadline(&self, rotation: &Rotation) -> bool {
