@@ -191,8 +191,8 @@ impl Archive {
         }
     }
 
-    /// Fails if a later restore has written its head file after this cluster's last upload. That shows the takeover even
-    /// if a lifecycle rule has deleted the `superseded` file, which is never rewritten.
+    /// Fails if a later restore has written its head file after this cluster's last upload. That shows the
+    /// takeover even if a lifecycle rule has deleted the `superseded` file, which is never rewritten.
     async fn check_no_successor(
         &self,
         state: &State,
@@ -203,8 +203,9 @@ impl Archive {
             return Ok(());
         }
         let cluster = state.cluster_name();
-        let [writers, superseded] = self.list_writers(&cluster).await?;
-        for &timeline in writers.difference(&superseded).filter(|other| **other > state.timeline_id()) {
+        let [mut later, superseded] = self.list_writers(&cluster).await?;
+        later.retain(|timeline| *timeline > state.timeline_id() && !superseded.contains(timeline));
+        for timeline in later {
             if let Some(UploadHeader { info, is_authentic: true }) =
                 self.read_head(&cluster, timeline, roots).await?
                 && own.is_none_or(|own| own.info.created_at < info.created_at)

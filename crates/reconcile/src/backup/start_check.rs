@@ -73,12 +73,13 @@ impl NodeArchive {
         let is_superseded = matches!(reason, HistoryError::Superseded { .. });
         let reason = match is_superseded.then(|| self.unarchived_revocations()) {
             Some(Ok(revocations)) if !revocations.is_empty() => format!(
-                "it has revocations that the archive may lack, so first repeat these at the restored cluster: {}; {reason}",
+                "it has revocations that the archive may lack, so first repeat these at the restored \
+                 cluster: {}; {reason}",
                 revocations.join(", ")
             ),
             Some(Err(error)) => format!(
-                "it may have revocations that the archive lacks, but failed to list them ({error}), so keep a copy of its \
-                 data directory; {reason}"
+                "it may have revocations that the archive lacks, but failed to list them ({error}), so \
+                 keep a copy of its data directory; {reason}"
             ),
             Some(Ok(_)) | None => reason.to_string(),
         };

@@ -155,7 +155,7 @@ pub fn restore(plan: &RestorePlan<'_>) -> Result<RestoreReport, RestoreError> {
                 restore_rebuilt(plan, continue_archive(archived, survivors)?)?
             }
             archived => {
-                // Longer ledgers may still lack revocations of the archive, if they are from another copy of the cluster.
+                // A longer ledger from another copy of the cluster may still lack revocations of the archive.
                 if let Some(archived) = &archived {
                     newest_ledger(plan.ledgers, archived.replay.state.ledger_head())?;
                 }
