@@ -21,7 +21,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{CommittedLog, start, status::ClusterNodeStatus};
+use super::{CommittedLog, SurvivingNode, start, status::ClusterNodeStatus};
 use crate::{
     context::NodeContext,
     disk::DataDirLock,
@@ -176,6 +176,13 @@ impl Cluster {
     /// Returns this node's applied state and the commands that it applied after the index `after`. Blocks on disk reads.
     pub fn committed_log(&self, after: Option<u64>) -> io::Result<CommittedLog> {
         CommittedLog::read(&self.context().view, after, |from, to| self.context().log.entries(from, to))
+    }
+
+    /// Returns this node's applied state and the rest of its log, as a restore would find them. Blocks on disk reads.
+    pub fn read_as_survivor(&self) -> io::Result<SurvivingNode> {
+        let (log, (state, applied)) = (&self.context().log, self.context().view.state_with_index());
+        let (applied, last) = (applied.unwrap_or_default(), log.durable_position().last.unwrap_or_default());
+        SurvivingNode::read(Arc::unwrap_or_clone(state), applied, last, |from, to| log.entries(from, to))
     }
 
     /// Returns the term and SHA-256 of each entry in this node's log, by index. Committed entries are the same on all

@@ -58,6 +58,21 @@ pub struct SurvivingNode {
     pub last: (u64, u64),
 }
 
+impl SurvivingNode {
+    /// `read(from, to)` must return the unpurged entries in `from..=to`.
+    pub(crate) fn read(
+        state: State,
+        applied: u64,
+        last: (u64, u64),
+        read: impl Fn(u64, u64) -> io::Result<Vec<Entry>>,
+    ) -> io::Result<Self> {
+        let commands = read_commands(applied, last.1, usize::MAX, read)?.ok_or_else(|| {
+            io::Error::new(io::ErrorKind::InvalidData, "its log does not continue its state")
+        })?;
+        Ok(Self { state, applied, commands, last })
+    }
+}
+
 /// Returns `None` if `data` is not a node's data directory. Opening the files repairs them, so this opens a copy.
 pub fn read_surviving_node(data: &Path) -> io::Result<Option<SurvivingNode>> {
     if !data.is_dir() {
@@ -88,9 +103,7 @@ pub fn read_surviving_node(data: &Path) -> io::Result<Option<SurvivingNode>> {
     })?;
     let (last, monitor) = (log.durable_position().last.max(applied).unwrap_or_default(), log.monitor());
     let applied = applied.map_or(0, |(_, index)| index);
-    let commands = read_commands(applied, last.1, usize::MAX, |from, to| monitor.entries(from, to))?
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "its log does not continue its state"))?;
-    Ok(Some(SurvivingNode { state, applied, commands, last }))
+    SurvivingNode::read(state, applied, last, |from, to| monitor.entries(from, to)).map(Some)
 }
 
 /// Returns `None` if some of the entries are no longer in the log, or if reading stopped at `max_bytes`.

@@ -89,9 +89,9 @@ impl NodeArchive {
         self.fence.close(reason);
     }
 
-    /// Reads the data directory as a restore does, because after a crash the state lacks the end of the log.
+    /// Replays the end of the log too, because a node that starts after a crash has not applied it yet.
     fn unarchived_revocations(&self) -> io::Result<Vec<String>> {
-        let node = cluster::read_surviving_node(&self.data_dir)?.ok_or(io::ErrorKind::NotFound)?;
+        let node = self.cluster.read_as_survivor()?;
         let (stored, info) =
             (node.state.ledger_head().sequence, BackupInfo::of(&node.state, node.applied, 0));
         let mut replay = Replay::from_state(node.state, node.applied, info);
