@@ -8,7 +8,7 @@ use archive::{
 };
 use cluster::{Cluster, CommittedLog, LoggedCommand};
 use futures::future::BoxFuture;
-use model::{State, command::Tick, name::NodeId, time::Time};
+use model::{State, command::Tick, level::Level, name::NodeId, time::Time};
 use node::{consensus::fence::OutdatedCopyFence, keys::Keyring};
 use tokio::{sync::Mutex, task::spawn_blocking, time::Instant};
 use workers::{RootKey, backup::BackupInfo};
@@ -70,13 +70,14 @@ impl NodeArchive {
 
     /// The time of a later restore whose backups are in the archive. One of them is loaded, because file
     /// names are not authenticated. An earlier writer does not count: this cluster must run in order to take
-    /// the archive over from it.
+    /// the archive over from it. Nor does a backup below feature level 6, because a trial restore of an earlier
+    /// release wrote to the archive without a takeover.
     async fn find_later_restore(&self, state: &State) -> Option<Time> {
         let (archive, roots) = (Arc::clone(&self.archive), self.keys.root_keys(state));
         let listing = BackupListing::read(archive, state.cluster_name(), roots).await.ok()?;
         let timeline = Some(listing.timeline()).filter(|other| *other > state.timeline_id())?;
-        let is_authentic = spawn_blocking(move || listing.begin(Time::MAX).is_ok()).await.ok()?;
-        is_authentic.then_some(Time(timeline))
+        let backup = spawn_blocking(move || listing.begin(Time::MAX)).await.ok()?.ok()?;
+        (backup.state.level() >= Level::SIXTH).then_some(Time(timeline))
     }
 
     /// After a rollback of the cluster's disks, the archive has the only copy of later changes. The node must then stop,
