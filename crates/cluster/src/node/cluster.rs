@@ -178,7 +178,7 @@ impl Cluster {
         CommittedLog::read(&self.context().view, after, |from, to| self.context().log.entries(from, to))
     }
 
-    /// Returns this node's applied state and the rest of its log, as a restore would find them. Blocks on disk reads.
+    /// Returns this node's applied state and the rest of its log, committed or not. Blocks on disk reads.
     pub fn read_as_survivor(&self) -> io::Result<SurvivingNode> {
         let (log, (state, applied)) = (&self.context().log, self.context().view.state_with_index());
         let (applied, last) = (applied.unwrap_or_default(), log.durable_position().last.unwrap_or_default());

@@ -70,8 +70,8 @@ impl NodeArchive {
 
     /// The time of a later restore whose backups are in the archive. One of them is loaded, because file
     /// names are not authenticated. An earlier writer does not count: this cluster must run in order to take
-    /// the archive over from it. Nor does a backup below feature level 6, because a trial restore of an earlier
-    /// release wrote to the archive without a takeover.
+    /// the archive over from it. Nor does a backup below feature level 6, because a trial restore of an
+    /// earlier release wrote to the archive without a takeover.
     async fn find_later_restore(&self, state: &State) -> Option<Time> {
         let (archive, roots) = (Arc::clone(&self.archive), self.keys.root_keys(state));
         let listing = BackupListing::read(archive, state.cluster_name(), roots).await.ok()?;
