@@ -10,7 +10,7 @@ pub(crate) mod usage;
 
 use std::sync::Arc;
 
-use crate::service::context::ServiceContext;
+use crate::service::{context::ServiceContext, standstill};
 
 /// The modules that `admin.proto` can name as the `module` of an RPC.
 pub(crate) mod handlers {
@@ -28,6 +28,7 @@ pub(crate) async fn run_background_tasks(context: &Arc<ServiceContext>) {
     let shutdown = &context.shutdown;
     tokio::join!(
         leases::reevaluation::run(context),
+        shutdown.run_until_cancelled(standstill::run(context)),
         shutdown.run_until_cancelled(misuse::target_survey::run(context)),
         shutdown.run_until_cancelled(usage::measurement::run(context)),
         shutdown.run_until_cancelled(breakglass::envelope_watch::run(context)),

@@ -20,5 +20,6 @@ pub(crate) mod repeated_reads;
 pub(crate) mod revived_logins;
 pub(crate) mod revived_users;
 pub(crate) mod rewound_target;
+pub(crate) mod standstill;
 pub mod stream;
 pub mod worker;

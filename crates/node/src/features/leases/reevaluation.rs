@@ -1,11 +1,7 @@
 //! The leader re-evaluates active leases periodically, and when policies, templates or identities change. It ends
-//! leases that would not be renewed, leases whose login was never delivered, and leases whose time has run out while
-//! the state's time stood still.
+//! leases that would not be renewed, and leases whose login was never delivered.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use model::{
     State,
@@ -31,7 +27,6 @@ const SYSTEM_ACTOR: &str = "system";
 pub async fn run(context: &ServiceContext) {
     let mut changes = context.consensus.watch();
     let mut last_run: Option<(Instant, [StateDigest; 4])> = None;
-    let mut timers = LeaseTimers::default();
     loop {
         let is_leader = changes.borrow_and_update().is_leader;
         let state = context.consensus.local();
@@ -44,10 +39,6 @@ pub async fn run(context: &ServiceContext) {
         }
         if is_leader {
             end_undelivered_leases(context, &state).await;
-            let stands_still = context.consensus.view().state_lead.is_some();
-            for id in timers.elapsed(&state, stands_still, Instant::now()) {
-                end_lease(context, id, "it expired while the cluster's time stood still".to_owned()).await;
-            }
         }
         let changed = async {
             tokio::time::sleep(MIN_ROUND_INTERVAL).await;
@@ -57,32 +48,6 @@ pub async fn run(context: &ServiceContext) {
         if !matches!(context.shutdown.run_until_cancelled(changed).await, Some(Ok(Ok(())) | Err(_))) {
             return;
         }
-    }
-}
-
-/// Measures what remains of each lease on the monotonic clock, from the moment that the state's time is found to stand
-/// still. A renewal cancels the timer.
-#[derive(Default)]
-struct LeaseTimers(BTreeMap<GrantId, LeaseTimer>);
-
-struct LeaseTimer {
-    expires: Time,
-    deadline: Instant,
-}
-
-impl LeaseTimers {
-    /// Updates the timers, and returns the open leases whose time has run out.
-    fn elapsed(&mut self, state: &State, stands_still: bool, now: Instant) -> Vec<GrantId> {
-        let expiry = |id: &GrantId| state.grants().get(id).filter(|lease| lease.ended.is_none())?.expires;
-        self.0.retain(|id, timer| expiry(id) == Some(timer.expires));
-        if stands_still {
-            for (id, _) in state.open_leases() {
-                let Some(expires) = expiry(&id) else { continue };
-                let deadline = now + Duration::from_millis(expires.since(state.now()).0);
-                self.0.entry(id).or_insert(LeaseTimer { expires, deadline });
-            }
-        }
-        self.0.iter().filter(|(_, timer)| timer.deadline <= now).map(|(id, _)| *id).collect()
     }
 }
 
@@ -155,8 +120,8 @@ mod tests {
     use crate::testing::{TestNode, declare_credentials};
     use document::FromRequest as _;
 
-    /// Starts a node with one lease of ten minutes.
-    fn node_with_lease() -> TestNode {
+    #[tokio::test]
+    async fn a_lease_of_an_undeclared_task_ends_once_tasks_must_be_declared() {
         let node = TestNode::start_upgraded();
         declare_credentials(&node.cluster, &node.context.keys, []);
         let (target, role) = ("db".to_owned(), "readers".to_owned());
@@ -170,27 +135,8 @@ mod tests {
         });
         node.cluster.apply("test", template.unwrap().into()).unwrap();
         let (identity, task) = ("orders".into(), "mine".into());
-        let request =
-            v1::IssueLeaseRequest { identity, target, role, task, ttl_ms: 600_000, ..Default::default() };
+        let request = v1::IssueLeaseRequest { identity, target, role, task, ..Default::default() };
         node.cluster.apply("test", IssueLease::from_request(request).unwrap().into()).unwrap();
-        node
-    }
-
-    #[tokio::test]
-    async fn a_lease_runs_out_on_the_monotonic_clock_only_if_the_time_has_stood_still() {
-        let (state, start) = (node_with_lease().context.consensus.local(), Instant::now());
-        for stands_still in [false, true] {
-            let mut timers = LeaseTimers::default();
-            assert!(timers.elapsed(&state, stands_still, start).is_empty());
-            assert!(timers.elapsed(&state, stands_still, start + Duration::from_secs(599)).is_empty());
-            let elapsed = timers.elapsed(&state, false, start + Duration::from_secs(600));
-            assert_eq!(elapsed.len(), usize::from(stands_still));
-        }
-    }
-
-    #[tokio::test]
-    async fn a_lease_of_an_undeclared_task_ends_once_tasks_must_be_declared() {
-        let node = node_with_lease();
         let open_lease_count = async || {
             reevaluate_leases(&node.context, &node.context.consensus.local()).await;
             node.context.consensus.local().open_leases().count()

@@ -83,7 +83,7 @@ pub fn matching_findings(call: &ApiCall, state: &State, filter: &FindingFilter) 
 fn time_stands_still(at: Time, lead: Span) -> Finding {
     let text = format!(
         "The cluster's time is {lead} ahead of the clock, and stands still until {at}. Until then, overlaps \
-         and retries wait, tokens and active grants do not expire, and new leases and grants are refused."
+         and retries wait, renewable tokens do not expire, and new leases and grants are refused."
     );
     let (since, next_step) = (Time(at.0.saturating_sub(lead.0)), "revolve help RevolveClockOff".to_owned());
     Finding {
