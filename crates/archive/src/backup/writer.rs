@@ -167,6 +167,11 @@ impl Archive {
         Ok(bytes.and_then(|bytes| decode_named(bytes, cluster, &file_name(timeline, HEAD), roots)))
     }
 
+    /// The timelines that write to the archive, or once did.
+    pub async fn used_timelines(&self, cluster: &str) -> Result<BTreeSet<u64>, HistoryError> {
+        Ok(self.list_writers(cluster).await?.into_iter().flatten().collect())
+    }
+
     /// The timelines that have a head file, and those that were superseded.
     pub(super) async fn list_writers(&self, cluster: &str) -> Result<[BTreeSet<u64>; 2], HistoryError> {
         let names = self.list_names(&format!("{cluster}/{WRITERS_DIR}")).await?;

@@ -340,6 +340,7 @@ fn replay_ledger(
     let last_known = newest.map(|newest| last_revision(newest, head)).transpose()?.unwrap_or_default();
     let (backup_info, complete_until) = (base.info.clone(), base.complete_until);
     let options = check_loss(plan, base, records.merged, last_known.max(state.revision()), is_complete)?;
+    let options = RestoreParams { at: restore_time(plan, state, newest)?, ..options };
     let entries = newest.map(|newest| newest.entries_after(head.sequence)).transpose()?;
     let summary =
         state.restore(entries.into_iter().flatten().map(|entry| Ok::<_, RestoreError>(entry?)), &options)?;
@@ -361,6 +362,33 @@ fn replay_ledger(
         loss_accepted: options.accepted_loss.is_some(),
         revision: state.revision(),
     })
+}
+
+/// The time of a restore identifies its timeline. If the sources are ahead of the clock, each restore from them starts at
+/// their last timestamp, so this one must pass the timelines that earlier ones have begun there. A timeline that began
+/// much later is ignored, because passing it would make the cluster's time stand still for longer.
+fn restore_time(
+    plan: &RestorePlan<'_>,
+    state: &State,
+    newest: Option<&LedgerSource>,
+) -> Result<Time, RestoreError> {
+    let Some(archive) = &plan.access.archive else { return Ok(plan.at) };
+    let mut sources_end = state.now();
+    if let Some(newest) = newest {
+        for entry in newest.entries_after(newest.last.sequence.saturating_sub(1))? {
+            sources_end = sources_end.max(entry?.statement()?.at);
+        }
+    }
+    if sources_end < plan.at {
+        return Ok(plan.at);
+    }
+    // A restore from a file must also work while the archive is down.
+    let used = tokio::runtime::Handle::current()
+        .block_on(archive.used_timelines(&state.cluster_name()))
+        .inspect_err(|error| tracing::warn!(%error, "failed to list the timelines in the archive"))
+        .unwrap_or_default();
+    let last = used.into_iter().rfind(|timeline| Time(*timeline).lead_over(sources_end).is_none());
+    Ok(last.map_or(plan.at, |timeline| plan.at.max(Time(timeline.saturating_add(1)))))
 }
 
 /// Checks for lost events by comparing the last known revision with the last one that was seen.

@@ -126,23 +126,28 @@ impl RestoreFixture {
         consumers: &[ConsumerRecord],
         accept_loss: Option<&str>,
     ) -> Result<RestoreReport, RestoreError> {
+        let accept_loss = accept_loss.map(str::to_owned);
+        restore(&RestorePlan { consumers, accept_loss, ..self.plan(at, ledgers) })
+    }
+
+    fn plan<'a>(&self, at: Time, ledgers: &'a [PathBuf]) -> RestorePlan<'a> {
         let data = tempfile::tempdir_in(self.dir.path()).unwrap().keep();
-        restore(&RestorePlan {
+        RestorePlan {
             file: Some(self.backup.clone()),
             access: ArchiveAccess { archive: None, roots: vec![self.root.clone().into()], node_key_count: 1 },
             cluster: None,
             until: None,
             is_rehearsal: false,
             ledgers,
-            consumers,
+            consumers: &[],
             seen_revision: 0,
-            accept_loss: accept_loss.map(str::to_owned),
+            accept_loss: None,
             actor: "operator".into(),
             at,
             data,
             node: NodeId(1),
             address: "127.0.0.1:1".into(),
-        })
+        }
     }
 }
 
@@ -170,6 +175,36 @@ fn a_restore_claims_no_completeness_for_a_moment_in_the_future() {
     for (behind_ms, is_known) in [(0, true), (1_000, true), (3_600_000, false)] {
         let report = fixture.restore_at(Time(now.0 - behind_ms), &ledgers, &[], None).unwrap();
         assert_eq!(report.complete_until.is_some(), is_known, "{behind_ms}");
+    }
+}
+
+#[test]
+fn restores_from_one_file_get_different_timelines_although_the_clock_is_behind() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _context = runtime.enter();
+    let fixture = RestoreFixture::with_credentials();
+    let (ledgers, state) = ([fixture.export("ledger")], fixture.cluster.local());
+    let writers = fixture.path("archive").join(state.cluster_name()).join("writers");
+    fs::create_dir_all(&writers).unwrap();
+    let record_writer = |timeline: u64| fs::write(writers.join(format!("{timeline}.head")), "").unwrap();
+    let far_ahead = state.now().plus(Span::hours(1)).0;
+    record_writer(far_ahead);
+    let location = Some(fixture.path("archive").display().to_string());
+    let config = archive::HistoryConfig { archive: location, ..archive::HistoryConfig::default() };
+
+    let mut previous = 0;
+    for _ in 0..3 {
+        let mut plan = fixture.plan(Time(state.now().0 - Span::hours(1).0), &ledgers);
+        plan.access.archive = archive::Archive::from_config(&config).unwrap().map(Arc::new);
+        restore(&plan).unwrap();
+        // The node creates these when it first starts.
+        for dir in ["log", "state"] {
+            fs::create_dir_all(plan.data.join(dir)).unwrap();
+        }
+        let timeline = cluster::read_surviving_node(&plan.data).unwrap().unwrap().state.timeline_id();
+        assert!(previous < timeline && timeline < far_ahead, "{timeline} after {previous}");
+        record_writer(timeline);
+        previous = timeline;
     }
 }
 
