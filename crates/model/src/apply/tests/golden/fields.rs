@@ -67,6 +67,15 @@ fn a_report_of_revived_logins_keeps_its_form() {
 }
 
 #[test]
+fn a_report_of_a_revived_user_keeps_its_form() {
+    let record = RecordRevivedUser { target: name("t"), user: "u".into() };
+    assert_eq!(postcard::to_stdvec(&record).unwrap(), b"\x01t\x01u");
+    let stamped = StampedCommand { at: START, actor: "ann".into(), command: record.into() };
+    assert_eq!((stamped.command.tag(), stamped.command.level()), (875, Level::SIXTH));
+    assert_eq!(StampedCommand::decode(&stamped.encode()), Ok(stamped));
+}
+
+#[test]
 fn the_expiry_of_an_access_and_recorded_rights_keep_their_form() {
     use crate::resource::{
         access_expiry::{AccessExpiry, RecordAccessExpiry},

@@ -122,6 +122,7 @@ impl Move {
             67 | 74 if state.level() >= Level::FOURTH => {
                 crate::apply::tests::incident::any_move(state, self.a, self.b)
             }
+            29 if state.level() >= Level::SIXTH && self.c.is_multiple_of(4) => self.revived_user(state),
             29 if state.level() >= Level::SIXTH => crate::apply::tests::health::any_move(self.a, self.b),
             0..42 => self.work(state, now),
             42..50 => self.clock(state, now),
@@ -213,6 +214,14 @@ impl Move {
             ]
         });
         StepOutcome::observed(String::new(), places.collect())
+    }
+
+    /// Reports the user of a grant in any stage, or an unknown one.
+    fn revived_user(&self, state: &State) -> Command {
+        let known = state.grants().values().filter_map(|grant| grant.principal.clone());
+        let users: Vec<String> = known.chain(["revolve_bg_0_unknown".to_owned()]).collect();
+        RecordRevivedUser { target: chosen(&["db", "cache", "spare"], self.b), user: pick(&users, self.a) }
+            .into()
     }
 
     fn clock(&self, state: &State, now: &mut Time) -> Command {
