@@ -1,7 +1,8 @@
-//! Ends temporary access while the state's time stands still, which it does after the cluster has run with a fast clock.
+//! Ends temporary access while the state's time stands still, as after the cluster has run with a fast clock.
 //!
-//! Each node measures what remains of each lease, grant and token on its monotonic clock, from the moment that it finds
-//! the time to stand still. The leader ends those whose time has run out. A changed expiry cancels the timer.
+//! Each node measures what remains of each lease, grant and token on its monotonic clock, from the moment
+//! that it finds the time to stand still. The leader ends those whose time has run out. A changed expiry
+//! cancels the timer.
 
 use std::{
     collections::BTreeMap,
@@ -49,8 +50,8 @@ impl TemporaryAccess {
             }
             Self::Token(name) => {
                 let token = state.tokens().get(name).filter(|token| token.is_live(state.now()))?;
-                // No renewal becomes due while the time stands still, so a timer would lock out a holder that is
-                // entitled to renew. Revoking a reusable invitation would also revoke its workers.
+                // No renewal becomes due while the time stands still, so a timer would lock out a holder
+                // that may renew. Revoking a reusable invitation would also revoke its workers.
                 let is_exempt = token.is_refreshable()
                     || token.terms.has_sliding_expiry()
                     || token.terms.max_workers().is_some();
