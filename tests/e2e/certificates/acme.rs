@@ -142,9 +142,10 @@ async fn a_certificate_of_another_account_is_revoked_with_its_own_key() {
     let _challenges = answer_challenges(node, &pebble).await;
     node.run("openssl ecparam -genkey -name prime256v1 -out other.key");
     for key_type in ["ecdsa-p256", "ecdsa-p384", "rsa-2048"] {
-        node.run(&SingleNode::apply("Target", "shop", &target(key_type)));
+        node.run(&declaration("shop", &target(key_type), ""));
         rotate(node).await;
         let serial = save_current(node, key_type);
+        node.run("revolve credential release shop --reason moved --yes");
         let other_account = target(key_type).replace("account.key", "other.key");
         node.run(&declaration(key_type, &other_account, &format!("adoptPassword: {{file: {key_type}.pem}}")));
         node.run(&format!(

@@ -116,6 +116,25 @@ async fn a_supplied_root_signs_through_its_intermediate_and_never_returns_after_
         .await;
 }
 
+#[tokio::test]
+async fn a_root_stays_while_a_certificate_without_issued_by_needs_it() {
+    let node = &SingleNode::init();
+    let (_process, bao) = (node.start("").await, start_pki(node).await);
+    run_bao(&bao, "write pki/root/generate/internal common_name=first key_type=ec ttl=365d").await;
+    node.run(&format!("curl -fsS -o root.pem {}/v1/pki/ca/pem", bao.url()));
+    let bundle = target(&bao, "trust-bundle", "permitted_domains: shop.test");
+    node.run(&declaration("ca", &bundle, "adoptPassword: {file: root.pem}"));
+    let issuer = target(&bao, "vault-pki", "pki_role: web, domains: shop.test, ttl: 1d");
+    node.run(&declaration("shop", &issuer, ""));
+    rotate(node, "shop").await;
+    let id = trigger(node, "ca");
+    wait_for_rotation(node, &id, "failure", "has issued `shop@1`").await;
+
+    node.run(&declaration("shop", &issuer, "issuedBy: ca"));
+    rotate(node, "shop").await;
+    wait_for_rotation(node, &id, "stage", "settled").await;
+}
+
 /// A consumer that never acknowledges holds the first phase as a verifier, and the second as a signer.
 async fn abort_in_both_phases(node: &SingleNode) {
     let before = trusted_root(node);

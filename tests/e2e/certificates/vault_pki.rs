@@ -179,6 +179,42 @@ async fn a_certificate_under_another_root_replaces_only_a_revoked_one() {
     wait_for_output(node, "revolve secret get shop -o json | jq '.version > 1'", "true").await;
 }
 
+#[tokio::test]
+async fn a_certificate_that_another_credential_holds_is_not_adopted() {
+    let node = &SingleNode::init();
+    let (_process, bao) = (node.start("").await, start_pki(node).await);
+    node.run(&declaration("shop", &target(&bao, "ttl: 1d"), ""));
+    rotate(node).await;
+    save_current(node, "whole");
+    node.run("openssl x509 -in whole.pem >leaf.pem; openssl pkey -in whole.pem >>leaf.pem");
+    for file in ["whole.pem", "leaf.pem"] {
+        let adopt = format!("adoptPassword: {{file: {file}}}");
+        node.assert_refused(&declaration("api", &target(&bao, "ttl: 1d"), &adopt), "holds the same");
+    }
+}
+
+#[tokio::test]
+async fn the_old_certificate_stays_valid_if_the_issuer_has_revoked_the_new_one() {
+    let node = &SingleNode::init();
+    let (_process, bao) = (node.start("").await, start_pki(node).await);
+    node.run(&declaration("shop", &target(&bao, "ttl: 1d"), ""));
+    rotate(node).await;
+    save_current(node, "old");
+    node.run("revolve consumer register absent --owner web --credential shop");
+    let id = trigger(node);
+    wait_for_rotation(node, &id, "waitingFor", r#"["absent"]"#).await;
+    save_current(node, "new");
+    node.run("openssl x509 -in new.pem -out new.crt");
+    let certificate = format!("certificate={}", fs::read_to_string(node.path("new.crt")).unwrap());
+    bao.run(&["write", "pki/revoke", certificate.as_str()], "").await.unwrap();
+    node.run("revolve consumer delete absent --yes");
+    wait_for_rotation(node, &id, "failure", "the old certificate is kept").await;
+    node.run(&format!(
+        "curl -fsS -o crl.pem {}/v1/pki/crl/pem; openssl verify -CAfile root.pem -crl_check -CRLfile crl.pem old.pem",
+        bao.url()
+    ));
+}
+
 /// Of the expired certificates, only the latest waits for an address that is down.
 async fn wait_for_one_pending_version(node: &SingleNode) {
     let filter = r#"[.status.versions[] | select(.state == "revoked")] | length == 1"#;
