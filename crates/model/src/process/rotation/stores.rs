@@ -110,6 +110,16 @@ impl State {
             && current.is_some_and(|it| !self.is_held(&rotation.credential, it))
     }
 
+    /// Whether an old certificate or root may stay while clients would fail without it.
+    #[must_use]
+    pub fn may_keep_for_clients(&self, rotation: &Rotation) -> bool {
+        let current = self.credentials().get(&rotation.credential).and_then(|it| it.current);
+        rotation.order == RotationOrder::OverlapFirst
+            && rotation.reverting.is_none()
+            && self.may_delay_retirement(rotation)
+            && current.is_some_and(|it| !self.is_held(&rotation.credential, it))
+    }
+
     /// Nothing delays the end of a value that is revoked, exposed or expired, or a renewal that is needed now.
     fn may_delay_retirement(&self, rotation: &Rotation) -> bool {
         if self.level() < Level::SIXTH {
