@@ -202,6 +202,8 @@ fn rotation_subject(
     let mut target = key_ring::target_with_check_urls(state, credential, Some(rotation))?;
     if step == Step::Install {
         key_ring::add_authorities(state, secrets, (credential, rotation), &mut target)?;
+    } else if step == Step::Retire {
+        key_ring::add_certificates(state, secrets, rotation, &mut target)?;
     }
     Ok((StepSubject::Rotation(subject), target))
 }

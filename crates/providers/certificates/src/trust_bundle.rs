@@ -7,7 +7,10 @@ use std::sync::LazyLock;
 use provider_sdk::{
     Capabilities, Fault, KindDocs, Material, NodeSettings, Provider, RightsComparison, TargetAddress, Tested,
     ValueOrigin,
-    key_ring::{CA_CERTIFICATE, CHECK_URL_PREFIX, InvalidValueError, KeyRing, RenderedRing, USED_KEYS_PARAM},
+    key_ring::{
+        CA_CERTIFICATE, CERTIFICATE_PREFIX, CHECK_URL_PREFIX, InvalidValueError, KeyRing, RenderedRing,
+        USED_KEYS_PARAM,
+    },
     params::{KindDescription, Param, ParamError, ParamType, Params},
     target::{StrategyError, TargetKind, invalid_target_fault},
     tls::{CA_CERT, CA_FILE},
@@ -162,6 +165,12 @@ impl TargetKind for TrustBundle {
         declared.retain(|name, _| !name.starts_with(CHECK_URL_PREFIX));
         let has_check_urls = declared.len() < target.params.len();
         let used_keys = declared.remove(USED_KEYS_PARAM).unwrap_or_default();
+        declared.retain(|name, _| !name.starts_with(CERTIFICATE_PREFIX));
+        let certificates = target
+            .params
+            .iter()
+            .filter_map(|(name, pem)| Some((name.strip_prefix(CERTIFICATE_PREFIX)?.to_owned(), pem.clone())))
+            .collect();
         let vault = Params::read(&declared, &DESCRIPTION).and_then(read_vault);
         let source = match vault.map_err(|error| invalid_target_fault(target, &error))? {
             Some((settings, request)) => RootSource::Vault {
@@ -171,7 +180,7 @@ impl TargetKind for TrustBundle {
             },
             None => RootSource::Supplied(declared.remove("next_ca")),
         };
-        Ok(Box::new(BundleProvider { source, used_keys, has_check_urls }))
+        Ok(Box::new(BundleProvider { source, used_keys, certificates, has_check_urls }))
     }
 }
 
