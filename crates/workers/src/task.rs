@@ -146,6 +146,8 @@ pub struct ProofContext {
     pub must_confirm_idle: bool,
     /// The old value may be kept while the one that stays in use is refused.
     pub must_confirm_survivor: bool,
+    /// Whether an old certificate may stay while clients would refuse the new one.
+    pub may_keep_for_clients: bool,
     /// An idle session counts as use of the old value, because no consumer confirms that it has been abandoned.
     pub counts_idle_sessions: bool,
     /// The candidate has failed its verification so often that something may have replaced it.

@@ -55,6 +55,7 @@ pub(super) fn build_context(state: &State, credential: &Credential, rotation: &R
         was_installed_again: state.was_installed_again(rotation),
         replacement_doubt: state.replacement_doubt(&credential.name),
         has_discarded_candidate: rotation.has_restored_candidate && rotation.to.is_none(),
+        may_keep_for_clients: state.may_keep_for_clients(rotation),
         survivor_doubt: survivor_doubt(state, credential, rotation),
         is_current_refused: state.is_current_refused(credential),
         unclaimed_user: state.unclaimed_user(credential).map(str::to_owned),

@@ -57,6 +57,7 @@ pub(super) async fn retire(
     tools: &dyn StepTools,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
+    confirm_successor(rotation, provider).await?;
     let (mut notes, served) = (Vec::new(), proof::last_acceptances(task, rotation, tools, provider).await);
     for version in &rotation.retiring {
         let result = revoke(rotation, version, provider).await?;
@@ -65,6 +66,26 @@ pub(super) async fn retire(
         );
     }
     Ok(outcome_with_places(join_notes(notes), served))
+}
+
+/// Fails if the old certificate may be the only valid one. A handshake does not show a revocation, so this asks the issuer.
+async fn confirm_successor(rotation: &RotationContext, provider: &dyn Provider) -> Result<(), Fault> {
+    let successor = rotation.survivor.as_ref().filter(|_| rotation.proof.may_keep_for_clients);
+    let Some((new, old)) = successor.zip(rotation.retiring.last()) else { return Ok(()) };
+    match provider.probe(&new.login).await {
+        Probe::Live | Probe::Admitted(_) | Probe::Untestable(_) => Ok(()),
+        Probe::Unknown(fault) => Err(fault),
+        Probe::Refused(reason) => {
+            if matches!(provider.probe(&old.login).await, Probe::Refused(_)) {
+                return Ok(());
+            }
+            Err(Fault::rejected(format!(
+                "the old certificate is kept, because the new one is not valid: to replace it, run \
+                 `revolve revoke {}@{}` ({reason})",
+                rotation.credential, new.number
+            )))
+        }
+    }
 }
 
 /// Revokes the certificate again, because ACME has no other way to confirm a revocation. An address that still serves
