@@ -130,28 +130,39 @@ fn check_key_not_shared(
         .targets()
         .get(&put.target)
         .is_some_and(|target| call.context.tools.key_rules(target).has_unique_values);
-    if !has_unique_values {
+    let is_certificate = state.targets().get(&put.target).is_some_and(|it| it.profile().is_certificate);
+    if !has_unique_values && !is_certificate {
         return Ok(());
     }
     // The key's id may follow an account name. Comparing it first avoids decrypting every version.
     let id = principal.rsplit('/').next();
     let others =
         state.versions().values().filter(|other| other.credential != put.name && other.state.is_live());
+    let leaf = leaf_certificate(value).filter(|_| is_certificate);
     for other in others.filter(|other| other.principal.rsplit('/').next() == id) {
         let Some(sealed) = &other.sealed else { continue };
         let held =
             call.context.keys.open(state, sealed, &associated::version(&other.credential, other.number))?;
-        if held.expose_secret() == value.expose_secret() {
+        if held.expose_secret() == value.expose_secret()
+            || (leaf.is_some() && leaf == leaf_certificate(&held))
+        {
             call.record_object("credential", put.name.as_str());
+            let (noun, verb) = if is_certificate { ("certificate", "revoke") } else { ("key", "delete") };
             let message = format!(
-                "credential `{}`: credential `{}` holds the same key, and would delete it in a rotation: let both \
-                 applications use one credential, or create a second key at the service",
+                "credential `{}`: credential `{}` holds the same {noun}, and would {verb} it in a rotation: let both \
+                 applications use one credential, or create a second {noun} at the service",
                 put.name, other.credential
             );
             return Err(CallError::refused(Code::TakenByAnother, message));
         }
     }
     Ok(())
+}
+
+/// The first certificate of a value. Copies of one certificate may come with different chains.
+fn leaf_certificate(value: &SecretString) -> Option<String> {
+    let material = Material::from_text(value.clone());
+    material.get("certificate").split_once("-----END").map(|(leaf, _)| leaf.to_owned())
 }
 
 /// Recognizes an ended SSH key in a signing key by its public half. An SSH key that an earlier release stored has a
