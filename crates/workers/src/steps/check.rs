@@ -227,6 +227,10 @@ async fn check_login(
             "the password of `{}` is accepted, but the target refused to open a session: {reason}",
             login.principal
         ))),
+        Probe::Refused(reason) if check.target.profile().is_certificate => {
+            let message = format!("certificate `{}` is not valid: {reason}", login.principal);
+            issues.push(PreflightIssue::locked_out(message));
+        }
         Probe::Refused(reason) => issues.push(PreflightIssue::locked_out(format!(
             "the password of `{}` does not log in: {reason}",
             login.principal
