@@ -125,6 +125,25 @@ async fn a_host_that_rejects_edits_does_not_hold_up_the_replacement_at_the_other
 }
 
 #[tokio::test]
+async fn a_host_that_refuses_every_key_proves_nothing_until_it_accepts_one() {
+    let stage = SshStage::start(2).await;
+    stage.declare(stage.target(&[]), credential("")).await.unwrap();
+    stage.rotate().await;
+    // sshd ignores the keys in a home directory that others can write to.
+    stage.servers[1].run("chmod 777 home/deploy");
+
+    let id = revoke(&stage, "key-compromise", 3_600_000).await;
+    wait_for_revocation_state(&stage, &id, "unproven at the host that refuses every key", |status| {
+        let mut tests = status.evidence.iter().flat_map(|row| &row.tests);
+        tests.any(|test| format!("{test:?}").contains("refuses the current value too"))
+    })
+    .await;
+
+    stage.servers[1].run("chmod 755 home/deploy");
+    wait_until_proven(&stage, &id).await;
+}
+
+#[tokio::test]
 async fn a_host_that_breaks_after_the_removal_does_not_hold_up_the_replacement() {
     let mut stage = SshStage::start(2).await;
     stage.declare(stage.target(&[]), credential("")).await.unwrap();

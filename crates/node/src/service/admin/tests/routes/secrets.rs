@@ -58,6 +58,28 @@ async fn only_an_admins_confirmation_ends_the_protection_of_a_data_key() {
 }
 
 #[tokio::test]
+async fn only_an_admins_confirmation_shortens_the_lifetime_of_issued_tokens() {
+    let estate = Estate::start().await;
+    let key = |lifetime: Option<u64>| {
+        let key_ring =
+            lifetime.map(|token_lifetime_ms| v1::KeyRing { token_lifetime_ms, ..Default::default() });
+        v1::Resource::from(v1::Credential { key_ring, ..ring("sessions", "keys") })
+    };
+    for shorter in [Some(1_000), None] {
+        estate.apply("operator", vec![key(Some(60_000))]).await.unwrap();
+        let request = |accept_loss| v1::ApplyRequest {
+            resources: vec![key(shorter)],
+            accept_loss,
+            ..Default::default()
+        };
+        assert_refused(estate.send("operator", request(true)).await, "an admin has to make and confirm");
+        assert_refused(estate.send("admin", request(false)).await, "--accept-loss");
+        let notes = estate.send("admin", request(true)).await.unwrap().changes.remove(0).notes;
+        assert!(notes[0].contains("`keyRing.tokenLifetime`"), "{notes:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_revoked_value_cannot_be_adopted_under_any_name_but_a_released_one_can() {
     for code in ["cessation-of-operation", "hold"] {
         let estate = Estate::start().await;
