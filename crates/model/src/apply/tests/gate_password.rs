@@ -2,17 +2,20 @@
 
 use super::{
     Machine,
-    machine::{consumer, revoke},
+    machine::{consumer, revoke, sealed},
     name,
 };
 use crate::{
-    command::{Command, PutConsumer, RaiseLevel, RemoveConsumer, ReportLimitUse, ReportPasswords},
+    command::{
+        AddFingerprintKey, AttachFingerprints, Command, PutConsumer, RaiseLevel, ReleaseCredential,
+        RemoveConsumer, ReportLimitUse, ReportPasswords,
+    },
     features::{
         gates::{
             gate_password::{FixedPassword, GatePasswords, PasswordStatus, ReportedPassword},
             limits::{LimitCounter, LimitCounters, LimitUse, ReportedUse},
         },
-        leaks::incident::SecretStatus,
+        leaks::{fingerprint::FingerprintedValue, incident::SecretStatus},
     },
     feed::event::{ReasonCode, RevocationSubject},
     finding::Kind,
@@ -93,6 +96,58 @@ fn only_a_compromise_invalidates_the_password_even_for_a_revoked_version() {
         "a repeat does not end the new password"
     );
     machine.refused(Code::UnknownConsumer, ReportPasswords { gate: name("none"), ..report(1, false) });
+}
+
+#[test]
+fn a_compromised_version_spares_only_a_password_that_is_known_to_differ() {
+    let [same, other] = [7, 8].map(|byte| Some(Fingerprint([byte; Fingerprint::BYTES])));
+    let version = || RevocationSubject::Version(name("orders-db"), 1);
+    for (level, subject, of_version, of_password, is_ended) in [
+        (Level::SIXTH, version(), other, same, false),
+        (Level::SIXTH, version(), same, same, true),
+        (Level::SIXTH, version(), None, same, true),
+        (Level::SIXTH, version(), other, None, true),
+        (Level::SIXTH, RevocationSubject::Credential(name("orders-db")), other, same, true),
+        (Level::FIFTH, version(), other, same, true),
+    ] {
+        let mut machine = Machine::alternating();
+        machine.ok(RaiseLevel { to: level });
+        machine.ok(gate("edge"));
+        machine.ok(AddFingerprintKey { sealed: sealed(5) });
+        if let Some(fingerprint) = of_version {
+            let values =
+                machine.state.values_without_fingerprints(None).map(|(location, value)| FingerprintedValue {
+                    location,
+                    sealed_digest: value.digest(),
+                    fingerprints: vec![fingerprint],
+                });
+            let attach = AttachFingerprints { values: values.collect() };
+            machine.ok(attach);
+        }
+        let mut reported = report(1, false);
+        reported.passwords[0].lookup = of_password;
+        machine.ok(reported.clone());
+        machine.ok(revoke(subject.clone(), ReasonCode::KeyCompromise));
+        let ended = reported.revoked_listeners(&machine.state).len();
+        assert_eq!(ended, usize::from(is_ended), "{level:?} {subject} {of_version:?} {of_password:?}");
+    }
+}
+
+#[test]
+fn a_credential_is_not_released_while_a_gate_serves_it() {
+    let release = || ReleaseCredential { name: name("orders-db"), reason: "moved".into() };
+    let mut machine = with_gate();
+    machine.ok(report(1, false));
+    machine.refused(Code::InUse, release());
+
+    let mut edge = gate("edge");
+    edge.subscription.all = false;
+    machine.ok(edge.clone());
+    edge.subscription.credentials.insert(name("orders-db"));
+    machine.ok(PutConsumer { name: name("agents"), ..edge });
+    machine.refused(Code::InUse, release());
+    machine.ok(RemoveConsumer { name: name("agents") });
+    machine.ok(release());
 }
 
 #[test]

@@ -52,6 +52,18 @@ fn a_gate_closes_its_connections_at_overlap_max_and_the_rotation_continues() {
 }
 
 #[test]
+fn a_gate_keeps_its_connections_while_the_rotation_holds() {
+    let (mut machine, id) = draining(Level::SIXTH, &[]);
+    for wait in [OVERLAP_MAX, Span::minutes(1)] {
+        machine.wait(wait);
+        assert_eq!(
+            (machine.stage(id), overdue(&machine), replaced(&machine)),
+            (RotationStage::Quarantined, vec![], Some(1))
+        );
+    }
+}
+
+#[test]
 fn an_abort_waits_for_a_gate_that_has_moved_only_some_connections() {
     let abort_at = |level| {
         let (mut machine, id) = draining(level, &[]);
