@@ -42,7 +42,8 @@ impl BundleProvider {
         Ok(root)
     }
 
-    /// Fails if a valid certificate chains to the root that is leaving, and not to the one that stays.
+    /// Fails if a valid certificate chains to the root that is leaving, and not to the one that stays. The fault is
+    /// `Unreachable`, because the step must be retried until those certificates are replaced.
     fn check_root_is_unused(&self, request: &RetireRequest<'_>) -> Result<(), Fault> {
         if self.certificates.is_empty() {
             return Ok(());
@@ -60,7 +61,7 @@ impl BundleProvider {
         if names.is_empty() {
             return Ok(());
         }
-        Err(Fault::rejected(format!(
+        Err(Fault::unreachable(format!(
             "the old root is kept, because it has issued `{}`: name this bundle in the `issuedBy` of each of these \
              credentials, and rotate them",
             names.join("`, `")
