@@ -263,6 +263,9 @@ fn key_ring_waits(rotation: &v1::Rotation) -> Vec<v1::RotationWait> {
     if rotation.wait_until_ms > 0 {
         let wait = if rotation.stage == RotationStage::Drain.as_str() {
             new_wait(WaitCode::TokenExpiry, "old tokens to expire")
+        } else if rotation.stage == RotationStage::Distribute.as_str() && rotation.cause == "revoked" {
+            // A replacement does not wait for caches, and waits for verifiers only until this time.
+            new_wait(WaitCode::CacheExpiry, "the verifiers' time to run out")
         } else {
             new_wait(WaitCode::CacheExpiry, "cached keys to expire")
         };

@@ -176,8 +176,10 @@ impl Site {
     /// Lets phase 2 end. A lifetime that was short from the start could pass between two requests on a slow host.
     pub async fn shorten_token_lifetime(&self) {
         let edit = format!("s/tokenLifetime: [0-9a-z]*/tokenLifetime: {}s/", TOKEN_LIFETIME.as_secs());
-        self.run(&format!("cd .. && sed '{edit}' keys.yaml >short.yaml && revolve apply -f short.yaml"))
-            .await;
+        self.run(&format!(
+            "cd .. && sed '{edit}' keys.yaml >short.yaml && revolve apply --accept-loss -f short.yaml"
+        ))
+        .await;
     }
 
     /// Starts a rotation with the guide's token lifetime.

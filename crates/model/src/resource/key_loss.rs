@@ -1,4 +1,5 @@
-//! Finds changes after which a key that encrypts stored data could be destroyed before the data is re-encrypted.
+//! Finds changes after which a key that encrypts stored data could be destroyed before the data is re-encrypted, or a
+//! signing key dropped before its tokens expire.
 
 use std::collections::BTreeSet;
 
@@ -17,24 +18,28 @@ pub struct KeyLoss {
 }
 
 impl State {
-    /// The protections of encrypted data that `earlier` had, and that this state lacks.
+    /// The protections of encrypted data and issued tokens that `earlier` had, and that this state lacks.
     #[must_use]
     pub fn key_losses_since(&self, earlier: &Self) -> Vec<KeyLoss> {
         let from_credentials = self.credentials().changed_keys(earlier.credentials()).filter_map(|name| {
             let old = earlier.credentials().get(name)?;
-            let (keys, policy) = (earlier.describe_data_keys(old)?, self.credentials().get(name)?.key_ring_policy());
-            let description = if !policy.encrypts_data {
-                format!(
+            let (before, policy) = (old.key_ring_policy(), self.credentials().get(name)?.key_ring_policy());
+            let is_shortened = policy.token_lifetime < before.token_lifetime;
+            let description = match earlier.describe_data_keys(old) {
+                Some(keys) if !policy.encrypts_data => format!(
                     "without `keyRing.encryptsData`, a rotation destroys {keys} without waiting for re-encryption, and \
                      data that is still encrypted with it is lost permanently"
-                )
-            } else if policy.token_lifetime < old.key_ring_policy().token_lifetime {
-                format!(
+                ),
+                Some(keys) if is_shortened => format!(
                     "with a shorter `keyRing.tokenLifetime`, a rotation destroys {keys} sooner, and backups that are \
                      still encrypted with it are lost permanently"
-                )
-            } else {
-                return None;
+                ),
+                None if is_shortened && !before.encrypts_data && old.current.is_some() => format!(
+                    "with a `keyRing.tokenLifetime` below {}, a rotation drops the old key sooner, and verifiers \
+                     then refuse what it has signed, even if that has not expired",
+                    before.token_lifetime
+                ),
+                Some(_) | None => return None,
             };
             Some(KeyLoss { resource: format!("credential/{name}"), description, is_imminent: old.rotation.is_some() })
         });

@@ -2,7 +2,8 @@
 //!
 //! - A test that refuses everything proves nothing, so a refusal needs a *control* at the same place: the value that stays in
 //!   use is accepted there now. If there is no such value, or it gets no response, the refused value must have been accepted
-//!   there before.
+//!   there before. An independent place, such as an SSH host, gives the same response when it refuses everything, so only the
+//!   test just before the retirement counts there.
 //! - A recent verification of the new password serves as that control, if no step has changed the target since.
 //! - If the target declares a delay, a refusal is provisional until that has passed and the tests have agreed for a while.
 
@@ -57,7 +58,7 @@ pub(super) fn needs_last_test(
     // an earlier acceptance or a successor is enough there. Other targets need both.
     let has_control =
         if rules.ends_many_at_once { was_accepted || gets_successor } else { was_accepted && gets_successor };
-    let may_lack_control = rotation.survivor.is_none() && !has_control;
+    let may_lack_control = rotation.survivor.is_none() && (rules.has_independent_places || !has_control);
     may_lack_control || may_start_working_late(rotation, version, rules)
 }
 
@@ -292,8 +293,16 @@ impl<'a> RefusalJudge<'a> {
             Some(Probe::Refused(_)) => return Err("the same test refuses the current value too"),
             Some(Probe::Unknown(_) | Probe::Untestable(_)) | None => {}
         }
-        accepted_before(&self.rotation.proof.evidence_of(version).accepted, place, is_only_place)
-            .ok_or(NO_CONTROL)
+        let known = self.rotation.proof.evidence_of(version);
+        let control = accepted_before(&known.accepted, place, is_only_place).ok_or(NO_CONTROL)?;
+        // The last test is recorded together with the retirement, so the two have the same time.
+        let is_outdated = matches!(control, RefusalControl::AcceptedBefore(at) if known.retired.is_some_and(|end| at < end));
+        if is_outdated && self.rules.has_independent_places {
+            return Err(
+                "this test did not accept it just before its removal, so every value may be refused here",
+            );
+        }
+        Ok(control)
     }
 
     fn controlled_refusal(
