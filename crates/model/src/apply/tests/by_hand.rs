@@ -1,8 +1,13 @@
 //! Manual targets: a rotation waits for confirmation, and workers skip it.
 
-use super::machine::{Machine, adopt, credential, identity, schedule, sealed, target};
+use super::findings::findings_of;
+use super::machine::{Machine, adopt, consumer, credential, identity, schedule, sealed, target};
 use crate::{
-    command::{AnnounceNode, ConfirmStep, PutCredential, PutTarget, RaiseLevel, ReportReachable},
+    command::{
+        AbortRotation, AnnounceNode, ConfirmStep, PutConsumer, PutCredential, PutTarget, RaiseLevel,
+        ReportReachable,
+    },
+    finding::Kind,
     level::Level,
     name::{NodeId, RotationId},
     process::{
@@ -10,7 +15,10 @@ use crate::{
         rotation::RotationStage,
     },
     refusal::Code,
-    resource::credential::{Strategy, VersionState},
+    resource::{
+        consumer::ConsumerSettings,
+        credential::{Strategy, VersionState},
+    },
 };
 
 fn confirm(id: RotationId, key: Option<&str>) -> ConfirmStep {
@@ -22,8 +30,7 @@ fn confirm(id: RotationId, key: Option<&str>) -> ConfirmStep {
     }
 }
 
-#[test]
-fn a_manual_rotation_needs_confirmation_of_install_and_retire() {
+fn manual_machine() -> Machine {
     let mut machine = Machine::new();
     machine.ok(RaiseLevel { to: Level::NEWEST });
     machine.ok(identity("orders"));
@@ -33,6 +40,59 @@ fn a_manual_rotation_needs_confirmation_of_install_and_retire() {
     machine.ok(schedule("nightly", "orders-db"));
     machine.ok(AnnounceNode { id: NodeId(1), client_address: "a:1".into(), version: "0".into() });
     machine.ok(ReportReachable { nodes: [NodeId(1)].into() });
+    machine
+}
+
+/// A manual rotation that has published version 2 to a gate.
+fn published_to_gate() -> (Machine, RotationId) {
+    let mut machine = manual_machine();
+    let settings = ConsumerSettings { gate: true, ..Default::default() };
+    machine.ok(PutConsumer { settings, ..consumer("edge", true) });
+    let id = machine.trigger();
+    let reserved = StepOutcome::Reserved { principal: "shop".into(), foreign_keys: Vec::new() };
+    machine.attempt(Job::Rotation(id), Step::Prepare, reserved);
+    machine.ok(confirm(id, Some("key-2")));
+    machine.perform(id, &[Step::Publish]);
+    (machine, id)
+}
+
+fn finish_overlap(machine: &mut Machine, id: RotationId) {
+    let revision = machine.rotation(id).published_revision.unwrap();
+    machine.deliver("edge");
+    machine.enforce("edge", revision);
+    // The overlap is extended once, so that gates can close their connections.
+    for _ in 0..2 {
+        if machine.state.pending_manual_step(Job::Rotation(id)).is_none() {
+            machine.wait_until(machine.rotation(id).drain_until.unwrap());
+        }
+    }
+}
+
+fn assert_instruction(machine: &Machine, expected: &str) {
+    let text = findings_of(machine, Kind::RotationByHand).remove(0).text;
+    assert!(text.contains(expected), "{text}");
+}
+
+#[test]
+fn a_manual_abort_never_asks_to_disable_the_value_in_use() {
+    let (mut machine, id) = published_to_gate();
+    machine.ok(AbortRotation { id, reason: "mistyped".into() });
+    assert_instruction(&machine, "do not disable the new one yet");
+    machine.ok(confirm(id, None));
+    finish_overlap(&mut machine, id);
+    assert_instruction(&machine, "keep version 1, which is in use again; disable the aborted version 2");
+}
+
+#[test]
+fn a_person_checks_the_gate_before_disabling_the_old_value() {
+    let (mut machine, id) = published_to_gate();
+    finish_overlap(&mut machine, id);
+    assert_instruction(&machine, "check that requests through gate `edge` succeed");
+}
+
+#[test]
+fn a_manual_rotation_needs_confirmation_of_install_and_retire() {
+    let mut machine = manual_machine();
     let id = machine.trigger();
     let job = Job::Rotation(id);
     machine.refused(Code::InvalidRequest, confirm(id, None));

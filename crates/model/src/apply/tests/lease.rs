@@ -1,6 +1,6 @@
 //! Leases: allowed by a template, ended with their task, and renewed only while they could be issued again.
 
-use super::machine::{START, identity, prepared_for, probed, revoke, unknown};
+use super::machine::{START, failed, identity, prepared_for, probed, revoke, unknown};
 use super::{Machine, name};
 use crate::{
     access::token::{EXCHANGED_TOKEN_PREFIX, Role},
@@ -15,7 +15,7 @@ use crate::{
     name::{GrantId, RevocationId, TokenName},
     outcome::CommandEffect,
     process::{
-        attempt::{Job, Liveness, Step, StepOutcome},
+        attempt::{FailureClass, Job, Liveness, Step, StepOutcome},
         grant::{Grant, GrantStage},
     },
     refusal::Code,
@@ -199,6 +199,31 @@ fn a_renewal_is_authorized_again_and_applied_at_the_target() {
     assert_eq!(lease(&machine, id).stage, GrantStage::Retire);
     machine.ok(template());
     machine.refused(Code::WrongStage, renew(30));
+}
+
+#[test]
+fn a_failed_renewal_is_retried_and_the_lease_still_expires() {
+    use FailureClass::{Permanent, RejectedByTarget, Retryable, Unreachable, WrongCredential};
+
+    for class in [Retryable, Unreachable, RejectedByTarget, WrongCredential, Permanent] {
+        for is_repaired in [true, false] {
+            let mut machine = machine();
+            let id = issue_lease(&mut machine, issue("nightly"));
+            create_login(&mut machine, id);
+            machine.ok_by("report", RevealLease { id });
+            machine.wait(Span::minutes(10));
+            machine.ok(RenewLease { id, ttl: Span::minutes(15), from: String::new() });
+            machine.attempt(Job::Grant(id), Step::Install, failed(class, Span::seconds(10)));
+            assert_eq!(lease(&machine, id).ended, None, "{class:?}");
+            machine.wait(Span::seconds(10));
+            if is_repaired {
+                machine.attempt(Job::Grant(id), Step::Install, done());
+                assert_eq!(lease(&machine, id).stage, GrantStage::Active, "{class:?}");
+            }
+            machine.wait(Span::minutes(15));
+            assert_eq!(lease(&machine, id).stage, GrantStage::Retire, "{class:?}");
+        }
+    }
 }
 
 #[test]
