@@ -158,23 +158,25 @@ async fn ended_grant_that_a_restored_server_brings_back_is_removed_and_other_use
     wait_for_grant_end(&stage, &people.bob, &id).await;
     people.bob.review_grant(v1::ReviewGrantRequest { id, note: "fine".into() }).await.unwrap();
     let (_, live) = people.activate_grant(600_000).await;
+    let leased = user_of_ended_lease(&stage).await;
 
     // A cluster's mark starts the last part of a name. It is short, so another cluster may have the same one.
     let same_mark = format!("revolve_bg_77_{}", ended.username.rsplit_once('_').unwrap().1);
     let other_mark = "revolve_bg_1_zzzzzz";
-    let users = [other_mark, &same_mark, &ended.username];
+    let users = [other_mark, &same_mark, &ended.username, &leased];
     let create = users.map(|user| format!("CREATE ROLE {user} LOGIN PASSWORD 'restored' IN ROLE {GROUP};"));
     stage.postgres.admin().await.batch_execute(&create.concat()).await.unwrap();
 
-    eventually("the revived user to be gone", WITHIN, async || {
-        !stage.postgres.roles().await.contains(&ended.username)
+    eventually("the revived users to be gone", WITHIN, async || {
+        let roles = stage.postgres.roles().await;
+        !roles.contains(&ended.username) && !roles.contains(&leased)
     })
     .await;
     let list = ["finding", "list", "--kind", "end-outstanding", "-o", "json"];
     let findings = || String::from_utf8(stage.cluster.cli(list).stdout).unwrap();
-    eventually("both findings", WITHIN, async || {
+    eventually("all three findings", WITHIN, async || {
         let findings = findings();
-        findings.contains(&ended.username) && findings.contains(&same_mark)
+        findings.contains(&ended.username) && findings.contains(&leased) && findings.contains(&same_mark)
     })
     .await;
     assert!(!findings().contains(other_mark) && !findings().contains(&live.username));
@@ -182,6 +184,37 @@ async fn ended_grant_that_a_restored_server_brings_back_is_removed_and_other_use
     for user in [other_mark, &same_mark] {
         stage.postgres.try_login(user, "restored").await.unwrap();
     }
+}
+
+/// Issues a lease, ends it, and waits until its user is removed.
+async fn user_of_ended_lease(stage: &Stage) -> String {
+    let identity = harness::stage::identity().name;
+    let template = v1::LeaseTemplate {
+        name: "extract".into(),
+        target: TARGET.into(),
+        role: GROUP.into(),
+        max_ttl_ms: 600_000,
+        identities: vec![identity.clone()],
+        ..Default::default()
+    };
+    let apply = v1::ApplyRequest { resources: vec![template.into()], ..Default::default() };
+    stage.client.apply_resources(apply).await.unwrap();
+    let issue = v1::IssueLeaseRequest {
+        identity,
+        target: TARGET.into(),
+        role: GROUP.into(),
+        task: "nightly".into(),
+        ..Default::default()
+    };
+    let user = stage.client.issue_lease(issue).await.unwrap().username;
+    let end = v1::EndLeasesRequest { task: "nightly".into(), reason: "done".into(), ..Default::default() };
+    stage.client.end_leases(end).await.unwrap();
+    eventually("the lease to be finished", WITHIN, async || {
+        let open = v1::ListLeasesRequest { open_only: true, ..Default::default() };
+        stage.client.list_leases(open).await.is_ok_and(|page| page.leases.is_empty())
+    })
+    .await;
+    user
 }
 
 fn request() -> proto::RequestGrantRequest {
