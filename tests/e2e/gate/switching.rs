@@ -24,7 +24,7 @@ listeners:
 const WRITE: &str = "INSERT INTO shop.orders (item) VALUES ('tea')";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_login_is_not_used_and_a_stuck_connection_is_closed() {
+async fn a_refused_login_is_not_used_and_a_stuck_connection_stops_the_rotation() {
     let env = GateEnv::start().await;
     let admin = env.postgres.admin().await;
     for sql in ["CREATE DATABASE reports", "CREATE DATABASE dropped"] {
@@ -68,8 +68,9 @@ async fn a_refused_login_is_not_used_and_a_stuck_connection_is_closed() {
     );
     let leader = application(&gate, "postgres").await.unwrap();
     leader.batch_execute("SELECT pg_advisory_lock(1)").await.unwrap();
-    let (interrupted, ()) = tokio::join!(leader.batch_execute("SELECT pg_sleep(600)"), env.rotate());
-    assert!(error_message(&interrupted.unwrap_err()).contains("`overlapMax` has passed"));
+    env.wait_for_stage(&env.trigger(CREDENTIAL).await, "quarantined").await;
+    let had_lock: bool = leader.query_one("SELECT pg_advisory_unlock(1)", &[]).await.unwrap().get(0);
+    assert!(had_lock);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

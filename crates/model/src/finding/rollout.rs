@@ -164,6 +164,13 @@ impl FindingSearch<'_> {
         if awaited.is_empty() {
             return "Check that it is running and can reach Revolve.".to_owned();
         }
+        if consumer.settings.gate {
+            return format!(
+                "Revolve is waiting for {}. A running gate waits while a connection cannot move to the new login, \
+                 and its log says why. Otherwise, check that it is running and can reach Revolve.",
+                awaited.join(", and for ")
+            );
+        }
         format!(
             "Revolve is waiting for {}. Check that every instance is running and can reach Revolve.",
             awaited.join(", and for ")

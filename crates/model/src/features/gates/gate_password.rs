@@ -1,6 +1,7 @@
 //! The fixed passwords that gates accept in place of a credential. The cluster stores only their fingerprints.
 //!
 //! - Only a revocation for compromise invalidates a password, and it does so at every listener that uses the same one.
+//!   A revocation of one version spares a password that is known to be a different value.
 //! - Neither a later report nor declaring the gate again makes an invalidated password valid. It counts as refused once
 //!   the gate reports that it refuses the password or no longer has it.
 //! - A new password is unverified if the cluster does not know whether the listener had it during such a revocation. It
@@ -454,8 +455,17 @@ impl State {
             .filter(|password| password.status.ended_by().is_none());
         accepted
             .filter(|password| self.subject_covers_credential(subject, &password.credential))
+            .filter(|password| !self.is_known_to_differ(subject, password))
             .map(|password| password.fingerprint)
             .collect()
+    }
+
+    /// Whether the subject is one version, and fingerprints of both show that the password is another value.
+    fn is_known_to_differ(&self, subject: &RevocationSubject, password: &FixedPassword) -> bool {
+        let RevocationSubject::Version(name, number) = subject else { return false };
+        let known = self.fingerprints().get(&LeakSubject::Version(name.clone(), *number));
+        self.level() >= Level::SIXTH
+            && known.zip(password.lookup).is_some_and(|(row, lookup)| !row.values.contains(&lookup))
     }
 
     fn subject_covers_credential(&self, subject: &RevocationSubject, credential: &CredentialName) -> bool {

@@ -1,5 +1,6 @@
 //! Gates during the overlap. A connection that a gate cannot move to the new login stays on the old one until
-//! `overlapMax`. The gate then closes it, and the rotation waits briefly for the acknowledgement.
+//! `overlapMax`. Unless `onOverlapEnd` keeps the old login, the gate then closes it, and the rotation waits briefly for
+//! the acknowledgement.
 
 use crate::{
     State,
@@ -28,7 +29,18 @@ impl State {
             (rotation.stage == RotationStage::Drain && is_extended)
                 || (is_held_in_drain(rotation) && has_expired)
         };
-        self.open_rotation_of(&credential.name).filter(is_overdue).map_or(&[], |rotation| &rotation.retiring)
+        let overdue = self.open_rotation_of(&credential.name).filter(is_overdue);
+        overdue
+            .filter(|rotation| !self.keeps_gate_connections(rotation))
+            .map_or(&[], |rotation| &rotation.retiring)
+    }
+
+    /// Whether connections stay on the old login after `overlapMax`. Using an exposed value must not keep it alive.
+    fn keeps_gate_connections(&self, rotation: &Rotation) -> bool {
+        self.level() >= Level::SIXTH
+            && rotation.policy.on_overlap_end != OverlapEndAction::Retire
+            && !rotation.replaces_exposed_value()
+            && self.credentials().get(&rotation.credential).is_some_and(|row| row.strategy.has_overlap())
     }
 
     /// The version that consumers are moving away from, while it may still be used.
@@ -61,6 +73,7 @@ impl State {
         let is_due = !rotation.is_closing_gate_connections
             && rotation.drain_until.is_some_and(|end| end <= self.now())
             && self.overlap_end_of(rotation) != OverlapEndAction::Retire
+            && !self.keeps_gate_connections(rotation)
             && self.awaited_consumers(rotation).next().is_some()
             && self.awaited_consumers(rotation).all(can_close);
         if is_due {

@@ -10,8 +10,12 @@ use crate::{
     level::Level,
     name::CredentialName,
     outcome::{CommandEffect, CommandOutcome},
-    refusal::Code,
-    resource::{credential::VersionState, replay, schedule::RemoveSchedule},
+    refusal::{Code, Refusal},
+    resource::{
+        credential::{Credential, VersionState},
+        replay,
+        schedule::RemoveSchedule,
+    },
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,7 +79,7 @@ impl Apply for ReleaseCredential {
     /// retired at the target, so the login keeps working.
     fn apply(&self, state: &mut State, _: &Actor) -> CommandOutcome {
         check::required_text("reason", &self.reason, Code::TextRequired)?;
-        state.require_credential(&self.name)?;
+        state.check_not_served_by_gate(state.require_credential(&self.name)?)?;
         state.check_not_webhook_signer(&self.name)?;
         state.check_not_access_credential(&self.name)?;
         state.check_not_issuer(&self.name)?;
@@ -111,6 +115,29 @@ impl Apply for ReleaseCredential {
 }
 
 impl State {
+    /// A gate keeps no login of a released credential, so its callers would be cut off.
+    fn check_not_served_by_gate(&self, credential: &Credential) -> Result<(), Refusal> {
+        if self.level() < Level::SIXTH {
+            return Ok(());
+        }
+        let name = &credential.name;
+        for gate in self.consumers().values().filter(|consumer| consumer.settings.gate) {
+            let has_listener = gate.subscription.covers_credential(name, &credential.target)
+                && self
+                    .passwords_of_gates()
+                    .any(|(at, password)| *at == gate.name && password.credential == *name);
+            if has_listener || gate.subscription.credentials.contains(name) {
+                let message = format!(
+                    "gate `{}` serves credential `{name}`, and its callers would lose their access: connect them \
+                     directly, and then remove the credential from the `subscription` of the gate's consumer",
+                    gate.name
+                );
+                return refuse(Code::InUse, message);
+            }
+        }
+        Ok(())
+    }
+
     fn remove_credential(&mut self, name: &CredentialName) {
         self.forget_ended_logins(name);
         hooks::announce(self, CoreEvent::CredentialRemoved(name));
